@@ -15,7 +15,7 @@ from math import inf
 from operator import itemgetter
 from time import monotonic
 from typing import Any, Final, Protocol, TypeVar, cast
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary
 
 from stan_common.memory_budget import scaled
 from store.entries import block
@@ -29,6 +29,9 @@ KEPT_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=2 * 1024 * 1024)
 
 RESULT_MIN_BYTES: Final = 64 * 1024
 """The minimum size that a cached result counts as. It bounds the number of results, which are searched linearly."""
+
+LOADS_PER_READER: Final = 4
+"""The room that a sequential reader needs in the cache: its previous, current and next load, and one as a margin."""
 
 VALID_S: Final = 0.5
 """How long an error or a looked-up sequence is cached. It expires before a caller retries a failed read."""
@@ -100,14 +103,17 @@ class Loader:
         self._kept: OrderedDict[_Load, None] = OrderedDict()
         """The finished loads whose results are cached, least recently used first."""
         self._kept_bytes = 0
+        self._latest: WeakSet[_Load] = WeakSet()
+        """The latest load of each reader of messages. A reader that has stopped counts until its load is evicted."""
         self._all_threads: list[Threads] = []
         self._threads = self.new_threads(reader.threads)
 
     def block_at(self, channel_id: int, seq: int, *, may_read_ahead: bool = False) -> tuple[int, bytes]:
         """Return the block that contains `seq`, after its first sequence.
 
-        With `may_read_ahead`, a read that continues an earlier load gets twice as much. So does one that a limit has
-        overtaken while it waited. A reader whose loads are evicted starts again with one block.
+        With `may_read_ahead`, a read that continues an earlier load gets twice as much, within its share of the cache.
+        One that a limit has overtaken while it waited may exceed that share, or it might never catch up. A reader whose
+        loads are evicted starts again with one block.
         """
         key, max_bytes = ("block", seq), 0
         for load in reversed(self._kept):
@@ -116,15 +122,24 @@ class Loader:
                     self._kept.move_to_end(load)
                     return self._take(load, seq)
                 if may_read_ahead and (seq == load.seqs.stop or (load.is_unused and seq > load.seqs.stop)):
-                    max_bytes = max(max_bytes, min(2 * load.size, self._reader.read_ahead_bytes))
+                    # A reader that must wait has no next load yet, so it has room for two shares.
+                    wanted = 2 * load.size if load.is_unused else 2 * min(load.size, self._share_bytes())
+                    max_bytes = max(max_bytes, min(wanted, self._reader.read_ahead_bytes))
+                    self._latest.discard(load)
         found = self._find(channel_id, key)
         if (found is None or found.result is not None) and (cached := self._reader.cached_block(channel_id, seq)):
             return cached
         if found is None:
             found = self._load_blocks(channel_id, seq, max_bytes)
             found.is_unused = may_read_ahead
+            if may_read_ahead:
+                self._latest.add(found)
             found.when_done(partial(self._report, found, seq))
         return self._take(found, seq)
+
+    def _share_bytes(self) -> int:
+        """Return the size of a load at which readers do not evict each other's blocks before they are used."""
+        return KEPT_MAX_BYTES // (LOADS_PER_READER * max(len(self._latest), 1))
 
     def _report(self, load: _Load, seq: int) -> None:
         if isinstance(load.result, DamagedBlockError):
@@ -136,9 +151,17 @@ class Loader:
         if seq not in load.seqs:
             raise CorruptionError(f"channel {load.channel_id}, sequence {seq}", "a message", "none")
         if load.ahead_bytes and self._find(load.channel_id, ("block", load.seqs.stop)) is None:
-            self._load_blocks(load.channel_id, load.seqs.stop, load.ahead_bytes, is_guess=True)
+            self._read_ahead(load, block_bytes=len(blocks[-1][1]))
         load.ahead_bytes, load.is_unused = 0, False
         return blocks[bisect_right(blocks, seq, key=itemgetter(0)) - 1]
+
+    def _read_ahead(self, load: _Load, block_bytes: int) -> None:
+        """Start the load that follows `load`, unless the reader's share of the cache is too small for one block."""
+        share_bytes = self._share_bytes()
+        if share_bytes >= max(block_bytes, RESULT_MIN_BYTES):
+            max_bytes = min(load.ahead_bytes, share_bytes)
+            self._latest.discard(load)
+            self._latest.add(self._load_blocks(load.channel_id, load.seqs.stop, max_bytes, is_guess=True))
 
     def _load_blocks(self, channel_id: int, seq: int, max_bytes: int, *, is_guess: bool = False) -> _Load:
         query = partial(self._reader.blocks_from, channel_id, seq, max_bytes)

@@ -1,6 +1,7 @@
 """Covers store/persistence/loader.py, and the store's reads through it on real databases (O565)."""
 
 from queue import SimpleQueue
+from random import Random
 
 import pytest
 
@@ -9,6 +10,7 @@ from store.entries.operations import Expire
 from store.errors import CorruptionError, NotLoadedError, UnreadableError
 from store.persistence import loader as module
 from store.persistence.loader import Loader
+from tests.support.cold_reads import ColdReads
 from tests.support.databases import DRIVERS, created
 from tests.unit.store.builders import SETUP, fill, log_entry, opened
 from tests.unit.store.places import Tables
@@ -87,6 +89,46 @@ def test_newest_and_referenced_blocks_stay_cached_above_the_size_limit(rows, mon
     rows.load(30)
     assert rows.loader.block_at(1, 10) == held.result[0]
     assert rows.loader.block_at(1, 30)[0] == 30
+
+
+class Blocks:
+    """A file whose channels have 40 blocks of one message each."""
+
+    threads, read_ahead_bytes = 1, 512 * 1024
+
+    def __init__(self, size):
+        self.data, self.read_count = block.encode([bytes(size)]), 0
+
+    def cached_block(self, _channel_id, _seq):
+        return None
+
+    def blocks_from(self, _channel_id, seq, max_bytes):
+        seqs = range(seq, 41)[: max_bytes // len(self.data) + 1]
+        if not seqs:
+            raise CorruptionError("block", "a block", "none")
+        self.read_count += len(seqs)
+        return [(one, self.data) for one in seqs]
+
+
+@pytest.mark.parametrize("size", [8000, 64_000, 200_000])
+@pytest.mark.parametrize("readers", [60, 100, 200])
+def test_concurrent_replays_read_each_block_about_once(monkeypatch, readers, size):
+    """O970."""
+    monkeypatch.setattr(module, "KEPT_MAX_BYTES", 16 * 1024 * 1024)
+    cold, blocks, random = ColdReads(monkeypatch), Blocks(size), Random(0)
+    loader = Loader(blocks, lambda finish: finish())
+    positions, awaited = dict.fromkeys(range(readers), 1), {}
+    while unfinished := [channel_id for channel_id, seq in positions.items() if seq <= 40]:
+        for channel_id in random.sample(unfinished, len(unfinished)):
+            try:
+                loader.block_at(channel_id, positions[channel_id], may_read_ahead=True)
+            except NotLoadedError as missing:
+                awaited[channel_id] = missing.load
+            else:
+                positions[channel_id] += 1
+                awaited.pop(channel_id, None)
+        cold.run()
+    assert blocks.read_count <= 1.2 * 40 * readers
 
 
 @pytest.mark.slow
