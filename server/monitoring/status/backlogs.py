@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import chain
 from operator import attrgetter
 from typing import Final
@@ -26,7 +26,7 @@ from server.monitoring.consumers import (
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from store.entries.operations import Limits
-from store.errors import CorruptionError, NotLoadedError
+from store.errors import CorruptionError, Load, NotLoadedError
 from store.machine.state import Channel, Group, State, Subscription
 
 from .activity import SPAN_NS
@@ -42,7 +42,7 @@ LIMIT_SHARE: Final = 0.8
 """The share of a channel limit at which the backlog of an offline durable or a work queue is reported."""
 
 LOADS_MAX: Final = 8
-"""The most background reads that one survey starts. Later surveys use the results."""
+"""The most background reads that one survey starts. `BacklogSearch.read_remaining` reads the other timestamps."""
 
 STEP_US: Final = 1.0
 FINDING_US: Final = 6.0
@@ -53,6 +53,13 @@ def work_queue_settings(limits: StoreLimits) -> list[str]:
     """Return the names of the work queue settings that are on, globally or for any channel or pattern."""
     names = ("remove_acked", "refuse_when_full", "single_active")
     return [name for name in names if any(map(attrgetter(name), (limits, *limits.channels.values())))]
+
+
+@dataclass(slots=True)
+class _Timestamp:
+    """A message's publish time, or None until it is read. Passes share it, because a read can outlast its pass."""
+
+    ns: int | None = None
 
 
 class BacklogSearch:
@@ -68,9 +75,10 @@ class BacklogSearch:
         self._source = source
         self._stuck = stuck
         self._found = found
-        self.timestamps: dict[tuple[int, int], int] = {}
+        self.timestamps: dict[tuple[int, int], _Timestamp] = {}
         """The publish times of offline durables' oldest messages, by channel ID and sequence."""
         self._known = {} if previous is None else previous.timestamps
+        self._unread: list[tuple[int, int]] = []
         self._processed: dict[int, int] = {}
         """The highest ack floor of any durable, by channel ID."""
         self._loads = 0
@@ -82,6 +90,24 @@ class BacklogSearch:
             if self._cost_us >= CHUNK_US / 2:
                 yield Fragment("", min(self._cost_us, CHUNK_US))
                 self._cost_us = 0.0
+
+    def read_remaining(self) -> Iterator[Load | None]:
+        """Read the timestamps that `run` had to skip, one per step. The caller waits for each load that is yielded."""
+        failures = 0
+        for channel_id, seq in self._unread:
+            timestamp = self.timestamps[channel_id, seq]
+            while timestamp.ns is None and failures < LOADS_MAX and (store := self._source.store()) is not None:
+                channel = store.state.channels_by_id.get(channel_id)
+                try:
+                    if channel is not None and channel.first_seq <= seq <= channel.last_seq:
+                        timestamp.ns = store.timestamp_of(channel, seq)
+                except NotLoadedError as missing:
+                    yield missing.load
+                    continue
+                except CorruptionError:
+                    failures += 1
+                yield None
+                break
 
     def _consumer_steps(self, state: State) -> Iterator[float]:
         yield from self._stuck.forget_removed(state)
@@ -174,15 +200,17 @@ class BacklogSearch:
     def _timestamp_ns(self, channel: Channel, seq: int) -> int:
         """Return the publish time of message `seq`, or that of the newest message if it cannot be read now."""
         key, store = (channel.channel_id, seq), self._source.store()
-        if key in self._known:
-            self.timestamps[key] = self._known[key]
-        elif key not in self.timestamps and store is not None and self._loads < LOADS_MAX:
-            self._cost_us += READ_US
-            try:
-                self.timestamps[key] = store.timestamp_of(channel, seq)
-            except (NotLoadedError, CorruptionError):
-                self._loads += 1
-        return self.timestamps.get(key, channel.last_timestamp_ns)
+        if (timestamp := self.timestamps.get(key)) is None:
+            timestamp = self.timestamps[key] = self._known.get(key) or _Timestamp()
+            if timestamp.ns is None and store is not None and self._loads < LOADS_MAX:
+                self._cost_us += READ_US
+                try:
+                    timestamp.ns = store.timestamp_of(channel, seq)
+                except (NotLoadedError, CorruptionError):
+                    self._loads += 1
+            if timestamp.ns is None:
+                self._unread.append(key)
+        return channel.last_timestamp_ns if timestamp.ns is None else timestamp.ns
 
 
 def _near_size(channel: Channel, limits: Limits | EffectiveLimits, count: int) -> str:

@@ -4,7 +4,7 @@ A *consumer* here is a plain subscription or a queue group. The store has only t
 if a total has grown since an earlier survey, so the first survey of a leadership only records the totals.
 """
 
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
@@ -18,6 +18,7 @@ from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from server.protocol.copy_status import CopyStatus
 from server.protocol.responses import FULL_CHANNEL
+from store.errors import Load
 from store.machine.state import Channel, Group, State, Subscription
 
 from .activities import UNCHECKED, Activities
@@ -80,6 +81,10 @@ class Survey:
             raise
         self._has_totals = True
         return self.latest
+
+    def read_timestamps(self) -> Iterator[Load | None]:
+        if self._search is not None:
+            yield from self._search.read_remaining()
 
     def release_dispatchers(self) -> Fragments:
         """Drop the meters of a leadership that has ended, which would keep its dispatchers in memory."""

@@ -1,7 +1,7 @@
 """Combines a node's own status with the reports of the other nodes into `/streaming/statusz` (O350, O352). Pure."""
 
 import re
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -16,6 +16,7 @@ from server.monitoring.source import ROLES, Internals, MonitoringSource
 from server.storage.streams.usage import describe_streams
 from server.version import VERSION
 from store.entries.operations import SetActiveMember
+from store.errors import Load
 
 from .activities import UNCHECKED, Activities, reported
 from .backlogs import work_queue_settings
@@ -51,6 +52,11 @@ class StatusView:
             yield from survey.run()
         elif self._survey is not None:
             yield from self._survey[1].release_dispatchers()
+
+    def read_timestamps(self) -> Iterator[Load | None]:
+        """Read the message timestamps that the last survey lacked. See `BacklogSearch.read_remaining`."""
+        if self._survey is not None and self._source.status().is_serving:
+            yield from self._survey[1].read_timestamps()
 
     def has_findings(self) -> bool:
         """Return whether this node serves clients, and has completed a survey in its current term."""

@@ -10,6 +10,7 @@ from server.cluster.quorum_loss import QuorumLoss
 from server.monitoring.periodic import Periodic, run_in_slices
 from server.monitoring.source import MonitoringSource
 
+from .backlogs import READ_US
 from .reports import Reports
 from .view import StatusView
 
@@ -33,10 +34,12 @@ class StatusWatch:
         self._connection: RaftConnection | None = None
         self._logged_loss: QuorumLoss | None = None
         self._surveys = Periodic("status survey", self._survey)
+        self._reads = Periodic("read of backlog ages", self._read_timestamps)
         self._reports = Periodic("status report", self._send_report)
 
     def start(self) -> None:
         self._surveys.start(INTERVAL_S)
+        self._reads.start(INTERVAL_S)
 
     def connect(self, connection: RaftConnection, secret: bytes) -> None:
         reports = self.view.reports = Reports(secret, connection.subjects.reports)
@@ -54,14 +57,27 @@ class StatusWatch:
         self._surveys.wake()
 
     async def stop(self) -> None:
-        await asyncio.gather(self._surveys.stop(), self._reports.stop())
+        await asyncio.gather(self._surveys.stop(), self._reads.stop(), self._reports.stop())
 
     async def _survey(self) -> float:
         had_findings = self.view.has_findings()
         cost_s = await run_in_slices(self.view.survey())
         if not had_findings and self.view.has_findings():
             self._reports.wake()
+            self._reads.wake()
         return max(INTERVAL_S, cost_s / SURVEY_SHARE)
+
+    async def _read_timestamps(self) -> float:
+        """Read for later surveys. This is a separate task, so that a stalled disk or database delays no survey."""
+        count = 0
+        for load in self.view.read_timestamps():
+            if load is None:
+                count += 1
+                await asyncio.sleep(0)
+            else:
+                load.when_done((done := asyncio.Event()).set)
+                await done.wait()
+        return max(INTERVAL_S, count * READ_US / 1e6 / SURVEY_SHARE)
 
     async def _send_report(self) -> float:
         connection, reports = self._connection, self.view.reports
