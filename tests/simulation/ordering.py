@@ -76,7 +76,7 @@ class Ordering:
 
     def _unfinished_before(self, sent: Sent) -> set[int]:
         """Return the earlier messages that were neither acked nor given up at the time of a delivery."""
-        earlier = range(sent.first_kept, sent.sequence)
+        earlier = range(self._world.retention.first_offered(self._recording, sent.first_kept), sent.sequence)
         return {seq for seq in earlier if self._done_ns.get(seq, sent.at_ns + 1) > sent.at_ns}
 
     def _check_sequence(self) -> Iterator[tuple[str, str]]:

@@ -10,7 +10,7 @@ from store.entries import block
 from store.machine.state import Channel, Group, Result, State
 from store.machine.state import Subscription as Record
 from store.machine.tail import Block
-from tests.support.history import Kind, Outcome
+from tests.support.history import Kind, Outcome, Recording
 
 from .client import Client, Subscription, unique_id
 from .host import EPOCH_NS, Process
@@ -65,6 +65,9 @@ class Retention:
         self._losers: set[str] = set()
         """The consumers that count messages as lost, although neither a purge nor a full channel explains that."""
         self._viewers: dict[str, set[str]] = defaultdict(set)
+        self._remembered: dict[str, set[int]] = defaultdict(set)
+        """The sequences that each channel has ever kept for a durable that may return."""
+        self._unique_ids: dict[tuple[str, int], str] = {}
 
     def _check_timestamp(self, message: MsgProto) -> None:
         previous_ns = self._timestamps.get((message.subject, message.sequence - 1))
@@ -86,6 +89,7 @@ class Retention:
                         self._world.jobs.given_up[letter.channel, letter.durable].add(letter.sequence)
                     elif one.subject in JUDGED:
                         self._world.jobs.sequences[unique_id(one.data)] = one.sequence
+                        self._unique_ids[one.subject, one.sequence] = unique_id(one.data)
         for name in JUDGED if self._world.profile.settings else ():
             if name in state.channels and name not in state.arriving and state.homes.get(name, group) == group:
                 try:
@@ -99,6 +103,7 @@ class Retention:
         # The order within an entry is unknown, so only the viewers that existed before and after it count.
         lasting, self._viewers[name] = viewers & self._viewers[name], viewers
         removed, self.first[name] = range(self.first[name], channel.first_seq), channel.first_seq
+        self._remembered[name].update(range(_first_remembered(channel), channel.last_seq + 1))
         for seq in removed:
             needs_room = self._exceeds_limits(channel, seq, ESTIMATE_BYTES)
             self._removals[name, seq] = Removal(self._world.time.now_ns, needs_room, lasting)
@@ -132,6 +137,21 @@ class Retention:
                 raise ViolationError("B470", f"{text}, before {one.name} had finished it, although there was room")
         if not profile.remove_acked or at_ns < self._timestamps[name, seq] + profile.min_age_s * 10**9:
             raise ViolationError("B472" if profile.remove_acked else "B475", f"{text}, but should stay as history")
+
+    def first_offered(self, recording: Recording, seq: int) -> int:
+        """Skip the jobs from `seq` on that only a position kept when the subscriber began (B477)."""
+        world, name = self._world, recording.channel
+        if not (self._profile.remove_acked and recording.events):
+            return seq
+        at_ns = recording.events[0].at_ns
+        while (
+            seq in self._remembered[name]
+            and seq not in recording.seen
+            and at_ns >= self._timestamps[name, seq] + self._profile.min_age_s * 10**9
+            and not world.jobs.unfinished_by(seq, world.history.publishes[self._unique_ids[name, seq]], at_ns)
+        ):
+            seq += 1
+        return seq
 
     def check_refused(self, stored: list[MsgProto]) -> None:
         """Check that no refused publish was stored (B474)."""

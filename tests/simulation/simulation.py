@@ -323,7 +323,7 @@ class Simulation:
             letters[letter.channel, letter.durable].append((letter.sequence, unique_id(message.data)))
         for recording in self.history.recordings:
             for _, channel in self.stored(recording.channel):
-                recording.first_kept = channel.first_seq
+                recording.first_kept = self.retention.first_offered(recording, channel.first_seq)
                 recording.dead_letters = letters[recording.channel, recording.name]
                 done = {one.sequence for one in recording.events if isinstance(one, Acked)} | {
                     *dict(recording.dead_letters)
