@@ -57,6 +57,11 @@ def suggestion(name: str, place: Place, *, is_flat: bool) -> str:
     return f": it belongs {places}" if key == name.lower() else f": did you mean {quote(key)} {places}?"
 
 
+def suggests(warning: str, key: str) -> bool:
+    """Return whether `warning` has a `suggestion` of `key`."""
+    return f": did you mean {quote(key)}" in warning
+
+
 def describe_place(place: Place, *, is_flat: bool) -> str:
     """Format `place` as a phrase, such as `in streaming.store_limits`."""
     path = place[1:] if is_flat else place

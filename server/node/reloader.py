@@ -8,11 +8,13 @@ Log levels, limits, certificates and the embedded NATS server's settings can be 
 import asyncio
 import logging
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from server.config.model import Evaluation, Options
+from server.config.units import quote
+from server.config.unknown_keys import suggests
 from server.errors import ConfigError, OptionError
 from server.monitoring.http.listener import MonitorCertificateError, MonitoringPort, tls_context
 from server.nats.embedded.supervisor import Supervisor
@@ -53,6 +55,7 @@ _CREDENTIALS: Final = ("user", "password", "token")
 _RELOADABLE: Final = frozenset(
     (*LOG_LEVEL_FIELDS, "limits", "console_payloads", "https_cert", "https_key", *CHILD_FIELDS)
 )
+_PROTECTING_FIELDS: Final = ("refuse_when_full", "keep_for", "dead_letters", "min_age_ns")
 _SECTIONS: Final[Mapping[str, str]] = {"client_tls": "tls", "file": "file_options", "limits": "store_limits"}
 
 
@@ -141,6 +144,7 @@ class Reloader:
             new = await asyncio.to_thread(self.read)  # it may run nats-server (O824)
             changes = plan(old, new.options)
             _refuse_empty(new.empty_file, changes)
+            _refuse_misspelled(old, changes.options, new.warnings)
             check_reload(old, changes.options, self.stream_storage)
             identity = security(changes.options) if changes.changes_child else None
             https = tls_context(changes.options.https_cert, changes.options.https_key) if old.https_port else None
@@ -204,3 +208,19 @@ def _refuse_empty(path: str, changes: ReloadPlan) -> None:
     if path and (changes.changes_limits or changes.changes_child or changes.changes_levels or changes.ignored):
         text = f"configuration file {path} is empty, keeping the current settings"
         raise OptionError(text, option="--config")
+
+
+def _refuse_misspelled(old: Options, new: Options, warnings: Sequence[str]) -> None:
+    """Raise ConfigError if a setting that protects messages is turned off while an unknown key resembles it."""
+    for name in _PROTECTING_FIELDS:
+        key = name.removesuffix("_ns")
+        if (warning := next((one for one in warnings if suggests(one, key)), None)) is None:
+            continue
+        before, after = old.limits.rules(), new.limits.rules()
+        pairs = {"store_limits": (before.global_limits, after.global_limits)}
+        for entry in sorted(old.limits.channels.keys() & new.limits.channels.keys()):
+            pairs[quote(entry)] = before.limits_of_entry(entry), after.limits_of_entry(entry)
+        for place, (current, wanted) in pairs.items():
+            if getattr(current, name) and not getattr(wanted, name):
+                text = f"keeping the current settings, because {key} would be turned off for {place}: {warning}"
+                raise OptionError(text, option="--config")
