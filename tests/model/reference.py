@@ -269,7 +269,8 @@ class Model:
     def _begin(self, place: Subscription | Group, start: str, value: int) -> None:
         asked = place.channel.start(start, value, self.now_ns)
         others = self.consumers(place.channel)
-        asked = max(asked, durables.first_visible(place.channel, others, self.rules, self.now_ns))
+        if place.durable or isinstance(place, Group):
+            asked = max(asked, durables.first_visible(place.channel, others, self.rules, self.now_ns))
         durables.begin(place, asked, others, self.rules)
 
     def _join(self, member: Subscription, start: str, value: int) -> Subscription:

@@ -141,7 +141,7 @@ class Retention:
     def first_offered(self, recording: Recording, seq: int) -> int:
         """Skip the jobs from `seq` on that only a position kept when the subscriber began (B477)."""
         world, name = self._world, recording.channel
-        if not (self._profile.remove_acked and recording.events):
+        if recording.kind is Kind.PLAIN or not (self._profile.remove_acked and recording.events):
             return seq
         at_ns = recording.events[0].at_ns
         while (

@@ -297,9 +297,14 @@ class Subscriptions:
         self.batches.add(operation, applied, wait_max_s=WAIT_MAX_S)
 
     def _visible_start(self, request: SubscriptionRequest, channel: LiveChannel, now_ns: int) -> int:
-        """Like `resolve_start`, but skip the finished jobs that are kept only for a durable that may return (B477)."""
+        """Like `resolve_start`, but a worker skips the finished jobs that are kept for another durable (B477).
+
+        A plain subscription is no worker, and can read every message that monitoring reports.
+        """
         requested = self.resolve_start(request, channel, now_ns)
-        if requested >= channel.seq or (hidden_to := self.work_queues.hidden_to(channel)) <= requested:
+        if requested >= channel.seq or not (request.durableName or request.qGroup):
+            return requested
+        if (hidden_to := self.work_queues.hidden_to(channel)) <= requested:
             return requested
         if min_age_ns := self.channels.limits_of(channel.name).min_age_ns:
             young = SubscriptionRequest(startPosition=stan_pb2.TimeDeltaStart, startTimeDelta=min_age_ns - 1)

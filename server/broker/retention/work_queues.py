@@ -10,7 +10,7 @@ A *service* is a durable's name, whatever its client ID. With `keep_for`, only t
    that has stopped being a service keeps the jobs that it had by then.
 4. A deleted durable that was listed or had unfinished jobs leaves its position, which takes the place of its namesakes
    in rule 2 if it returns. The position delays `remove_acked` for an hour, but never a publish. Other new
-   subscriptions start as if that removal had happened.
+   durables and queue groups start as if that removal had happened.
 
 The mark is brought up to date before each change of the durables or of `keep_for`, and precedes it in the log.
 """

@@ -253,8 +253,8 @@ def test_a_renamed_service_gets_the_flag_on_the_jobs_of_its_former_name(is_remov
 
 
 @pytest.mark.parametrize("start", [pb.First, pb.LastReceived])
-@pytest.mark.parametrize("options", [{}, {"durable": "other"}, {"durable": ""}, {"durable": "", "group": "g"}])
-def test_a_position_keeps_finished_jobs_for_no_other_subscriber(start, options):
+@pytest.mark.parametrize("options", [{}, {"durable": "other"}, {"durable": "", "group": "g"}])
+def test_a_position_keeps_finished_jobs_for_no_other_worker(start, options):
     """B477."""
     with leading(limits=limits()) as leader:
         billing, *_ = share(leader)
@@ -273,10 +273,10 @@ def test_a_position_hides_neither_unfinished_jobs_nor_those_within_min_age():
         mail.publish("foo", 2)
         mail.ack(durable, 4)
         early = leader.client("early")
-        assert receives(leader, early, durable="", start=pb.First) == [4, 5]
+        assert receives(leader, early, durable="", group="g", start=pb.First) == [4, 5]
         early.close()
         wait(leader, 100)
-        assert receives(leader, leader.client("late"), durable="", start=pb.First) == [5]
+        assert receives(leader, leader.client("late"), durable="", group="g", start=pb.First) == [5]
 
 
 def test_finished_jobs_stay_hidden_between_the_end_of_the_hour_and_their_removal():
@@ -287,3 +287,11 @@ def test_finished_jobs_stay_hidden_between_the_end_of_the_hour_and_their_removal
         wait(leader)
         leader.wall_offset_ns += POSITION_HOLD_S * 10**9
         assert receives(leader, leader.client("next"), start=pb.First) == []
+
+
+def test_a_plain_subscription_reads_the_jobs_of_a_position():
+    """B477."""
+    with leading(limits=limits()) as leader:
+        share(leader)[0].end("unsub", "foo", "billing")
+        wait(leader)
+        assert receives(leader, leader.client("viewer"), durable="", start=pb.First) == [2, 3]
