@@ -10,7 +10,7 @@ from store.entries import block
 from store.machine.state import Channel, Group, Result, State
 from store.machine.state import Subscription as Record
 from store.machine.tail import Block
-from tests.support.history import Kind, Outcome, Recording
+from tests.support.history import Kind, Opened, Outcome, Received, Recording
 
 from .client import Client, Subscription, unique_id
 from .host import EPOCH_NS, Process
@@ -141,9 +141,9 @@ class Retention:
     def first_offered(self, recording: Recording, seq: int) -> int:
         """Skip the jobs from `seq` on that only a position kept when the subscriber began (B477)."""
         world, name = self._world, recording.channel
-        if recording.kind is Kind.PLAIN or not (self._profile.remove_acked and recording.events):
+        at_ns = next((one.at_ns for one in recording.events if isinstance(one, Opened | Received)), None)
+        if at_ns is None or recording.kind is Kind.PLAIN or not self._profile.remove_acked:
             return seq
-        at_ns = recording.events[0].at_ns
         while (
             seq in self._remembered[name]
             and seq not in recording.seen
