@@ -42,7 +42,6 @@ QUICK_GROUPS: Final = {
     "broker": ("tests/unit/server/broker",),
     "raft": ("tests/unit/raft",),
     "store": ("tests/unit/store",),
-    "node": ("tests/unit/server/node", "tests/unit/server/cluster", "tests/unit/server/protocol"),
     "architecture and releases": ("tests/architecture", "tests/releases"),
 }
 """The directories of the quick tier, by step. The step `units` runs the quick tests that no other step runs.
