@@ -120,8 +120,9 @@ def subscribe(queue, name, client, start_after, closed):
 
 
 def hidden_to(queue):
-    """The jobs that only positions keep are as good as removed for everyone else."""
-    return first_needed(queue) - 1 if first_kept(queue) < first_needed(queue) else 0
+    """The jobs that only positions keep are as good as removed for everyone else, even after their hour."""
+    finished_to = first_needed(queue) - 1
+    return finished_to if any(one.floor < finished_to for one in queue.positions) else 0
 
 
 def own_floors(queue, name, client):
