@@ -313,7 +313,9 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
     if weather == "calm":
         return profile
     if weather == "planned":
-        return replace(profile, faults=("planned_change",), fault_interval_s=0.5)
+        # With a shorter log, a healthy follower can need a copy just as the leader stops, which suspends the quorum.
+        trailing = max(profile.trailing_entries, 30)
+        return replace(profile, faults=("planned_change",), fault_interval_s=0.5, trailing_entries=trailing)
     if weather == "harmless":
         return replace(profile, faults=HARMLESS, fault_interval_s=0.3)
     further = ("reverted_disk",) * (seed % 2) + ("crash_in_copy",) * 2 * (seed % 3 > 0)
