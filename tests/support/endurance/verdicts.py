@@ -19,7 +19,7 @@ FATAL_LINE: Final = re.compile(rf"Traceback|\[FTL\]|^panic: |{STUCK_TEXT}")
 EXPECTED_PROBLEM: Final = ("channel_full", "bulk")
 """The saturating publisher may fill its channel, and `status` rightly remembers that after the recovery."""
 
-TOLERANCES: Final = {"memory MiB": 12, "NATS memory MiB": 24, "descriptors": 1, "NATS descriptors": 5, "disk MiB": 32}
+TOLERANCES: Final = {"memory MiB": 12, "NATS memory MiB": 24, "descriptors": 1, "NATS descriptors": 5, "disk MiB": 24}
 """The rise from one quarter of a run to the next that is still noise.
 
 A journal segment has 24 MiB, and up to ten clients move between the NATS servers.
