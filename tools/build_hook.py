@@ -1,6 +1,5 @@
 """A hatchling build hook that compiles the C modules, records the Git commit and adds the spare NATS library."""
 
-import base64
 import hashlib
 import importlib.metadata
 import runpy
@@ -10,19 +9,24 @@ from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
+SPARE_PACKAGE = "nats_streaming_spare"
 LIBRARY = "asyncio-nats-client"
+LIBRARY_DIGEST = "a228d8d2e8f65c3574b2f262f726637aae7da3db867667153582150b14f9c376"
+"""The result of `find nats -name '*.py' | LC_ALL=C sort | xargs sha256sum | sha256sum` in the pinned release."""
 
 
 def spare_library() -> dict[str, str]:
-    """Map the library's modules and licence to their paths in the wheel. server/nats/library.py explains the copy."""
-    files = {}
-    for file in importlib.metadata.files(LIBRARY) or ():
-        if file.suffix == ".py" or file.name == "LICENSE":
-            digest = base64.urlsafe_b64encode(hashlib.new(file.hash.mode, file.read_binary()).digest())
-            if digest.decode().rstrip("=") != file.hash.value:
-                raise RuntimeError(f"{file} of {LIBRARY} was overwritten: reinstall it, or build with isolation")
-            files[str(file.locate())] = f"nats_streaming_spare/{file if file.suffix else file.name}"
-    return files
+    """Map the library's modules to their paths in the wheel. server/nats/library.py explains the copy.
+
+    The modules are compared with a pinned digest, because Debian 12's pip installs the library with `setup.py install`,
+    which records no hashes.
+    """
+    files = importlib.metadata.files(LIBRARY) or ()
+    modules = sorted((file for file in files if file.parts[0] == "nats" and file.suffix == ".py"), key=str)
+    listing = "".join(f"{hashlib.sha256(file.read_binary()).hexdigest()}  {file}\n" for file in modules)
+    if hashlib.sha256(listing.encode()).hexdigest() != LIBRARY_DIGEST:
+        raise RuntimeError(f"{LIBRARY} was overwritten or is another version: reinstall it, or build with isolation")
+    return {str(file.locate()): f"{SPARE_PACKAGE}/{file}" for file in modules}
 
 
 class BuildHook(BuildHookInterface):
@@ -40,6 +44,7 @@ class BuildHook(BuildHookInterface):
         build_data["force_include"].update({str(scratch / name): name for name in names})
         if self.target_name == "wheel":
             build_data["force_include"].update(spare_library())
+            build_data["force_include"][self._write_spare_licence(scratch)] = f"{SPARE_PACKAGE}/LICENSE"
         if self.target_name == "wheel" and not is_editable:  # for `stan-admin manual`
             build_data["force_include"][str(Path(self.root, "docs", "operate"))] = "server/admin/pages"
 
@@ -57,6 +62,12 @@ class BuildHook(BuildHookInterface):
         (scratch / "server").mkdir()
         (scratch / name).write_text(f"{commit}\n")
         return [name]
+
+    def _write_spare_licence(self, scratch: Path) -> str:
+        """Write the library's licence, which `setup.py install` omits. It is ours without the empty first line."""
+        licence = scratch / "LICENSE"
+        licence.write_text(Path(self.root, "LICENSE").read_text(encoding="utf-8").removeprefix("\n"), encoding="utf-8")
+        return str(licence)
 
     def _compile(self, scratch: Path, *, is_in_place: bool) -> list[str]:
         """Compile all modules or none, and return the files in `scratch` that belong in the wheel."""

@@ -1,7 +1,9 @@
 """Generated files, lock files and shipped packages are consistent with their sources."""
 
+import importlib.metadata
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -129,6 +131,29 @@ def test_wheel_contains_exactly_the_expected_files(wheel: Path) -> None:
     spare = {name for name in names if name.startswith(f"{SPARE_PACKAGE}/")}
     assert spare >= {f"{SPARE_PACKAGE}/LICENSE", f"{SPARE_PACKAGE}/nats/aio/client.py"}
     assert names - spare == expected | {"nats_streaming_commands.py"}
+
+
+@pytest.mark.slow
+def test_wheel_has_the_modules_and_the_licence_of_the_installed_nats_library(wheel: Path) -> None:
+    installed = importlib.metadata.files("asyncio-nats-client")
+    (licence,) = (file for file in installed if file.name == "LICENSE")
+    with zipfile.ZipFile(wheel) as archive:
+        prefix = f"{SPARE_PACKAGE}/"
+        spare = {
+            name.removeprefix(prefix): archive.read(name) for name in archive.namelist() if name.startswith(prefix)
+        }
+    assert spare.pop("LICENSE") == licence.read_binary()
+    assert spare == {str(file): file.read_binary() for file in installed if file.suffix == ".py"}
+
+
+@pytest.mark.slow
+def test_build_refuses_an_overwritten_nats_library(tmp_path: Path) -> None:
+    installed = importlib.metadata.files("asyncio-nats-client")
+    for name in {file.parts[0] for file in installed}:
+        shutil.copytree(installed[0].dist.locate_file(name), tmp_path / name)
+    (tmp_path / "nats/aio/client.py").write_text("# nats-py")
+    with pytest.raises(AssertionError, match="asyncio-nats-client was overwritten"):
+        run("-m", "hatchling", "build", "-t", "wheel", "-d", str(tmp_path), CC="false", PYTHONPATH=str(tmp_path))
 
 
 @pytest.mark.slow

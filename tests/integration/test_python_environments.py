@@ -1,7 +1,8 @@
-"""The server and the Python client work when pip installs both into an application's virtual environment."""
+"""The server works when pip installs it into a virtual environment, alone or with the Python client."""
 
 import importlib.metadata
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -12,11 +13,13 @@ from pathlib import Path
 import pytest
 
 from tests.support.client_builds import BUILD_TIMEOUT_S, NATS_LIBRARY, STAN_CLIENT
+from tests.support.installations import installed_environment
 from tests.support.pages import page
 from tests.support.security_policy import OLDER_PACKAGES, commands
 from tests.support.server_process import REPOSITORY, ServerProcess
 
 SERVER, CLIENT = "nats-streaming-server", "stan-client"
+SYSTEM_PYTHON = "/usr/bin/python3"
 
 PUBLISH = """
 import asyncio, sys, stan
@@ -80,6 +83,24 @@ def wheels(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def environment(tmp_path: Path, wheels: Path) -> Environment:
     return Environment(tmp_path / "venv", wheels)
+
+
+def has_system_python() -> bool:
+    program = "import ensurepip, sys; sys.exit(sys.version_info < (3, 11))"
+    return Path(SYSTEM_PYTHON).exists() and subprocess.call([SYSTEM_PYTHON, "-c", program]) == 0
+
+
+@pytest.mark.skipif(not has_system_python(), reason="the system has no Python 3.11 with python3-venv")
+def test_recipe_of_the_systemd_unit_works_with_the_pip_of_the_system(tmp_path: Path) -> None:
+    """Debian 12's pip installs source archives with `setup.py install`, unless it has cached a wheel of them."""
+    unit = (REPOSITORY / "deploy/systemd" / f"{SERVER}.service").read_text()
+    recipe = "\n".join(re.findall(r"(?m)^#   (.*/opt/.*)", unit)).replace("/opt/", f"{tmp_path}/")
+    variables = installed_environment() | {"PATH": os.defpath, "PIP_NO_CACHE_DIR": "1", "CC": "false"}
+    variables["PIP_COMPILE"] = "0"  # saves time
+    subprocess.run(["sh", "-ec", recipe], cwd=REPOSITORY, env=variables, timeout=BUILD_TIMEOUT_S, check=True)
+    scripts = tmp_path / SERVER / "bin"
+    with ServerProcess(command=[str(scripts / SERVER)], environment=variables) as server:
+        assert subprocess.call([scripts / "stan-pub", "-s", server.url, "orders", "tea"], env=variables) == 0
 
 
 def test_server_and_client_work_if_the_client_is_installed_last(environment: Environment) -> None:
