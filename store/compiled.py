@@ -1,7 +1,8 @@
 """Decides whether this process runs the compiled inner loops or their Python implementations.
 
 Each C file `_<name>.c` has a Python module `<name>.py` beside it with the same functions, which is its reference and
-its fallback. The build compiles either all C files or none, so it is enough to try importing one.
+its fallback. Only `_crash.c` has none, because Python cannot do its work. The build compiles either all C files or
+none, so it is enough to try importing one.
 """
 
 import os

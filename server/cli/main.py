@@ -9,6 +9,7 @@ Only the command line parser is imported up front. The other imports take about 
 help, version or opening the client port (see `head_start`). Ctrl-C during those imports exits cleanly.
 """
 
+import faulthandler
 import gc
 import os
 import sys
@@ -19,7 +20,7 @@ from server.config.option_table import HELP_TARGET, HELP_TLS_TARGET, SIGNAL_TARG
 from server.config.pasted_text import DASHES, describe_character
 from server.config.units import quote
 from server.errors import ChildError
-from server.runtime.standard_streams import prepare_streams
+from server.runtime.standard_streams import STDERR, prepare_streams
 from stan_common.memory_budget import LIMIT_BYTES, LIMIT_MIN_BYTES, LIMIT_VARIABLE, MIB, parse_limit
 
 from .flag_table import BY_NAME, FLAGS, SECRET_TARGETS, is_enabled
@@ -30,6 +31,7 @@ from .usage import tls_text, usage_text, version_line
 
 def main(argv: Sequence[str] | None = None) -> int:
     prepare_streams()
+    faulthandler.enable(STDERR, all_threads=False)  # until the log is set up
     try:
         return _run(sys.argv[1:] if argv is None else argv)
     except KeyboardInterrupt:

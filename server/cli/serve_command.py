@@ -13,8 +13,10 @@ from server.errors import ConfigError, os_reason
 from server.node.component_options import log_options
 from server.node.shutdown import log_fatal
 from server.runtime.logs import output
+from server.runtime.logs.crash import report_crashes
 from server.runtime.logs.syslog import LogTargetError
 from server.runtime.pid_file import PidFile
+from server.runtime.standard_streams import STDERR
 
 from .evaluate import evaluate
 from .flag_table import is_enabled
@@ -58,8 +60,12 @@ def _serve(evaluation: Evaluation, read_again: Callable[[], Evaluation], head: H
         return EXIT_FAILED
     for warning in evaluation.warnings:
         logger.warning("%s", warning)
-    with pid_file:
-        return _run(options, read_again, pid_file, head)
+    report_crashes(output.descriptor())
+    try:
+        with pid_file:
+            return _run(options, read_again, pid_file, head)
+    finally:
+        report_crashes(STDERR)  # the log is closed when the interpreter exits
 
 
 def _run(options: Options, read_again: Callable[[], Evaluation], pid_file: PidFile, head: HeadStart) -> int:

@@ -6,7 +6,7 @@ import sys
 from typing import Final, TextIO
 
 _STDOUT: Final = 1
-_STDERR: Final = 2
+STDERR: Final = 2
 
 
 def prepare_streams() -> None:
@@ -16,11 +16,11 @@ def prepare_streams() -> None:
     is opened would get its descriptor. That could be the store, which would then receive what libraries write to
     stderr.
     """
-    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= _STDERR:
+    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= STDERR:
         os.set_inheritable(descriptor, True)
     os.close(descriptor)
     sys.stdout = _buffered(sys.stdout, _STDOUT)
-    sys.stderr = _buffered(sys.stderr, _STDERR)
+    sys.stderr = _buffered(sys.stderr, STDERR)
 
 
 def _buffered(stream: TextIO | None, descriptor: int) -> TextIO:

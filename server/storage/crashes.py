@@ -6,7 +6,6 @@ because damaged messages cause no such failure, and a running node can repair th
 """
 
 import errno
-import faulthandler
 import logging
 import struct
 from collections.abc import Iterator
@@ -17,6 +16,8 @@ from typing import Final
 import lmdb
 
 from server.config.model import Options
+from server.runtime.logs import output
+from server.runtime.logs.crash import report_crashes
 from server.storage.damage_advice import REPAIR_ADVICE
 from store.errors import CorruptionError, LockLostError, WriteError
 from store.files.directory import STORE_DIRECTORY, own_directory
@@ -26,7 +27,8 @@ from store.lmdb.environment import DATA_FILE
 logger = logging.getLogger(__name__)
 
 CRASH_FILE: Final = "crash.txt"
-ABORT_REPORT: Final = "Fatal Python error: Aborted"
+SIGNAL_REPORT: Final = "Fatal Python error"
+ABORT_REPORT: Final = f"{SIGNAL_REPORT}: Aborted"
 UNCHECKED: Final = "the previous run has failed, and the store was not checked\n"
 """The content of the crash file during such a run. A further report is appended to it."""
 
@@ -40,6 +42,8 @@ def check_earlier_run(directory: Path, *, is_clustered: bool) -> bool:
     crash_file = directory / CRASH_FILE
     content = crash_file.read_text(errors="replace") if crash_file.exists() else ""
     report = content.removeprefix(UNCHECKED)
+    if SIGNAL_REPORT in report:
+        logger.warning("the last run crashed: %s", report.strip())
     is_excused = report == content and (report.startswith(ABORT_REPORT) or not is_clustered)
     if report and not is_excused:
         logger.warning("verifying the store, because the last run ended with: %s", report.splitlines()[0])
@@ -85,14 +89,14 @@ def _crash_file(options: Options) -> Path | None:
 
 @contextmanager
 def recording_crashes(options: Options) -> Iterator[None]:
-    """Have a signal such as SIGSEGV or SIGBUS write a report to the crash file."""
+    """Have a signal such as SIGSEGV or SIGBUS write its report to the crash file too."""
     with ExitStack() as stack:
         with suppress(OSError):  # a node must be able to start on a full disk
             crash_file = _crash_file(options)
             if crash_file is not None:
                 crash_file.touch(0o600)
-                faulthandler.enable(stack.enter_context(crash_file.open("a")), all_threads=False)
-                stack.callback(faulthandler.disable)
+                report_crashes(output.descriptor(), stack.enter_context(crash_file.open("a+")).fileno())
+                stack.callback(report_crashes, output.descriptor())
         yield
 
 

@@ -23,6 +23,7 @@ from server.runtime.logs.syslog import (
     local,
     parse_remote,
 )
+from server.runtime.standard_streams import STDERR
 
 TRACE: Final = 5
 """The log level for per-message lines, below DEBUG. For speed, check that it is enabled per batch, not per message."""
@@ -211,6 +212,11 @@ def tear_down() -> None:
     for handler in _installed():
         logging.getLogger().removeHandler(handler)
         handler.close()
+
+
+def descriptor() -> int:
+    """Return the descriptor for text that cannot pass through the logger. Syslog takes none, so it is then stderr."""
+    return next((handler.fileno() for handler in _installed() if isinstance(handler, LogFile | PipeHandler)), STDERR)
 
 
 def reopen() -> None:

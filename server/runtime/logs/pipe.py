@@ -23,6 +23,9 @@ class PipeHandler(QueuedHandler):
         self._can_poll = not (is_file or os.isatty(descriptor) or sys.platform == "win32")
         super().__init__(DISK if is_file else "reader")
 
+    def fileno(self) -> int:
+        return self._descriptor
+
     def _write_at_once(self, line: bytes) -> bytes:
         with suppress(OSError):  # the writer thread handles it
             while line and self._can_poll and _is_writable(self._descriptor):

@@ -46,13 +46,17 @@ class LogFile(QueuedHandler):
         descriptor = _open(path)
         super().__init__(DISK)
         self.path = path
-        self._descriptor = -1
+        self._descriptor = descriptor
         self._size_limit_bytes = size_limit_bytes
         self._files_max = files_max
         self._now_ns = now_ns
         self._lost_count = 0
         self._is_torn = False
-        self._use(descriptor)
+        self._begin_file()
+
+    def fileno(self) -> int:
+        """Return the descriptor of the current file. Its number stays the same when the file is rotated or reopened."""
+        return self._descriptor
 
     def reopen(self) -> None:
         """Switch to the file that `path` refers to, after the queued lines, and log the result."""
@@ -83,18 +87,19 @@ class LogFile(QueuedHandler):
     def _close_destination(self) -> None:
         os.close(self._descriptor)
 
-    def _use(self, descriptor: int) -> None:
-        status = os.fstat(descriptor)
-        self._descriptor = descriptor
+    def _begin_file(self) -> None:
+        status = os.fstat(self._descriptor)
         self._size_bytes = status.st_size
         # Pipes and devices are not renamed.
         self._rotate_at_bytes = self._size_limit_bytes if stat.S_ISREG(status.st_mode) else 0
         self._is_torn = False
 
     def _switch_to(self, descriptor: int) -> None:
-        old = self._descriptor
-        self._use(descriptor)
-        os.close(old)
+        try:
+            os.dup2(descriptor, self._descriptor, inheritable=False)
+        finally:
+            os.close(descriptor)
+        self._begin_file()
 
     def _append(self, line: bytes) -> None:
         """Append `line`, or raise OSError. After a partial write, the next line starts with a newline."""
