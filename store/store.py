@@ -42,7 +42,6 @@ from store.lmdb.backend import BAD_PAGE_ERRORS, LmdbBackend
 from store.lmdb.compaction import STEP_BYTES
 from store.lmdb.completion import PreparedRecords, open_beside
 from store.lmdb.environment import Environment, StoreIdentity, open_environment
-from store.lmdb.file_reader import FileReader
 from store.lmdb.scrub import ScrubPosition, Step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME
 from store.lmdb.supply import Supply
@@ -269,7 +268,7 @@ class Store(Reads, Sizes):
         reader = self._slow_reader
         sizes = None
         if self._reads_in_background and isinstance(self._backend, LmdbBackend):
-            reader = sizes = FileReader(self._backend)
+            reader = sizes = self._backend
         self._read_through(reader, sizes, self._callbacks.post)
 
     # ---- scrubbing and repair

@@ -1,4 +1,4 @@
-"""The store's LMDB backend. `store.persistence.backend.Backend` documents the methods."""
+"""The store's LMDB backend. The protocols `Backend`, `SlowReader` and `SizeReader` document the methods."""
 
 import logging
 import threading
@@ -19,12 +19,12 @@ from store.lmdb.compaction import Compaction, close_gradually
 from store.lmdb.completion import PreparedRecords
 from store.lmdb.environment import Environment
 from store.lmdb.load import load
-from store.lmdb.reader import LmdbReader
+from store.lmdb.reader import CommitReader
 from store.lmdb.scrub import ScrubPosition, Step, scrub_step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironment, copy_environment, prepare_copy
 from store.lmdb.supply import Supply
 from store.lmdb.transaction import Notes, Patch, write, write_patch
-from store.lmdb.view import View
+from store.machine.needs import Need
 from store.machine.state import State
 from store.persistence.backend import Prepared, Transaction
 
@@ -57,12 +57,14 @@ class LmdbBackend:
 
     message_max_bytes = cluster_record_max_bytes = (1 << 32) - 1  # LMDB's limit on the size of a value
     write_error = ""  # writes are never retried, because a failed disk write stops the process
+    threads = 4
+    read_ahead_bytes = READ_AHEAD_BYTES
 
     def __init__(
         self, environment: Environment, store_directory: Path | None, archiver: "Archiver | None" = None
     ) -> None:
         self._environment = environment
-        self.view = View(environment)
+        self.view = CommitReader(environment)
         """The newest commit. The writer thread replaces it, as that would block the event loop on a frozen volume."""
         self._notes = Notes()
         self._store_directory = store_directory
@@ -74,7 +76,7 @@ class LmdbBackend:
         self._compaction: Compaction | None = None
         self._has_failed = self._is_withheld = False
         self._peak_bytes = environment.usage(self.view.transaction).file_bytes
-        self._compacted_view: View | None = None
+        self._compacted_view: CommitReader | None = None
         self._patches: list[Patch] = []
         self._has_bad_page = False
         self._at_path: SharedEnvironment | None = self._shared
@@ -96,7 +98,7 @@ class LmdbBackend:
             )
 
     @contextmanager
-    def reading(self) -> Iterator[View]:
+    def reading(self) -> Iterator[CommitReader]:
         """Yield the newest commit and keep its file open, on any thread. Raises StoreError if the backend is closed."""
         with ExitStack() as stack:
             with self._switching:
@@ -117,7 +119,25 @@ class LmdbBackend:
 
     def next_block(self, channel_id: int, seq: int) -> int:
         with self.reading() as view:
-            return LmdbReader(view.environment).next_block(channel_id, seq)
+            return view.next_block(channel_id, seq)
+
+    def cached_block(self, channel_id: int, seq: int) -> tuple[int, bytes] | None:
+        return self.view.intact_block(channel_id, seq, may_wait=False)
+
+    def cached_lengths(self, channel_id: int, need: Need) -> Sequence[int]:
+        return self.view.intact_lengths(channel_id, need, may_wait=False)
+
+    def lengths(self, channel_id: int, need: Need) -> Sequence[int]:
+        with self.reading() as view:
+            return view.lengths(channel_id, need)
+
+    def blocks_from(self, channel_id: int, seq: int, max_bytes: int) -> list[tuple[int, bytes]]:
+        with self.reading() as view:
+            return view.blocks_from(channel_id, seq, max_bytes)
+
+    def first_at_or_after(self, channel_id: int, seqs: range, time_ns: int) -> tuple[int, bool]:
+        with self.reading() as view:
+            return view.first_at_or_after(channel_id, seqs, time_ns)
 
     @property
     def has_background_work(self) -> bool:
@@ -147,7 +167,7 @@ class LmdbBackend:
                 replace_file()
             message_keys = self._write(environment, batch)
             patched = [write_patch(environment, patch) for patch in patches]
-            self.view = View(environment)
+            self.view = CommitReader(environment)
             for patch, keys in zip(patches, patched, strict=True):
                 message_keys += keys
                 patch.done(bool(keys))
@@ -157,7 +177,7 @@ class LmdbBackend:
                 compaction.has_bad_page = self._has_bad_page
                 compaction.step(batch, message_keys)
                 if compaction.result is not None:
-                    self._compacted_view = View(compaction.result)
+                    self._compacted_view = CommitReader(compaction.result)
 
         return Transaction(index, batch.block_bytes, commit)
 
@@ -333,7 +353,7 @@ class LmdbBackend:
             prepared.write(self._environment)
         except StoreError as error:
             raise WriteError(self.place, error) from error
-        self.view = View(self._environment)
+        self.view = CommitReader(self._environment)
         self._notes = Notes()
         self._resume_deleting(prepared.state)
 

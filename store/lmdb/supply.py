@@ -13,10 +13,9 @@ from store.lmdb import layout, records
 from store.lmdb.environment import translate_errors
 from store.lmdb.load import StoredRecords, Tables
 from store.lmdb.pages import Node
-from store.lmdb.reader import LmdbReader
+from store.lmdb.reader import CommitReader
 from store.lmdb.snapshot import SharedEnvironment
 from store.lmdb.tree import IRREGULAR, Tree
-from store.lmdb.view import View
 from store.machine.copying import Kind, Part, Want
 
 T = TypeVar("T")
@@ -38,7 +37,7 @@ class Supply:
         self.damaged: dict[int, int] = {}
         """A sequence that could not be read, by channel ID."""
         self._shared = shared
-        self._view: View | None = None
+        self._view: CommitReader | None = None
 
     def close(self) -> None:
         """End the read transaction, which writes to the lock file."""
@@ -47,9 +46,9 @@ class Supply:
             self._view = None
 
     @contextmanager
-    def _reading(self) -> Iterator[View]:
+    def _reading(self) -> Iterator[CommitReader]:
         with self._shared.in_use() as environment, translate_errors(environment.data_path):
-            self._view = self._view or View(environment)
+            self._view = self._view or CommitReader(environment)
             yield self._view
 
     def catalog(self) -> Tables:
@@ -82,7 +81,7 @@ class Supply:
                 return
             yield batch
 
-    def _parts(self, view: View, wants: list[Want], batch_bytes: int) -> Iterator[Found]:
+    def _parts(self, view: CommitReader, wants: list[Want], batch_bytes: int) -> Iterator[Found]:
         """Yield the parts roughly in the order of the file, where the blocks of different channels alternate."""
         first_seqs = [_first_seq(view, want) for want in wants]
 
@@ -91,7 +90,7 @@ class Supply:
             wants[number] = wants[number].after(part.length)
             return number, part
 
-        tree, streams = Tree(view.environment, view.transaction), []
+        tree, streams = view.messages, []
         for number, first_seq in enumerate(first_seqs):
             if not wants[number].is_backward:
                 if wants[number].seqs.start < first_seq:
@@ -112,12 +111,12 @@ class Supply:
             while wants[number].seqs:
                 yield take(number)
 
-    def _next_part(self, view: View, want: Want, first_seq: int, known: tuple[int, bytes] | None) -> Part:
+    def _next_part(self, view: CommitReader, want: Want, first_seq: int, known: tuple[int, bytes] | None) -> Part:
         seqs, (seq,) = want.seqs, want.nearest(1)
         if seq < first_seq:
             return Part(Kind.REMOVED, min(first_seq, seqs.stop) - seqs.start)
         try:
-            block_seq, data = known or _block_at(view, want.channel_id, seq)
+            block_seq, data = known or view.block_at(want.channel_id, seq, is_only_user=True)
         except DamagedBlockError as error:
             self.damaged[want.channel_id] = seq
             return Part(Kind.DAMAGED, min(error.next_seq if error.next_seq > seq else seqs.stop, seqs.stop) - seq)
@@ -153,14 +152,7 @@ def _is_supplied(key: bytes, record: bytes, place: str) -> bool:
     return True
 
 
-def _block_at(view: View, channel_id: int, seq: int) -> tuple[int, bytes]:
-    with suppress(DamagedBlockError):
-        found = view.intact_block(channel_id, seq, may_wait=True)
-        return found or LmdbReader(view.environment, view.transaction).block_at(channel_id, seq)
-    return LmdbReader(view.environment).block_at(channel_id, seq)  # a damaged page fails a transaction's later reads
-
-
-def _first_seq(view: View, want: Want) -> int:
+def _first_seq(view: CommitReader, want: Want) -> int:
     """Return the sequence below which the wanted messages have been removed."""
     key = layout.ID_KEY.pack(want.channel_id)
     record = view.transaction.get(key, db=view.environment.databases[layout.CHANNELS])

@@ -42,7 +42,7 @@ ReceiveBlocks = Callable[[list[tuple[int, bytes]] | Exception], None]
 
 
 class SlowReader(Protocol):
-    """The queries that a `Loader` runs on its threads, which `FileReader` and `TableReader` implement.
+    """The queries that a `Loader` runs on its threads, which `LmdbBackend` and `TableReader` implement.
 
     They raise CorruptionError. Limits may remove old messages while they run.
     """

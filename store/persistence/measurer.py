@@ -27,7 +27,7 @@ CACHED_READS_MAX: Final = 2
 
 
 class SizeReader(Protocol):
-    """Reads the sizes of consecutive messages from the start of `need`. `FileReader` implements it."""
+    """Reads the sizes of consecutive messages from the start of `need`. `LmdbBackend` implements it."""
 
     def cached_lengths(self, channel_id: int, need: Need) -> Sequence[int]:
         """Return some that can be read without waiting for the disk, possibly none."""

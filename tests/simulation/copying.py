@@ -18,7 +18,7 @@ from raft.engine import Role
 from raft.journal.log import LogEntry
 from store.entries import block
 from store.errors import DamagedBlockError
-from store.lmdb.reader import LmdbReader
+from store.lmdb.reader import CommitReader
 from store.store import Store
 
 from .host import Host, Process
@@ -106,7 +106,7 @@ class CopyChecks:
 
     def _check_messages(self, process: Process, store: Store, ranges: Ranges) -> None:
         self._replay_log(process)
-        reader = LmdbReader(store._backend.view.environment)
+        reader = CommitReader(store._backend.view.environment)
         for channel_id, (first_seq, last_seq) in ranges.items():
             for seq, message in _stored(reader, channel_id, first_seq, last_seq):
                 if message is None and channel_id in self.rotted:
@@ -130,7 +130,7 @@ class CopyChecks:
                     self.committed[channel_id].update(enumerate(block.split(bytes(data)), first_seq))
 
 
-def _stored(reader: LmdbReader, channel_id: int, seq: int, last_seq: int) -> Iterator[tuple[int, bytes | None]]:
+def _stored(reader: CommitReader, channel_id: int, seq: int, last_seq: int) -> Iterator[tuple[int, bytes | None]]:
     """Yield each sequence from `seq` to `last_seq` with its message, or with None if that is unreadable."""
     while seq <= last_seq:
         try:

@@ -16,7 +16,7 @@ from store.errors import CorruptionError, StoreError
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.completion import PreparedRecords
 from store.lmdb.environment import StoreIdentity, open_environment
-from store.lmdb.reader import LmdbReader
+from store.lmdb.reader import CommitReader
 from store.machine.state import Channel, Result, State
 from store.persistence.backend import Transaction
 from store.persistence.loader import SlowReader
@@ -77,7 +77,7 @@ class DirectReads(Reads):
     def __init__(self, store: Store) -> None:
         self.state = store.state
         self.on_damage = lambda: None
-        self._backend = LmdbReader(store._backend.view.environment)
+        self._backend = CommitReader(store._backend.view.environment)
         self._read_through(None, None, lambda _call: None)
 
 

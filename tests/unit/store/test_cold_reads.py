@@ -143,7 +143,7 @@ def search(pair, text, first=1, meanwhile=lambda: None):
 
 def test_payload_search_reads_each_block_once_and_caches_none(pair, monkeypatch):
     """O993."""
-    monkeypatch.setattr("store.lmdb.file_reader.FileReader.read_ahead_bytes", 15_000)
+    monkeypatch.setattr("store.lmdb.backend.LmdbBackend.read_ahead_bytes", 15_000)
     assert search(pair, bytes([77]) * 9) == [(1, 121, messages(77, 1, size=1007), False)]
     assert pair.cold.read_bytes < 1.2 * pair.expected.total_bytes
     assert not any((pair.store._loader._kept, pair.store._reading._cache, pair.store._reading.has_missed))
@@ -170,7 +170,7 @@ def test_payload_search_skips_lost_messages_and_deleted_rows_but_not_an_outage(p
     pair.publish(1, 9)
     assert search(pair, b"none") == [(1, 121, [], False), (122, 123, [], False)]
     read = Mock(side_effect=GapError(range(50, 123), START_NS))
-    monkeypatch.setattr("store.lmdb.file_reader.FileReader.blocks_from", read)
+    monkeypatch.setattr("store.lmdb.backend.LmdbBackend.blocks_from", read)
     assert search(pair, b"none", 50) == [(123, 123, [], False)]
     read.side_effect = UnreadableError("channel 1", "timeout")
     with pytest.raises(UnreadableError):
@@ -254,7 +254,10 @@ def test_removal_reads_only_first_pages(tmp_path, monkeypatch, operation, is_enc
     pair = ColdPair(tmp_path, monkeypatch, is_encrypted=is_encrypted)
     for _ in range(30):
         pair.publish(10, 6000)
-    with patch("store.lmdb.view.LmdbReader") as reader, patch.object(deletion, "delete_below") as cursor:
+    with (
+        patch("store.lmdb.reader.CommitReader._through_cursor") as reader,
+        patch.object(deletion, "delete_below") as cursor,
+    ):
         pair.apply(operation)
     assert pair.stored_blocks() <= 1
     pair.store.close()

@@ -7,7 +7,7 @@ from store.errors import CorruptionError
 from store.lmdb import layout
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.environment import StoreIdentity, open_environment
-from store.lmdb.reader import LmdbReader
+from store.lmdb.reader import CommitReader
 from store.machine.state import State
 from tests.unit.store.builders import messages
 
@@ -38,7 +38,7 @@ def damage(environment, key, change):
     [(2, 5, 5), (2, 7, 5), (2, 9, 5), (2, 10, 10), (2, 12, 10), (4, 1, 1), (4, 3, 1)],
 )
 def test_block_that_holds_a_sequence_is_found(environment, channel_id, seq, first_seq):
-    found_first, data = LmdbReader(environment).block_at(channel_id, seq)
+    found_first, data = CommitReader(environment).block_at(channel_id, seq)
     assert found_first == first_seq
     assert block.split(data)[seq - first_seq] == messages(seq, 1)[0]
 
@@ -46,13 +46,13 @@ def test_block_that_holds_a_sequence_is_found(environment, channel_id, seq, firs
 @pytest.mark.parametrize(("channel_id", "seq"), [(1, 1), (2, 4), (2, 13), (3, 1), (4, 4), (5, 1)])
 def test_missing_block_is_reported_as_corruption(environment, channel_id, seq):
     with pytest.raises(CorruptionError, match=f"^channel {channel_id}, sequence {seq} is damaged: expected a block"):
-        LmdbReader(environment).block_at(channel_id, seq)
+        CommitReader(environment).block_at(channel_id, seq)
 
 
 def test_reading_from_an_empty_store_is_reported_as_corruption(tmp_path):
     environment = open_environment(tmp_path, StoreIdentity("c", "n", "i"), is_synced=False)
     with pytest.raises(CorruptionError, match="found none"):
-        LmdbReader(environment).block_at(1, 1)
+        CommitReader(environment).block_at(1, 1)
     environment.close()
 
 
@@ -69,7 +69,7 @@ def test_reading_from_an_empty_store_is_reported_as_corruption(tmp_path):
 def test_damaged_block_is_reported_and_other_blocks_stay_readable(environment, change):
     """O534."""
     damage(environment, layout.MESSAGE_KEY.pack(2, 5), change)
-    reader = LmdbReader(environment)
+    reader = CommitReader(environment)
     with pytest.raises(CorruptionError, match=r"^channel 2, sequence 7 is damaged: expected"):
         reader.block_at(2, 7)
     assert reader.block_at(2, 10)[0] == 10
@@ -77,11 +77,11 @@ def test_damaged_block_is_reported_and_other_blocks_stay_readable(environment, c
 
 def test_message_lengths_of_a_block_are_read_and_verified(environment):
     expected = [len(encoded) for encoded in messages(5, 5)]
-    assert LmdbReader(environment).lengths_at(2, 7) == (5, expected)
+    assert CommitReader(environment).lengths_at(2, 7) == (5, expected)
     damage(environment, layout.MESSAGE_KEY.pack(2, 5), lambda data: data[:9] + bytes([data[9] ^ 1]) + data[10:])
     for seq in (7, 4):
         with pytest.raises(CorruptionError, match=rf"^channel 2, sequence {seq} is damaged: expected"):
-            LmdbReader(environment).lengths_at(2, seq)
+            CommitReader(environment).lengths_at(2, seq)
 
 
 def test_read_transaction_is_open_only_on_the_latest_commit(environment):
@@ -99,9 +99,9 @@ def test_read_transaction_is_open_only_on_the_latest_commit(environment):
 def test_limits_can_remove_a_block_with_a_damaged_sequence_but_not_one_under_a_wrong_key(environment):
     key, expected = layout.MESSAGE_KEY.pack(2, 5), [len(encoded) for encoded in messages(5, 5)]
     damage(environment, key, lambda data: data.replace(b"\x08\x05\x12", b"\x08\x07\x12"))
-    assert LmdbReader(environment).lengths_at(2, 7) == (5, expected)
+    assert CommitReader(environment).lengths_at(2, 7) == (5, expected)
     with pytest.raises(CorruptionError, match="checksum"):
-        LmdbReader(environment).block_at(2, 5)
+        CommitReader(environment).block_at(2, 5)
     damage(environment, key, lambda _: block.encode(messages(7, 5)))
     with pytest.raises(CorruptionError, match="expected message 5, found message 7"):
-        LmdbReader(environment).lengths_at(2, 7)
+        CommitReader(environment).lengths_at(2, 7)

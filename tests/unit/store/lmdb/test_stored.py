@@ -13,7 +13,7 @@ from store.lmdb.batch import collect
 from store.lmdb.check import check_file
 from store.lmdb.conversion import compact, convert, data_key_ids
 from store.lmdb.environment import StoreIdentity, open_environment, open_handle
-from store.lmdb.reader import LmdbReader
+from store.lmdb.reader import CommitReader
 from store.lmdb.snapshot import copy_environment, prepare_copy
 from store.lmdb.store_repair import repair_store
 from store.lmdb.transaction import write
@@ -79,7 +79,7 @@ class Store:
 
     def read(self, seq):
         """Return the messages of the block that holds `seq`."""
-        return block.split(LmdbReader(self.environment).block_at(1, seq)[1])
+        return block.split(CommitReader(self.environment).block_at(1, seq)[1])
 
     @property
     def is_readable(self):
@@ -173,7 +173,7 @@ def test_snapshot_is_readable_whether_sender_or_receiver_encrypts(tmp_path, send
 
     prepared = prepare_copy(copy, IDENTITY, is_synced=False, keyring_of=keyring_of)
     assert (SECRET in (copy / "data.mdb").read_bytes()) != receives_encrypted
-    reader = LmdbReader(prepared.environment)
+    reader = CommitReader(prepared.environment)
     assert [encoded for seq in (1, 11) for encoded in block.split(reader.block_at(1, seq)[1])] == content
     assert (prepared.environment.keyring is not None) == receives_encrypted
     prepared.install(None).close()
@@ -209,7 +209,7 @@ def test_repair_of_an_encrypted_store_needs_the_key_and_drops_only_damage(tmp_pa
     check_file(tmp_path / "data.mdb")
     store.environment = open_environment(tmp_path, IDENTITY, is_synced=False, operator_key=operator_key())
     assert store.read(11) == kept
-    assert block.is_lost(LmdbReader(store.environment).block_at(1, 1)[1])
+    assert block.is_lost(CommitReader(store.environment).block_at(1, 1)[1])
     store.environment.close()
 
 

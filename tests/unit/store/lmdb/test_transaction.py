@@ -11,7 +11,7 @@ from store.lmdb import layout
 from store.lmdb.batch import collect
 from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.load import load
-from store.lmdb.reader import LmdbReader
+from store.lmdb.reader import CommitReader
 from store.lmdb.transaction import write
 from tests.unit.store.builders import SETUP, UNLIMITED, Machine, messages
 
@@ -168,7 +168,7 @@ def test_every_live_message_is_found_after_any_merges_and_deletions(tmp_path_fac
         if is_written:
             written.write()
     written.write()
-    reader = LmdbReader(written.environment)
+    reader = CommitReader(written.environment)
     for seq in range(channel.first_seq, channel.last_seq + 1):
         first_seq, data = reader.block_at(3, seq)
         assert block.split(data)[seq - first_seq] == sent[seq]
