@@ -17,7 +17,7 @@ The writer thread reports back to that thread through `Callbacks.post`.
 import logging
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -79,7 +79,7 @@ class Callbacks:
         self.post(lambda: self.on_fatal(error))
 
 
-class Store(Reads, Sizes):
+class Store(Sizes):
     """The Raft state machine: the replicated state together with its backend. Create it with `open_store`.
 
     `install` replaces `state` with a new object, so callers must not keep references into the state across that call.
@@ -131,7 +131,7 @@ class Store(Reads, Sizes):
         self._is_collecting = False
         """True if a callback is already scheduled to encode more changes for the next transaction."""
         self._backend = backend
-        self._start_reading()
+        self.reads = self._new_reads()
         delay_s = WRITE_DELAY_S if isinstance(backend, LmdbBackend) else 0.0
         self._writer = Writer(
             backend.place, self._wake, has_pause=not self.is_commit_point, delay_s=delay_s, directory=self._directory
@@ -158,14 +158,14 @@ class Store(Reads, Sizes):
 
     def is_ready_for(self, entry: EncodedEntry, resume: Callable[[], object]) -> bool:
         """Return whether the next entry can be applied without reading from the disk. If not, call `resume` later."""
-        if self._measurer is None or not entry.data:
+        if self.reads.measurer is None or not entry.data:
             return True
         operations: Sequence[Operation] | None = entry.encoded_from  # type: ignore[assignment]  # opaque to Raft
         if operations is None:
             if self._decoded is None or self._decoded[0] != entry.index:
                 self._decoded = entry.index, decode(entry.data)
             operations = self._decoded[1].operations
-        load = self._measurer.prepare(operations, is_urgent=True)
+        load = self.reads.measurer.prepare(operations, is_urgent=True)
         if load is not None:
             load.when_done(resume)
         return load is None
@@ -262,14 +262,18 @@ class Store(Reads, Sizes):
         """Stop waiting for old messages. From now on, reads can raise NotLoadedError. An SQL store needs `reader`."""
         self._slow_reader = reader or self._slow_reader
         self._reads_in_background = True
-        self._start_reading()
+        self.reads.close()
+        self.reads = self._new_reads()
 
-    def _start_reading(self) -> None:
-        reader = self._slow_reader
-        sizes = None
-        if self._reads_in_background and isinstance(self._backend, LmdbBackend):
-            reader = sizes = self._backend
-        self._read_through(reader, sizes, self._callbacks.post)
+    def _new_reads(self) -> Reads:
+        backend = self._backend
+        reader = backend if self._reads_in_background and isinstance(backend, LmdbBackend) else self._slow_reader
+        return Reads(self.state, backend, reader, self._callbacks.post, lambda: self.on_damage())  # noqa: PLW0108
+
+    @property
+    def unreadable(self) -> Mapping[int, int]:
+        """`Reads.unreadable`, or nothing if the store is incomplete: a copied message cannot be read until written."""
+        return {} if self.state.is_incomplete else self.reads.unreadable
 
     # ---- scrubbing and repair
 
@@ -295,7 +299,7 @@ class Store(Reads, Sizes):
         for channel_id in list(self.state.recounts):
             channel, schedule = self.state.channels_by_id[channel_id], self._callbacks.post
             try:
-                if not recounts.step(self.state, channel, self._backend, self._measurer or self._backend):
+                if not recounts.step(self.state, channel, self._backend, self.reads.measurer or self._backend):
                     continue
             except NotLoadedError as missing:
                 schedule = missing.load.when_done
@@ -307,7 +311,7 @@ class Store(Reads, Sizes):
             self.write_soon()  # snapshots have been waiting for the exact size
         for channel_id, recount in self.state.recounts.items():
             if recount.gaps:
-                self._reading.note_unreadable(channel_id, recount.gaps[0].start)
+                self.reads.note_unreadable(channel_id, recount.gaps[0].start)
 
     def _continue_recount(self) -> None:
         self._is_step_posted = False
@@ -390,6 +394,7 @@ class Store(Reads, Sizes):
             raise
         threading.Thread(target=free_gradually, args=[self.state], name=CLOSER_THREAD_NAME).start()
         self.replacements += backend is not self._backend
+        self.reads.close()
         self._start_from(backend, prepared.state, prepared.index, prepared.term)
         self._reported_index = prepared.index - 1
         self._wake()
@@ -427,8 +432,7 @@ class Store(Reads, Sizes):
         finally:
             self._is_closed = True
             self._writer.stop()
-            if self._loader is not None:
-                self._loader.close()
+            self.reads.close()
             self._backend.close()
             if self._directory is not None:
                 self._directory.unlock()
@@ -510,7 +514,7 @@ class Store(Reads, Sizes):
             self._writing_bytes = 0
             self._is_writing_copy = False
             self._durable_index = transaction.index
-            if self._reading.has_missed:
+            if self.reads.has_missed:
                 self._tail.max_bytes = self._tail_max_bytes
             self._tail.evict(transaction.index)
             self._reveal_durable()

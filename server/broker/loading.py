@@ -27,7 +27,7 @@ def loads_for(store: Store, operation: Operation) -> Iterator[Load]:
     The first may be another removal's. Waiting for more than two might never end, as publishes add to a limit's excess.
     """
     for _ in range(2):
-        if (load := store.measure_for(operation)) is None:
+        if (load := store.reads.measure_for(operation)) is None:
             return
         yield load
 

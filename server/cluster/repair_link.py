@@ -124,7 +124,7 @@ class RepairLink:
             return REMOVED + channel.first_seq.to_bytes(8)
         if channel is not None and seq <= min(last, channel.last_seq):
             try:
-                data = self._store.read_block(channel, seq, last)
+                data = self._store.reads.read_block(channel, seq, last)
             except NotLoadedError:
                 raise
             except StoreError:  # the store records its own damage, and the sender tries again

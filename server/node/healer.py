@@ -192,7 +192,7 @@ class Healer:
         has_repaired = False
         while True:
             rechecked = asyncio.Event()
-            self._store.recheck_unreadable(rechecked.set)
+            self._store.reads.recheck_unreadable(rechecked.set)
             await rechecked.wait()
             if self._store.state.is_incomplete:  # only the copy may change the store
                 await asyncio.sleep(IN_SYNC_POLL_S)

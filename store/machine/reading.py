@@ -74,12 +74,14 @@ def search(seqs: range, time_ns: int, timestamp_of: Callable[[int], int]) -> int
 class ChannelReader:
     """Reads a channel's messages from the recent blocks in memory, the read cache or the backend."""
 
-    def __init__(self, reader: BlockSource, cache_max_bytes: int = READ_CACHE_MAX_BYTES) -> None:
+    def __init__(
+        self, reader: BlockSource, on_damage: Callable[[], None], cache_max_bytes: int = READ_CACHE_MAX_BYTES
+    ) -> None:
         self.has_missed = False
-        """Whether `messages` has been asked for a message that is older than the recent blocks in memory."""
+        """Whether `read_messages` has been asked for a message that is older than the recent blocks in memory."""
         self.unreadable: dict[int, int] = {}
         """The highest sequence that could not be read, keyed by channel ID. An unreachable database does not count."""
-        self.on_damage: Callable[[], None] = lambda: None
+        self._on_damage = on_damage
         self.sequential_block_at: BlockAt = reader.block_at
         """Reads a block for a caller that may want the following ones too."""
         self._reader = reader
@@ -87,7 +89,7 @@ class ChannelReader:
         self._cache_bytes = 0
         self._cache_max_bytes = cache_max_bytes
 
-    def messages(self, channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
+    def read_messages(self, channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
         """Return the first existing sequence at or after `seq`, and consecutive messages starting there.
 
         The result has at most `max_count` messages and `max_bytes` bytes, but a first message that is larger is still
@@ -117,7 +119,7 @@ class ChannelReader:
         return self._from_blocks(channel, first, max_count, max_bytes)
 
     def _from_blocks(self, channel: Channel, first: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
-        """Collect the result of `messages` block by block."""
+        """Collect the result of `read_messages` block by block."""
         found: list[bytes] = []
         position = first
         last = min(channel.last_seq, first + max_count - 1)
@@ -158,11 +160,11 @@ class ChannelReader:
             )
         return taken
 
-    def block_from(self, channel: Channel, seq: int, last: int) -> bytes:
+    def read_block(self, channel: Channel, seq: int, last: int) -> bytes:
         """Return a block of the messages or placeholders from `seq`, up to `last` at most. Raises StoreError."""
         return block.encode(self._from_block(channel, seq, last))
 
-    def timestamp_ns(self, channel: Channel, seq: int) -> int:
+    def timestamp_of(self, channel: Channel, seq: int) -> int:
         """Return the timestamp of message `seq`, which must exist, in Unix nanoseconds."""
         if not channel.first_seq <= seq <= channel.last_seq:
             raise InvariantError(
@@ -188,14 +190,14 @@ class ChannelReader:
             return end
         found = search(range(max(channel.first_seq, start), end), time_ns, partial(self._latest_timestamp_ns, channel))
         if found < end and channel.channel_id in self.unreadable:
-            self.timestamp_ns(channel, found)  # raises if the answer lies among unreadable messages
+            self.timestamp_of(channel, found)  # raises if the answer lies among unreadable messages
         return found
 
     def _latest_timestamp_ns(self, channel: Channel, seq: int) -> int:
         """Return the timestamp of the first readable message from `seq` on, so that damaged messages can expire."""
         while seq <= channel.last_seq:
             try:
-                return self.timestamp_ns(channel, seq)
+                return self.timestamp_of(channel, seq)
             except DamagedBlockError as error:
                 seq = channel.gap_at(seq, error.next_seq).stop
         return channel.last_timestamp_ns
@@ -229,9 +231,9 @@ class ChannelReader:
 
     def note_unreadable(self, channel_id: int, seq: int) -> None:
         self.unreadable[channel_id] = max(seq, self.unreadable.get(channel_id, 0))
-        self.on_damage()
+        self._on_damage()
 
-    def recheck_unreadable(self, channels: Mapping[int, Channel]) -> Load | None:
+    def forget_readable(self, channels: Mapping[int, Channel]) -> Load | None:
         """Forget the unreadable messages that have been removed or can be read again. `channels` is keyed by ID.
 
         A call ends at the first read that fails, and the next call continues with another channel. If it returns a

@@ -95,8 +95,10 @@ class _Load:
 class Loader:
     """Runs the queries of `reader` on threads and caches the results. `post` runs a function on the store's thread."""
 
-    def __init__(self, reader: SlowReader, post: Callable[[Callable[[], None]], None]) -> None:
-        self.on_unreadable: Callable[[int, int], None] = lambda _channel_id, _seq: None
+    def __init__(
+        self, reader: SlowReader, post: Callable[[Callable[[], None]], None], on_unreadable: Callable[[int, int], None]
+    ) -> None:
+        self._on_unreadable = on_unreadable
         """Called for a block that is damaged or removed, even if its reader does not return for the error."""
         self._reader, self._post = reader, post
         self._loads: WeakValueDictionary[tuple[object, ...], _Load] = WeakValueDictionary()
@@ -143,7 +145,7 @@ class Loader:
 
     def _report(self, load: _Load, seq: int) -> None:
         if isinstance(load.result, DamagedBlockError):
-            self.on_unreadable(load.channel_id, seq)
+            self._on_unreadable(load.channel_id, seq)
 
     def _take(self, load: _Load, seq: int) -> tuple[int, bytes]:
         blocks: list[tuple[int, bytes]] = _result_of(load)
@@ -179,7 +181,7 @@ class Loader:
         might never end, because the search starts from the oldest message, which a limit can keep removing.
         """
         stored, end = range(start, max(channel.stored_end, start)), channel.last_seq + 1
-        timestamp_of = partial(reading.timestamp_ns, channel)
+        timestamp_of = partial(reading.timestamp_of, channel)
         if channel.last_timestamp_ns < time_ns:
             return end
         if not stored or (stored.stop < end and timestamp_of(stored.stop) < time_ns):

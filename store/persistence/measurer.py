@@ -6,7 +6,7 @@ others by a load. Entries have their own threads, so that no publish waits behin
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, Protocol, runtime_checkable
 
 from store.entries.operations import Operation
 from store.errors import Load
@@ -26,6 +26,7 @@ CACHED_READS_MAX: Final = 2
 """After this many reads from the page cache, a thread continues, because the event loop has other work."""
 
 
+@runtime_checkable
 class SizeReader(Protocol):
     """Reads the sizes of consecutive messages from the start of `need`. `LmdbBackend` implements it."""
 

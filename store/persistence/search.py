@@ -50,12 +50,12 @@ class SearchStep:
     messages could be read. A step therefore ends before a gap or damage, and leaves it to the next step to report.
     """
 
-    def __init__(self, store: Reads, channel: Channel, query: Query) -> None:
+    def __init__(self, reads: Reads, channel: Channel, query: Query) -> None:
         self.first = self.next = min(query.seqs.start, query.seqs.stop)
         self.matches: list[bytes] = []
         self.damage: str | None = None
-        self._store, self._channel, self._query = store, channel, query
-        self._blocks = _Blocks(store, channel, query.seqs.stop)
+        self._reads, self._channel, self._query = reads, channel, query
+        self._blocks = _Blocks(reads, channel, query.seqs.stop)
         self._searched_bytes = self._matched_bytes = 0
         self._is_over = not query.max_count
 
@@ -78,8 +78,8 @@ class SearchStep:
         channel = self._channel
         loads = deque[Load](maxlen=2)  # they keep a block's error, and the place of the next block, in memory
         while not self._is_over and self.next < self._query.seqs.stop:
-            if self._store.state.channels.get(channel.name) is not channel:  # deleted, moved or replaced meanwhile
-                return
+            if self._reads.is_closed or self._reads.state.channels.get(channel.name) is not channel:
+                return  # the channel has been deleted, moved or replaced meanwhile
             try:
                 found = self._read()
             except NotLoadedError as missing:
@@ -103,7 +103,7 @@ class SearchStep:
             raise
         except CorruptionError as error:
             if self.next == self.first:
-                self.next = min(self._store.next_block(self._channel, self.next), self._query.seqs.stop)
+                self.next = min(self._reads.next_block(self._channel, self.next), self._query.seqs.stop)
                 self.damage = str(error)
             self._is_over = True
         return None
@@ -146,8 +146,8 @@ class SearchStep:
 class _Blocks:
     """Reads a channel's blocks in ascending order, up to the sequence `stop`."""
 
-    def __init__(self, store: Reads, channel: Channel, stop: int) -> None:
-        self._store, self._channel, self._stop = store, channel, stop
+    def __init__(self, reads: Reads, channel: Channel, stop: int) -> None:
+        self._reads, self._channel, self._stop = reads, channel, stop
         self._loaded: deque[tuple[int, bytes]] = deque()
         self._ahead: list[tuple[int, bytes]] = []
         self._load: Load | None = None
@@ -170,11 +170,11 @@ class _Blocks:
             if self._load is not None:
                 raise NotLoadedError(self._load)
         # An ordinary read finds out what is wrong, and reports damage so that it is repaired.
-        return seq, self._store.read_block(self._channel, seq, self._stop - 1)
+        return seq, self._reads.read_block(self._channel, seq, self._stop - 1)
 
     def _start_load(self, seq: int) -> None:
         if self._load is None and seq < min(self._stop, self._channel.stored_end):
-            self._load = self._store.load_uncached(self._channel, seq, partial(self._receive, seq))
+            self._load = self._reads.load_uncached(self._channel, seq, partial(self._receive, seq))
 
     def _receive(self, seq: int, result: list[tuple[int, bytes]] | Exception) -> None:
         self._load = None

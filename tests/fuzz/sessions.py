@@ -411,7 +411,7 @@ class Session:
     def check(self) -> None:
         store, stored = self.leader.store, {}
         for channel in store.state.channels.values():
-            messages = [pb.MsgProto.FromString(one) for one in store.read_messages(channel, 1, 10**6, 10**9)[1]]
+            messages = [pb.MsgProto.FromString(one) for one in store.reads.read_messages(channel, 1, 10**6, 10**9)[1]]
             assert [one.sequence for one in messages] == list(range(channel.first_seq or 1, channel.last_seq + 1))
             stored[channel.name] = [one.data for one in messages]
         removers = {"max_msgs", "max_age_ns", "max_inactivity_ns", "change"}

@@ -91,7 +91,7 @@ class World:
     def contents(self, channel: str) -> list[tuple[bytes, str]]:
         """The data and reply subjects of the stored messages. Their sequences must have no gap."""
         record = self.leader.store.state.channels[channel]
-        first, messages = self.leader.store.read_messages(record, 1, 10**6, 10**9)
+        first, messages = self.leader.store.reads.read_messages(record, 1, 10**6, 10**9)
         found = [pb.MsgProto.FromString(one) for one in messages]
         assert [one.sequence for one in found] == list(range(first, record.last_seq + 1))
         assert {one.subject for one in found} <= {channel}

@@ -201,7 +201,7 @@ class Core:
     def dead_letter(self, channel: str, seq: int) -> tuple[DeadLetter, bytes]:
         """Return the origin and the data of a stored dead letter."""
         store = self.leader.store
-        _, (message,) = store.read_messages(store.state.channels[channel], seq, 1, 1)
+        _, (message,) = store.reads.read_messages(store.state.channels[channel], seq, 1, 1)
         stored = MsgProto.FromString(message)
         letter = DeadLetter.decode(stored.reply)
         assert letter is not None

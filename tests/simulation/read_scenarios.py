@@ -45,13 +45,13 @@ def _pause_applying(world: Scenario, process: Process) -> None:
 
 def _stall_removals(process: Process) -> None:
     """Stall the loads with which a leader prepares a removal, whatever the speed of its other loads."""
-    measure_for = process.store.measure_for
+    measure_for = process.store.reads.measure_for
 
     def stalled(operation: Operation) -> Load | None:
         with patch.object(process.host, "reads", STALLED):
             return measure_for(operation)
 
-    process.store.measure_for = stalled
+    process.store.reads.measure_for = stalled
 
 
 @scenario(node_counts=(1,), weather="rough", tail_max_bytes=0, max_age_s=40)
@@ -129,7 +129,7 @@ def _drop_results(loader: Loader) -> None:
 
 DEFECTS["expired_messages_delivered"] = Defect(
     "subscribers get expired messages until they are removed",
-    lambda: [(DeliveryContext, "read", lambda context, *request: context.store.read_messages(*request))],
+    lambda: [(DeliveryContext, "read", lambda context, *request: context.store.reads.read_messages(*request))],
     "expiry_during_downtime_with_slow_reads",
     ("B328",),
 )

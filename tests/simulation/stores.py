@@ -4,9 +4,11 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from unittest.mock import patch
 
 from raft.state_machine import CommittedEntry
 from store.constants import PENDING_MAX_BYTES, TAIL_MAX_BYTES
@@ -19,8 +21,6 @@ from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.reader import CommitReader
 from store.machine.state import Channel, Result, State
 from store.persistence.backend import Transaction
-from store.persistence.loader import SlowReader
-from store.persistence.measurer import SizeReader
 from store.persistence.reads import Reads
 from store.store import Callbacks, Store
 
@@ -75,10 +75,9 @@ class DirectReads(Reads):
     """Reads a node's messages for a check, through LMDB. It neither uses nor changes the node's loader and caches."""
 
     def __init__(self, store: Store) -> None:
-        self.state = store.state
-        self.on_damage = lambda: None
-        self._backend = CommitReader(store._backend.view.environment)
-        self._read_through(None, None, lambda _call: None)
+        reader = CommitReader(store._backend.view.environment)
+        super().__init__(store.state, reader, None, lambda _call: None, lambda: None)
+        self.reads = self  # `digest` takes it for a store
 
 
 class WatchedStore(Store):
@@ -108,14 +107,17 @@ class WatchedStore(Store):
             )
             on_failure.pop_all()
 
-    def _read_through(self, reader: SlowReader | None, sizes: SizeReader | None, _post: object) -> None:
-        super()._read_through(reader, sizes, self.unposted.append)
+    def _new_reads(self) -> Reads:
+        with patch.object(self, "_callbacks", replace(self._callbacks, post=self.unposted.append)):
+            reads = super()._new_reads()
+        reads.lengths_from = partial(self._may_block, reads.lengths_from)
+        return reads
 
-    def lengths_from(self, channel: Channel, seq: int) -> Sequence[int]:
+    def _may_block(self, read: Callable[[Channel, int], Sequence[int]], channel: Channel, seq: int) -> Sequence[int]:
         """Allow a blocking read, which a full work queue may need to decide on a publish."""
         self.may_block = True
         try:
-            return super().lengths_from(channel, seq)
+            return read(channel, seq)
         finally:
             self.may_block = False
 

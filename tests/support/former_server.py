@@ -22,7 +22,7 @@ def leave_as_original(directory: Path, original: OriginalStore | OriginalTables)
     for client in state.clients.values():
         original.client(client.client_id, client.heartbeat_inbox, client.conn_id)
     for name, channel in state.channels.items():
-        _, messages = data.store.read_messages(channel, 1, READ_MAX_COUNT, READ_MAX_BYTES)
+        _, messages = data.store.reads.read_messages(channel, 1, READ_MAX_COUNT, READ_MAX_BYTES)
         written = original.channel(name).slice(1, *messages)
         for number in channel.subscription_ids:
             one = state.subscriptions[number]

@@ -23,7 +23,7 @@ def imported(directory, cluster_id="test-cluster", cluster=None):
                 messages[name] = {}
                 seq = channel.first_seq
                 while seq <= channel.last_seq:
-                    first, found = store.read_messages(channel, seq, 10_000, 1 << 24)
+                    first, found = store.reads.read_messages(channel, seq, 10_000, 1 << 24)
                     messages[name] |= dict(enumerate(found, first))
                     seq = first + len(found)
             return store.state, messages

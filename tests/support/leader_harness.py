@@ -554,7 +554,7 @@ class Leader:
 
 def damage(leader: Leader, seqs: Sequence[int] = (1,), name: str = "foo") -> tuple[list[int], Callable[[], None]]:
     """Make store reads of these sequences fail. Return a list that records all reads, and a repair function."""
-    read, calls = leader.store.read_messages, list[int]()
+    read, calls = leader.store.reads.read_messages, list[int]()
 
     def read_messages(channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
         calls.append(seq)
@@ -564,8 +564,8 @@ def damage(leader: Leader, seqs: Sequence[int] = (1,), name: str = "foo") -> tup
             raise CorruptionError(f"channel {channel.name}, sequence {seq}", "a block", "none")
         return read(channel, seq, min(good, max_count), max_bytes)
 
-    leader.store.read_messages = read_messages  # type: ignore[method-assign]
-    return calls, lambda: setattr(leader.store, "read_messages", read)
+    leader.store.reads.read_messages = read_messages  # type: ignore[method-assign]
+    return calls, lambda: setattr(leader.store.reads, "read_messages", read)
 
 
 def assert_ended(leader: Leader) -> None:

@@ -18,7 +18,7 @@ def digest(store: Store) -> str:
         channel = store.state.channels_by_id[channel_id]
         seq = channel.first_seq
         while seq <= channel.last_seq:
-            first, messages = store.read_messages(channel, seq, READ_MAX_COUNT, READ_MAX_BYTES)
+            first, messages = store.reads.read_messages(channel, seq, READ_MAX_COUNT, READ_MAX_BYTES)
             if first != seq:  # placeholders for messages that the donor removed before they were copied
                 assert channel.name in store.state.arriving
                 content.update(f"lost {seq} to {first}".encode())

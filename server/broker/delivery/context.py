@@ -66,7 +66,9 @@ class DeliveryContext:
         bound = self.read_max_bytes
         if expired := self.channels.expired:
             seq = max(seq, expired.get(channel.channel_id, 0))
-        return self.store.read_messages(channel, seq, max_count if bound else 1, min(max_bytes, bound or max_bytes))
+        return self.store.reads.read_messages(
+            channel, seq, max_count if bound else 1, min(max_bytes, bound or max_bytes)
+        )
 
     def count_dropped(self, given_up: GivenUp) -> None:
         self.dropped += 1

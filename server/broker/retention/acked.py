@@ -100,7 +100,7 @@ class AckedRemoval:
                 return
             # Only one step is decided at a time, because a new subscription may want the remaining messages.
             end = next(removal_steps.first_seq_steps(channel, first_seq))
-            if (load := self.store.measure_for(Expire(channel_id, end))) is not None:
+            if (load := self.store.reads.measure_for(Expire(channel_id, end))) is not None:
                 self._repeat_after(load, channel_id, now_ns, end)
                 return
             live.keep_from(end)
@@ -120,6 +120,6 @@ class AckedRemoval:
         limits = self.channels.limits_of(channel.name)
         first_seq = self.work_queues.first_unacked(channel) if limits.remove_acked else channel.first_seq
         if limits.min_age_ns and first_seq > channel.first_seq:
-            young = self.store.first_message_at_or_after(channel, now_ns - limits.min_age_ns + 1)
+            young = self.store.reads.first_message_at_or_after(channel, now_ns - limits.min_age_ns + 1)
             first_seq = min(first_seq, max(young, self.arrivals.first_younger(channel, limits.min_age_ns)))
         return max(first_seq, self.room.next_shrink(channel, live)) if limits.refuse_when_full else first_seq

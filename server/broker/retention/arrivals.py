@@ -90,7 +90,7 @@ class Arrivals:
 
     def oldest_ns(self, channel: Channel) -> int:
         """Return the Unix time from which the age of the channel's oldest message counts. Reads from the store."""
-        timestamp_ns = self.store.timestamp_of(channel, channel.first_seq)
+        timestamp_ns = self.store.reads.timestamp_of(channel, channel.first_seq)
         if (history := self._histories.get(channel.channel_id)) is None:
             return timestamp_ns
         at = bisect_left(history.samples, channel.first_seq, key=_SEQ)
@@ -111,7 +111,7 @@ class Arrivals:
         Samples override timestamps only if `time_ns` is in the past and the message found is dated in the future.
         Otherwise the subscriber may be resuming from a timestamp that it has received, and must miss nothing after it.
         """
-        found, now_ns = self.store.first_message_at_or_after(channel, time_ns), self.shell.wall_ns()
+        found, now_ns = self.store.reads.first_message_at_or_after(channel, time_ns), self.shell.wall_ns()
         if time_ns > now_ns or (younger := self.first_younger(channel, now_ns - time_ns + 1)) <= found:
             return found
-        return younger if self.store.timestamp_of(channel, found) > now_ns + AHEAD_MAX_NS else found
+        return younger if self.store.reads.timestamp_of(channel, found) > now_ns + AHEAD_MAX_NS else found

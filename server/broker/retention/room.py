@@ -69,7 +69,7 @@ class Room:
         Raises NotLoadedError.
         """
         excess, excess_bytes = self._excess(channel, 0, 0)
-        if (load := self.store.measure(channel, 0, min(excess_bytes, STEP_BYTES))) is not None:
+        if (load := self.store.reads.measure(channel, 0, min(excess_bytes, STEP_BYTES))) is not None:
             raise NotLoadedError(load)
         self._measure_ahead(channel)
         end = self._end_of(channel, live, excess, min(excess_bytes, STEP_BYTES))
@@ -80,7 +80,7 @@ class Room:
         spare = 2 * min(channel.count // SPARE_DIVISOR, SPARE_MAX)
         excess, excess_bytes = self._excess(channel, spare + 1, BATCH_MAX_BYTES)
         if max(excess, excess_bytes) > 0:
-            self.store.measure(channel, spare + 1, min(excess_bytes, BATCH_MAX_BYTES))
+            self.store.reads.measure(channel, spare + 1, min(excess_bytes, BATCH_MAX_BYTES))
 
     def _excess(self, channel: Channel, added: int, added_bytes: int) -> tuple[int, int]:
         # Until a reload is applied, the store enforces the earlier limits, by removing messages.
@@ -119,7 +119,7 @@ class Room:
         del ends[: min(channel.first_seq - start, len(ends) - 1)]
         live.measured, overhead = (channel.first_seq, ends), self.channels.message_overhead
         while ends[-1] - ends[0] < size and len(ends) <= channel.count:
-            lengths = self.store.lengths_from(channel, channel.first_seq + len(ends) - 1)
+            lengths = self.store.reads.lengths_from(channel, channel.first_seq + len(ends) - 1)
             ends += accumulate((length + overhead for length in lengths), initial=ends.pop())
         return ends
 

@@ -79,7 +79,7 @@ class DeadLetterSearch:
         seq = max(self._next_seqs.get(channel.channel_id, 0), channel.first_seq)
         if seq > channel.last_seq:
             return Finding.NONE
-        first, messages = self.store.read_messages(channel, seq, SEARCH_MAX_COUNT, SEARCH_MAX_BYTES)
+        first, messages = self.store.reads.read_messages(channel, seq, SEARCH_MAX_COUNT, SEARCH_MAX_BYTES)
         for seq, message in enumerate(messages, first):
             if _PREFIX in message and DeadLetter.decode(MsgProto.FromString(message).reply) is not None:
                 self._next_seqs[channel.channel_id] = seq
@@ -283,7 +283,9 @@ class Sweeper:
             return  # the limit was removed after this check was scheduled
         channel_id, expired = channel.channel_id, self.channels.expired
         try:
-            first_seq = self.store.first_message_at_or_after(channel, now_ns - age_ns + 1, expired.get(channel_id, 0))
+            first_seq = self.store.reads.first_message_at_or_after(
+                channel, now_ns - age_ns + 1, expired.get(channel_id, 0)
+            )
         except NotLoadedError as missing:
             self._repeat_after(missing.load, channel_id, partial(self._expire, channel, now_ns))
             return

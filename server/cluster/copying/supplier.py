@@ -114,7 +114,7 @@ class Supplier:
         if member not in self._sessions or self._sessions[member].call is not call:
             return
         while call.supply.damaged:
-            self._store.note_unreadable(self._store.state, *call.supply.damaged.popitem())
+            self._store.reads.note_if_stored(*call.supply.damaged.popitem())
         error = reading.exception()
         if isinstance(error, CorruptionError):
             self._on_damage()

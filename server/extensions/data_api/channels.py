@@ -121,7 +121,7 @@ def _first_kept(port: BrokerPort, request: ReadChannels) -> Callable[[Channel], 
         if request.to is not None:
             last = min(last, request.to)
         if request.before:
-            last = min(last, port.store.first_message_at_or_after(channel, request.before) - 1)
+            last = min(last, port.store.reads.first_message_at_or_after(channel, request.before) - 1)
         return max(last + 1, channel.first_seq)
 
     return first_kept

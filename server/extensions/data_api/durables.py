@@ -204,7 +204,7 @@ def _start_position(port: BrokerPort, request: ResetDurable) -> SubscriptionRequ
             allowed = "a time in the past, in Unix nanoseconds"
             raise InvalidValueError("value", value, allowed)
         try:  # a client's time delta would be measured from a second reading of the clock
-            value = port.store.first_message_at_or_after(channel, value)
+            value = port.store.reads.first_message_at_or_after(channel, value)
         except CorruptionError as error:
             raise RequestError(f"cannot search the channel by time: {error}", field="value", value=value) from error
     return _start_at(channel, "value", value)

@@ -51,7 +51,7 @@ class _Search:
         count = INTEGER_MAX if request.count is None else request.count
         seqs = range(_start(port, channel, request), self._end + 1)
         query = Query(bytes.fromhex(request.contains or ""), seqs, count, _max_bytes(port))
-        self._step = SearchStep(port.store, channel, query)
+        self._step = SearchStep(port.store.reads, channel, query)
         self._pauses = self._step.run(port.shell.monotonic_ns)
         running.add(self._step)
 
@@ -93,11 +93,11 @@ def _read(port: BrokerPort, request: ReadMessages) -> MessagePage:
     first, found = _start(port, channel, request), list[bytes]()
     try:
         if count and first <= end:
-            first, found = port.store.read_messages(channel, first, min(count, end - first + 1), max_bytes)
+            first, found = port.store.reads.read_messages(channel, first, min(count, end - first + 1), max_bytes)
     except UnreadableError as error:
         raise RequestError(str(error), field="channel", value=channel.name) from error
     except CorruptionError as error:
-        next_seq = min(port.store.next_block(channel, first), end + 1)
+        next_seq = min(port.store.reads.next_block(channel, first), end + 1)
         return MessagePage(end=end, first=first, next=next_seq, messages=[], damage=str(error))
     first = min(first, end + 1)
     size, messages = _encode(found[: end + 1 - first], request.offset, max_bytes)
@@ -125,7 +125,7 @@ def _start(port: BrokerPort, channel: Channel, request: ReadMessages) -> int:
             )
     elif request.since is not None:
         try:
-            first = port.store.first_message_at_or_after(channel, request.since)
+            first = port.store.reads.first_message_at_or_after(channel, request.since)
         except CorruptionError as error:
             raise RequestError(f"cannot search the channel by time: {error}", field="since", value=0) from error
     else:

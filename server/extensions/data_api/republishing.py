@@ -238,7 +238,7 @@ class Republisher:
         port = self.port
         limit = min(CHUNK_MAX_COUNT, self.last_seq - self._position + 1)
         try:
-            seq, found = port.store.read_messages(self.source, self._position, limit, CHUNK_MAX_BYTES)
+            seq, found = port.store.reads.read_messages(self.source, self._position, limit, CHUNK_MAX_BYTES)
         except CorruptionError as error:
             self._reason = str(error) if isinstance(error, UnreadableError) or self.is_replay else self._skip(error)
             return 0
@@ -265,7 +265,7 @@ class Republisher:
     def _skip(self, damage: CorruptionError) -> str:
         """Advance the position past corrupted messages, and return "", or the error that prevents that."""
         try:
-            next_position = min(self.port.store.next_block(self.source, self._position), self.last_seq + 1)
+            next_position = min(self.port.store.reads.next_block(self.source, self._position), self.last_seq + 1)
         except CorruptionError as error:
             return str(error)
         self._damage.append((self._position, next_position - 1, str(damage)))

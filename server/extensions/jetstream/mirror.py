@@ -455,7 +455,7 @@ class Mirror(Runner):
         seq, end = self._window.sent + 1 - offset, channel.deliverable_seq
         count = min(end - seq + 1, IN_FLIGHT_MAX)
         start = max(seq, self.start, self._port.first_unexpired(channel))
-        first, messages = self._port.store.read_messages(channel, start, count, READ_MAX_BYTES)
+        first, messages = self._port.store.reads.read_messages(channel, start, count, READ_MAX_BYTES)
         if first > seq:
             last = min(first - 1, end)
             await self._record_losses([(seq + offset, last + offset)], _REMOVED)

@@ -146,7 +146,9 @@ async def _search(shared: Shared, channel: Channel, stream: str, until_ns: int) 
 async def _has_any(port: BrokerPort, channel: Channel, hashes: set[int]) -> bool:
     seq, last = 1, channel.last_seq
     while (seq := max(seq, channel.first_seq)) <= last:
-        first, stored = await read_loaded(port.shell, partial(port.store.read_messages, channel, seq, 1024, 65536))
+        first, stored = await read_loaded(
+            port.shell, partial(port.store.reads.read_messages, channel, seq, 1024, 65536)
+        )
         if any(hash(StoredMessage.FromString(encoded).data) in hashes for encoded in stored):
             return True
         seq = first + len(stored)

@@ -38,7 +38,7 @@ def stored_message(store: Store, channel: Channel, seq: int) -> bytes:
     """Return a stored message, or b"" if the channel does not have it."""
     if not channel.first_seq <= seq <= channel.last_seq or channel.channel_id not in store.state.channels_by_id:
         return b""
-    first, messages = store.read_messages(channel, seq, 1, 1)
+    first, messages = store.reads.read_messages(channel, seq, 1, 1)
     return messages[0] if first == seq else b""
 
 

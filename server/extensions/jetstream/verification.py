@@ -171,8 +171,8 @@ class Verification:
         if seq < (oldest := self.port.first_unexpired(channel)):
             return oldest, []
         try:
-            return self.port.store.read_messages(channel, seq, READ_MAX, READ_MAX_BYTES)
+            return self.port.store.reads.read_messages(channel, seq, READ_MAX, READ_MAX_BYTES)
         except UnreadableError:
             raise
         except CorruptionError:
-            return self.port.store.next_block(channel, seq), []
+            return self.port.store.reads.next_block(channel, seq), []

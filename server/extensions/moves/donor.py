@@ -143,7 +143,7 @@ class Donor(Side):
         """Return the timestamp of a message, or 0 if it is not stored or is unreadable."""
         if self.channel.first_seq <= sequence <= self.channel.last_seq:
             with suppress(CorruptionError):  # `_read` reports it
-                return self.port.store.timestamp_of(self.channel, sequence)
+                return self.port.store.reads.timestamp_of(self.channel, sequence)
         return 0
 
     async def note_progress(self, message: pb.Envelope) -> None:
@@ -183,7 +183,7 @@ class Donor(Side):
         start, end = max(wanted, channel.first_seq), channel.deliverable_seq + 1
         if start < end:
             try:
-                start, messages = self.port.store.read_messages(channel, start, MESSAGES_MAX, max_bytes)
+                start, messages = self.port.store.reads.read_messages(channel, start, MESSAGES_MAX, max_bytes)
             except CorruptionError as error:
                 raise self.error(str(error)) from error
             messages = messages[: max(end - start, 0)]

@@ -127,7 +127,7 @@ class Sender:
         port, author = self._port, Author.FromString(outbox.extension_state.get(AUTHOR_KEY, b""))
         count = min(BATCH_MAX_COUNT, outbox.deliverable_seq + 1 - outbox.first_seq)
         size = min(BATCH_MAX_BYTES, port.max_payload // 2)
-        first, messages = port.store.read_messages(outbox, outbox.first_seq, count, size)
+        first, messages = port.store.reads.read_messages(outbox, outbox.first_seq, count, size)
         del messages[max(outbox.deliverable_seq + 1 - first, 0) :]  # after a gap, `count` can reach uncommitted ones
         await self._request(Batch(version=VERSION, author=author, outbox_id=outbox.channel_id, messages=messages))
         if self._receipt is not None:

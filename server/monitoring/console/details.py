@@ -202,10 +202,10 @@ def _page(source: MonitoringSource, channel: Channel, query: Mapping[str, str]) 
         # Between two messages, the channel can be deleted or replaced by a snapshot's.
         while len(messages) < count and (store := source.store()) and store.state.channels.get(channel.name) is channel:
             if "time_ms" in query and not messages:
-                seq = store.first_message_at_or_after(channel, _number(query, "time_ms") * 1_000_000)
+                seq = store.reads.first_message_at_or_after(channel, _number(query, "time_ms") * 1_000_000)
             if (seq := max(seq, channel.first_seq)) > channel.deliverable_seq:
                 break
-            seq, found = store.read_messages(channel, seq, 1, PAYLOAD_MAX_BYTES)
+            seq, found = store.reads.read_messages(channel, seq, 1, PAYLOAD_MAX_BYTES)
             if seq > channel.deliverable_seq:  # the newest messages are lost
                 break
             messages.append(message_document(source, channel, MsgProto.FromString(found[0])))

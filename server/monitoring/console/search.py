@@ -60,7 +60,7 @@ class Searches:
         if store.state.is_incomplete or end > channel.deliverable_seq:
             return {"error": "This node does not have all of these messages. Search on the leader's console."}
         seqs = range(max(first, channel.first_seq), end + 1)
-        step = SearchStep(store, channel, Query(text, seqs, count, PAGE_MESSAGES * PAYLOAD_MAX_BYTES))
+        step = SearchStep(store.reads, channel, Query(text, seqs, count, PAGE_MESSAGES * PAYLOAD_MAX_BYTES))
         await _run(step)
         messages, unreadable = [], [] if step.damage is None else [(step.first, step.next - 1)]
         for match in step.matches:

@@ -100,7 +100,7 @@ class BacklogSearch:
                 channel = store.state.channels_by_id.get(channel_id)
                 try:
                     if channel is not None and channel.first_seq <= seq <= channel.last_seq:
-                        timestamp.ns = store.timestamp_of(channel, seq)
+                        timestamp.ns = store.reads.timestamp_of(channel, seq)
                 except NotLoadedError as missing:
                     yield missing.load
                     continue
@@ -205,7 +205,7 @@ class BacklogSearch:
             if timestamp.ns is None and store is not None and self._loads < LOADS_MAX:
                 self._cost_us += READ_US
                 try:
-                    timestamp.ns = store.timestamp_of(channel, seq)
+                    timestamp.ns = store.reads.timestamp_of(channel, seq)
                 except (NotLoadedError, CorruptionError):
                     self._loads += 1
             if timestamp.ns is None:

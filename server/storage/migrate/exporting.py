@@ -268,7 +268,7 @@ def _runs(store: Store, channel: Channel, report: ExportReport, advance: Advance
 
     last = 0
     while last < channel.last_seq:
-        first, messages = store.read_messages(channel, last + 1, RUN_MESSAGES, RUN_BYTES)
+        first, messages = store.reads.read_messages(channel, last + 1, RUN_MESSAGES, RUN_BYTES)
         if not messages:
             first = channel.last_seq
         time_ns = timestamp_ns(messages[0]) if messages else channel.last_timestamp_ns

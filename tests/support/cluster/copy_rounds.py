@@ -60,7 +60,7 @@ def check_channel(store: Store, channel: Channel, ledger: Ledger) -> None:
     """Check that a channel has the newest messages of its ledger, and as many of them as its limit allows."""
     name, found = channel.name, []
     while (seq := channel.first_seq + len(found)) <= channel.last_seq:
-        first, messages = store.read_messages(channel, seq, READ_MAX_COUNT, READ_MAX_BYTES)
+        first, messages = store.reads.read_messages(channel, seq, READ_MAX_COUNT, READ_MAX_BYTES)
         assert (first, bool(messages)) == (seq, True), f"{name}:{seq} is missing"
         for at, message in enumerate(map(pb.MsgProto.FromString, messages), seq):
             found.append(int(message.data.partition(b" ")[0]))

@@ -73,7 +73,7 @@ def test_replay_waits_only_until_it_is_read_ahead_of(pair):
     for _ in range(30):
         pair.publish(10, 6000)
     for expected in pair.expected.tail:
-        assert pair.loaded(pair.store.read_block, expected.first_seq, 1000) == expected.data
+        assert pair.loaded(pair.store.reads.read_block, expected.first_seq, 1000) == expected.data
         pair.run()
     assert pair.waits == 2
     assert pair.cold.read_bytes < 1.2 * pair.expected.total_bytes
@@ -81,49 +81,49 @@ def test_replay_waits_only_until_it_is_read_ahead_of(pair):
 
 def test_read_ahead_beyond_the_stored_messages_is_no_damage(pair):
     for seq in (101, 111):
-        pair.loaded(pair.store.read_messages, seq, 10, 10**6)
+        pair.loaded(pair.store.reads.read_messages, seq, 10, 10**6)
     assert pair.run() == 1
     pair.publish(10, 1000)
-    assert pair.loaded(pair.store.read_messages, 121, 1, 1) == (121, messages(121, 1, size=1000))
+    assert pair.loaded(pair.store.reads.read_messages, 121, 1, 1) == (121, messages(121, 1, size=1000))
     assert not pair.store.unreadable
 
 
 def test_reader_catches_up_with_a_limit_that_overtakes_its_load(pair):
     for first_seq in (21, 41):
         with pytest.raises(NotLoadedError):
-            pair.store.read_messages(pair.channel, 1, 1, 1)
+            pair.store.reads.read_messages(pair.channel, 1, 1, 1)
         pair.apply(Expire(1, first_seq))
-    assert pair.store.read_messages(pair.channel, 1, 1, 1)[0] == 41
+    assert pair.store.reads.read_messages(pair.channel, 1, 1, 1)[0] == 41
 
 
 def test_timestamps_are_read_without_reading_ahead(pair):
-    assert [pair.loaded(pair.store.timestamp_of, seq) - START_NS for seq in (1, 11, 21)] == [1, 11, 21]
+    assert [pair.loaded(pair.store.reads.timestamp_of, seq) - START_NS for seq in (1, 11, 21)] == [1, 11, 21]
     assert (pair.waits, pair.run()) == (3, 0)
 
 
 def test_search_by_time_passes_damage_unless_the_answer_is_in_it(pair):
     pair.damage(31, PAYLOAD)
     for seq in (120, 42, 30, 1):
-        assert pair.loaded(pair.store.first_message_at_or_after, START_NS + seq) == seq
+        assert pair.loaded(pair.store.reads.first_message_at_or_after, START_NS + seq) == seq
     with pytest.raises(DamagedBlockError):
-        pair.loaded(pair.store.first_message_at_or_after, START_NS + 35)
+        pair.loaded(pair.store.reads.first_message_at_or_after, START_NS + 35)
     assert 1 in pair.store.unreadable
-    assert pair.loaded(pair.store.next_block, 35) == 41
+    assert pair.loaded(pair.store.reads.next_block, 35) == 41
 
 
 def test_search_by_time_needs_no_other_result_to_stay_cached(pair, monkeypatch):
     monkeypatch.setattr("store.persistence.loader.KEPT_MAX_BYTES", 0)
     with pytest.raises(NotLoadedError):
-        pair.store.first_message_at_or_after(pair.channel, START_NS + 77)
+        pair.store.reads.first_message_at_or_after(pair.channel, START_NS + 77)
     pair.run()
-    assert pair.store.first_message_at_or_after(pair.channel, START_NS + 77) == 77
+    assert pair.store.reads.first_message_at_or_after(pair.channel, START_NS + 77) == 77
 
 
 @pytest.mark.parametrize(("first_seq", "unreadable"), [(1, {1: 31}), (121, {})])
 def test_load_reports_damage_without_its_reader_unless_the_messages_were_removed(pair, first_seq, unreadable):
     pair.damage(31, PAYLOAD)
     with pytest.raises(NotLoadedError):
-        pair.store.read_messages(pair.channel, 31, 1, 1)
+        pair.store.reads.read_messages(pair.channel, 31, 1, 1)
     pair.apply(Expire(1, first_seq))
     pair.run()
     assert pair.store.unreadable == unreadable
@@ -133,7 +133,9 @@ def search(pair, text, first=1, meanwhile=lambda: None):
     """Return the first and next sequence, the matches, and whether there is damage, for each step of a search."""
     steps = []
     while first <= pair.channel.last_seq:
-        step = SearchStep(pair.store, pair.channel, Query(text, range(first, pair.channel.last_seq + 1), 99, 10**6))
+        step = SearchStep(
+            pair.store.reads, pair.channel, Query(text, range(first, pair.channel.last_seq + 1), 99, 10**6)
+        )
         for _ in step.run(lambda: 0):
             meanwhile()
             pair.run()
@@ -146,7 +148,7 @@ def test_payload_search_reads_each_block_once_and_caches_none(pair, monkeypatch)
     monkeypatch.setattr("store.lmdb.backend.LmdbBackend.read_ahead_bytes", 15_000)
     assert search(pair, bytes([77]) * 9) == [(1, 121, messages(77, 1, size=1007), False)]
     assert pair.cold.read_bytes < 1.2 * pair.expected.total_bytes
-    assert not any((pair.store._loader._kept, pair.store._reading._cache, pair.store._reading.has_missed))
+    assert not any((pair.store.reads._loader._kept, pair.store.reads._cache, pair.store.reads.has_missed))
 
 
 def test_payload_search_reports_damage_in_a_step_of_its_own(pair, monkeypatch):
@@ -179,14 +181,14 @@ def test_payload_search_skips_lost_messages_and_deleted_rows_but_not_an_outage(p
 
 def test_one_recheck_notices_a_repair(pair):
     """Otherwise the healer would replace the whole store."""
-    repair = pair.loaded(pair.store.read_block, 31, 40)
+    repair = pair.loaded(pair.store.reads.read_block, 31, 40)
     pair.damage(31, PAYLOAD)
     with pytest.raises(DamagedBlockError):
-        pair.loaded(pair.store.read_messages, 31, 1, 1)
+        pair.loaded(pair.store.reads.read_messages, 31, 1, 1)
     pair.store.patch(Patch(1, range(31, 41), [(31, repair)], patched := Mock()))
     pair.host.run_until(lambda: patched.called)
     found = []
-    pair.store.recheck_unreadable(lambda: found.append(dict(pair.store.unreadable)))
+    pair.store.reads.recheck_unreadable(lambda: found.append(dict(pair.store.unreadable)))
     pair.run()
     assert found == [{}]
 
@@ -194,7 +196,7 @@ def test_one_recheck_notices_a_repair(pair):
 def test_cached_error_keeps_no_read_transaction_open(pair):
     pair.damage(31, PAYLOAD)
     with pytest.raises(DamagedBlockError):
-        pair.loaded(pair.store.read_messages, 31, 1, 1)
+        pair.loaded(pair.store.reads.read_messages, 31, 1, 1)
     pair.publish(1, 1)
     handle = pair.store._backend.view.environment.handle
     assert {line.split()[-1] for line in handle.readers().splitlines()[1:]} - {"-"} == {
@@ -297,5 +299,5 @@ def test_dead_blocks_are_deleted_in_steps_and_after_a_restart(tmp_path, monkeypa
     pair.restart()
     pair.publish(10, 1000)
     pair.host.run_until(lambda: pair.stored_blocks() == 1)
-    assert pair.loaded(pair.store.read_messages, 1, 10, 10**6) == (121, messages(121, 10, size=1000))
+    assert pair.loaded(pair.store.reads.read_messages, 1, 10, 10**6) == (121, messages(121, 10, size=1000))
     pair.store.close()

@@ -109,7 +109,7 @@ def test_installed_snapshot_replaces_the_state_and_survives_a_restart(kind, tmp_
     with opened(place, tail_max_bytes=10_000, **FOLLOWER) as (store, host):
         store.apply([log_entry(1, SETUP), configuration(2, b"old")])
         fill(store, 50, size=100)
-        store.read_messages(store.state.channels["foo"], 1, 50, 1 << 20)
+        store.reads.read_messages(store.state.channels["foo"], 1, 50, 1 << 20)
         host.run_until(lambda: store.durable_index() == store.last_applied()[0])
         target, expected, applied = leader_copy(tmp_path)
         old_state, told = store.state, list(host.durable)
@@ -133,7 +133,7 @@ def test_installed_snapshot_replaces_the_state_and_survives_a_restart(kind, tmp_
         assert host.durable == [*told, applied[0]]
         assert not target.exists()
         fill(store, 30, size=100)
-        assert store.read_messages(store.state.channels["foo"], 295, 10, 1 << 20)[1] == [
+        assert store.reads.read_messages(store.state.channels["foo"], 295, 10, 1 << 20)[1] == [
             *messages(295, 6, size=500),
             *messages(301, 4, size=100),
         ]

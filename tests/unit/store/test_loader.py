@@ -2,6 +2,7 @@
 
 from queue import SimpleQueue
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -26,7 +27,7 @@ class Rows:
     def __init__(self):
         self.first_seq, self.error, self.queries = 1, None, 0
         self.posted = SimpleQueue()
-        self.loader = Loader(self, self.posted.put)
+        self.loader = Loader(self, self.posted.put, Mock())
 
     def cached_block(self, _channel_id, _seq):
         return None
@@ -116,7 +117,7 @@ def test_concurrent_replays_read_each_block_about_once(monkeypatch, readers, siz
     """O970."""
     monkeypatch.setattr(module, "KEPT_MAX_BYTES", 16 * 1024 * 1024)
     cold, blocks, random = ColdReads(monkeypatch), Blocks(size), Random(0)
-    loader = Loader(blocks, lambda finish: finish())
+    loader = Loader(blocks, lambda finish: finish(), Mock())
     positions, awaited = dict.fromkeys(range(readers), 1), {}
     while unfinished := [channel_id for channel_id, seq in positions.items() if seq <= 40]:
         for channel_id in random.sample(unfinished, len(unfinished)):
@@ -143,13 +144,13 @@ def test_background_reads_agree_with_direct_ones(driver, tail_max_bytes, monkeyp
         store.apply([log_entry(store.last_applied()[0] + 1, [Expire(1, 5)])])
         store.flush()
         channel, posted = store.state.channels["foo"], SimpleQueue()
-        times = [0, *(store.timestamp_of(channel, seq) + more for seq in range(5, 61, 5) for more in (0, 1))]
-        reads = [(store.first_message_at_or_after, channel, time_ns) for time_ns in times]
-        reads += [(store.read_messages, channel, seq, 1, 1) for seq in range(1, 62, 4)]
-        reads += [(store.next_block, channel, 7)]
+        times = [0, *(store.reads.timestamp_of(channel, seq) + more for seq in range(5, 61, 5) for more in (0, 1))]
+        reads = [(store.reads.first_message_at_or_after, channel, time_ns) for time_ns in times]
+        reads += [(store.reads.read_messages, channel, seq, 1, 1) for seq in range(1, 62, 4)]
+        reads += [(store.reads.next_block, channel, 7)]
         expected = [read(*arguments) for read, *arguments in reads]
         store.read_in_background(store._backend.reader)
-        store._loader._post = posted.put
+        store.reads._loader._post = posted.put
 
         def loaded(read, *arguments):
             while True:

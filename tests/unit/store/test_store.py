@@ -197,16 +197,16 @@ def test_reads_span_memory_and_disk(kind, tmp_path):
             fill(store, 100, per_block=7, size=50)
             host.run_ready()
             for seq in (1, channel.last_seq // 2, channel.last_seq - 20, channel.last_seq):
-                assert store.read_messages(channel, seq, 50, 1 << 20) == (
+                assert store.reads.read_messages(channel, seq, 50, 1 << 20) == (
                     seq,
                     messages(seq, min(50, channel.last_seq - seq + 1), size=50),
                 )
         store.flush()
         assert store.state.tail.used_bytes <= 20_000
-        first, found = store.read_messages(channel, 0, 5000, 1 << 20)
+        first, found = store.reads.read_messages(channel, 0, 5000, 1 << 20)
         assert (first, found) == (1, messages(1, 1000, size=50))
-        assert store.timestamp_of(channel, 500) == START_NS + 500
-        assert store.first_message_at_or_after(channel, START_NS + 500) == 500
+        assert store.reads.timestamp_of(channel, 500) == START_NS + 500
+        assert store.reads.first_message_at_or_after(channel, START_NS + 500) == 500
 
 
 def test_block_stays_in_memory_until_it_is_durable(place):
@@ -216,7 +216,7 @@ def test_block_stays_in_memory_until_it_is_durable(place):
         assert len(channel.tail) == 2
         store.flush()
         assert len(channel.tail) == 0
-        assert store.read_messages(channel, 1, 100, 1 << 20)[1] == messages(1, 20)
+        assert store.reads.read_messages(channel, 1, 100, 1 << 20)[1] == messages(1, 20)
 
 
 def publish_own(store, content):
@@ -236,7 +236,7 @@ def test_leader_keeps_its_message_objects_only_for_channels_with_subscribers(pla
         store.apply([log_entry(3, [subscribe(1)])])
         content = messages(6, 5)
         publish_own(store, content)
-        assert store.read_messages(channel, 7, 1, 1000)[1][0] is content[1]
+        assert store.reads.read_messages(channel, 7, 1, 1000)[1][0] is content[1]
 
 
 def test_removed_messages_are_skipped(place):
@@ -245,10 +245,10 @@ def test_removed_messages_are_skipped(place):
         channel = setup(store)
         fill(store, 30)
         store.apply([log_entry(5, [Expire(1, 12)])])
-        assert store.read_messages(channel, 3, 2, 1000) == (12, messages(12, 2))
-        assert store.read_messages(channel, 31, 2, 1000) == (31, [])
+        assert store.reads.read_messages(channel, 3, 2, 1000) == (12, messages(12, 2))
+        assert store.reads.read_messages(channel, 31, 2, 1000) == (31, [])
         store.apply([log_entry(6, [Expire(1, 31)])])
-        assert store.read_messages(channel, 3, 2, 1000) == (31, [])
+        assert store.reads.read_messages(channel, 3, 2, 1000) == (31, [])
 
 
 def test_state_and_sequences_survive_a_restart(place):
@@ -266,7 +266,7 @@ def test_state_and_sequences_survive_a_restart(place):
         channel = store.state.channels["foo"]
         assert (channel.first_seq, channel.last_seq) == (31, 30)
         fill(store, 1)
-        assert store.read_messages(channel, 1, 5, 1000) == (31, messages(31, 1))
+        assert store.reads.read_messages(channel, 1, 5, 1000) == (31, messages(31, 1))
         assert store.state.channels["bar"].first_seq == 26
 
 
@@ -351,8 +351,8 @@ def test_restart_does_not_read_messages(tmp_path):
         channel = store.state.channels["foo"]
         assert (channel.first_seq, channel.last_seq, channel.count) == (1, 200_000, 200_000)
         assert len(channel.tail) == 0
-        assert store.read_messages(channel, 123_456, 2, 1000) == (123_456, messages(123_456, 2, size=100))
-        assert store.first_message_at_or_after(channel, START_NS + 77_777) == 77_777
+        assert store.reads.read_messages(channel, 123_456, 2, 1000) == (123_456, messages(123_456, 2, size=100))
+        assert store.reads.first_message_at_or_after(channel, START_NS + 77_777) == 77_777
 
 
 @pytest.mark.parametrize("index", [0, 1, 3])
@@ -492,7 +492,7 @@ def test_memory_store_leaves_no_files_even_while_open(tmp_path, monkeypatch):
         fill(store, 100)
         store.flush()
         assert list(tmp_path.iterdir()) == []
-        assert store.read_messages(channel, 1, 100, 1 << 20)[1] == messages(1, 100)
+        assert store.reads.read_messages(channel, 1, 100, 1 << 20)[1] == messages(1, 100)
 
 
 def test_repeated_opening_leaks_no_threads_or_descriptors(tmp_path):
@@ -527,10 +527,10 @@ def test_damaged_message_is_reported_and_the_rest_stays_readable(tmp_path):
     with opened(tmp_path) as (store, _):
         channel = store.state.channels["foo"]
         with pytest.raises(CorruptionError, match=r"^channel 1, sequence 3 is damaged"):
-            store.read_messages(channel, 3, 5, 1 << 20)
-        assert store.next_block(channel, 3) == 11
-        assert store.read_messages(channel, 11, 1, 1 << 20) == (11, messages(11, 1, size=5000))
-        assert store.next_block(channel, 11) == 21
+            store.reads.read_messages(channel, 3, 5, 1 << 20)
+        assert store.reads.next_block(channel, 3) == 11
+        assert store.reads.read_messages(channel, 11, 1, 1 << 20) == (11, messages(11, 1, size=5000))
+        assert store.reads.next_block(channel, 11) == 21
 
 
 def test_cache_of_individual_messages_is_bounded(tmp_path):
@@ -542,7 +542,7 @@ def test_cache_of_individual_messages_is_bounded(tmp_path):
             blocks.append(publish_own(store, messages(channel.last_seq + 1, 10, size=100_000)))
         kept = sum(cached.size for cached in blocks if cached.messages is not None)
         assert SPLIT_MAX_BYTES / 2 < kept <= SPLIT_MAX_BYTES
-        assert store.read_messages(channel, 1, 1, 1 << 20) == (1, messages(1, 1, size=100_000))
+        assert store.reads.read_messages(channel, 1, 1, 1 << 20) == (1, messages(1, 1, size=100_000))
 
 
 def test_the_cache_grows_only_after_a_miss(tmp_path, monkeypatch):
@@ -553,4 +553,4 @@ def test_the_cache_grows_only_after_a_miss(tmp_path, monkeypatch):
             publish_own(store, messages(channel.last_seq + 1, 1, size=2000))
             store.flush()
             assert len(channel.tail) == cached_blocks
-            store.read_messages(channel, 1, 1, 1 << 20)
+            store.reads.read_messages(channel, 1, 1, 1 << 20)

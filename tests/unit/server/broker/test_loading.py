@@ -17,7 +17,7 @@ class SlowReads:
     def __init__(self, leader):
         self.leader, self.waiters, self.attempts = leader, [], 0
         for name in ("read_messages", "timestamp_of", "first_message_at_or_after"):
-            setattr(leader.store, name, self._slow(getattr(leader.store, name)))
+            setattr(leader.store.reads, name, self._slow(getattr(leader.store.reads, name)))
 
     def _slow(self, read):
         def slow(channel, *arguments):
@@ -151,7 +151,7 @@ class SlowSizes(SlowReads):
 
     def __init__(self, leader):
         self.leader, self.waiters = leader, []
-        leader.store.measure_for = lambda _operation: None if self.waiters is None else self
+        leader.store.reads.measure_for = lambda _operation: None if self.waiters is None else self
 
 
 def test_new_leader_serves_during_a_long_expiry_and_delivers_no_expired_message():

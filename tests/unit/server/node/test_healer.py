@@ -89,4 +89,4 @@ async def test_messages_are_repaired_even_if_no_member_has_their_whole_block(pai
     monkeypatch.setattr(Healer, "_can_replace", False)
     pair.apply(Expire(1, 22))
     await until(pair, lambda: healer.damage == 'messages 24 to 25 of channel "foo" are missing')
-    assert pair.store.read_messages(pair.channel, 26, 5, 10_000) == (26, messages(26, 5, size=1002))
+    assert pair.store.reads.read_messages(pair.channel, 26, 5, 10_000) == (26, messages(26, 5, size=1002))

@@ -108,7 +108,7 @@ def read_all(store):
     for name, channel in store.state.channels.items():
         seq = channel.first_seq
         while seq <= channel.last_seq:
-            seq, content = store.read_messages(channel, seq, 64, 1 << 20)
+            seq, content = store.reads.read_messages(channel, seq, 64, 1 << 20)
             found.update({(name, number): bytes(one) for number, one in enumerate(content, seq)})
             seq += len(content)
     return found

@@ -42,11 +42,11 @@ def test_purge_takes_effect_at_once_and_its_recount_survives_a_restart(pair, off
     with pytest.raises(StoreError, match="being measured"):
         pair.store.copy(pair.file.parents[1])
     pair.assert_converges()
-    assert pair.store.read_messages(pair.channel, 1, 1, 1) == (55, messages(55, 1, size=1005))
+    assert pair.store.reads.read_messages(pair.channel, 1, 1, 1) == (55, messages(55, 1, size=1005))
 
 
 def test_size_limit_keeps_unreadable_messages_until_they_are_repaired(pair):
-    repair = pair.store.read_block(pair.channel, 25, 30)
+    repair = pair.store.reads.read_block(pair.channel, 25, 30)
     pair.damage(21, SIZES)
     pair.apply(SetLimits(1, Limits(0, pair.expected.total_bytes - 24_000, 0)))
     pair.host.run_ready()
@@ -61,14 +61,14 @@ def test_size_limit_keeps_unreadable_messages_until_they_are_repaired(pair):
 def test_full_work_queue_can_measure_past_damaged_messages(pair):
     """They free no room, so the queue displaces them together with the next finished jobs."""
     pair.damage(21, SIZES)
-    assert pair.store.lengths_from(pair.channel, 25) == [0] * 6
+    assert pair.store.reads.lengths_from(pair.channel, 25) == [0] * 6
 
 
 def test_damaged_messages_expire_with_the_next_readable_one(pair):
     pair.damage(1, PAYLOAD)
-    assert pair.store.first_message_at_or_after(pair.channel, START_NS + 12) == 12
+    assert pair.store.reads.first_message_at_or_after(pair.channel, START_NS + 12) == 12
     with pytest.raises(CorruptionError):
-        pair.store.first_message_at_or_after(pair.channel, START_NS + 5)
+        pair.store.reads.first_message_at_or_after(pair.channel, START_NS + 5)
 
 
 @pytest.mark.parametrize("offset", [SIZES, None])
@@ -104,7 +104,7 @@ def test_lagging_member_accepts_a_damaged_snapshot_and_keeps_its_own_copies(pair
     lacking = []
     for recent in pair.expected.tail:
         try:
-            assert lagging.store.read_block(lagging.channel, recent.first_seq, 140) == recent.data
+            assert lagging.store.reads.read_block(lagging.channel, recent.first_seq, 140) == recent.data
         except CorruptionError:
             lacking.append(recent.first_seq)
     lagging.store.close()

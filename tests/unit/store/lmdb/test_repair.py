@@ -55,7 +55,7 @@ def read(store, name="foo"):
     channel = store.state.channels[name]
     seq, found = channel.first_seq, []
     while seq <= channel.last_seq:
-        seq, content = store.read_messages(channel, seq, 64, 1 << 20)
+        seq, content = store.reads.read_messages(channel, seq, 64, 1 << 20)
         found += map(message.seq, content)
         seq += len(content)
     return found
@@ -82,10 +82,10 @@ def test_lost_messages_are_logged_and_the_others_keep_their_sequences(directory,
         channel = store.state.channels["foo"]
         assert read(store) == left
         assert read(store, "bar") == [*range(1, 11)]
-        times = [store.timestamp_of(channel, seq) for seq in range(channel.first_seq, channel.last_seq + 1)]
+        times = [store.reads.timestamp_of(channel, seq) for seq in range(channel.first_seq, channel.last_seq + 1)]
         assert times == sorted(times)
         for seq in left[::50]:
-            assert store.first_message_at_or_after(channel, START_NS + seq) == seq
+            assert store.reads.first_message_at_or_after(channel, START_NS + seq) == seq
         assert (channel.first_seq, channel.last_seq) == (51, 500)
         fill(store, 10)
         store.flush()

@@ -80,7 +80,7 @@ def test_block_under_a_wrong_key_is_never_served(tmp_path, file, old, new):
             for channel in store.state.channels.values():
                 for seq in range(channel.last_seq, 0, -1):
                     try:
-                        results[channel.channel_id, seq] = store.read_messages(channel, seq, 1, 1)
+                        results[channel.channel_id, seq] = store.reads.read_messages(channel, seq, 1, 1)
                     except CorruptionError:
                         assert findings(store)
         return results
@@ -151,7 +151,7 @@ def test_damaged_and_missing_blocks_are_found_and_replaced(tmp_path, file):
         assert not patch(store, host, range(11, 15))
         assert all(patch(store, host, damage.seqs) for damage in found)
         assert findings(store, last_stage=ACCOUNTING) == []
-        assert store.read_messages(store.state.channels["foo"], 1, 30, 10**6) == (1, messages(1, 30, size=SIZE))
+        assert store.reads.read_messages(store.state.channels["foo"], 1, 30, 10**6) == (1, messages(1, 30, size=SIZE))
     assert check_file(file).state.channels["foo"].last_seq == 50
 
 

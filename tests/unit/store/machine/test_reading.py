@@ -42,7 +42,7 @@ def make(counts, *, first_seq=1, in_memory=0, times=None, primed=False):
         channel.last_seq += count
     channel.first_seq = first_seq
     channel.last_timestamp_ns = times[-1] if times else START_NS + channel.last_seq
-    return channel, disk, ChannelReader(disk)
+    return channel, disk, ChannelReader(disk, lambda: None)
 
 
 @given(
@@ -61,7 +61,7 @@ def test_read_returns_consecutive_messages_within_the_limits_and_at_least_one(
     first_seq = draw.draw(st.integers(1, total + 1))
     channel, _, reading = make(counts, first_seq=first_seq, in_memory=min(in_memory, len(counts)), primed=primed)
     for _ in range(2):  # the second pass reads from the cache
-        first, found = reading.messages(channel, seq, max_count, max_bytes)
+        first, found = reading.read_messages(channel, seq, max_count, max_bytes)
         assert first == max(seq, first_seq)
         expected = [message(number, timestamp_ns=START_NS + number) for number in range(first, total + 1)][:max_count]
         while len(expected) > 1 and sum(map(len, expected)) > max_bytes:
@@ -72,21 +72,21 @@ def test_read_returns_consecutive_messages_within_the_limits_and_at_least_one(
 def test_block_on_disk_is_read_once_for_consecutive_reads():
     channel, disk, reading = make([10, 10], in_memory=1)
     for seq in range(1, 11):
-        reading.messages(channel, seq, 1, 1000)
+        reading.read_messages(channel, seq, 1, 1000)
     assert disk.reads == 1
 
 
 def test_block_cache_evicts_the_least_recently_used():
     channel, disk, _ = make([10, 10])
-    reading = ChannelReader(disk, cache_max_bytes=2 * (len(disk.blocks[1]) + 10 * SPLIT_OVERHEAD_BYTES))
+    reading = ChannelReader(disk, lambda: None, cache_max_bytes=2 * (len(disk.blocks[1]) + 10 * SPLIT_OVERHEAD_BYTES))
     other = Channel(2, "bar", channel.limits, 1, 20)
     third = Channel(3, "baz", channel.limits, 1, 20)
     for one in (channel, other, channel, third):  # the least recently used block is evicted
-        reading.messages(one, 1, 1, 1000)
+        reading.read_messages(one, 1, 1, 1000)
     assert disk.reads == 3
-    reading.messages(channel, 1, 1, 1000)
+    reading.read_messages(channel, 1, 1, 1000)
     assert disk.reads == 3
-    reading.messages(other, 1, 1, 1000)
+    reading.read_messages(other, 1, 1, 1000)
     assert disk.reads == 4
 
 
@@ -109,33 +109,33 @@ def test_time_lookup_in_an_empty_channel_returns_the_next_sequence():
     channel, _, reading = make([1])
     channel.first_seq, channel.last_seq, channel.last_timestamp_ns = 1, 0, 0
     assert reading.first_at_or_after(channel, 0) == 1
-    assert reading.messages(channel, 1, 10, 1000) == (1, [])
+    assert reading.read_messages(channel, 1, 10, 1000) == (1, [])
 
 
 def test_timestamp_is_available_only_for_stored_messages():
     channel, _, reading = make([3, 3], first_seq=2, in_memory=1)
-    assert [reading.timestamp_ns(channel, seq) - START_NS for seq in range(2, 7)] == [2, 3, 4, 5, 6]
+    assert [reading.timestamp_of(channel, seq) - START_NS for seq in range(2, 7)] == [2, 3, 4, 5, 6]
     for seq in (1, 7):
         with pytest.raises(InvariantError, match=f"timestamp of foo:{seq}: the channel has sequences 2 to 6"):
-            reading.timestamp_ns(channel, seq)
+            reading.timestamp_of(channel, seq)
 
 
 def test_undecodable_message_is_reported_with_channel_and_sequence():
     channel, disk, reading = make([2])
     disk.blocks[1] = block.encode([b"\xff\xff", b"\x08\x02"])
     with pytest.raises(CorruptionError, match=r"^channel foo, sequence 1 is damaged"):
-        reading.timestamp_ns(channel, 1)
+        reading.timestamp_of(channel, 1)
 
 
 def test_messages_around_an_unreadable_block_are_read():
     """B238."""
     channel, disk, reading = make([2, 2, 2])
     disk.blocks[3] = b"damaged"
-    first, messages = reading.messages(channel, 1, 10, 10_000)
+    first, messages = reading.read_messages(channel, 1, 10, 10_000)
     assert (first, len(messages)) == (1, 2)
     with pytest.raises(CorruptionError):
-        reading.messages(channel, 3, 10, 10_000)
-    assert reading.messages(channel, 5, 10, 10_000)[0] == 5
+        reading.read_messages(channel, 3, 10, 10_000)
+    assert reading.read_messages(channel, 5, 10, 10_000)[0] == 5
 
 
 class FailingDisk(Disk):
@@ -158,7 +158,7 @@ def fail_to_read(reader: ChannelReader, channel_id: int, *seqs: int) -> Channel:
     channel.first_seq, channel.last_seq = 1, 6
     for seq in seqs:
         with pytest.raises(StoreError):
-            reader.messages(channel, seq, 1, SIZE)
+            reader.read_messages(channel, seq, 1, SIZE)
     return channel
 
 
@@ -175,7 +175,7 @@ def test_highest_unreadable_sequence_of_a_channel_is_recorded(error: StoreError,
 
     Limits remove the oldest messages first, so the highest sequence is enough to know when all have been removed.
     """
-    reader = ChannelReader(FailingDisk(error, 1))
+    reader = ChannelReader(FailingDisk(error, 1), lambda: None)
     fail_to_read(reader, 1, 5, 2)
     assert reader.unreadable == expected
 
@@ -183,16 +183,16 @@ def test_highest_unreadable_sequence_of_a_channel_is_recorded(error: StoreError,
 def test_unreadable_messages_are_forgotten_when_removed_or_readable() -> None:
     """O857."""
     disk = FailingDisk(CorruptionError("block", "a checksum", "another"), 1, 2, 3, 4)
-    reader = ChannelReader(disk)
+    reader = ChannelReader(disk, lambda: None)
     channels = {channel_id: fail_to_read(reader, channel_id, 2) for channel_id in (1, 2, 3, 4)}
     channels[1].first_seq, disk.reads = 2, 0
-    reader.recheck_unreadable(channels)
+    reader.forget_readable(channels)
     assert (sorted(reader.unreadable), disk.reads) == ([1, 2, 3, 4], 1)
     channels[1].first_seq = 3
     del channels[2]
     disk.failing.remove(4)
     for _ in range(2):
-        reader.recheck_unreadable(channels)
+        reader.forget_readable(channels)
     assert reader.unreadable == {3: 2}
 
 
@@ -204,8 +204,12 @@ def test_deleting_an_unreadable_message_turns_it_into_a_gap():
         def block_at(self, _channel_id, _seq):
             raise errors.pop() if errors else GapError(range(1, 4), 77)
 
-    reader, channel = ChannelReader(Rows()), Channel(1, "foo", UNLIMITED, last_seq=3)
+    reader, channel = ChannelReader(Rows(), lambda: None), Channel(1, "foo", UNLIMITED, last_seq=3)
     with pytest.raises(CorruptionError):
-        reader.messages(channel, 1, 1, 99)
-    reader.recheck_unreadable({1: channel})
-    assert (reader.messages(channel, 1, 1, 99), reader.timestamp_ns(channel, 2), reader.unreadable) == ((4, []), 77, {})
+        reader.read_messages(channel, 1, 1, 99)
+    reader.forget_readable({1: channel})
+    assert (reader.read_messages(channel, 1, 1, 99), reader.timestamp_of(channel, 2), reader.unreadable) == (
+        (4, []),
+        77,
+        {},
+    )

@@ -81,7 +81,7 @@ def test_writes_resume_after_a_database_outage(monkeypatch):
             channel = store.state.channels["foo"]
             server.kill()
             with pytest.raises(UnreadableError, match=r"^channel 1, sequence 1 cannot be read: sql: "):
-                store.read_messages(channel, 1, 1, 1000)
+                store.reads.read_messages(channel, 1, 1, 1000)
             fill(store, 10)
             is_up, is_over = threading.Event(), threading.Event()
 
@@ -94,7 +94,7 @@ def test_writes_resume_after_a_database_outage(monkeypatch):
             timer.start()
             store.flush()
             assert store.write_error == ""
-            assert len(store.read_messages(channel, 1, 99, 99999)[1]) == 20
+            assert len(store.reads.read_messages(channel, 1, 99, 99999)[1]) == 20
             assert is_up.wait(DEADLINE_S)  # the store may reconnect before the starting thread notices
             server.kill()
             monkeypatch.setattr("store.store.WAIT_MAX_S", 0.5)
@@ -125,9 +125,9 @@ def test_reads_fail_at_once_while_the_database_is_known_to_hang(monkeypatch):
                 patch.setattr("store.sql.reader._sizes", lambda *_: pytest.fail("the database was queried"))
                 wait_until(lambda: store.write_error != "")  # even without a write
                 with pytest.raises(UnreadableError, match=r"^channel 1, sequence 1 cannot be read: sql: "):
-                    store.read_messages(store.state.channels["foo"], 1, 1, 1000)
+                    store.reads.read_messages(store.state.channels["foo"], 1, 1, 1000)
             wait_until(lambda: store.write_error == "")
-            assert len(store.read_messages(store.state.channels["foo"], 1, 99, 99999)[1]) == 10
+            assert len(store.reads.read_messages(store.state.channels["foo"], 1, 99, 99999)[1]) == 10
     finally:
         server.remove()
 
@@ -162,8 +162,8 @@ def test_reader_can_continue_after_missing_rows(driver):
         database.close()
         channel = store.state.channels["foo"]
         with pytest.raises(CorruptionError):
-            store.read_messages(channel, 3, 1, 1 << 20)
-        assert [store.next_block(channel, seq) for seq in (3, 4, 9)] == [5, 5, 10]
+            store.reads.read_messages(channel, 3, 1, 1 << 20)
+        assert [store.reads.next_block(channel, seq) for seq in (3, 4, 9)] == [5, 5, 10]
 
 
 def test_transaction_is_not_repeated_if_the_reply_to_its_commit_is_lost(monkeypatch):
@@ -182,7 +182,7 @@ def test_transaction_is_not_repeated_if_the_reply_to_its_commit_is_lost(monkeypa
         fill(store, 10)
         store.flush()
         assert (failures, host.fatal) == ([2], [])
-        assert len(store.read_messages(store.state.channels["foo"], 1, 99, 99999)[1]) == 10
+        assert len(store.reads.read_messages(store.state.channels["foo"], 1, 99, 99999)[1]) == 10
 
 
 @pytest.mark.parametrize(

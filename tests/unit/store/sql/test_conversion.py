@@ -76,7 +76,7 @@ def check_content(tables, given):
         channel = store.state.channels["foo"]
         found, seq = [], channel.first_seq
         while seq <= channel.last_seq:
-            seq, some = store.read_messages(channel, seq, 9999, 1 << 30)
+            seq, some = store.reads.read_messages(channel, seq, 9999, 1 << 30)
             found += some
             seq += len(some)
         assert found == [encoded for encoded in PLAIN if not is_lost(encoded)]
@@ -145,4 +145,4 @@ def test_damaged_row_is_reported_and_left_unchanged(tables):
     assert rows_of(tables)[60] == damaged
     with opened(tables._replace(operator_key=key(b"c"))) as (store, _):
         channel = store.state.channels["foo"]
-        assert store.read_messages(channel, 64, 9999, 1 << 30)[1][:9] == PLAIN[61:70]
+        assert store.reads.read_messages(channel, 64, 9999, 1 << 30)[1][:9] == PLAIN[61:70]

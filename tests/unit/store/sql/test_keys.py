@@ -46,7 +46,7 @@ def test_old_rows_stay_readable_when_keys_and_ciphers_change(tables):
         assert digest(store) == expected
         channel = store.state.channels["foo"]
         assert channel.total_bytes == sum(map(len, messages(1, 60)))
-        assert store.read_messages(channel, 1, 99, 99999) == (1, messages(1, 60))
+        assert store.reads.read_messages(channel, 1, 99, 99999) == (1, messages(1, 60))
     database = tables.connect()
     with database.transaction() as connection:
         rows = [bytes(data) for (data,) in connection.rows("SELECT data FROM Messages ORDER BY seq")]
@@ -67,7 +67,7 @@ def test_database_encrypted_by_the_original_opens_with_its_key(tables):
     refused(tables, WRONG, key(b"b"))
     with opened(tables._replace(operator_key=key(b"b", b"a", must_encrypt=None))) as (store, _):
         channel = store.state.channels["foo"]
-        assert store.read_messages(channel, 1, 99, 99999) == (3, plain)
+        assert store.reads.read_messages(channel, 1, 99, 99999) == (3, plain)
         store.apply([no_op(1)])
         fill(store, 1)
     refused(tables, WRONG, key(b"a"))
@@ -75,7 +75,7 @@ def test_database_encrypted_by_the_original_opens_with_its_key(tables):
         fill(store, 1)
     with opened(tables._replace(operator_key=key(b"b")), tail_max_bytes=0) as (store, _):
         channel = store.state.channels["foo"]
-        assert store.read_messages(channel, 1, 99, 99999) == (3, [*plain, *messages(9, 2)])
+        assert store.reads.read_messages(channel, 1, 99, 99999) == (3, [*plain, *messages(9, 2)])
 
 
 def test_snapshots_install_across_stores_and_keys_without_plain_text_on_disk(tables, tmp_path):
@@ -99,7 +99,7 @@ def test_snapshots_install_across_stores_and_keys_without_plain_text_on_disk(tab
             target.install(target.prepare(directory, source.copy_key()))
             assert digest(target) == digest(source)
             channel = target.state.channels["foo"]
-            assert target.read_messages(channel, 1, 99, 99999) == (1, messages(1, 10 * number))
+            assert target.reads.read_messages(channel, 1, 99, 99999) == (1, messages(1, 10 * number))
     database = tables.connect()
     with database.transaction() as connection:
         assert not any(b"\1" * 7 in bytes(data) for (data,) in connection.rows("SELECT data FROM Messages"))

@@ -50,9 +50,9 @@ def assert_rest_is_served(store, last_seq):
         for seq in range(1, last_seq + 1):
             following = min(set(range(seq, last_seq + 2)) - gap)
             expected = (following, messages(following, following <= last_seq))
-            assert store.read_messages(channel, seq, 1, 999) == expected
-            by_time = store.first_message_at_or_after(channel, START_NS + seq)
-            assert store.read_messages(channel, by_time, 1, 999) == expected
+            assert store.reads.read_messages(channel, seq, 1, 999) == expected
+            by_time = store.reads.first_message_at_or_after(channel, START_NS + seq)
+            assert store.reads.read_messages(channel, by_time, 1, 999) == expected
     assert not store.unreadable
 
 
@@ -108,11 +108,11 @@ def test_huge_gap_takes_one_background_read():
         store.read_in_background(backend.reader)
         channel, done = store.state.channels["foo"], []
         with pytest.raises(NotLoadedError) as raised:
-            store.read_messages(channel, 2, 1, 999)
+            store.reads.read_messages(channel, 2, 1, 999)
         raised.value.load.when_done(lambda: done.append(True))
         host.run_until(lambda: bool(done))
-        assert store.read_messages(channel, 2, 1, 999) == (last_seq + 1, [])
-        assert store.timestamp_of(channel, last_seq) == START_NS + 1
+        assert store.reads.read_messages(channel, 2, 1, 999) == (last_seq + 1, [])
+        assert store.reads.timestamp_of(channel, last_seq) == START_NS + 1
 
 
 def written(*operations):
@@ -189,6 +189,6 @@ def test_row_with_another_message_is_damage(driver):
         fill(store, 9)
         store.flush()
         execute(tables, "DELETE FROM Messages WHERE seq=4", "UPDATE Messages SET seq=4 WHERE seq=6")
-        assert store.read_messages(store.state.channels["foo"], 1, 9, 999) == (1, messages(1, 3))
+        assert store.reads.read_messages(store.state.channels["foo"], 1, 9, 999) == (1, messages(1, 3))
         with pytest.raises(CorruptionError, match="found message 6"):
-            store.read_messages(store.state.channels["foo"], 4, 9, 999)
+            store.reads.read_messages(store.state.channels["foo"], 4, 9, 999)

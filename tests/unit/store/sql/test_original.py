@@ -41,7 +41,7 @@ def test_channels_messages_clients_and_subscriptions_are_all_loaded(tables):
         assert (foo.first_seq, foo.last_seq, foo.last_timestamp_ns, foo.limits) == (3, 8, 1008, Limits(1000, 0, 0))
         assert foo.total_bytes == sum(len(message(seq)) for seq in range(3, 9))
         assert (bar.first_seq, bar.last_seq) == (21, 20)  # O510
-        assert store.read_messages(foo, 1, 99, 9999) == (
+        assert store.reads.read_messages(foo, 1, 99, 9999) == (
             3, [message(seq) for seq in range(3, 9)],
         )  # fmt: skip
         subscriptions = {
@@ -64,7 +64,7 @@ def test_channels_messages_clients_and_subscriptions_are_all_loaded(tables):
         assert (digest(store), store.last_applied()) == (expected, (1, 1))
         fill(store, 1)
     with opened(tables) as (store, _):
-        assert store.read_messages(store.state.channels["foo"], 9, 9, 9999) == (9, messages(9, 1))
+        assert store.reads.read_messages(store.state.channels["foo"], 9, 9, 9999) == (9, messages(9, 1))
 
 
 def test_export_to_lmdb_has_the_same_content(tables, tmp_path):
@@ -237,7 +237,7 @@ def test_sequence_gaps_left_by_the_original_are_skipped(tables, caplog):
         with opened(tables) as (store, _):
             foo = store.state.channels["foo"]
             for seq, found in ((3, (3, [message(3)])), (4, (6, [message(6)])), (7, (8, [message(8)]))):
-                assert store.read_messages(foo, seq, 99, 9999) == found
+                assert store.reads.read_messages(foo, seq, 99, 9999) == found
             store.apply([no_op(store.last_applied()[0] + 1)])
     assert [line for line in caplog.messages if "are not in the database" in line] == [
         f'messages {first} to {last} of channel "foo" are not in the database: subscriptions skip them'

@@ -38,7 +38,7 @@ def filled(driver):
         for size in range(COUNT):
             fill(store, 1, size=size * size)
         fill(store, 3, channel_id=3)
-        _, found = store.read_messages(store.state.channels["foo"], 1, COUNT, 1 << 20)
+        _, found = store.reads.read_messages(store.state.channels["foo"], 1, COUNT, 1 << 20)
         return tables, store.state.channels.values(), [len(encoded) for encoded in found]
 
 

@@ -64,8 +64,10 @@ def test_one_read_serves_a_bounded_number_of_subscriptions(monkeypatch, name, li
         me = leader.client()
         for number in range(10):
             me.subscribe("foo", f"in{number}")
-        calls, read_messages = [], leader.store.read_messages
-        monkeypatch.setattr(leader.store, "read_messages", lambda *args: calls.append(args) or read_messages(*args))
+        calls, read_messages = [], leader.store.reads.read_messages
+        monkeypatch.setattr(
+            leader.store.reads, "read_messages", lambda *args: calls.append(args) or read_messages(*args)
+        )
         me.publish("foo", data=bytes(1000))
         assert [frame.subject for frame in leader.take()] == [*(f"in{number}" for number in range(10)), "acks"]
         assert len(calls) == reads

@@ -186,7 +186,7 @@ def test_unreadable_start_position_fails_the_subscribe_request(leader, monkeypat
 
     me = leader.client()
     me.publish("foo", 3)
-    monkeypatch.setattr(leader.store, "first_message_at_or_after", unreadable)
+    monkeypatch.setattr(leader.store.reads, "first_message_at_or_after", unreadable)
     leader.feed(me.subscribe_bytes("foo", "in", start=pb.TimeDeltaStart))
     (answer,) = [pb.SubscriptionResponse.FromString(frame.payload) for frame in leader.take("r.sub.in")]
     assert (answer.ackInbox, answer.error) == ("", responses.MESSAGE_UNREADABLE)

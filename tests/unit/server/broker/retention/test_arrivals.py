@@ -25,7 +25,7 @@ def leader():
 
 def stamps(leader, name):
     channel = leader.channel(name)
-    return [leader.store.timestamp_of(channel, seq) for seq in range(channel.first_seq, channel.last_seq + 1)]
+    return [leader.store.reads.timestamp_of(channel, seq) for seq in range(channel.first_seq, channel.last_seq + 1)]
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -50,7 +50,7 @@ def test_future_timestamps_of_a_moved_channel_affect_no_other_channel(leader):
     components = leader.leadership.components
     (ahead_ns,) = stamps(leader, "foo")
     copy, other = map(components.channels.find_or_create, ("copy", "bar"))
-    components.batches.append(copy, leader.store.read_messages(leader.channel("foo"), 1, 1, 1000)[1])
+    components.batches.append(copy, leader.store.reads.read_messages(leader.channel("foo"), 1, 1, 1000)[1])
     for channel in (copy, other):
         components.batches.publish(channel, "", b"new")
     leader.loop.run()

@@ -313,14 +313,14 @@ def test_inactive_channel_is_searched_for_dead_letters_in_bounded_reads_and_kept
     others = [""] * (2 * SEARCH_MAX_COUNT + 1)
     store(idling, "mixed", *others, LETTER, *others)
     store(idling, "plain", *others, "_STAN.dead?", data=LETTER.encode())
-    counts, read = [], idling.store.read_messages
+    counts, read = [], idling.store.reads.read_messages
 
     def read_messages(*arguments):
         found = read(*arguments)
         counts.append(len(found[1]))
         return found
 
-    idling.store.read_messages = read_messages
+    idling.store.reads.read_messages = read_messages
     idling.loop.move(11)
     assert list(idling.store.state.channels) == ["mixed"]
     assert max(counts) <= SEARCH_MAX_COUNT

@@ -95,7 +95,9 @@ def test_a_publish_is_refused_while_the_sizes_of_the_oldest_messages_cannot_be_r
     """B475."""
     with history(3, max_bytes=3500) as (leader, me):
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(leader.store, "lengths_from", Mock(side_effect=CorruptionError("foo", "a block", "none")))
+            patch.setattr(
+                leader.store.reads, "lengths_from", Mock(side_effect=CorruptionError("foo", "a block", "none"))
+            )
             me.publish("foo", data=JOB)
         me.publish("foo", data=JOB)
         assert errors(leader) == [FULL_CHANNEL, ""]

@@ -201,18 +201,18 @@ def test_unreadable_message_does_not_stop_the_expiry_of_other_channels(aging):
     me.publish("foo", 2)
     aging.loop.move(1)
     aging.stop()
-    read = aging.store.timestamp_of
+    read = aging.store.reads.timestamp_of
 
     def timestamp_of(channel, seq):
         if channel.name == "bad":
             raise CorruptionError(f"channel {channel.name}, sequence {seq}", "a block", "none")
         return read(channel, seq)
 
-    aging.store.timestamp_of = timestamp_of
+    aging.store.reads.timestamp_of = timestamp_of
     aging.restart()
     aging.loop.move(10)
     assert held(aging.channel("foo")) == (3, 2)
-    aging.store.timestamp_of = read
+    aging.store.reads.timestamp_of = read
     aging.loop.move(20)
     assert held(aging.channel("bad")) == (3, 2)
 
@@ -221,19 +221,19 @@ def test_an_expiry_that_fails_on_an_unreadable_message_is_logged_and_retried(agi
     me = aging.client()
     me.publish("bad", 2)
     me.publish("foo", 2)
-    read = aging.store.first_message_at_or_after
+    read = aging.store.reads.first_message_at_or_after
 
     def first_message_at_or_after(channel, *arguments):
         if channel.name == "bad":
             raise CorruptionError(f"channel {channel.name}, sequence 1", "a block", "none")
         return read(channel, *arguments)
 
-    aging.store.first_message_at_or_after = first_message_at_or_after
+    aging.store.reads.first_message_at_or_after = first_message_at_or_after
     aging.loop.move(10.3)
     assert ranges(aging) == {"bad": (1, 2), "foo": (3, 2)}
     (error,) = [one.getMessage() for one in caplog.records if one.levelname == "ERROR"]
     assert error.startswith('Error looking up expired messages of "bad"')
-    aging.store.first_message_at_or_after = read
+    aging.store.reads.first_message_at_or_after = read
     aging.loop.move(9.5)
     assert held(aging.channel("bad")) == (1, 2)
     aging.loop.move(0.7)
@@ -246,8 +246,8 @@ def test_nothing_is_read_or_proposed_while_no_message_is_due_to_expire(aging):
         me.publish(f"foo.{number}")
     entries = len(aging.log.applied)
     reads = []
-    read = aging.store.timestamp_of
-    aging.store.timestamp_of = lambda *where: reads.append(where) or read(*where)
+    read = aging.store.reads.timestamp_of
+    aging.store.reads.timestamp_of = lambda *where: reads.append(where) or read(*where)
     aging.loop.move(9)
     assert (reads, len(aging.log.applied)) == ([], entries)
 

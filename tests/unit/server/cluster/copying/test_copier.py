@@ -285,5 +285,5 @@ async def test_salvage_keeps_the_journals_messages_after_a_partly_copied_block(s
     store = site(12, size=7).store
     operation, data = append(1, 11, messages(11, 5))
     assert prepare_for(store, log_entry(9, [operation], [data]))
-    assert store.read_messages(store.state.channels["foo"], 1, 99, 10**6) == (1, messages(1, 15))
+    assert store.reads.read_messages(store.state.channels["foo"], 1, 99, 10**6) == (1, messages(1, 15))
     assert not prepare_for(store, log_entry(10, [CreateChannel(1, "never committed", UNLIMITED)]))

@@ -144,7 +144,7 @@ def test_time_lookup_in_a_damaged_channel_names_the_channel(leader):
     def first_message_at_or_after(channel, _time_ns):
         raise CorruptionError(f"channel {channel.name}", "a block", "none")
 
-    leader.store.first_message_at_or_after = first_message_at_or_after
+    leader.store.reads.first_message_at_or_after = first_message_at_or_after
     assert refusal(leader, "read.channels", channel="foo", before=5).startswith('channel "foo" cannot be searched: ')
 
 

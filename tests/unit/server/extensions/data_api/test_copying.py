@@ -142,7 +142,7 @@ def test_store_failure_while_skipping_damage_stops_the_copy_but_not_the_node(lea
         raise UnreadableError("channel 1, sequence 2", "connection lost")
 
     monkeypatch.setattr(republishing, "CHUNK_MAX_COUNT", 1)
-    monkeypatch.setattr(type(leader.store), "next_block", next_block)
+    monkeypatch.setattr(type(leader.store.reads), "next_block", next_block)
     damage(leader, [2])
     answer = ask(leader, COPY, channel="foo", target="bar")
     assert "connection lost" in answer.pop("stopped")

@@ -319,7 +319,7 @@ def test_reset_to_the_timestamp_of_a_message_is_exact_while_the_clock_advances(l
     for _ in range(2):
         leader.loop.move(1)
         me.publish("foo")
-    time_ns = leader.store.timestamp_of(leader.channel("foo"), 11)
+    time_ns = leader.store.reads.timestamp_of(leader.channel("foo"), 11)
     subscriptions = leader.leadership.components.subscriptions
     subscriptions.wall_ns = lambda: leader.wall_ns() + 1000
     assert ask(leader, "change.durables.reset", **found(leader), to="time", value=time_ns) == {"next": 11}

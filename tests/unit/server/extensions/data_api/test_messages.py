@@ -98,7 +98,7 @@ def test_unreachable_database_is_an_error_and_not_reported_as_damage(leader: Lea
     def read_messages(*_: object) -> None:
         raise UnreadableError("channel foo, sequence 1", "gone")
 
-    monkeypatch.setattr(leader.store, "read_messages", read_messages)
+    monkeypatch.setattr(leader.store.reads, "read_messages", read_messages)
     assert "sequence 1" in refusal(leader, READ, channel="foo")
 
 

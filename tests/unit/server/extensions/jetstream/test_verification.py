@@ -94,7 +94,7 @@ def test_corrupted_messages_are_reported_and_the_comparison_continues(
 ) -> None:
     """O751."""
     damage(bridge.leader, (4, 5))
-    monkeypatch.setattr(bridge.leader.store, "next_block", lambda _channel, _seq: 6)
+    monkeypatch.setattr(bridge.leader.store.reads, "next_block", lambda _channel, _seq: 6)
     assert ask(bridge.leader, VERB, **EVERYTHING) == [["equal", 1, 3], ["unreadable", 4, 5], ["equal", 6, 10]]
 
 

@@ -261,7 +261,7 @@ def test_half_moved_channel_can_be_assigned_an_owner_while_the_donor_is_down(gro
     recipient.loop.run()
     recipient.leadership.components.batches.append(
         recipient.leadership.components.channels.by_name["orders"],
-        donor.store.read_messages(donor.channel("orders"), 1, 1, 1000)[1],
+        donor.store.reads.read_messages(donor.channel("orders"), 1, 1, 1000)[1],
     )
     recipient.loop.run()
     assert groups.publish("a") == ""

@@ -51,5 +51,6 @@ def test_messages_are_listed_from_any_start_with_payloads_only_if_enabled():
             assert [one["seq"] for one in read(source, MESSAGES, f"count=2&{query}")["messages"]] == seqs
         damage(leader)
         assert "error" in read(source, MESSAGES, "seq=1")
-        source.opened = Mock(state=source.known, read_messages=Mock(side_effect=NotLoadedError(Mock())))
+        source.opened = Mock(state=source.known)
+        source.opened.reads.read_messages.side_effect = NotLoadedError(Mock())
         assert read(source, MESSAGES) == {"messages": [], "is_loading": True}

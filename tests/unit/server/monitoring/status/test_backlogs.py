@@ -50,7 +50,7 @@ def cold(monkeypatch):
         leader.wall_offset_ns += 80 * 10**9
         for name in map(str, range(40)):
             me.publish(name)
-        read, cached = leader.store.timestamp_of, []
+        read, cached = leader.store.reads.timestamp_of, []
 
         def timestamp_of(channel, seq):
             def when_done(callback):
@@ -61,7 +61,7 @@ def cold(monkeypatch):
                 raise NotLoadedError(Mock(when_done=when_done))
             return read(channel, seq)
 
-        monkeypatch.setattr(leader.store, "timestamp_of", Mock(side_effect=timestamp_of))
+        monkeypatch.setattr(leader.store.reads, "timestamp_of", Mock(side_effect=timestamp_of))
         yield source_of(leader)
 
 
@@ -72,7 +72,7 @@ def test_second_survey_of_a_cold_store_knows_the_age_of_every_backlog(cold):
         list(watch.view.survey())
         asyncio.run(watch._read_timestamps())
     assert watch.view.report().leader.problem_count == 40
-    assert cold.store().timestamp_of.call_count == LOADS_MAX + 2 * 40
+    assert cold.store().reads.timestamp_of.call_count == LOADS_MAX + 2 * 40
 
 
 def test_reading_of_ages_outlasts_surveys_and_skips_removed_messages(cold):
@@ -86,7 +86,7 @@ def test_reading_of_ages_outlasts_surveys_and_skips_removed_messages(cold):
 
 
 def test_reading_of_ages_stops_during_an_outage(cold):
-    cold.store().timestamp_of.side_effect = UnreadableError("channel 1", "timeout")
+    cold.store().reads.timestamp_of.side_effect = UnreadableError("channel 1", "timeout")
     losses(survey := Survey(cold, lambda: 0))
     assert len(list(survey.read_timestamps())) == LOADS_MAX
 

@@ -99,7 +99,7 @@ def test_sequences_have_no_gaps_across_entries_and_blocks(leader):
     appends = [one for operations in leader.log.applied for one in operations if isinstance(one, Append)]
     assert [one.first_seq for one in appends] == [1, 3, 5, 6, 8, 10, 12, 14]
     assert leader.channel("foo").last_seq == 15
-    _, found = leader.store.read_messages(leader.channel("foo"), 1, 100, MIB)
+    _, found = leader.store.reads.read_messages(leader.channel("foo"), 1, 100, MIB)
     assert [seq(one) for one in found] == list(range(1, 16))
 
 
