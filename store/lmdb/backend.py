@@ -58,6 +58,7 @@ class LmdbBackend:
     message_max_bytes = cluster_record_max_bytes = (1 << 32) - 1  # LMDB's limit on the size of a value
     write_error = ""  # writes are never retried, because a failed disk write stops the process
     threads = 4
+    first_read_bytes = 0  # one block
     read_ahead_bytes = READ_AHEAD_BYTES
 
     def __init__(

@@ -8,7 +8,8 @@ from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from dataclasses import dataclass
+from functools import lru_cache, partial
 from itertools import accumulate
 from typing import Final, Protocol
 
@@ -34,6 +35,44 @@ Split = tuple[int, list[bytes], int]
 """A cached block: its first sequence, its messages, and its estimated memory use in bytes."""
 
 BlockAt = Callable[[int, int], tuple[int, bytes]]
+
+CURSORS_MAX: Final = 256
+"""The number of channels in which the position of requests is remembered."""
+
+
+class Claim(Load, Protocol):
+    """A load that waits until the memory has room, and whose result then stays in memory until `release`."""
+
+    is_done: bool
+
+    def release(self) -> None: ...
+
+
+@dataclass(slots=True, eq=False)
+class Cursor:
+    """The position of a reader among a channel's stored blocks, from which its reads and its read-ahead are sized.
+
+    The owner of a cursor that `is_claiming` must call `release` if it does not use a finished load, and when it ends.
+    """
+
+    is_claiming: bool = False
+    claim: Claim | None = None
+    next_seq: int = 0
+    """The sequence after the last block that was read."""
+    load_seq: int = 0
+    """The first sequence of the load that the reader is working through, or 0."""
+    asked_seq: int = 0
+    """The sequence that the reader is waiting for, or 0 once it has got a block."""
+    asked_bytes: int = 0
+
+    def passed(self, found: tuple[int, bytes]) -> None:
+        self.next_seq, self.asked_seq = found[0] + block.count(found[1]), 0
+        self.release()
+
+    def release(self) -> None:
+        claim, self.claim = self.claim, None
+        if claim is not None:
+            claim.release()
 
 
 class BlockSource(Protocol):
@@ -82,14 +121,16 @@ class ChannelReader:
         self.unreadable: dict[int, int] = {}
         """The highest sequence that could not be read, keyed by channel ID. An unreachable database does not count."""
         self._on_damage = on_damage
-        self.sequential_block_at: BlockAt = reader.block_at
-        """Reads a block for a caller that may want the following ones too."""
+        self.shared_cursor: Callable[[int], Cursor] = lru_cache(CURSORS_MAX)(lambda _channel_id: Cursor())
+        """Returns the cursor of a channel's readers that have none of their own, such as requests and mirrors."""
         self._reader = reader
         self._cache: OrderedDict[int, Split] = OrderedDict()
         self._cache_bytes = 0
         self._cache_max_bytes = cache_max_bytes
 
-    def read_messages(self, channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
+    def read_messages(
+        self, channel: Channel, seq: int, max_count: int, max_bytes: int, cursor: Cursor | None = None
+    ) -> tuple[int, list[bytes]]:
         """Return the first existing sequence at or after `seq`, and consecutive messages starting there.
 
         The result has at most `max_count` messages and `max_bytes` bytes, but a first message that is larger is still
@@ -116,21 +157,24 @@ class ChannelReader:
             if end <= recent.count and not is_lost(recent.messages[0]):
                 return first, recent.messages[start:end]
         self.has_missed |= recent is None and first <= last
-        return self._from_blocks(channel, first, max_count, max_bytes)
+        return self._from_blocks(channel, first, max_count, max_bytes, cursor or self.shared_cursor(channel.channel_id))
 
-    def _from_blocks(self, channel: Channel, first: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
+    def _from_blocks(
+        self, channel: Channel, first: int, max_count: int, max_bytes: int, cursor: Cursor
+    ) -> tuple[int, list[bytes]]:
         """Collect the result of `read_messages` block by block."""
         found: list[bytes] = []
         position = first
         last = min(channel.last_seq, first + max_count - 1)
         while position <= last:
             try:
-                taken = self._from_block(channel, position, last)
+                taken = self._from_block(channel, position, last, cursor)
                 lost = len(taken) if is_lost(taken[0]) else 0  # the rest of this block is lost too
             except GapError as gap:
                 lost = gap.seqs.stop - position
             except (CorruptionError, NotLoadedError):
                 if found:
+                    cursor.release()  # the caller does not learn of the load, so it would never use it
                     break
                 raise
             if lost:
@@ -150,9 +194,9 @@ class ChannelReader:
             position += len(taken)
         return first, found
 
-    def _from_block(self, channel: Channel, seq: int, last: int) -> list[bytes]:
+    def _from_block(self, channel: Channel, seq: int, last: int, cursor: Cursor) -> list[bytes]:
         """Return the messages from `seq` to `last`, or to the end of the block if that comes first."""
-        first_seq, messages = self._split_at(channel, seq, self.sequential_block_at)
+        first_seq, messages = self._split_at(channel, seq, cursor)
         taken = messages[seq - first_seq : last + 1 - first_seq]
         if not taken:
             raise CorruptionError(
@@ -162,7 +206,7 @@ class ChannelReader:
 
     def read_block(self, channel: Channel, seq: int, last: int) -> bytes:
         """Return a block of the messages or placeholders from `seq`, up to `last` at most. Raises StoreError."""
-        return block.encode(self._from_block(channel, seq, last))
+        return block.encode(self._from_block(channel, seq, last, self.shared_cursor(channel.channel_id)))
 
     def timestamp_of(self, channel: Channel, seq: int) -> int:
         """Return the timestamp of message `seq`, which must exist, in Unix nanoseconds."""
@@ -172,7 +216,7 @@ class ChannelReader:
                 f"the channel has sequences {channel.first_seq} to {channel.last_seq}"
             )
         try:
-            first_seq, messages = self._split_at(channel, seq, self._reader.block_at)
+            first_seq, messages = self._split_at(channel, seq, None)
         except GapError as gap:
             return gap.timestamp_ns
         try:
@@ -202,7 +246,7 @@ class ChannelReader:
                 seq = channel.gap_at(seq, error.next_seq).stop
         return channel.last_timestamp_ns
 
-    def _split_at(self, channel: Channel, seq: int, block_at: BlockAt) -> tuple[int, list[bytes]]:
+    def _split_at(self, channel: Channel, seq: int, cursor: Cursor | None) -> tuple[int, list[bytes]]:
         """Return the first sequence and the messages of the block that contains `seq`."""
         recent = channel.tail.find(seq)
         if recent is not None and recent.messages is not None:
@@ -215,19 +259,23 @@ class ChannelReader:
             first_seq = recent.first_seq
             data = recent.data
         else:
-            first_seq, data = self._stored_block(channel.channel_id, seq, block_at)
+            first_seq, data = self.stored_block(channel, seq, cursor)
         messages = block.split(data)
         self._add_to_cache(channel.channel_id, (first_seq, messages, len(data) + SPLIT_OVERHEAD_BYTES * len(messages)))
         return first_seq, messages
 
-    def _stored_block(self, channel_id: int, seq: int, block_at: BlockAt) -> tuple[int, bytes]:
+    def stored_block(self, channel: Channel, seq: int, cursor: Cursor | None) -> tuple[int, bytes]:
+        """Read as a `BlockSource` does, and record any damage. Without `cursor`, nothing is read ahead."""
         try:
-            return block_at(channel_id, seq)
+            return self._fetch(channel, seq, cursor)
         except (GapError, NotLoadedError, UnreadableError):
             raise
         except StoreError:
-            self.note_unreadable(channel_id, seq)
+            self.note_unreadable(channel.channel_id, seq)
             raise
+
+    def _fetch(self, channel: Channel, seq: int, _cursor: Cursor | None, /) -> tuple[int, bytes]:
+        return self._reader.block_at(channel.channel_id, seq)
 
     def note_unreadable(self, channel_id: int, seq: int) -> None:
         self.unreadable[channel_id] = max(seq, self.unreadable.get(channel_id, 0))
@@ -245,7 +293,7 @@ class ChannelReader:
         for channel_id in list(self.unreadable):
             try:
                 with suppress(GapError):
-                    self._reader.block_at(channel_id, self.unreadable[channel_id])
+                    self._fetch(channels[channel_id], self.unreadable[channel_id], None)
             except NotLoadedError as missing:
                 return missing.load
             except StoreError:

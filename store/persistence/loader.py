@@ -1,8 +1,10 @@
 """Reads old messages on threads, because a disk or a database may take arbitrarily long to return them (O565, O970).
 
 A read whose result is not in memory starts a *load* (a query on one of those threads) and raises NotLoadedError. The
-caller repeats the read when that load has finished, and then gets the result or the error. Loads are small and run in
-the order of their start, and a reader has at most two, so no reader can starve the others.
+caller repeats the read when that load has finished, and then gets the result or the error.
+
+Most callers do so at once. A subscriber first waits for its turn, and there can be thousands, so its cursor makes a
+*claim*. Claims are granted in order of arrival when the memory has room, and then hold their load until it is used.
 """
 
 from bisect import bisect_right
@@ -13,32 +15,34 @@ from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from operator import itemgetter
+from sys import getsizeof
 from time import monotonic
 from typing import Any, Final, Protocol, TypeVar, cast
-from weakref import WeakSet, WeakValueDictionary
+from weakref import WeakValueDictionary
 
 from stan_common.memory_budget import scaled
+from store.constants import BLOCK_MAX_BYTES
 from store.entries import block
 from store.errors import CorruptionError, DamagedBlockError, GapError, Load, NotLoadedError, UnreadableError
-from store.machine.reading import ChannelReader, search
+from store.machine.reading import Cursor
 from store.machine.state import Channel
+from store.persistence.loads import LoadMemory, QueryLoad, Use
 from store.persistence.threads import Threads
 
 KEPT_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=2 * 1024 * 1024)
-"""The size limit of the results that are kept for repeated reads. The newest result is kept even if it is larger."""
+"""The memory for loads. One claim is granted even if its message is larger."""
 
-RESULT_MIN_BYTES: Final = 64 * 1024
-"""The minimum size that a cached result counts as. It bounds the number of results, which are searched linearly."""
+RUNNING_MAX: Final = scaled(64, at_least=8)
+"""The most claims whose loads are unfinished. Each can turn out to be a message of the maximum size."""
 
-LOADS_PER_READER: Final = 4
-"""The room that a sequential reader needs in the cache: its previous, current and next load, and one as a margin."""
+OVERHEAD_BYTES: Final = 1024
+BLOCK_OVERHEAD_BYTES: Final = 128
+"""The memory that a load, and each of its blocks, needs besides the messages."""
 
 VALID_S: Final = 0.5
 """How long an error or a looked-up sequence is cached. It expires before a caller retries a failed read."""
 
 T = TypeVar("T")
-
-ReceiveBlocks = Callable[[list[tuple[int, bytes]] | Exception], None]
 
 
 class SlowReader(Protocol):
@@ -49,8 +53,10 @@ class SlowReader(Protocol):
 
     threads: int
     """The number of queries that may run at once."""
+    first_read_bytes: int
+    """How much a reader gets that is not known to be sequential."""
     read_ahead_bytes: int
-    """The most that one load reads ahead of a subscriber."""
+    """The most that one load reads."""
 
     def cached_block(self, channel_id: int, seq: int) -> tuple[int, bytes] | None:
         """On the store's thread, return the block that contains `seq` if it can be read without waiting."""
@@ -68,180 +74,242 @@ class SlowReader(Protocol):
         """Return the first of `seqs` with a timestamp >= `time_ns` (or their end), and whether it is unreadable."""
 
 
-@dataclass(eq=False)
-class _Load:
-    """One background query, with its result and the callbacks that are waiting for it."""
+@dataclass(slots=True, eq=False)
+class _Claim:
+    """A subscriber's place in the queue for memory, and then its hold on a load. It implements `Claim`."""
 
-    channel_id: int = 0
-    result: Any = None
-    """The value or the exception, or None until the read has finished."""
-    seqs: range = range(0)
-    """The sequences of the messages that the query has read. Empty unless it found a block or a gap."""
-    size: int = RESULT_MIN_BYTES
-    ahead_bytes: int = 0
-    """How much to read after these blocks once they are used. It is 0 unless their reader seems to be sequential."""
-    is_unused: bool = False
-    """Whether a reader of messages has asked for these blocks, and has not come back for them."""
-    valid_until_s: float = inf
+    channel: Channel
+    seq: int
+    max_bytes: int
+    on_release: Callable[["_Claim"], None]
+    load: QueryLoad | None = None
+    is_done: bool = False
     waiters: list[Callable[[], object]] = field(default_factory=list)
 
     def when_done(self, callback: Callable[[], object]) -> None:
-        if self.result is None:
-            self.waiters.append(callback)
-        else:
+        if self.is_done:
             callback()
+        else:
+            self.waiters.append(callback)
+
+    def release(self) -> None:
+        self.on_release(self)
 
 
 class Loader:
-    """Runs the queries of `reader` on threads and caches the results. `post` runs a function on the store's thread."""
+    """Runs the queries of `reader` on threads and keeps the results. `post` runs a function on the store's thread.
+
+    `on_unreadable` is called for a block that is damaged or removed, even if its reader does not return for the error.
+    """
 
     def __init__(
         self, reader: SlowReader, post: Callable[[Callable[[], None]], None], on_unreadable: Callable[[int, int], None]
     ) -> None:
-        self._on_unreadable = on_unreadable
-        """Called for a block that is damaged or removed, even if its reader does not return for the error."""
-        self._reader, self._post = reader, post
-        self._loads: WeakValueDictionary[tuple[object, ...], _Load] = WeakValueDictionary()
-        self._kept: OrderedDict[_Load, None] = OrderedDict()
-        """The finished loads whose results are cached, least recently used first."""
-        self._kept_bytes = 0
-        self._latest: WeakSet[_Load] = WeakSet()
-        """The latest load of each reader of messages. A reader that has stopped counts until its load is evicted."""
+        self._reader, self._post, self._on_unreadable = reader, post, on_unreadable
+        self._loads: WeakValueDictionary[tuple[object, ...], QueryLoad] = WeakValueDictionary()
+        self._memory = LoadMemory(KEPT_MAX_BYTES)
+        self._queued: OrderedDict[_Claim, None] = OrderedDict()
+        self._running: set[_Claim] = set()
+        self._is_granting = False
         self._all_threads: list[Threads] = []
         self._threads = self.new_threads(reader.threads)
 
-    def block_at(self, channel_id: int, seq: int, *, may_read_ahead: bool = False) -> tuple[int, bytes]:
-        """Return the block that contains `seq`, after its first sequence.
+    # ---- blocks
 
-        With `may_read_ahead`, a read that continues an earlier load gets twice as much, within its share of the cache.
-        One that a limit has overtaken while it waited may exceed that share, or it might never catch up. A reader whose
-        loads are evicted starts again with one block.
+    def block_at(self, channel: Channel, seq: int, cursor: Cursor) -> tuple[int, bytes]:
+        """Return the block that contains `seq`, after its first sequence, and move `cursor` to it."""
+        load = self._load_at(channel.channel_id, seq, cursor)
+        if load is None or (load.result is not None and not load.seqs):
+            found = self._reader.cached_block(channel.channel_id, seq)
+            if found is not None:
+                cursor.passed(found)
+                return found
+        if load is None or load.result is None:
+            raise NotLoadedError(self._ask(channel, seq, cursor))
+        found = _block_of(load, seq)
+        if cursor.load_seq != load.seq:
+            self._leave(channel.channel_id, cursor)
+        cursor.load_seq = load.seq
+        self._memory.put(load, Use.CURRENT, monotonic())
+        cursor.passed(found)
+        if load.seqs.stop < channel.stored_end:
+            self._read_ahead(load)
+        return found
+
+    def single_block(self, channel_id: int, seq: int) -> tuple[int, bytes]:
+        """Return the block that contains `seq` to a caller that wants no other, and does not return to it."""
+        load = self._shared_load(channel_id, seq)
+        if (load is None or (load.result is not None and not load.seqs)) and (
+            found := self._reader.cached_block(channel_id, seq)
+        ):
+            return found
+        return _block_of(load or self._load_blocks(channel_id, seq, self._reader.first_read_bytes, Use.PASSED), seq)
+
+    def _load_at(self, channel_id: int, seq: int, cursor: Cursor) -> QueryLoad | None:
+        """Return a load that contains `seq` or asks for it, preferably the cursor's own."""
+        held = None if cursor.claim is None else cast("_Claim", cursor.claim).load
+        if held is not None and (seq == held.seq or seq in held.seqs):
+            return held
+        current = self._loads.get((channel_id, "block", cursor.load_seq))
+        if current is not None and seq in current.seqs:
+            return current
+        return self._shared_load(channel_id, seq)
+
+    def _shared_load(self, channel_id: int, seq: int) -> QueryLoad | None:
+        return self._memory.find(channel_id, seq) or self._find(channel_id, ("block", seq))
+
+    def _leave(self, channel_id: int, cursor: Cursor) -> None:
+        load = self._loads.get((channel_id, "block", cursor.load_seq))
+        if load is not None and load.use is Use.CURRENT:
+            self._memory.put(load, Use.PASSED, monotonic())
+        cursor.load_seq = 0
+
+    def _ask(self, channel: Channel, seq: int, cursor: Cursor) -> Load:
+        """Return what the cursor's reader must wait for.
+
+        A sequential reader gets twice as much as before, within its share of the memory. One that a limit has overtaken
+        while it waited may exceed that share, or it might never catch up.
         """
-        key, max_bytes = ("block", seq), 0
-        for load in reversed(self._kept):
-            if load.channel_id == channel_id and load.seqs:
-                if seq in load.seqs:
-                    self._kept.move_to_end(load)
-                    return self._take(load, seq)
-                if may_read_ahead and (seq == load.seqs.stop or (load.is_unused and seq > load.seqs.stop)):
-                    # A reader that must wait has no next load yet, so it has room for two shares.
-                    wanted = 2 * load.size if load.is_unused else 2 * min(load.size, self._share_bytes())
-                    max_bytes = max(max_bytes, min(wanted, self._reader.read_ahead_bytes))
-                    self._latest.discard(load)
-        found = self._find(channel_id, key)
-        if (found is None or found.result is not None) and (cached := self._reader.cached_block(channel_id, seq)):
-            return cached
-        if found is None:
-            found = self._load_blocks(channel_id, seq, max_bytes)
-            found.is_unused = may_read_ahead
-            if may_read_ahead:
-                self._latest.add(found)
-            found.when_done(partial(self._report, found, seq))
-        return self._take(found, seq)
+        if cursor.claim is not None and not cursor.claim.is_done:
+            return cursor.claim
+        cursor.release()
+        self._leave(channel.channel_id, cursor)
+        if seq != cursor.asked_seq:
+            max_bytes = min(2 * max(cursor.asked_bytes, BLOCK_MAX_BYTES), self._reader.read_ahead_bytes)
+            if not 0 < cursor.asked_seq < seq:
+                max_bytes = min(max_bytes, self._share_bytes()) if seq == cursor.next_seq else 0
+            cursor.asked_seq, cursor.asked_bytes = seq, max(max_bytes, self._reader.first_read_bytes)
+        if not cursor.is_claiming:
+            load = self._shared_load(channel.channel_id, seq)
+            return load or self._load_blocks(channel.channel_id, seq, cursor.asked_bytes, Use.CURRENT)
+        cursor.claim = claim = _Claim(channel, seq, cursor.asked_bytes, self._release)
+        self._queued[claim] = None
+        self._grant()
+        return claim
 
     def _share_bytes(self) -> int:
-        """Return the size of a load at which readers do not evict each other's blocks before they are used."""
-        return KEPT_MAX_BYTES // (LOADS_PER_READER * max(len(self._latest), 1))
+        return self._memory.share_bytes(len(self._queued), monotonic())
 
-    def _report(self, load: _Load, seq: int) -> None:
-        if isinstance(load.result, DamagedBlockError):
-            self._on_unreadable(load.channel_id, seq)
+    def _read_ahead(self, load: QueryLoad) -> None:
+        """Start the load that follows `load`, if that takes no memory that an active or waiting reader needs."""
+        following = self._find(load.channel_id, ("block", load.seqs.stop))
+        if following is not None and following.use is Use.AHEAD:
+            self._memory.put(following, Use.AHEAD, monotonic())
+        if following is not None:
+            load.ahead_bytes = 0
+        elif load.ahead_bytes and not self._queued:
+            max_bytes = min(load.ahead_bytes, self._share_bytes())
+            if max_bytes >= BLOCK_MAX_BYTES and self._memory.has_room(_estimate(max_bytes), Use.PASSED):
+                load.ahead_bytes = 0
+                self._reserve(self._load_blocks(load.channel_id, load.seqs.stop, max_bytes, Use.AHEAD))
 
-    def _take(self, load: _Load, seq: int) -> tuple[int, bytes]:
-        blocks: list[tuple[int, bytes]] = _result_of(load)
-        # The query accepts a later block because a limit may remove `seq` meanwhile. The caller then skips it too.
-        if seq not in load.seqs:
-            raise CorruptionError(f"channel {load.channel_id}, sequence {seq}", "a message", "none")
-        if load.ahead_bytes and self._find(load.channel_id, ("block", load.seqs.stop)) is None:
-            self._read_ahead(load, block_bytes=len(blocks[-1][1]))
-        load.ahead_bytes, load.is_unused = 0, False
-        return blocks[bisect_right(blocks, seq, key=itemgetter(0)) - 1]
-
-    def _read_ahead(self, load: _Load, block_bytes: int) -> None:
-        """Start the load that follows `load`, unless the reader's share of the cache is too small for one block."""
-        share_bytes = self._share_bytes()
-        if share_bytes >= max(block_bytes, RESULT_MIN_BYTES):
-            max_bytes = min(load.ahead_bytes, share_bytes)
-            self._latest.discard(load)
-            self._latest.add(self._load_blocks(load.channel_id, load.seqs.stop, max_bytes, is_guess=True))
-
-    def _load_blocks(self, channel_id: int, seq: int, max_bytes: int, *, is_guess: bool = False) -> _Load:
+    def _load_blocks(self, channel_id: int, seq: int, max_bytes: int, use: Use) -> QueryLoad:
         query = partial(self._reader.blocks_from, channel_id, seq, max_bytes)
-        load = self._load(channel_id, ("block", seq), query, is_guess=is_guess)
-        load.ahead_bytes = min(2 * max_bytes, self._reader.read_ahead_bytes)
+        load = self._load(channel_id, ("block", seq), query, use)
+        load.seq, load.size = seq, _estimate(max_bytes)
+        if max_bytes > BLOCK_MAX_BYTES or use is Use.AHEAD:
+            load.ahead_bytes = min(2 * max_bytes, self._reader.read_ahead_bytes)
         return load
+
+    def _reserve(self, load: QueryLoad) -> None:
+        self._memory.put(load, Use.BUSY, monotonic())
+        self._memory.make_room(0)
+
+    # ---- claims
+
+    def _grant(self) -> None:
+        """Give the oldest claims their loads, as far as the memory has room."""
+        if self._is_granting:  # a claim whose load was in memory has finished at once
+            return
+        self._is_granting = True
+        try:
+            while self._queued and len(self._running) < RUNNING_MAX:
+                claim = next(iter(self._queued))
+                channel_id, seq = claim.channel.channel_id, max(claim.seq, claim.channel.first_seq)
+                if seq >= claim.channel.stored_end:  # a limit has removed all the messages that need a load
+                    self._release(claim)
+                    continue
+                load = self._shared_load(channel_id, seq)
+                size = _estimate(claim.max_bytes) if load is None else load.size
+                if self._memory.is_busy and not self._memory.has_room(size, Use.CURRENT):
+                    return
+                del self._queued[claim]
+                self._running.add(claim)
+                claim.load = load = load or self._load_blocks(channel_id, seq, claim.max_bytes, Use.CURRENT)
+                load.holders += 1
+                self._reserve(load)
+                load.when_done(partial(self._finish_claim, claim))
+        finally:
+            self._is_granting = False
+
+    def _finish_claim(self, claim: _Claim) -> None:
+        self._running.discard(claim)
+        claim.is_done = True
+        _notify(claim.waiters)
+        self._grant()
+
+    def _release(self, claim: _Claim) -> None:
+        """End a claim. If its load is unfinished, it still counts as running, and its waiters are called then."""
+        load, claim.load = claim.load, None
+        if load is None:
+            self._queued.pop(claim, None)
+            self._finish_claim(claim)
+        else:
+            load.holders -= 1
+            self._memory.put(load, Use.CURRENT, monotonic())
+            self._grant()
+
+    # ---- other queries
 
     def next_block(self, channel_id: int, seq: int) -> int:
         return self.result(channel_id, ("next", seq), partial(self._reader.next_block, channel_id, seq))
 
-    def first_at_or_after(self, reading: ChannelReader, channel: Channel, time_ns: int, start: int) -> int:
-        """Return the first sequence from `start` with a timestamp >= `time_ns`. `reading` must use this loader.
+    def is_searching(self, channel_id: int, time_ns: int) -> bool:
+        return (channel_id, "time", time_ns) in self._loads
 
-        A search that needs more than the blocks in memory runs entirely on a thread. Loading its blocks one by one
-        might never end, because the search starts from the oldest message, which a limit can keep removing.
-        """
-        stored, end = range(start, max(channel.stored_end, start)), channel.last_seq + 1
-        timestamp_of = partial(reading.timestamp_of, channel)
-        if channel.last_timestamp_ns < time_ns:
-            return end
-        if not stored or (stored.stop < end and timestamp_of(stored.stop) < time_ns):
-            return search(range(stored.stop, end), time_ns, timestamp_of)
-        with suppress(NotLoadedError):  # expiry usually finds its answer in the oldest block
-            if (channel.channel_id, "time", time_ns) not in self._loads:
-                return reading.first_at_or_after(channel, time_ns, start)
-        query = partial(self._reader.first_at_or_after, channel.channel_id, stored, time_ns)
-        found, is_unreadable = self.result(channel.channel_id, ("time", time_ns), query)
-        if is_unreadable and found in stored:  # otherwise a limit has removed it
-            timestamp_of(found)  # reports the damage
-        return max(found, start)
+    def first_at_or_after(self, channel_id: int, seqs: range, time_ns: int) -> tuple[int, bool]:
+        query = partial(self._reader.first_at_or_after, channel_id, seqs, time_ns)
+        return self.result(channel_id, ("time", time_ns), query)
 
     def result(self, channel_id: int, key: tuple[str, int], query: Callable[[], T]) -> T:
         """Return the result of `query`, which `key` identifies within its channel. Raises NotLoadedError first."""
-        return cast("T", _result_of(self._find(channel_id, key) or self._load(channel_id, key, query)))
+        return cast("T", _result_of(self._find(channel_id, key) or self._load(channel_id, key, query, Use.PASSED)))
 
     def forget_errors(self) -> None:
-        for load in self._kept:
+        for load in self._loads.values():
             if isinstance(load.result, DamagedBlockError):
                 load.valid_until_s = -inf
+
+    # ---- running queries
 
     def new_threads(self, count: int) -> Threads:
         self._all_threads.append(Threads(count))
         return self._all_threads[-1]
 
     def start(self, threads: Threads, query: Callable[[], T], done: Callable[[T | Exception], None]) -> Load:
-        """Run `query` without caching its result. `done` receives that before the load's waiters are called."""
-        load = _Load()
+        """Run `query` without keeping its result. `done` receives that before the load's waiters are called."""
+        load = QueryLoad()
         threads.submit(partial(self._run, load, query, done))
         return load
-
-    def load_uncached(self, channel_id: int, seq: int, done: ReceiveBlocks) -> Load:
-        query = partial(self._reader.blocks_from, channel_id, seq, self._reader.read_ahead_bytes)
-        return self.start(self._threads, query, done)
 
     def close(self) -> None:
         """Stop the threads after the queued reads, without waiting for them."""
         for threads in self._all_threads:
             threads.close()
 
-    def _find(self, channel_id: int, key: tuple[str, int]) -> _Load | None:
-        if self._loads:
-            for name in (
-                (channel_id, *key),
-                (channel_id,),
-            ):  # after one failed query, the channel's others fail at once
-                load = self._loads.get(name)
-                if load is not None and load.valid_until_s >= monotonic():
-                    return load
+    def _find(self, channel_id: int, key: tuple[str, int]) -> QueryLoad | None:
+        for name in ((channel_id, *key), (channel_id,)):  # after one failed query, the channel's others fail at once
+            load = self._loads.get(name)
+            if load is not None and load.valid_until_s >= monotonic():
+                return load
         return None
 
-    def _load(
-        self, channel_id: int, key: tuple[str, int], query: Callable[[], object], *, is_guess: bool = False
-    ) -> _Load:
-        load = self._loads[channel_id, *key] = _Load(channel_id)
-        self._threads.submit(partial(self._run, load, query, partial(self._keep, load, is_guess=is_guess)))
+    def _load(self, channel_id: int, key: tuple[str, int], query: Callable[[], object], use: Use) -> QueryLoad:
+        load = self._loads[channel_id, *key] = QueryLoad(channel_id)
+        self._threads.submit(partial(self._run, load, query, partial(self._keep, load, use)))
         return load
 
-    def _run(self, load: _Load, query: Callable[[], object], done: Callable[[Any], None]) -> None:
+    def _run(self, load: QueryLoad, query: Callable[[], object], done: Callable[[Any], None]) -> None:
         try:
             result = query()
         except Exception as error:  # noqa: BLE001  the repeated read raises it
@@ -251,34 +319,51 @@ class Loader:
         with suppress(RuntimeError):  # the owner's loop is closed
             self._post(partial(_finish, load, result, done))
 
-    def _keep(self, load: _Load, result: object, *, is_guess: bool) -> None:
+    def _keep(self, load: QueryLoad, use: Use, result: object) -> None:
+        self._memory.remove(load)
+        load.size = OVERHEAD_BYTES + getsizeof(result)
         if isinstance(result, list):
             load.seqs = range(result[0][0], result[-1][0] + block.count(result[-1][1]))
-            load.size = max(load.size, sum(len(data) for _, data in result))
-        elif is_guess:  # those messages may not have been stored yet
-            load.valid_until_s = -inf
-            return
+            load.size += sum(len(data) + BLOCK_OVERHEAD_BYTES for _, data in result)
         elif isinstance(result, GapError):
             load.seqs = result.seqs
         else:
             load.valid_until_s = monotonic() + VALID_S
         if isinstance(result, UnreadableError):
             self._loads[load.channel_id,] = load
-        self._kept_bytes += load.size
-        while self._kept and self._kept_bytes > KEPT_MAX_BYTES:
-            self._kept_bytes -= self._kept.popitem(last=False)[0].size
-        self._kept[load] = None
+        if isinstance(result, DamagedBlockError) and load.seq:
+            self._on_unreadable(load.channel_id, load.seq)
+        self._memory.make_room(load.size)
+        self._memory.put(load, use, monotonic())
+        self._grant()
 
 
-def _finish(load: _Load, result: object, done: Callable[[Any], None]) -> None:
+def _estimate(max_bytes: int) -> int:
+    """Return the memory to reserve for a load, whose last block can begin just below `max_bytes`."""
+    return max_bytes + BLOCK_MAX_BYTES
+
+
+def _finish(load: QueryLoad, result: object, done: Callable[[Any], None]) -> None:
     load.result = result
     done(result)
-    waiters, load.waiters = load.waiters, []
-    for callback in waiters:
+    _notify(load.waiters)
+
+
+def _notify(waiters: list[Callable[[], object]]) -> None:
+    callbacks, waiters[:] = waiters[:], []
+    for callback in callbacks:
         callback()
 
 
-def _result_of(load: _Load) -> Any:
+def _block_of(load: QueryLoad, seq: int) -> tuple[int, bytes]:
+    blocks: list[tuple[int, bytes]] = _result_of(load)
+    # The query accepts a later block because a limit may remove `seq` meanwhile. The caller then skips it too.
+    if seq not in load.seqs:
+        raise CorruptionError(f"channel {load.channel_id}, sequence {seq}", "a message", "none")
+    return blocks[bisect_right(blocks, seq, key=itemgetter(0)) - 1]
+
+
+def _result_of(load: QueryLoad) -> Any:
     if load.result is None:
         raise NotLoadedError(load)
     if isinstance(load.result, Exception):

@@ -4,17 +4,18 @@ A tool waits for each read. A server calls `Store.read_in_background`, after whi
 """
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import pairwise
 from typing import Final
 
 from store.entries.operations import Operation
-from store.errors import DamagedBlockError, Load
+from store.errors import DamagedBlockError, Load, NotLoadedError
 from store.machine.limits import lengths_at
-from store.machine.reading import ChannelReader
+from store.machine.reading import ChannelReader, Cursor, search
 from store.machine.state import Channel, State
 from store.persistence.backend import Backend
-from store.persistence.loader import Loader, ReceiveBlocks, SlowReader
+from store.persistence.loader import Loader, SlowReader
 from store.persistence.measurer import Measurer, SizeReader
 
 LENGTHS_MAX: Final = 512
@@ -38,12 +39,17 @@ class Reads(ChannelReader):
         self.state, self._backend = state, backend
         self.is_closed = False
         self._loader = None if slow_reader is None else Loader(slow_reader, post, self.note_if_stored)
-        super().__init__(self._loader or backend, on_damage)
+        super().__init__(backend, on_damage)
         self.measurer: Measurer | None = None
-        if self._loader is not None:
-            self.sequential_block_at = partial(self._loader.block_at, may_read_ahead=True)
-            if isinstance(backend, SizeReader):
-                self.measurer = Measurer(state, backend, backend, self._loader)
+        if self._loader is not None and isinstance(backend, SizeReader):
+            self.measurer = Measurer(state, backend, backend, self._loader)
+
+    def _fetch(self, channel: Channel, seq: int, cursor: Cursor | None, /) -> tuple[int, bytes]:
+        if self._loader is None:
+            return self._backend.block_at(channel.channel_id, seq)
+        if cursor is None:
+            return self._loader.single_block(channel.channel_id, seq)
+        return self._loader.block_at(channel, seq, cursor)
 
     def close(self) -> None:
         self.is_closed = True
@@ -78,11 +84,26 @@ class Reads(ChannelReader):
         """
         return channel.gap_at(seq, (self._loader or self._backend).next_block(channel.channel_id, seq)).stop
 
-    def first_message_at_or_after(self, channel: Channel, timestamp_ns: int, start: int = 0) -> int:
-        """Return the first sequence from `start` with a timestamp >= `timestamp_ns`, or `last_seq + 1` (B220, B221)."""
-        if self._loader is not None:
-            return self._loader.first_at_or_after(self, channel, timestamp_ns, max(start, channel.first_seq))
-        return self.first_at_or_after(channel, timestamp_ns, start)
+    def first_message_at_or_after(self, channel: Channel, time_ns: int, start: int = 0) -> int:
+        """Return the first sequence from `start` with a timestamp >= `time_ns`, or `last_seq + 1` (B220, B221).
+
+        A search that needs more than the blocks in memory runs entirely on a thread. Loading its blocks one by one
+        might never end, because the search starts from the oldest message, which a limit can keep removing.
+        """
+        if self._loader is None or channel.last_timestamp_ns < time_ns:
+            return self.first_at_or_after(channel, time_ns, start)
+        start = max(start, channel.first_seq)
+        stored, end = range(start, max(channel.stored_end, start)), channel.last_seq + 1
+        timestamp_of = partial(self.timestamp_of, channel)
+        if not stored or (stored.stop < end and timestamp_of(stored.stop) < time_ns):
+            return search(range(stored.stop, end), time_ns, timestamp_of)
+        with suppress(NotLoadedError):  # expiry usually finds its answer in the oldest block
+            if not self._loader.is_searching(channel.channel_id, time_ns):
+                return self.first_at_or_after(channel, time_ns, start)
+        found, is_unreadable = self._loader.first_at_or_after(channel.channel_id, stored, time_ns)
+        if is_unreadable and found in stored:  # otherwise a limit has removed it
+            timestamp_of(found)  # reports the damage
+        return max(found, start)
 
     def lengths_from(self, channel: Channel, seq: int) -> Sequence[int]:
         """Return the sizes of message `seq` and some of the next, with 0 for damaged ones. Raises StoreError.
@@ -98,10 +119,6 @@ class Reads(ChannelReader):
         except DamagedBlockError as error:
             return [0] * len(channel.gap_at(seq, error.next_seq))
         return lengths[seq - first_seq :]
-
-    def load_uncached(self, channel: Channel, seq: int, done: ReceiveBlocks) -> Load | None:
-        """Start reading some stored blocks from `seq`, for `done` alone. Return None if this store's reads block."""
-        return None if self._loader is None else self._loader.load_uncached(channel.channel_id, seq, done)
 
     def measure_for(self, operation: Operation) -> Load | None:
         """Read the sizes of the messages that `operation` would remove. Call it again after the load that it returns.

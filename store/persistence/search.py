@@ -2,15 +2,14 @@
 
 Nothing is kept between two steps, so any node can run the next one, and a search is cancelled by not running it.
 
-A step has one load at a time, which queues with those of the subscribers and reads ahead while the previous blocks are
-searched. Its blocks bypass the store's caches, from which they would evict what subscribers need. The comparing is done
-on the store's thread, because on another one it would hold the GIL for longer than a time slice.
+The loader reads ahead while the previous blocks are searched. Those are the first to be evicted afterwards, so a search
+does not displace what subscribers need. The comparing is done on the store's thread, because on another one it would
+hold the GIL for longer than a time slice.
 """
 
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import partial
 from typing import Final
 
 from store.entries import block
@@ -55,7 +54,6 @@ class SearchStep:
         self.matches: list[bytes] = []
         self.damage: str | None = None
         self._reads, self._channel, self._query = reads, channel, query
-        self._blocks = _Blocks(reads, channel, query.seqs.stop)
         self._searched_bytes = self._matched_bytes = 0
         self._is_over = not query.max_count
 
@@ -92,11 +90,14 @@ class SearchStep:
 
     def _read(self) -> tuple[int, bytes] | None:
         """Return the block that contains `next`, or record why there is none."""
-        if self.next < self._channel.first_seq:
-            self._skip_to(self._channel.first_seq)
+        channel = self._channel
+        if self.next < channel.first_seq:
+            self._skip_to(channel.first_seq)
             return None
+        if (recent := channel.tail.find(self.next)) is not None:
+            return recent.first_seq, bytes(recent.data)
         try:
-            return self._blocks.at(self.next)
+            return self._reads.stored_block(channel, self.next, self._reads.shared_cursor(channel.channel_id))
         except GapError as gap:
             self._skip_to(gap.seqs.stop)
         except UnreadableError:
@@ -141,48 +142,3 @@ class SearchStep:
             self.matches.append(message)
             self.next += 1
         self._is_over = is_full or len(self.matches) >= self._query.max_count
-
-
-class _Blocks:
-    """Reads a channel's blocks in ascending order, up to the sequence `stop`."""
-
-    def __init__(self, reads: Reads, channel: Channel, stop: int) -> None:
-        self._reads, self._channel, self._stop = reads, channel, stop
-        self._loaded: deque[tuple[int, bytes]] = deque()
-        self._ahead: list[tuple[int, bytes]] = []
-        self._load: Load | None = None
-        self._failed_seq = 0
-
-    def at(self, seq: int) -> tuple[int, bytes]:
-        """Return the block that contains `seq`, after its first sequence. Raises as `Reads.read_block` does."""
-        if (recent := self._channel.tail.find(seq)) is not None:
-            return recent.first_seq, bytes(recent.data)
-        while self._loaded and _end(*self._loaded[0]) <= seq:
-            self._loaded.popleft()
-        if not self._loaded and self._ahead:
-            self._loaded, self._ahead = deque(self._ahead), []
-            self._start_load(max(seq, _end(*self._loaded[-1])))
-            return self.at(seq)
-        if self._loaded and self._loaded[0][0] <= seq:
-            return self._loaded[0]
-        if not self._loaded and seq != self._failed_seq:
-            self._start_load(seq)
-            if self._load is not None:
-                raise NotLoadedError(self._load)
-        # An ordinary read finds out what is wrong, and reports damage so that it is repaired.
-        return seq, self._reads.read_block(self._channel, seq, self._stop - 1)
-
-    def _start_load(self, seq: int) -> None:
-        if self._load is None and seq < min(self._stop, self._channel.stored_end):
-            self._load = self._reads.load_uncached(self._channel, seq, partial(self._receive, seq))
-
-    def _receive(self, seq: int, result: list[tuple[int, bytes]] | Exception) -> None:
-        self._load = None
-        if isinstance(result, Exception):
-            self._failed_seq = seq
-        else:
-            self._ahead = result
-
-
-def _end(first_seq: int, data: bytes) -> int:
-    return first_seq + block.count(data)

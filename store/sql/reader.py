@@ -13,6 +13,7 @@ from typing import Final, cast
 
 from stan_common.go_text import quote
 from stan_common.rate_limit import RateLimit
+from store.constants import BLOCK_MAX_BYTES
 from store.entries import block
 from store.entries.message import is_lost, timestamp_ns
 from store.entries.message import seq as seq_of
@@ -42,7 +43,8 @@ class TableReader:
     """
 
     threads = 1
-    read_ahead_bytes = 0  # one query already returns READ_MAX_BYTES
+    first_read_bytes = BLOCK_MAX_BYTES
+    read_ahead_bytes = READ_MAX_BYTES
 
     def __init__(self, database: Database, keeper: LockKeeper, *, is_clustered: bool) -> None:
         """Read from `database`. While `keeper` cannot reach it to renew the store lock, reads fail immediately."""
@@ -63,10 +65,10 @@ class TableReader:
     def cached_block(self, _channel_id: int, _seq: int) -> None:
         """Return no block, because every query can wait."""
 
-    def blocks_from(self, channel_id: int, seq: int, _max_bytes: int) -> list[tuple[int, bytes]]:
-        return [self.block_from(channel_id, seq)]
+    def blocks_from(self, channel_id: int, seq: int, max_bytes: int) -> list[tuple[int, bytes]]:
+        return [self.block_from(channel_id, seq, max_bytes)]
 
-    def block_from(self, channel_id: int, seq: int) -> tuple[int, bytes]:
+    def block_from(self, channel_id: int, seq: int, max_bytes: int = READ_MAX_BYTES) -> tuple[int, bytes]:
         """Return the first stored sequence at or after `seq`, and a block that starts there. May raise GapError."""
         last_seq, last_ns = self.newest.get(channel_id, (0, 0))  # before the query, so that no later row looks missing
         with self._reading(channel_id, seq) as connection:
@@ -81,7 +83,7 @@ class TableReader:
                     seq, sizes = later, _sizes(connection, channel_id, later)
             rows = connection.rows(
                 "SELECT data FROM Messages WHERE id=%s AND seq>=%s AND seq<%s ORDER BY seq",
-                (channel_id, seq, seq + fitting_count(sizes)),
+                (channel_id, seq, seq + fitting_count(sizes, max_bytes)),
             )
         messages = self._messages(rows, channel_id, seq)
         is_gap = is_lost(messages[0])  # a block never mixes placeholders and real messages
@@ -151,6 +153,6 @@ def _sizes(connection: Connection, channel_id: int, seq: int) -> list[int]:
     return [cast("int", size) for number, (found, size) in enumerate(rows) if found == seq + number]
 
 
-def fitting_count(sizes: list[int]) -> int:
-    """Return how many of the leading messages fit in READ_MAX_BYTES. The first message always counts."""
-    return bisect_right(list(accumulate(sizes)), READ_MAX_BYTES) or min(len(sizes), 1)
+def fitting_count(sizes: list[int], max_bytes: int = READ_MAX_BYTES) -> int:
+    """Return how many of the leading messages fit in `max_bytes`. The first message always counts."""
+    return bisect_right(list(accumulate(sizes)), max_bytes) or min(len(sizes), 1)

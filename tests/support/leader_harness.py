@@ -556,13 +556,13 @@ def damage(leader: Leader, seqs: Sequence[int] = (1,), name: str = "foo") -> tup
     """Make store reads of these sequences fail. Return a list that records all reads, and a repair function."""
     read, calls = leader.store.reads.read_messages, list[int]()
 
-    def read_messages(channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
+    def read_messages(channel: Channel, seq: int, max_count: int, *rest: object) -> tuple[int, list[bytes]]:
         calls.append(seq)
         first = max(seq, channel.first_seq)
         good = min([bad - first for bad in seqs if channel.name == name and bad >= first], default=max_count)
         if not good:
             raise CorruptionError(f"channel {channel.name}, sequence {seq}", "a block", "none")
-        return read(channel, seq, min(good, max_count), max_bytes)
+        return read(channel, seq, min(good, max_count), *rest)
 
     leader.store.reads.read_messages = read_messages  # type: ignore[method-assign]
     return calls, lambda: setattr(leader.store.reads, "read_messages", read)

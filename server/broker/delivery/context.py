@@ -18,6 +18,7 @@ from server.broker.shell import Shell
 from server.nats.output_buffer import OutputBuffer
 from stan_common.memory_budget import scaled
 from store.errors import CorruptionError
+from store.machine.reading import Cursor
 from store.machine.state import Channel
 from store.store import Store
 
@@ -62,12 +63,14 @@ class DeliveryContext:
     def set_max_payload(self, max_payload: int) -> None:
         self.max_payload = max_payload
 
-    def read(self, channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
+    def read(
+        self, channel: Channel, seq: int, max_count: int, max_bytes: int, cursor: Cursor
+    ) -> tuple[int, list[bytes]]:
         bound = self.read_max_bytes
         if expired := self.channels.expired:
             seq = max(seq, expired.get(channel.channel_id, 0))
         return self.store.reads.read_messages(
-            channel, seq, max_count if bound else 1, min(max_bytes, bound or max_bytes)
+            channel, seq, max_count if bound else 1, min(max_bytes, bound or max_bytes), cursor
         )
 
     def count_dropped(self, given_up: GivenUp) -> None:

@@ -30,6 +30,7 @@ from stan_common.memory_budget import scaled
 from store.constants import SEND_AHEAD_MAX
 from store.entries.message import redelivered
 from store.errors import CorruptionError, NotLoadedError
+from store.machine.reading import Cursor
 from store.machine.state import Channel, Group, Subscription
 
 logger = logging.getLogger(__name__)
@@ -58,6 +59,8 @@ class Dispatcher(ABC):
     """
 
     __slots__ = (
+        "_new_cursor",
+        "_pending_cursor",
         "_prefers_new",
         "_probes",
         "_progress_queue",
@@ -111,6 +114,7 @@ class Dispatcher(ABC):
         """The most that one step reads. It is lower once a subscriber is paced."""
         self._prefers_new = False
         """Whether redeliveries have congested the client, so that new messages go first once it recovers (B466)."""
+        self._new_cursor, self._pending_cursor = Cursor(is_claiming=True), Cursor(is_claiming=True)
         self._retry_ns = 0
         """The time at which the failed read of a new message is retried."""
 
@@ -230,6 +234,8 @@ class Dispatcher(ABC):
     def close(self) -> None:
         """Cancel the timer and break the reference cycles."""
         self.alarm.end()
+        self._new_cursor.release()
+        self._pending_cursor.release()
         self.redelivery.close()
         self.subscribers.clear()
         self.role = None
@@ -239,6 +245,15 @@ class Dispatcher(ABC):
 
     def serve(self) -> None:
         """Do a bounded amount of work: update the schedule, redeliver due messages, and then send new ones."""
+        try:
+            self._redeliver()
+            self.deliver()
+        finally:  # a read that this step could not use must not hold up the reads of others
+            for cursor in (self._new_cursor, self._pending_cursor):
+                if cursor.claim is not None and cursor.claim.is_done:
+                    cursor.release()
+
+    def _redeliver(self) -> None:
         if self.log.unreported >= UNREPORTED_MAX:
             self._wait_for_log()
         else:
@@ -256,7 +271,6 @@ class Dispatcher(ABC):
                 retries.promises.flush()
                 if retries.pending.has_unreported:
                     self._progress_queue.changed[self.key] = self
-        self.deliver()
 
     def deliver(self) -> list[bytes]:
         """Send one batch of new messages, limited by MaxInflight (B230, B232), and return them as they are stored."""
@@ -276,7 +290,7 @@ class Dispatcher(ABC):
                 break
             count = min(capacity, ahead, last_seq - next_seq + 1, STEP_MAX_MESSAGES)
             try:
-                first, messages = context.read(channel, next_seq, count, self._step_bytes)
+                first, messages = context.read(channel, next_seq, count, self._step_bytes, self._new_cursor)
             except NotLoadedError as missing:
                 scheduler.wake_after(missing.load, self)
                 break
@@ -396,7 +410,7 @@ class Dispatcher(ABC):
         while done < len(pending) and budget > 0:
             span = pending[bisect_left(pending, pending[done] + RANGE_MAX, done) - 1] - pending[done] + 1
             try:
-                first, messages = self.context.read(self.channel, pending[done], span, budget)
+                first, messages = self.context.read(self.channel, pending[done], span, budget, self._pending_cursor)
             except NotLoadedError as missing:
                 self._scheduler.wake_after(missing.load, self)
                 break

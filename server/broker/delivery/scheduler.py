@@ -51,8 +51,8 @@ class Scheduler(Generic[S]):
     """The priority queue, by subscription or queue group ID. No dispatcher is both here and in the background queue."""
     _background: OrderedDict[int, S] = field(default_factory=OrderedDict)
     """The background queue, which is served round robin."""
-    _loading: dict[int, S] = field(default_factory=dict)
-    """The dispatchers that wait for the store to read messages. They join the background queue afterwards."""
+    _loading: dict[int, set[Load]] = field(default_factory=dict)
+    """The reads of the store that each dispatcher waits for. It joins the background queue after each."""
     _is_scheduled: bool = False
     _background_paused_ns: int = 0
     """When the background queue was last served. The time since then is the length of its next time slice."""
@@ -72,7 +72,11 @@ class Scheduler(Generic[S]):
 
     def wake(self, dispatcher: S) -> None:
         """Put the dispatcher into the background queue, so that it redelivers and sends as soon as that is possible."""
-        if not self.is_stopped and dispatcher.key not in self._loading:
+        if dispatcher.key not in self._loading:
+            self._queue(dispatcher)
+
+    def _queue(self, dispatcher: S) -> None:
+        if not self.is_stopped:
             self._background[dispatcher.key] = dispatcher
             self._acked.pop(dispatcher.key, None)
             self._run_soon()
@@ -86,16 +90,22 @@ class Scheduler(Generic[S]):
             self._acked[dispatcher.key] = dispatcher
 
     def wake_after(self, load: Load, dispatcher: S) -> None:
-        """Suspend the dispatcher until the store's background read `load` is done, and then queue it again."""
+        """Suspend the dispatcher while the store's background read `load` runs, and then queue it again.
+
+        It gets a step after each of its loads. Otherwise it could hold the memory that its other load waits for.
+        """
+        key = dispatcher.key
 
         def wake() -> None:
-            if self._loading.get(dispatcher.key) is dispatcher:
-                self.wake(self._loading.pop(dispatcher.key))
+            if self._loading.get(key) is loads:
+                loads.remove(load)
+                if not loads:
+                    del self._loading[key]
+                self._queue(dispatcher)
 
-        if dispatcher.key not in self._loading:
-            self._loading[dispatcher.key] = dispatcher
-            self._acked.pop(dispatcher.key, None)
-            self._background.pop(dispatcher.key, None)
+        loads = self._loading.setdefault(key, set())
+        if load not in loads:
+            loads.add(load)
             after_load(self.shell, load, wake)
 
     def forget(self, dispatcher: S) -> None:

@@ -12,6 +12,7 @@ from store.lmdb import deletion, layout
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.check import check_file
 from store.lmdb.transaction import Patch
+from store.persistence.loads import Use
 from store.persistence.search import Query, SearchStep
 from tests.support.cold_reads import ColdReads
 from tests.unit.store.builders import START_NS, append, log_entry, messages
@@ -79,10 +80,10 @@ def test_replay_waits_only_until_it_is_read_ahead_of(pair):
     assert pair.cold.read_bytes < 1.2 * pair.expected.total_bytes
 
 
-def test_read_ahead_beyond_the_stored_messages_is_no_damage(pair):
+def test_read_ahead_ends_with_the_stored_messages(pair):
     for seq in (101, 111):
         pair.loaded(pair.store.reads.read_messages, seq, 10, 10**6)
-    assert pair.run() == 1
+    assert pair.run() == 0
     pair.publish(10, 1000)
     assert pair.loaded(pair.store.reads.read_messages, 121, 1, 1) == (121, messages(121, 1, size=1000))
     assert not pair.store.unreadable
@@ -112,7 +113,7 @@ def test_search_by_time_passes_damage_unless_the_answer_is_in_it(pair):
 
 
 def test_search_by_time_needs_no_other_result_to_stay_cached(pair, monkeypatch):
-    monkeypatch.setattr("store.persistence.loader.KEPT_MAX_BYTES", 0)
+    monkeypatch.setattr(pair.store.reads._loader._memory, "max_bytes", 0)
     with pytest.raises(NotLoadedError):
         pair.store.reads.first_message_at_or_after(pair.channel, START_NS + 77)
     pair.run()
@@ -143,17 +144,18 @@ def search(pair, text, first=1, meanwhile=lambda: None):
     return steps
 
 
-def test_payload_search_reads_each_block_once_and_caches_none(pair, monkeypatch):
+def test_payload_search_reads_each_block_once_and_displaces_no_subscriber(pair, monkeypatch):
     """O993."""
     monkeypatch.setattr("store.lmdb.backend.LmdbBackend.read_ahead_bytes", 15_000)
     assert search(pair, bytes([77]) * 9) == [(1, 121, messages(77, 1, size=1007), False)]
     assert pair.cold.read_bytes < 1.2 * pair.expected.total_bytes
-    assert not any((pair.store.reads._loader._kept, pair.store.reads._cache, pair.store.reads.has_missed))
+    assert (pair.store.reads._cache, pair.store.reads.has_missed) == ({}, False)
+    assert len(pair.store.reads._loader._memory._loads[Use.CURRENT]) == 1
 
 
 def test_payload_search_reports_damage_in_a_step_of_its_own(pair, monkeypatch):
     """O993."""
-    monkeypatch.setattr("store.persistence.loader.KEPT_MAX_BYTES", 0)
+    monkeypatch.setattr(pair.store.reads._loader._memory, "max_bytes", 0)
     pair.damage(31, PAYLOAD)
     assert search(pair, b"none") == [(1, 31, [], False), (31, 41, [], True), (41, 121, [], False)]
     assert 1 in pair.store.unreadable
@@ -171,6 +173,7 @@ def test_payload_search_skips_lost_messages_and_deleted_rows_but_not_an_outage(p
     pair.apply(operation, blocks=[data])
     pair.publish(1, 9)
     assert search(pair, b"none") == [(1, 121, [], False), (122, 123, [], False)]
+    pair.restart()
     read = Mock(side_effect=GapError(range(50, 123), START_NS))
     monkeypatch.setattr("store.lmdb.backend.LmdbBackend.blocks_from", read)
     assert search(pair, b"none", 50) == [(123, 123, [], False)]

@@ -1,28 +1,38 @@
-"""Covers store/persistence/loader.py, and the store's reads through it on real databases (O565)."""
+"""Covers store/persistence/loader.py and loads.py, and the store's reads through it on real databases (O565)."""
 
+from collections import deque
+from functools import partial
 from queue import SimpleQueue
-from random import Random
 from unittest.mock import Mock
 
 import pytest
 
+from stan_common.memory_budget import MIB
+from store.constants import BLOCK_MAX_BYTES
 from store.entries import block
 from store.entries.operations import Expire
 from store.errors import CorruptionError, NotLoadedError, UnreadableError
+from store.machine.reading import Cursor
+from store.machine.state import Channel
 from store.persistence import loader as module
 from store.persistence.loader import Loader
+from store.persistence.loads import LoadMemory, QueryLoad, Use
 from tests.support.cold_reads import ColdReads
 from tests.support.databases import DRIVERS, created
-from tests.unit.store.builders import SETUP, fill, log_entry, opened
+from tests.unit.store.builders import SETUP, UNLIMITED, fill, log_entry, opened
 from tests.unit.store.places import Tables
 
 DEADLINE_S = 60.0
 
 
+def channel_of(channel_id, last_seq):
+    return Channel(channel_id, f"c{channel_id}", UNLIMITED, last_seq=last_seq)
+
+
 class Rows:
     """A database whose blocks have two messages, and whose messages below `first_seq` are removed."""
 
-    threads, read_ahead_bytes = 1, 0
+    threads, first_read_bytes, read_ahead_bytes = 1, 0, 0
 
     def __init__(self):
         self.first_seq, self.error, self.queries = 1, None, 0
@@ -38,9 +48,12 @@ class Rows:
             raise self.error
         return [(max(seq, self.first_seq), block.encode([b"a", b"b"]))]
 
-    def load(self, seq):
+    def read(self, seq, cursor=None):
+        return self.loader.block_at(channel_of(1, 100), seq, cursor or Cursor())
+
+    def load(self, seq, cursor=None):
         with pytest.raises(NotLoadedError) as missing:
-            self.loader.block_at(1, seq)
+            self.read(seq, cursor)
         woken = []
         missing.value.load.when_done(lambda: woken.append(seq))
         self.posted.get(timeout=DEADLINE_S)()
@@ -56,19 +69,20 @@ def rows(monkeypatch):
     rows.loader.close()
 
 
-def test_readers_share_one_query(rows):
+@pytest.mark.parametrize("is_claiming", [False, True])
+def test_readers_share_one_query(rows, is_claiming):
     with pytest.raises(NotLoadedError):
-        rows.loader.block_at(1, 5)
-    rows.load(5)
-    assert (rows.loader.block_at(1, 5)[0], rows.loader.block_at(1, 6)[0], rows.queries) == (5, 5, 1)
+        rows.read(5, Cursor(is_claiming))
+    rows.load(5, Cursor(is_claiming))
+    assert (rows.read(5)[0], rows.read(6)[0], rows.loader.single_block(1, 6)[0], rows.queries) == (5, 5, 5, 1)
 
 
 def test_read_of_messages_removed_meanwhile_returns_the_oldest_remaining_block(rows):
     rows.first_seq = 7
     rows.load(5)
-    assert rows.loader.block_at(1, 8)[0] == 7
+    assert rows.read(8)[0] == 7
     with pytest.raises(CorruptionError, match="channel 1, sequence 5 is damaged"):
-        rows.loader.block_at(1, 5)
+        rows.read(5)
 
 
 def test_read_failure_is_cached_for_the_channel_until_it_expires(rows, monkeypatch):
@@ -76,60 +90,117 @@ def test_read_failure_is_cached_for_the_channel_until_it_expires(rows, monkeypat
     rows.load(5)
     for seq in (5, 100):
         with pytest.raises(UnreadableError):
-            rows.loader.block_at(1, seq)
+            rows.read(seq)
     rows.error = None
     monkeypatch.setattr(module, "monotonic", lambda: 1)
     rows.load(5)
-    assert rows.loader.block_at(1, 5)[0] == 5
+    assert rows.read(5)[0] == 5
 
 
-def test_newest_and_referenced_blocks_stay_cached_above_the_size_limit(rows, monkeypatch):
-    monkeypatch.setattr(module, "KEPT_MAX_BYTES", 0)
+def test_claim_keeps_its_error_until_the_reader_returns(rows, monkeypatch):
+    rows.error, cursor = UnreadableError("channel 1, sequence 5", "timeout"), Cursor(is_claiming=True)
+    rows.load(5, cursor)
+    monkeypatch.setattr(module, "monotonic", lambda: 1)
+    with pytest.raises(UnreadableError):
+        rows.read(5, cursor)
+    cursor.release()
+    rows.error = None
+    rows.load(5, cursor)
+    assert rows.read(5, cursor)[0] == 5
+
+
+def test_newest_and_referenced_blocks_stay_cached_above_the_size_limit(rows):
+    rows.loader._memory.max_bytes = 0
     held = rows.load(10)
     rows.load(20)
     rows.load(30)
-    assert rows.loader.block_at(1, 10) == held.result[0]
-    assert rows.loader.block_at(1, 30)[0] == 30
+    assert rows.read(10) == held.result[0]
+    assert rows.read(30)[0] == 30
 
 
-class Blocks:
-    """A file whose channels have 40 blocks of one message each."""
+class Replays:
+    """Subscribers that each read their own channel, whose `count` blocks have one message of `size` bytes."""
 
-    threads, read_ahead_bytes = 1, 512 * 1024
+    threads, first_read_bytes, read_ahead_bytes = 1, 0, 512 * 1024
 
-    def __init__(self, size):
-        self.data, self.read_count = block.encode([bytes(size)]), 0
+    def __init__(self, monkeypatch, kept_bytes, size, count):
+        self.data, self.count = block.encode([bytes(size)]), count
+        self.now_s = self.read_count = self.waits = 0
+        monkeypatch.setattr(module, "KEPT_MAX_BYTES", kept_bytes)
+        monkeypatch.setattr(module, "monotonic", lambda: self.now_s)
+        self.cold = ColdReads(monkeypatch)
+        self.loader = Loader(self, lambda finish: finish(), Mock())
+        self.ready = deque()
 
     def cached_block(self, _channel_id, _seq):
         return None
 
     def blocks_from(self, _channel_id, seq, max_bytes):
-        seqs = range(seq, 41)[: max_bytes // len(self.data) + 1]
-        if not seqs:
-            raise CorruptionError("block", "a block", "none")
+        seqs = range(seq, self.count + 1)[: max_bytes // len(self.data) + 1]
         self.read_count += len(seqs)
         return [(one, self.data) for one in seqs]
 
+    def add(self, channel_ids, last_seq=None):
+        for channel_id in channel_ids:
+            self.ready.append((channel_of(channel_id, self.count), 1, last_seq or self.count, Cursor(is_claiming=True)))
+
+    def run(self):
+        """Give each reader that is not waiting one turn at a time, and finish all loads in between."""
+        while self.ready:
+            for _ in range(len(self.ready)):
+                channel, seq, last_seq, cursor = reader = self.ready.popleft()
+                try:
+                    self.loader.block_at(channel, seq, cursor)
+                except NotLoadedError as missing:
+                    self.waits += 1
+                    missing.load.when_done(partial(self.ready.append, reader))
+                else:
+                    if seq < last_seq:
+                        self.ready.append((channel, seq + 1, last_seq, cursor))
+            self.cold.run()
+            alive = sum(load.size for load in self.loader._loads.values())
+            assert alive <= module.KEPT_MAX_BYTES + module.RUNNING_MAX * max(len(self.data) - BLOCK_MAX_BYTES, 0)
+        assert not self.loader._queued
+
 
 @pytest.mark.parametrize("size", [8000, 64_000, 200_000])
-@pytest.mark.parametrize("readers", [60, 100, 200])
+@pytest.mark.parametrize("readers", [10, 100, 300])
 def test_concurrent_replays_read_each_block_about_once(monkeypatch, readers, size):
     """O970."""
-    monkeypatch.setattr(module, "KEPT_MAX_BYTES", 16 * 1024 * 1024)
-    cold, blocks, random = ColdReads(monkeypatch), Blocks(size), Random(0)
-    loader = Loader(blocks, lambda finish: finish(), Mock())
-    positions, awaited = dict.fromkeys(range(readers), 1), {}
-    while unfinished := [channel_id for channel_id, seq in positions.items() if seq <= 40]:
-        for channel_id in random.sample(unfinished, len(unfinished)):
-            try:
-                loader.block_at(channel_id, positions[channel_id], may_read_ahead=True)
-            except NotLoadedError as missing:
-                awaited[channel_id] = missing.load
-            else:
-                positions[channel_id] += 1
-                awaited.pop(channel_id, None)
-        cold.run()
-    assert blocks.read_count <= 1.2 * 40 * readers
+    replays = Replays(monkeypatch, 16 * MIB, size, 40)
+    replays.add(range(readers))
+    replays.run()
+    assert 40 * readers <= replays.read_count <= 1.2 * 40 * readers
+
+
+def test_ten_thousand_readers_use_every_read_within_the_smallest_budget(monkeypatch):
+    """O970."""
+    replays = Replays(monkeypatch, 2 * MIB, 64_000, 2)
+    replays.add(range(10_000))
+    replays.run()
+    assert replays.read_count == replays.waits == 20_000
+
+
+def test_stalled_readers_leave_their_memory_to_a_replay(monkeypatch):
+    replays = Replays(monkeypatch, 16 * MIB, 64_000, 200)
+    for channel_id in range(300):
+        replays.add([channel_id], last_seq=20)
+        replays.run()
+    replays.now_s, replays.waits = 2, 0
+    replays.add([300])
+    replays.run()
+    assert replays.waits == 2
+
+
+def test_loads_give_way_in_the_order_of_their_use():
+    memory, uses = LoadMemory(4), [Use.BUSY, Use.CURRENT, Use.AHEAD, Use.PASSED]
+    loads = [QueryLoad(1, seq, [], range(seq, seq + 1), size=1) for seq in range(4)]
+    for load, use in zip(loads, uses, strict=True):
+        memory.put(load, use, 0)
+    assert [memory.has_room(2, use) for use in (Use.PASSED, Use.AHEAD)] == [False, True]
+    for size in range(5):
+        memory.make_room(size)
+        assert list(filter(None, (memory.find(1, seq) for seq in range(4)))) == loads[: max(4 - size, 1)]
 
 
 @pytest.mark.slow

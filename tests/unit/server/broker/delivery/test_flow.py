@@ -280,8 +280,8 @@ def test_read_buffer_size_limits_each_read_but_does_not_affect_delivery(read_buf
     counts = []
     read = Reads.read_messages
 
-    def counted(store, channel, seq, max_count, max_bytes):
-        first, messages = read(store, channel, seq, max_count, max_bytes)
+    def counted(*arguments):
+        first, messages = read(*arguments)
         counts.append(len(messages))
         return first, messages
 

@@ -1,0 +1,118 @@
+"""Keeps the results of background reads within the memory budget, and decides which of them give way. Pure."""
+
+from bisect import bisect_right, insort
+from collections import OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from enum import IntEnum
+from math import inf
+from typing import Any, Final
+
+IDLE_S: Final = 1.0
+"""The time after which a reader that has not asked for a block counts as having left its loads behind."""
+
+
+class Use(IntEnum):
+    """What a load's memory is used for. Loads are evicted in this order, and then the least recently used first."""
+
+    PASSED = 0
+    """Its reader has moved on or is idle. Another reader may still come by."""
+    AHEAD = 1
+    CURRENT = 2
+    """A reader is working through it."""
+    BUSY = 3
+    """It is still being read, or a subscriber holds it. It is never evicted."""
+
+
+@dataclass(eq=False)
+class QueryLoad:
+    """One background query, with its result and the callbacks that are waiting for it."""
+
+    channel_id: int = 0
+    seq: int = 0
+    """The first message that a query for blocks asks for."""
+    result: Any = None
+    """The value or the exception, or None until the read has finished."""
+    seqs: range = range(0)
+    """The sequences of the messages that the query has read. Empty unless it found a block or a gap."""
+    size: int = 0
+    """The memory that it counts as, which is an estimate until it has finished."""
+    ahead_bytes: int = 0
+    """How much to read after these blocks once they are used. It is 0 unless their reader is sequential."""
+    use: Use | None = None
+    """None if the load is not counted. Its result then lives only as long as its reader refers to it."""
+    used_s: float = 0.0
+    holders: int = 0
+    valid_until_s: float = inf
+    waiters: list[Callable[[], object]] = field(default_factory=list)
+
+    def when_done(self, callback: Callable[[], object]) -> None:
+        if self.result is None:
+            self.waiters.append(callback)
+        else:
+            callback()
+
+
+class LoadMemory:
+    """The loads that count against `max_bytes`. Their `size` and `seqs` may change only after `remove`."""
+
+    def __init__(self, max_bytes: int) -> None:
+        self.max_bytes = max_bytes
+        self._loads: list[OrderedDict[QueryLoad, None]] = [OrderedDict() for _ in Use]
+        self._bytes = [0 for _ in Use]
+        self._by_position: list[QueryLoad] = []
+        """The loads that have messages, ordered by channel and first sequence."""
+
+    def find(self, channel_id: int, seq: int) -> QueryLoad | None:
+        """Return a load that contains `seq`. One that overlaps another can be missed."""
+        if at := bisect_right(self._by_position, (channel_id, seq, inf), key=_position):
+            load = self._by_position[at - 1]
+            if load.channel_id == channel_id and seq in load.seqs:
+                return load
+        return None
+
+    def put(self, load: QueryLoad, use: Use, now_s: float) -> None:
+        """Count `load` as just used for `use`, or as busy if it is."""
+        if load.use is not None:
+            self._uncount(load, load.use)
+        elif load.seqs:
+            insort(self._by_position, load, key=_position)
+        load.use, load.used_s = Use.BUSY if load.holders or load.result is None else use, now_s
+        self._loads[load.use][load] = None
+        self._bytes[load.use] += load.size
+
+    def remove(self, load: QueryLoad) -> None:
+        if load.use is not None:
+            self._uncount(load, load.use)
+            if load.seqs:
+                del self._by_position[bisect_right(self._by_position, _position(load), key=_position) - 1]
+
+    def _uncount(self, load: QueryLoad, use: Use) -> None:
+        del self._loads[use][load]
+        self._bytes[use] -= load.size
+        load.use = None
+
+    def has_room(self, size: int, up_to: Use) -> bool:
+        """Return whether `size` more bytes fit if the loads whose use is `up_to` or lower are evicted."""
+        return sum(self._bytes[up_to + 1 :]) + size <= self.max_bytes
+
+    def make_room(self, size: int) -> None:
+        """Evict loads until `size` more bytes fit, or only busy ones are left."""
+        for loads in self._loads[: Use.BUSY]:
+            while loads and sum(self._bytes) + size > self.max_bytes:
+                self.remove(next(iter(loads)))
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._loads[Use.BUSY])
+
+    def share_bytes(self, waiting: int, now_s: float) -> int:
+        """Return the size of a load at which the active readers, and `waiting` others, do not evict each other."""
+        for loads in (self._loads[Use.AHEAD], self._loads[Use.CURRENT]):
+            while loads and (oldest := next(iter(loads))).used_s < now_s - IDLE_S:
+                self.put(oldest, Use.PASSED, now_s)
+        return self.max_bytes // (2 * (1 + waiting + sum(map(len, self._loads[Use.AHEAD :]))))
+
+
+def _position(load: QueryLoad) -> tuple[int, int, float]:
+    return load.channel_id, load.seqs.start, id(load)
