@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from store.files.regions import SharedRegions
+from store.files.resident import read_resident
 from store.files.system import open_file, read_at
-from store.files.volume import mount_of
 
 REQUEST_MAX_BYTES: Final = 128 * 1024
 """The size of one prefetch. Linux ignores what exceeds both the device's read-ahead and its largest request."""
@@ -32,9 +32,8 @@ class RandomReads:
 
     def __init__(self, path: Path) -> None:
         self.regions = SharedRegions()
-        self._directory = path.parent
-        self._cached_flags: int | None = getattr(os, "RWF_NOWAIT", None)
-        """The flags for a read that does not wait for the disk, or None if the file system has no such read."""
+        self._nowait_flag: int = getattr(os, "RWF_NOWAIT", 0)
+        """It is 0 if this build of Python lacks the flag, or the file system refuses it, as overlayfs and tmpfs do."""
         try:  # updating the access time can wait for the file system's journal
             self._file = FileIO(open_file(path, os.O_RDONLY | getattr(os, "O_NOATIME", 0)))
         except PermissionError:  # only the owner may use that flag
@@ -52,22 +51,18 @@ class RandomReads:
 
     def read_cached(self, offset: int, size: int) -> bytes:
         """Return `size` bytes, or raise BlockingIOError unless they are known to be in the page cache."""
-        if sys.platform == "linux" and self._cached_flags is not None:
+        if sys.platform == "linux" and self._nowait_flag:
             buffer = bytearray(size)
             try:
-                if os.preadv(self._file.fileno(), [buffer], offset, self._cached_flags) == size:
+                if os.preadv(self._file.fileno(), [buffer], offset, self._nowait_flag) == size:
                     return bytes(buffer)
             except OSError as error:
                 if error.errno in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.EPERM):
-                    self._cached_flags = 0 if self._cached_flags and self._is_in_memory() else None
-                    return self.read_cached(offset, size)
-        raise BlockingIOError
-
-    def _is_in_memory(self) -> bool:
-        with suppress(OSError):
-            mount = mount_of(self._directory)
-            return mount is not None and mount.file_system == "tmpfs"
-        return False
+                    self._nowait_flag = 0
+        data = None if self._nowait_flag else read_resident(self._file.fileno(), offset, size)
+        if data is None:
+            raise BlockingIOError
+        return data
 
     def prefetch(self, ranges: Iterable[range]) -> None:
         """Have the kernel read the byte `ranges` into the page cache, concurrently. This can wait for a busy disk."""

@@ -1,11 +1,17 @@
-"""Covers store/files/random_reads.py."""
+"""Covers store/files/random_reads.py and resident.py."""
 
 import errno
+import os
+import sys
 from contextlib import closing
+from mmap import PAGESIZE
+from pathlib import Path
+from random import Random
 from unittest.mock import Mock
 
 import pytest
 
+from store.files import resident
 from store.files.random_reads import RandomReads, requests
 
 KIB = 1024
@@ -16,15 +22,37 @@ def test_near_ranges_share_a_request_and_large_ones_are_split():
     assert list(requests(ranges)) == [(0, 12 * KIB), (64 * KIB, 128 * KIB), (192 * KIB, 8 * KIB)]
 
 
+@pytest.fixture(params=["refused", "missing"])
+def without_nowait(request, monkeypatch):
+    if request.param == "refused":
+        monkeypatch.setattr("os.preadv", Mock(side_effect=[OSError(errno.EOPNOTSUPP, "")]))
+    else:
+        monkeypatch.delattr("os.RWF_NOWAIT", raising=False)
+
+
 @pytest.mark.linux
-@pytest.mark.parametrize(("file_system", "flags"), [("tmpfs", [8, 0, 0]), ("nfs", [8])])
-def test_without_nonblocking_reads_only_a_tmpfs_is_read_at_once(tmp_path, monkeypatch, file_system, flags):
-    (tmp_path / "file").write_bytes(b"data")
-    monkeypatch.setattr("os.preadv", read := Mock(side_effect=[OSError(errno.EOPNOTSUPP, ""), 1, 1]))
-    monkeypatch.setattr("store.files.random_reads.mount_of", lambda _: Mock(file_system=file_system))
+@pytest.mark.usefixtures("without_nowait")
+def test_cached_pages_are_read_without_nonblocking_reads(tmp_path):
+    """O970: a hole that nobody has read is not in the page cache, on any file system."""
+    data = Random(0).randbytes(3 * PAGESIZE)
+    (tmp_path / "file").write_bytes(data)
+    os.truncate(tmp_path / "file", 2**24)
     with closing(RandomReads(tmp_path / "file")) as file:
-        for _ in range(2):
-            with pytest.raises(BlockingIOError):  # a short read is a miss too
-                file.read_cached(0, 4)
+        for offset, size in ((0, len(data)), (5, 1), (PAGESIZE - 1, PAGESIZE + 2)):
+            assert file.read_cached(offset, size) == data[offset : offset + size]
+        for offset, size in ((0, 2**24), (2**23, 1), (2**24, 1)):
+            with pytest.raises(BlockingIOError):
+                file.read_cached(offset, size)
+    assert str(tmp_path) not in Path("/proc/self/maps").read_text()
+
+
+@pytest.mark.linux
+@pytest.mark.usefixtures("without_nowait")
+def test_without_ctypes_nothing_counts_as_cached(tmp_path, monkeypatch):
+    (tmp_path / "file").write_bytes(b"data")
+    monkeypatch.setitem(sys.modules, "ctypes", None)
+    monkeypatch.setattr(resident, "_library", resident._library.__wrapped__)
+    with closing(RandomReads(tmp_path / "file")) as file:
+        with pytest.raises(BlockingIOError):
+            file.read_cached(0, 4)
         assert file.read(1, 3) == b"ata"
-    assert [call.args[3] for call in read.call_args_list] == flags
