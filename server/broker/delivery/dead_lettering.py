@@ -52,7 +52,9 @@ class DeadLettering:
         slots = {seq: slot for seq, slot, _ in due if seq in self._terminated} if self._terminated else None
         if not slots:
             return due
-        for seq in self.give_up(list(slots), now_ns, now_ns):
+        kept, unread = self.give_up(list(slots), now_ns)
+        self._schedule.postpone(unread, now_ns)
+        for seq in kept:
             self._terminated.pop(seq)(
                 f"message {seq} is a dead letter already, or its dead letter cannot be stored (see the server's log)"
             )
@@ -60,11 +62,11 @@ class DeadLettering:
             self._schedule.postpone([seq], now_ns + (GIVE_UP_RETRY_NS if holder is None else holder.ack_wait_ns))
         return [deadline for deadline in due if deadline[0] not in slots]
 
-    def give_up(self, seqs: list[int], due_ns: int, now_ns: int) -> list[int]:
-        """Drop or dead-letter `seqs` (B276), and return the sequences that must be redelivered instead (B278).
+    def give_up(self, seqs: list[int], now_ns: int) -> tuple[list[int], list[int]]:
+        """Drop or dead-letter the first of the ascending `seqs` (B276).
 
-        `seqs` must be in ascending order. `due_ns` is their earliest deadline.
-        Messages beyond GIVE_UP_MAX are rescheduled for `due_ns`, so that no later message overtakes them.
+        Return those that must be redelivered instead (B278), and those that this step could not read. The caller must
+        give the latter a deadline.
         """
         done, found, messages = self._dispatcher.read_pending(seqs[:GIVE_UP_MAX])
         moved: list[int] = []
@@ -77,8 +79,7 @@ class DeadLettering:
         if is_early:
             self._batches.want_progress(at_once=True)
         self._schedule.postpone(waiting, now_ns + (BACKOFF_MIN_NS if is_early else GIVE_UP_RETRY_NS))
-        self._schedule.postpone(seqs[done:], due_ns)
-        return kept
+        return kept, seqs[done:]
 
     def _give_up_one(self, seq: int, message: bytes, moved: list[int]) -> bool:
         """Try to drop or dead-letter one message. Return False if it must be redelivered instead.

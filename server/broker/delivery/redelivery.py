@@ -175,8 +175,8 @@ class Redelivery:
             return NEVER_NS
         if retries is not None and (trial := retries.trials.step(now_ns)) is not None:
             subscriber, seqs = trial
-            self._send([(seq, 0, now_ns) for seq in seqs], now_ns, subscriber)
-            retries.trials.begin(subscriber, seqs)
+            done = self._send([(seq, 0, now_ns) for seq in seqs], now_ns, subscriber)
+            retries.trials.begin(subscriber, seqs, done)
             return now_ns
         if dispatcher.is_paused():
             self._paused_until_ns = due_ns = NEVER_NS
@@ -186,6 +186,7 @@ class Redelivery:
                 self._handle_due(due, now_ns, role)
             due_ns = dispatcher.schedule.next_due_ns
         if retries is not None:
+            retries.trials.note_next_due(due_ns)
             due_ns = min(due_ns, retries.trials.next_step_ns(now_ns))
         if self.in_first_pass or role is not None:  # with a role, no new message may overtake any that is due (B481)
             self._first_pass_ns = min(self._first_pass_ns if role is None else NEVER_NS, now_ns + SLACK_NS)
@@ -200,10 +201,10 @@ class Redelivery:
         if role is not None and (retries is None or not retries.is_confirming) and role.replace_if_silent(now_ns):
             self._dispatcher.schedule.add_each(due)
         elif due:
-            self._send(due, now_ns)
+            self._dispatcher.schedule.add_each(due[self._send(due, now_ns) :])  # unread ones keep their deadlines
 
-    def _send(self, due: list[Deadline], now_ns: int, subscriber: Subscriber | None = None) -> None:
-        """Redeliver as many `due` messages as one step can read (B271), and give all of them a new deadline."""
+    def _send(self, due: list[Deadline], now_ns: int, subscriber: Subscriber | None = None) -> int:
+        """Redeliver as many `due` messages as one step can read (B271) with a new deadline, and return how many."""
         dispatcher, counts, waits_ns = self._dispatcher, self._dispatcher.window.counts, {}
         done, seqs, messages = dispatcher.read_pending([seq for seq, _, _ in due])
         frames: list[bytes] = []
@@ -216,24 +217,21 @@ class Redelivery:
         if self.retries is not None:
             waits_ns = {seq: self.retries.sent(seq, one, now_ns) for seq, one in zip(seqs, receivers, strict=True)}
             self.retries.acquit(seq for seq, _, _ in due[:done] if seq not in waits_ns)
-        dispatcher.schedule.add_each(self._next_deadlines(due, done, waits_ns, now_ns))
+        dispatcher.schedule.add_each(self._next_deadlines(due[:done], waits_ns, now_ns))
+        return done
 
-    def _next_deadlines(
-        self, due: list[Deadline], done: int, waits_ns: dict[int, int], now_ns: int
-    ) -> Iterator[Deadline]:
-        """Yield the next deadline of each message. Those from index `done` on were not read, and keep theirs.
+    def _next_deadlines(self, due: list[Deadline], waits_ns: dict[int, int], now_ns: int) -> Iterator[Deadline]:
+        """Yield the next deadline of each message.
 
         A message resent to the same subscriber stays on its periodic schedule (B260), which a pause restarts. One sent
         to another queue member is due after that member's ack wait (B310). `waits_ns` overrides both rules.
         """
         holder_of, subscribers = self._dispatcher.window.holder_of, self._dispatcher.subscribers
         resumed_ns = min(self._paused_until_ns, now_ns)
-        for index, (seq, former, due_ns) in enumerate(due):
+        for seq, former, due_ns in due:
             if (slot := holder_of(seq)) is None:
                 continue
-            if index >= done:
-                yield seq, slot, due_ns
-            elif slot not in subscribers:  # it is unreadable, and its holder is joining or leaving
+            if slot not in subscribers:  # it is unreadable, and its holder is joining or leaving
                 yield seq, slot, now_ns + TRANSFER_NS
             elif waits_ns.get(seq) or slot != former:
                 yield seq, slot, now_ns + (waits_ns.get(seq) or subscribers[slot].ack_wait_ns)

@@ -8,6 +8,7 @@ A message that is due passes these stages, and is redelivered only if none keeps
 4. It waits for the trials of suspects (B455).
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
@@ -85,10 +86,13 @@ class Retries:
         ]
         self._schedule.add_each(later)
         limit, histories = self._dispatcher.limits.max_deliveries, self.pending.histories
-        if exhausted := {seq: due_ns for seq, _, due_ns in due if 0 < limit <= histories[seq].attempts}:
+        if exhausted := [seq for seq, _, _ in due if 0 < limit <= histories[seq].attempts]:
             self.acquit(exhausted)
-            kept = set(self._dead_lettering.give_up(list(exhausted), min(exhausted.values()), now_ns))
-            due = [deadline for deadline in due if deadline[0] in kept or deadline[0] not in exhausted]
+            kept, unread = self._dead_lettering.give_up(exhausted, now_ns)
+            end = bisect_left(due, (unread[0],)) if unread else len(due)
+            self._schedule.add_each(due[end:])  # an unread message may be redelivered, so none may overtake it
+            given_up = set(exhausted).difference(kept)
+            due = [deadline for deadline in due[:end] if deadline[0] not in given_up]
         return self.trials.park(due)
 
     def _judge(self, deadline: Deadline, now_ns: int, later: list[Deadline]) -> bool:

@@ -47,11 +47,15 @@ class Trials:
         self._width = 1
         """How many suspects a subscriber may have in flight. Only if it is 1 is a delivery a trial."""
         self._widen_ns = NEVER_NS
+        self._waiting: Subscriber | None = None
+        """The subscriber that was ready for a trial whose suspect had to be loaded first."""
+        self._released_ns: int | None = None
+        """The deadline of the parked messages that were released last, until they have been redelivered."""
 
     @property
     def blocks_new(self) -> bool:
         """Whether new messages must wait until the suspects, and the messages parked behind them, are sent."""
-        return bool(self._pending.waiting_suspects or self._others)
+        return bool(self._pending.waiting_suspects or self._others) or self._released_ns is not None
 
     def admits(self, subscriber: Subscriber) -> bool:
         """Return whether the subscriber may be sent messages, as far as the trials of its client are concerned."""
@@ -96,6 +100,8 @@ class Trials:
         self._candidates.pop(subscriber, None)
         if self._chosen is subscriber:
             self._chosen = None
+        if self._waiting is subscriber:
+            self._waiting = None
         return self._running.pop(subscriber, 0)
 
     def consider(self, subscriber: Subscriber) -> bool:
@@ -114,6 +120,7 @@ class Trials:
         """Return a subscriber that is ready and the suspects to send it now, or reschedule other parked messages."""
         if self._suspects and not self._pending.waiting_suspects:  # all are stale, so release the reserved clients
             self._suspects.clear()
+            self._waiting = None
             self._recheck_all()
         elif now_ns + SLACK_NS >= self._recheck_ns:
             self._recheck_all()
@@ -131,7 +138,13 @@ class Trials:
                 return subscriber, seqs
         if self._can_release():
             self._schedule.postpone(self._take(self._others, RANGE_MAX), now_ns)
+            self._released_ns = now_ns
         return None
+
+    def note_next_due(self, due_ns: int) -> None:
+        """Let new messages follow the released ones once the next redelivery, at `due_ns`, is not one of those."""
+        if self._released_ns is not None and due_ns > self._released_ns:
+            self._released_ns = None
 
     def next_step_ns(self, now_ns: int) -> int:
         """Return when `step` must next process the parked messages, unless an event occurs earlier."""
@@ -170,10 +183,14 @@ class Trials:
         self.consider(subscriber)
         return seqs
 
-    def begin(self, subscriber: Subscriber, seqs: list[int]) -> None:
-        """Note that the suspects that `step` chose have been sent."""
-        if self._reservations.holder(subscriber.contact) is subscriber:
+    def begin(self, subscriber: Subscriber, seqs: list[int], done: int) -> None:
+        """Note that `done` of the suspects that `step` chose have been sent. The others keep their places in line."""
+        self._waiting = None if done else subscriber
+        if done and self._reservations.holder(subscriber.contact) is subscriber:
             self._running[subscriber] = seqs[0]
+        for seq in self._pending.leave(seqs[done:], State.DUE, State.PARKED):
+            heappush(self._suspects, seq)
+        self.consider(subscriber)
         self._dispatcher.refresh(subscriber)
 
     def _is_ready_for_trial(self, subscriber: Subscriber, now_ns: int) -> bool:
@@ -181,11 +198,11 @@ class Trials:
 
         Its client must have nothing in flight on channels with `max_deliveries`, and must have responded recently. A
         new subscriber also waits QUIET_NS, so that a crash from another channel's messages is not blamed on the
-        suspect.
+        suspect. A load does not restart these checks, or a slow disk could prevent the trial forever.
         """
         is_idle = self._reservations.reserve(subscriber, now_ns)
         if is_idle and now_ns >= subscriber.subscribed_ns + QUIET_NS:
-            if subscriber.last_seen_ns > now_ns - QUIET_NS:
+            if subscriber.last_seen_ns > now_ns - QUIET_NS or subscriber is self._waiting:
                 return True
             self._probes.request_probe(subscriber)
         if is_idle:
