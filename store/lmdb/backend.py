@@ -25,7 +25,7 @@ from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironm
 from store.lmdb.supply import Supply
 from store.lmdb.transaction import Notes, Patch, write, write_patch
 from store.machine.needs import Need
-from store.machine.state import State
+from store.machine.state import Channel, State
 from store.persistence.backend import Prepared, Transaction
 
 if TYPE_CHECKING:
@@ -122,8 +122,10 @@ class LmdbBackend:
         with self.reading() as view:
             return view.next_block(channel_id, seq)
 
-    def cached_block(self, channel_id: int, seq: int) -> tuple[int, bytes] | None:
-        return self.view.intact_block(channel_id, seq, may_wait=False)
+    def cached_block(self, channel: Channel, seq: int) -> tuple[int, bytes] | None:
+        view = self.view
+        view.names[channel.channel_id] = channel.name
+        return view.intact_block(channel.channel_id, seq, may_wait=False)
 
     def cached_lengths(self, channel_id: int, need: Need) -> Sequence[int]:
         return self.view.intact_lengths(channel_id, need, may_wait=False)

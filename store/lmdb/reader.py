@@ -45,7 +45,8 @@ class CommitReader:
         self.environment = environment
         self.messages = Tree(environment, self.transaction)
         self._channels = Tree(environment, self.transaction, layout.CHANNELS)
-        self._names: dict[int, str] = {}
+        self.names: dict[int, str] = {}
+        """The channels' names by ID. A caller that knows one saves the lookup by adding it."""
 
     # ---- blocks
 
@@ -156,12 +157,12 @@ class CommitReader:
     def _checked_first_seq(self, node: Node, data: bytes, seq: int, *, may_wait: bool) -> int:
         """Raise CorruptionError unless the block that begins with `data` contains `seq` and names its channel."""
         channel_id, first_seq = layout.MESSAGE_KEY.unpack(node.key)
-        if channel_id not in self._names:
+        if channel_id not in self.names:
             key = layout.ID_KEY.pack(channel_id)
             record = next(self._channels.nodes(key, may_wait=may_wait), node)
             content = records.unseal(key, record.data, self.environment.data_path)
-            self._names[channel_id] = content[records.CHANNEL.size :].decode()
-        if not first_seq <= seq < first_seq + block.count(data) or block.subject(data) != self._names[channel_id]:
+            self.names[channel_id] = content[records.CHANNEL.size :].decode()
+        if not first_seq <= seq < first_seq + block.count(data) or block.subject(data) != self.names[channel_id]:
             raise CorruptionError("block", f"message {seq} of channel {channel_id}", "other messages")
         return int(first_seq)
 

@@ -40,7 +40,7 @@ CURSORS_MAX: Final = 256
 """The number of channels in which the position of requests is remembered."""
 
 
-class Claim(Load, Protocol):
+class Ticket(Load, Protocol):
     """A load that waits until the memory has room, and whose result then stays in memory until `release`."""
 
     is_done: bool
@@ -49,14 +49,14 @@ class Claim(Load, Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class Cursor:
+class ReadCursor:
     """The position of a reader among a channel's stored blocks, from which its reads and its read-ahead are sized.
 
-    The owner of a cursor that `is_claiming` must call `release` if it does not use a finished load, and when it ends.
+    The owner of a cursor that `takes_tickets` must call `release` if it does not use a finished load, and when it ends.
     """
 
-    is_claiming: bool = False
-    claim: Claim | None = None
+    takes_tickets: bool = False
+    ticket: Ticket | None = None
     next_seq: int = 0
     """The sequence after the last block that was read."""
     load_seq: int = 0
@@ -70,9 +70,9 @@ class Cursor:
         self.release()
 
     def release(self) -> None:
-        claim, self.claim = self.claim, None
-        if claim is not None:
-            claim.release()
+        ticket, self.ticket = self.ticket, None
+        if ticket is not None:
+            ticket.release()
 
 
 class BlockSource(Protocol):
@@ -121,7 +121,7 @@ class ChannelReader:
         self.unreadable: dict[int, int] = {}
         """The highest sequence that could not be read, keyed by channel ID. An unreachable database does not count."""
         self._on_damage = on_damage
-        self.shared_cursor: Callable[[int], Cursor] = lru_cache(CURSORS_MAX)(lambda _channel_id: Cursor())
+        self.shared_cursor: Callable[[int], ReadCursor] = lru_cache(CURSORS_MAX)(lambda _channel_id: ReadCursor())
         """Returns the cursor of a channel's readers that have none of their own, such as requests and mirrors."""
         self._reader = reader
         self._cache: OrderedDict[int, Split] = OrderedDict()
@@ -129,7 +129,7 @@ class ChannelReader:
         self._cache_max_bytes = cache_max_bytes
 
     def read_messages(
-        self, channel: Channel, seq: int, max_count: int, max_bytes: int, cursor: Cursor | None = None
+        self, channel: Channel, seq: int, max_count: int, max_bytes: int, cursor: ReadCursor | None = None
     ) -> tuple[int, list[bytes]]:
         """Return the first existing sequence at or after `seq`, and consecutive messages starting there.
 
@@ -160,7 +160,7 @@ class ChannelReader:
         return self._from_blocks(channel, first, max_count, max_bytes, cursor or self.shared_cursor(channel.channel_id))
 
     def _from_blocks(
-        self, channel: Channel, first: int, max_count: int, max_bytes: int, cursor: Cursor
+        self, channel: Channel, first: int, max_count: int, max_bytes: int, cursor: ReadCursor
     ) -> tuple[int, list[bytes]]:
         """Collect the result of `read_messages` block by block."""
         found: list[bytes] = []
@@ -194,7 +194,7 @@ class ChannelReader:
             position += len(taken)
         return first, found
 
-    def _from_block(self, channel: Channel, seq: int, last: int, cursor: Cursor) -> list[bytes]:
+    def _from_block(self, channel: Channel, seq: int, last: int, cursor: ReadCursor) -> list[bytes]:
         """Return the messages from `seq` to `last`, or to the end of the block if that comes first."""
         first_seq, messages = self._split_at(channel, seq, cursor)
         taken = messages[seq - first_seq : last + 1 - first_seq]
@@ -246,7 +246,7 @@ class ChannelReader:
                 seq = channel.gap_at(seq, error.next_seq).stop
         return channel.last_timestamp_ns
 
-    def _split_at(self, channel: Channel, seq: int, cursor: Cursor | None) -> tuple[int, list[bytes]]:
+    def _split_at(self, channel: Channel, seq: int, cursor: ReadCursor | None) -> tuple[int, list[bytes]]:
         """Return the first sequence and the messages of the block that contains `seq`."""
         recent = channel.tail.find(seq)
         if recent is not None and recent.messages is not None:
@@ -264,7 +264,7 @@ class ChannelReader:
         self._add_to_cache(channel.channel_id, (first_seq, messages, len(data) + SPLIT_OVERHEAD_BYTES * len(messages)))
         return first_seq, messages
 
-    def stored_block(self, channel: Channel, seq: int, cursor: Cursor | None) -> tuple[int, bytes]:
+    def stored_block(self, channel: Channel, seq: int, cursor: ReadCursor | None) -> tuple[int, bytes]:
         """Read as a `BlockSource` does, and record any damage. Without `cursor`, nothing is read ahead."""
         try:
             return self._fetch(channel, seq, cursor)
@@ -274,7 +274,7 @@ class ChannelReader:
             self.note_unreadable(channel.channel_id, seq)
             raise
 
-    def _fetch(self, channel: Channel, seq: int, _cursor: Cursor | None, /) -> tuple[int, bytes]:
+    def _fetch(self, channel: Channel, seq: int, _cursor: ReadCursor | None, /) -> tuple[int, bytes]:
         return self._reader.block_at(channel.channel_id, seq)
 
     def note_unreadable(self, channel_id: int, seq: int) -> None:

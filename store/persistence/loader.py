@@ -3,8 +3,8 @@
 A read whose result is not in memory starts a *load* (a query on one of those threads) and raises NotLoadedError. The
 caller repeats the read when that load has finished, and then gets the result or the error.
 
-Most callers do so at once. A subscriber first waits for its turn, and there can be thousands, so its cursor makes a
-*claim*. Claims are granted in order of arrival when the memory has room, and then hold their load until it is used.
+Most callers do so at once. A subscriber first waits for its turn, and there can be thousands, so its cursor takes a
+*ticket*. Tickets are granted in order of arrival when the memory has room, and then hold their load until it is used.
 """
 
 from bisect import bisect_right
@@ -24,16 +24,16 @@ from stan_common.memory_budget import scaled
 from store.constants import BLOCK_MAX_BYTES
 from store.entries import block
 from store.errors import CorruptionError, DamagedBlockError, GapError, Load, NotLoadedError, UnreadableError
-from store.machine.reading import Cursor
+from store.machine.reading import ReadCursor
 from store.machine.state import Channel
 from store.persistence.loads import LoadMemory, QueryLoad, Use
 from store.persistence.threads import Threads
 
 KEPT_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=2 * 1024 * 1024)
-"""The memory for loads. One claim is granted even if its message is larger."""
+"""The memory for loads. One ticket is granted even if its message is larger."""
 
 RUNNING_MAX: Final = scaled(64, at_least=8)
-"""The most claims whose loads are unfinished. Each can turn out to be a message of the maximum size."""
+"""The most tickets whose loads are unfinished. Each can turn out to be a message of the maximum size."""
 
 OVERHEAD_BYTES: Final = 1024
 BLOCK_OVERHEAD_BYTES: Final = 128
@@ -58,7 +58,7 @@ class SlowReader(Protocol):
     read_ahead_bytes: int
     """The most that one load reads."""
 
-    def cached_block(self, channel_id: int, seq: int) -> tuple[int, bytes] | None:
+    def cached_block(self, channel: Channel, seq: int) -> tuple[int, bytes] | None:
         """On the store's thread, return the block that contains `seq` if it can be read without waiting."""
 
     def blocks_from(self, channel_id: int, seq: int, max_bytes: int) -> list[tuple[int, bytes]]:
@@ -75,13 +75,13 @@ class SlowReader(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class _Claim:
-    """A subscriber's place in the queue for memory, and then its hold on a load. It implements `Claim`."""
+class _Ticket:
+    """A subscriber's place in the queue for memory, and then its hold on a load. It implements `Ticket`."""
 
     channel: Channel
     seq: int
     max_bytes: int
-    on_release: Callable[["_Claim"], None]
+    on_release: Callable[["_Ticket"], None]
     load: QueryLoad | None = None
     is_done: bool = False
     waiters: list[Callable[[], object]] = field(default_factory=list)
@@ -108,22 +108,20 @@ class Loader:
         self._reader, self._post, self._on_unreadable = reader, post, on_unreadable
         self._loads: WeakValueDictionary[tuple[object, ...], QueryLoad] = WeakValueDictionary()
         self._memory = LoadMemory(KEPT_MAX_BYTES)
-        self._queued: OrderedDict[_Claim, None] = OrderedDict()
-        self._running: set[_Claim] = set()
+        self._queued: OrderedDict[_Ticket, None] = OrderedDict()
+        self._running: set[_Ticket] = set()
         self._is_granting = False
         self._all_threads: list[Threads] = []
         self._threads = self.new_threads(reader.threads)
 
     # ---- blocks
 
-    def block_at(self, channel: Channel, seq: int, cursor: Cursor) -> tuple[int, bytes]:
+    def block_at(self, channel: Channel, seq: int, cursor: ReadCursor) -> tuple[int, bytes]:
         """Return the block that contains `seq`, after its first sequence, and move `cursor` to it."""
         load = self._load_at(channel.channel_id, seq, cursor)
-        if load is None or (load.result is not None and not load.seqs):
-            found = self._reader.cached_block(channel.channel_id, seq)
-            if found is not None:
-                cursor.passed(found)
-                return found
+        if _has_no_blocks(load) and (found := self._reader.cached_block(channel, seq)):
+            cursor.passed(found)
+            return found
         if load is None or load.result is None:
             raise NotLoadedError(self._ask(channel, seq, cursor))
         found = _block_of(load, seq)
@@ -136,18 +134,17 @@ class Loader:
             self._read_ahead(load)
         return found
 
-    def single_block(self, channel_id: int, seq: int) -> tuple[int, bytes]:
+    def single_block(self, channel: Channel, seq: int) -> tuple[int, bytes]:
         """Return the block that contains `seq` to a caller that wants no other, and does not return to it."""
-        load = self._shared_load(channel_id, seq)
-        if (load is None or (load.result is not None and not load.seqs)) and (
-            found := self._reader.cached_block(channel_id, seq)
-        ):
+        load = self._shared_load(channel.channel_id, seq)
+        if _has_no_blocks(load) and (found := self._reader.cached_block(channel, seq)):
             return found
-        return _block_of(load or self._load_blocks(channel_id, seq, self._reader.first_read_bytes, Use.PASSED), seq)
+        load = load or self._load_blocks(channel.channel_id, seq, self._reader.first_read_bytes, Use.PASSED)
+        return _block_of(load, seq)
 
-    def _load_at(self, channel_id: int, seq: int, cursor: Cursor) -> QueryLoad | None:
+    def _load_at(self, channel_id: int, seq: int, cursor: ReadCursor) -> QueryLoad | None:
         """Return a load that contains `seq` or asks for it, preferably the cursor's own."""
-        held = None if cursor.claim is None else cast("_Claim", cursor.claim).load
+        held = None if cursor.ticket is None else cast("_Ticket", cursor.ticket).load
         if held is not None and (seq == held.seq or seq in held.seqs):
             return held
         current = self._loads.get((channel_id, "block", cursor.load_seq))
@@ -158,20 +155,20 @@ class Loader:
     def _shared_load(self, channel_id: int, seq: int) -> QueryLoad | None:
         return self._memory.find(channel_id, seq) or self._find(channel_id, ("block", seq))
 
-    def _leave(self, channel_id: int, cursor: Cursor) -> None:
+    def _leave(self, channel_id: int, cursor: ReadCursor) -> None:
         load = self._loads.get((channel_id, "block", cursor.load_seq))
         if load is not None and load.use is Use.CURRENT:
             self._memory.put(load, Use.PASSED, monotonic())
         cursor.load_seq = 0
 
-    def _ask(self, channel: Channel, seq: int, cursor: Cursor) -> Load:
+    def _ask(self, channel: Channel, seq: int, cursor: ReadCursor) -> Load:
         """Return what the cursor's reader must wait for.
 
         A sequential reader gets twice as much as before, within its share of the memory. One that a limit has overtaken
         while it waited may exceed that share, or it might never catch up.
         """
-        if cursor.claim is not None and not cursor.claim.is_done:
-            return cursor.claim
+        if cursor.ticket is not None and not cursor.ticket.is_done:
+            return cursor.ticket
         cursor.release()
         self._leave(channel.channel_id, cursor)
         if seq != cursor.asked_seq:
@@ -179,13 +176,13 @@ class Loader:
             if not 0 < cursor.asked_seq < seq:
                 max_bytes = min(max_bytes, self._share_bytes()) if seq == cursor.next_seq else 0
             cursor.asked_seq, cursor.asked_bytes = seq, max(max_bytes, self._reader.first_read_bytes)
-        if not cursor.is_claiming:
+        if not cursor.takes_tickets:
             load = self._shared_load(channel.channel_id, seq)
             return load or self._load_blocks(channel.channel_id, seq, cursor.asked_bytes, Use.CURRENT)
-        cursor.claim = claim = _Claim(channel, seq, cursor.asked_bytes, self._release)
-        self._queued[claim] = None
+        cursor.ticket = ticket = _Ticket(channel, seq, cursor.asked_bytes, self._release)
+        self._queued[ticket] = None
         self._grant()
-        return claim
+        return ticket
 
     def _share_bytes(self) -> int:
         return self._memory.share_bytes(len(self._queued), monotonic())
@@ -215,45 +212,45 @@ class Loader:
         self._memory.put(load, Use.BUSY, monotonic())
         self._memory.make_room(0)
 
-    # ---- claims
+    # ---- tickets
 
     def _grant(self) -> None:
-        """Give the oldest claims their loads, as far as the memory has room."""
-        if self._is_granting:  # a claim whose load was in memory has finished at once
+        """Give the oldest tickets their loads, as far as the memory has room."""
+        if self._is_granting:  # a ticket whose load was in memory has finished at once
             return
         self._is_granting = True
         try:
             while self._queued and len(self._running) < RUNNING_MAX:
-                claim = next(iter(self._queued))
-                channel_id, seq = claim.channel.channel_id, max(claim.seq, claim.channel.first_seq)
-                if seq >= claim.channel.stored_end:  # a limit has removed all the messages that need a load
-                    self._release(claim)
+                ticket = next(iter(self._queued))
+                channel_id, seq = ticket.channel.channel_id, max(ticket.seq, ticket.channel.first_seq)
+                if seq >= ticket.channel.stored_end:  # a limit has removed all the messages that need a load
+                    self._release(ticket)
                     continue
                 load = self._shared_load(channel_id, seq)
-                size = _estimate(claim.max_bytes) if load is None else load.size
+                size = _estimate(ticket.max_bytes) if load is None else load.size
                 if self._memory.is_busy and not self._memory.has_room(size, Use.CURRENT):
                     return
-                del self._queued[claim]
-                self._running.add(claim)
-                claim.load = load = load or self._load_blocks(channel_id, seq, claim.max_bytes, Use.CURRENT)
+                del self._queued[ticket]
+                self._running.add(ticket)
+                ticket.load = load = load or self._load_blocks(channel_id, seq, ticket.max_bytes, Use.CURRENT)
                 load.holders += 1
                 self._reserve(load)
-                load.when_done(partial(self._finish_claim, claim))
+                load.when_done(partial(self._finish_ticket, ticket))
         finally:
             self._is_granting = False
 
-    def _finish_claim(self, claim: _Claim) -> None:
-        self._running.discard(claim)
-        claim.is_done = True
-        _notify(claim.waiters)
+    def _finish_ticket(self, ticket: _Ticket) -> None:
+        self._running.discard(ticket)
+        ticket.is_done = True
+        _notify(ticket.waiters)
         self._grant()
 
-    def _release(self, claim: _Claim) -> None:
-        """End a claim. If its load is unfinished, it still counts as running, and its waiters are called then."""
-        load, claim.load = claim.load, None
+    def _release(self, ticket: _Ticket) -> None:
+        """End a ticket. If its load is unfinished, it still counts as running, and its waiters are called then."""
+        load, ticket.load = ticket.load, None
         if load is None:
-            self._queued.pop(claim, None)
-            self._finish_claim(claim)
+            self._queued.pop(ticket, None)
+            self._finish_ticket(ticket)
         else:
             load.holders -= 1
             self._memory.put(load, Use.CURRENT, monotonic())
@@ -336,6 +333,11 @@ class Loader:
         self._memory.make_room(load.size)
         self._memory.put(load, use, monotonic())
         self._grant()
+
+
+def _has_no_blocks(load: QueryLoad | None) -> bool:
+    """Return whether the page cache is worth a try, because no load has the block or is about to."""
+    return load is None or (load.result is not None and not load.seqs)
 
 
 def _estimate(max_bytes: int) -> int:

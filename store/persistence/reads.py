@@ -12,7 +12,7 @@ from typing import Final
 from store.entries.operations import Operation
 from store.errors import DamagedBlockError, Load, NotLoadedError
 from store.machine.limits import lengths_at
-from store.machine.reading import ChannelReader, Cursor, search
+from store.machine.reading import ChannelReader, ReadCursor, search
 from store.machine.state import Channel, State
 from store.persistence.backend import Backend
 from store.persistence.loader import Loader, SlowReader
@@ -44,11 +44,11 @@ class Reads(ChannelReader):
         if self._loader is not None and isinstance(backend, SizeReader):
             self.measurer = Measurer(state, backend, backend, self._loader)
 
-    def _fetch(self, channel: Channel, seq: int, cursor: Cursor | None, /) -> tuple[int, bytes]:
+    def _fetch(self, channel: Channel, seq: int, cursor: ReadCursor | None, /) -> tuple[int, bytes]:
         if self._loader is None:
             return self._backend.block_at(channel.channel_id, seq)
         if cursor is None:
-            return self._loader.single_block(channel.channel_id, seq)
+            return self._loader.single_block(channel, seq)
         return self._loader.block_at(channel, seq, cursor)
 
     def close(self) -> None:

@@ -62,7 +62,7 @@ class TableReader:
         self._channels = state.channels_by_id
         self.newest = {number: (each.last_seq, each.last_timestamp_ns) for number, each in self._channels.items()}
 
-    def cached_block(self, _channel_id: int, _seq: int) -> None:
+    def cached_block(self, _channel: Channel, _seq: int) -> None:
         """Return no block, because every query can wait."""
 
     def blocks_from(self, channel_id: int, seq: int, max_bytes: int) -> list[tuple[int, bytes]]:

@@ -18,7 +18,7 @@ from server.broker.shell import Shell
 from server.nats.output_buffer import OutputBuffer
 from stan_common.memory_budget import scaled
 from store.errors import CorruptionError
-from store.machine.reading import Cursor
+from store.machine.reading import ReadCursor
 from store.machine.state import Channel
 from store.store import Store
 
@@ -64,7 +64,7 @@ class DeliveryContext:
         self.max_payload = max_payload
 
     def read(
-        self, channel: Channel, seq: int, max_count: int, max_bytes: int, cursor: Cursor
+        self, channel: Channel, seq: int, max_count: int, max_bytes: int, cursor: ReadCursor
     ) -> tuple[int, list[bytes]]:
         bound = self.read_max_bytes
         if expired := self.channels.expired:

@@ -30,7 +30,7 @@ from stan_common.memory_budget import scaled
 from store.constants import SEND_AHEAD_MAX
 from store.entries.message import redelivered
 from store.errors import CorruptionError, NotLoadedError
-from store.machine.reading import Cursor
+from store.machine.reading import ReadCursor
 from store.machine.state import Channel, Group, Subscription
 
 logger = logging.getLogger(__name__)
@@ -114,7 +114,7 @@ class Dispatcher(ABC):
         """The most that one step reads. It is lower once a subscriber is paced."""
         self._prefers_new = False
         """Whether redeliveries have congested the client, so that new messages go first once it recovers (B466)."""
-        self._new_cursor, self._pending_cursor = Cursor(is_claiming=True), Cursor(is_claiming=True)
+        self._new_cursor, self._pending_cursor = ReadCursor(takes_tickets=True), ReadCursor(takes_tickets=True)
         self._retry_ns = 0
         """The time at which the failed read of a new message is retried."""
 
@@ -250,7 +250,7 @@ class Dispatcher(ABC):
             self.deliver()
         finally:  # a read that this step could not use must not hold up the reads of others
             for cursor in (self._new_cursor, self._pending_cursor):
-                if cursor.claim is not None and cursor.claim.is_done:
+                if cursor.ticket is not None and cursor.ticket.is_done:
                     cursor.release()
 
     def _redeliver(self) -> None:

@@ -12,7 +12,7 @@ from store.constants import BLOCK_MAX_BYTES
 from store.entries import block
 from store.entries.operations import Expire
 from store.errors import CorruptionError, NotLoadedError, UnreadableError
-from store.machine.reading import Cursor
+from store.machine.reading import ReadCursor
 from store.machine.state import Channel
 from store.persistence import loader as module
 from store.persistence.loader import Loader
@@ -39,7 +39,7 @@ class Rows:
         self.posted = SimpleQueue()
         self.loader = Loader(self, self.posted.put, Mock())
 
-    def cached_block(self, _channel_id, _seq):
+    def cached_block(self, _channel, _seq):
         return None
 
     def blocks_from(self, _channel_id, seq, _max_bytes):
@@ -49,7 +49,7 @@ class Rows:
         return [(max(seq, self.first_seq), block.encode([b"a", b"b"]))]
 
     def read(self, seq, cursor=None):
-        return self.loader.block_at(channel_of(1, 100), seq, cursor or Cursor())
+        return self.loader.block_at(channel_of(1, 100), seq, cursor or ReadCursor())
 
     def load(self, seq, cursor=None):
         with pytest.raises(NotLoadedError) as missing:
@@ -69,12 +69,17 @@ def rows(monkeypatch):
     rows.loader.close()
 
 
-@pytest.mark.parametrize("is_claiming", [False, True])
-def test_readers_share_one_query(rows, is_claiming):
+@pytest.mark.parametrize("takes_tickets", [False, True])
+def test_readers_share_one_query(rows, takes_tickets):
     with pytest.raises(NotLoadedError):
-        rows.read(5, Cursor(is_claiming))
-    rows.load(5, Cursor(is_claiming))
-    assert (rows.read(5)[0], rows.read(6)[0], rows.loader.single_block(1, 6)[0], rows.queries) == (5, 5, 5, 1)
+        rows.read(5, ReadCursor(takes_tickets))
+    rows.load(5, ReadCursor(takes_tickets))
+    assert (rows.read(5)[0], rows.read(6)[0], rows.loader.single_block(channel_of(1, 9), 6)[0], rows.queries) == (
+        5,
+        5,
+        5,
+        1,
+    )
 
 
 def test_read_of_messages_removed_meanwhile_returns_the_oldest_remaining_block(rows):
@@ -97,8 +102,8 @@ def test_read_failure_is_cached_for_the_channel_until_it_expires(rows, monkeypat
     assert rows.read(5)[0] == 5
 
 
-def test_claim_keeps_its_error_until_the_reader_returns(rows, monkeypatch):
-    rows.error, cursor = UnreadableError("channel 1, sequence 5", "timeout"), Cursor(is_claiming=True)
+def test_ticket_keeps_its_error_until_the_reader_returns(rows, monkeypatch):
+    rows.error, cursor = UnreadableError("channel 1, sequence 5", "timeout"), ReadCursor(takes_tickets=True)
     rows.load(5, cursor)
     monkeypatch.setattr(module, "monotonic", lambda: 1)
     with pytest.raises(UnreadableError):
@@ -132,7 +137,7 @@ class Replays:
         self.loader = Loader(self, lambda finish: finish(), Mock())
         self.ready = deque()
 
-    def cached_block(self, _channel_id, _seq):
+    def cached_block(self, _channel, _seq):
         return None
 
     def blocks_from(self, _channel_id, seq, max_bytes):
@@ -142,7 +147,9 @@ class Replays:
 
     def add(self, channel_ids, last_seq=None):
         for channel_id in channel_ids:
-            self.ready.append((channel_of(channel_id, self.count), 1, last_seq or self.count, Cursor(is_claiming=True)))
+            self.ready.append(
+                (channel_of(channel_id, self.count), 1, last_seq or self.count, ReadCursor(takes_tickets=True))
+            )
 
     def run(self):
         """Give each reader that is not waiting one turn at a time, and finish all loads in between."""
