@@ -274,11 +274,6 @@ class Batches:
             self._progress_timer.cancel()
             self._progress_timer = None
 
-    @property
-    def has_operations(self) -> bool:
-        """Whether the open batch contains any operation, apart from messages."""
-        return bool(self._operations)
-
     def confirm_received(self) -> None:
         """Record that all publishes received so far arrived while this leader's lease was valid.
 

@@ -57,8 +57,8 @@ class MissedConnectSource(Protocol):
     def take_one(self, client_id: str) -> tuple[bytes, bytes] | None:
         """Remove and return the missed connect request of `client_id`, if there is one."""
 
-    def take_first(self) -> tuple[bytes, bytes] | None:
-        """Remove and return the oldest missed connect request, if there is one."""
+    def client_ids(self) -> list[str]:
+        """Return the clients that have a missed connect request, oldest first."""
 
     def answered(self, client_id: str, reply: bytes) -> None:
         """Discard the recorded copy of a client's connect request, which needs no replay: this leader has replied."""
@@ -212,10 +212,9 @@ class Clients:
         self.disconnects.connect_after_close(client_id, lambda: self.batches.add(operation, registered))
 
     def connect_missed(self) -> Iterator[None]:
-        """Register the clients whose connect requests this leader has missed, one per step (O475)."""
-        while self.missed is not None and (found := self.missed.take_first()):
-            payload, reply = found
-            self._replay_connect(Message(0, b"", reply, b"", payload))
+        """Register the clients whose connect requests this leader has missed so far, one per step (O475)."""
+        for client_id in () if self.missed is None else self.missed.client_ids():
+            self.connect_if_missed(client_id)
             yield
 
     def connect_if_missed(self, client_id: str) -> None:

@@ -45,7 +45,7 @@ DATABASE_WAIT_NS: Final = 5_000_000_000
 """Maximum time for which a new leader delays serving until an SQL store has found the expired messages."""
 
 REMOVAL_WAIT_NS: Final = 500_000_000
-"""Maximum time for which a new leader delays serving while it reads the sizes of the expired messages."""
+"""Maximum time for which a new leader delays serving while it removes the expired messages."""
 
 SEARCH_MAX_COUNT: Final = 500
 SEARCH_MAX_BYTES: Final = 256 * 1024
@@ -115,6 +115,8 @@ class Sweeper:
     """The IDs of the channels whose expiry waits for the store to read messages."""
     _unsearched: set[int] = field(default_factory=set)
     """The IDs of the channels in which a new leader has yet to find the expired messages."""
+    _found: list[tuple[int, int]] = field(default_factory=list)
+    """The ID and the first unexpired sequence of each channel in which it has found some."""
     _is_recovering: bool = True
     _inactive: Deadlines[int] = field(default_factory=Deadlines)
     _active_ns: dict[int, int] = field(default_factory=dict)
@@ -155,11 +157,19 @@ class Sweeper:
         await self._wait_while(
             lambda: not self._unsearched.isdisjoint(self._loading), DATABASE_WAIT_NS if is_database else inf
         )
-        self._is_recovering = False
+        self._is_recovering, self._found = False, list(self.channels.expired.items())
         await self.shell.run_in_slices(map(self._remove_expired, list(self.channels.expired)))
 
     async def wait_for_removal(self) -> None:
-        await self._wait_while(lambda: bool(self.channels.expired), REMOVAL_WAIT_NS)
+        """On a new leader, wait briefly until the messages that `wait_for_reads` found are removed, but no others."""
+        channels, found = self.state.channels_by_id, self._found
+
+        def is_unfinished() -> bool:
+            while found and ((channel := channels.get(found[-1][0])) is None or channel.first_seq >= found[-1][1]):
+                found.pop()
+            return bool(found)
+
+        await self._wait_while(is_unfinished, REMOVAL_WAIT_NS)
 
     async def _wait_while(self, is_unfinished: Callable[[], bool], timeout_ns: float) -> None:
         def pause(done: Callable[[None], None]) -> None:
@@ -359,6 +369,7 @@ class Sweeper:
     def _unreadable(self, channel: Channel, error: CorruptionError) -> None:
         """Log a corrupt message and schedule a retry for its channel. Other channels are not affected."""
         logger.error('Error looking up expired messages of "%s" (%s)', channel.name, error)
+        self._unsearched.discard(channel.channel_id)  # a new leader must not wait for the retries
         self._ages.schedule(channel.channel_id, self.shell.wall_ns() + RETRY_NS)
         self._start_timer()
 

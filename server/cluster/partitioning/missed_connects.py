@@ -65,10 +65,10 @@ class MissedConnects:
         found = self._kept.pop(client_id, None)
         return None if found is None else found[1:]
 
-    def take_first(self) -> tuple[bytes, bytes] | None:
-        """Remove the oldest saved request, and return its payload and reply subject, or None."""
+    def client_ids(self) -> list[str]:
+        """Return the clients that have a saved request, oldest first."""
         self._prune()
-        return self.take_one(next(iter(self._kept))) if self._kept else None
+        return list(self._kept)
 
     def _prune(self) -> None:
         too_old_ns = self._monotonic_ns() - KEPT_NS

@@ -12,7 +12,7 @@ While the leader lease has lapsed, the leadership is *suspended*, and neither se
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import chain
 from typing import Final
@@ -106,7 +106,7 @@ class Leadership:
             self.adopt_limits(self._new_limits)
         await self.shell.run_in_slices(components.sweeper.recover())
         await components.sweeper.wait_for_reads(is_database=options.store == "SQL")
-        await self._proposer.drain()  # removes the messages that expired during downtime (B328)
+        await self._proposer.barrier()  # commits the channels' settings (B478) and the first step of each removal
         await components.sweeper.wait_for_removal()
         self.listener.listen(components.requests.subject, components.requests.handle)
         if not (services.is_clustered or options.partitioning or options.ft_group):
@@ -180,9 +180,14 @@ class Leadership:
         """Call `callback` once the requests that have been read so far are answered."""
 
         async def wait() -> None:
-            await self._proposer.drain()
+            await self._proposer.barrier()
+            await self._proposer.barrier()  # a request can wait for another, as a subscribe does for its connect
+            self._scheduler.submit(reply())  # the entries' PubAcks are written by earlier jobs
+
+        def reply() -> Iterator[None]:
             self._output.flush()
             callback()
+            yield
 
         self.shell.start(wait, "waiting for the held requests", retry_s=None)
 
@@ -213,7 +218,7 @@ class Leadership:
             await self._connection.barrier()
         shell.stop()
         await shell.run_in_slices(components.disconnects.steps)
-        await self._proposer.drain()
+        await self._proposer.barrier()  # a subscriber with a backlog keeps adding progress
         shell.run(self._scheduler.run)  # a last time slice, for the entry that was just applied
         self._delivery.stop_all()
         await self._proposer.drain()  # commit the progress of the final deliveries

@@ -9,9 +9,10 @@ arrival. Publishes and acks therefore take effect before a close that followed t
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import count
 from operator import attrgetter
 from typing import Final
 
@@ -208,7 +209,8 @@ class Proposer:
     applied_entries: AppliedEntries
     flow_control: FlowControl
     _in_flight: AppliedBatch | None = None
-    _on_idle: list[Callable[[None], None]] = field(default_factory=list)
+    _waiting: list[Callable[[None], None]] = field(default_factory=list)
+    """The tasks to wake when the entry in flight is applied, or when there is nothing to propose."""
 
     def __post_init__(self) -> None:
         self.shell.at_end(self._stop)
@@ -220,7 +222,7 @@ class Proposer:
         """
         if self.batches.is_stopped or self.shell.is_suspended:
             return
-        if not (self.batches.is_due or self._on_idle):
+        if not (self.batches.is_due or self._waiting):
             return  # the common case after a timer or a time slice
         is_backlog_changed = self.batches.close_if_full()
         if not self._in_flight:
@@ -238,7 +240,7 @@ class Proposer:
             if sealed.operations:
                 self._propose(sealed)
                 return
-        self._report_idle()
+        self._wake()
 
     def _propose(self, sealed: _Sealed) -> None:
         # Every entry passes here, including the operations that `Batches.add` has not checked.
@@ -257,25 +259,34 @@ class Proposer:
                 sealed.batch.creations, [done for _, done in sealed.waiters], sealed.batch.acks, responses.NOT_LEADER
             )
 
-    async def drain(self) -> None:
-        """Wait until all queued operations, and any that their callbacks add, are applied, or the proposer stops."""
-        self.batches.want_progress(at_once=True)
-        while not self.batches.is_stopped:
-            self.shell.finish_soon()
-            await self.shell.wait(self._on_idle.append)
-            if not (self.batches.has_operations or self._in_flight):
-                return
+    async def barrier(self) -> None:
+        """Wait until everything that is queued now is applied, or the proposer stops. Later input does not count."""
+        await self._wait_for(range(bool(self._in_flight) + len(self.batches.full) + 1))
 
-    def _report_idle(self) -> None:
-        while self._on_idle:
-            self._on_idle.pop()(None)
+    async def drain(self) -> None:
+        """Wait until nothing is left to apply, including progress and what callbacks add, or the proposer stops.
+
+        Traffic, timers and deliveries must have stopped, because each of them can keep the proposer busy forever.
+        """
+        self.batches.want_progress(at_once=True)
+        await self._wait_for(count())
+
+    async def _wait_for(self, entries: Iterable[int]) -> None:
+        for _ in entries:
+            if self.batches.is_stopped or not (self._in_flight or self.batches.is_due):
+                return
+            await self.shell.wait(self._waiting.append)
+
+    def _wake(self) -> None:
+        while self._waiting:
+            self._waiting.pop()(None)
 
     def _stop(self) -> None:
         """Stop proposing because the leadership has ended, and refuse everything that was not proposed (B400)."""
         if self.batches.is_failed:
             return
         batches = self.batches.stop()
-        self._report_idle()
+        self._wake()
         creations = [creation for batch in batches for creation in batch.creations]
         waiting = [pending.done for batch in batches for pending in batch.operations if pending.done is not None]
         self._refuse(creations, waiting, [], responses.NOT_LEADER)
@@ -353,11 +364,13 @@ class Proposer:
         for index, done in sealed.waiters:
             done(results[index])
         self.applied_entries.add(sealed.batch)
+        if self._waiting:
+            self._wake()
 
     def _fail(self, error: InvariantError) -> None:
         """Stop proposing and stop the node, without answering the waiting requests, because `error` reveals a bug."""
         self.batches.stop(is_failed=True)
-        self._report_idle()
+        self._wake()
         self.shell.on_fatal(error)
 
     def _refuse(self, creations: list[Creation], waiting: list[Done], acks: list[bytes], text: str) -> None:

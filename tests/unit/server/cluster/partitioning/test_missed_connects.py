@@ -9,7 +9,7 @@ def connect(client_id: str, inbox: str = "i") -> bytes:
 
 
 def taken(missed: MissedConnects) -> list[tuple[bytes, bytes]]:
-    return list(iter(missed.take_first, None))
+    return [found for client_id in missed.client_ids() if (found := missed.take_one(client_id))]
 
 
 def test_last_connect_of_each_unclosed_client_is_kept_in_order() -> None:
