@@ -180,7 +180,8 @@ class Donor(Side):
     def _read(self, wanted: int) -> pb.Content:
         channel, messages, max_bytes = self.channel, list[bytes](), self._part_bytes() * 3 // 4
         self.transfer.note_fetched(channel.name, wanted)
-        start, end = max(wanted, channel.first_seq), channel.deliverable_seq + 1
+        first = self.port.first_unexpired(channel)
+        start, end = max(wanted, first), channel.deliverable_seq + 1
         if start < end:
             try:
                 start, messages = self.port.store.reads.read_messages(channel, start, MESSAGES_MAX, max_bytes)
@@ -190,7 +191,7 @@ class Donor(Side):
             start = start if messages else end
         self.trouble = ""
         return pb.Content(
-            wanted=wanted, first=channel.first_seq, start=start, messages=messages,
+            wanted=wanted, first=first, start=start, messages=messages,
             is_caught_up=start + len(messages) >= end, is_released=self.stage is Stage.RELEASED,
             level=channel_moves.required_level(channel), kept=kept_values(channel),
             last_timestamp_ns=channel.last_timestamp_ns,
@@ -219,7 +220,8 @@ class Donor(Side):
         if transfer.is_frozen(name) or not self.move.attempt:  # it is being deleted, or about to be cancelled
             return
         # Unapplied messages are not counted. They have no PubAck yet, so they are like publishes after the move.
-        removed_ns = self._timestamp_ns(request.limits.first - 1)
+        removed = request.limits.first - 1
+        removed_ns = self._timestamp_ns(removed) if removed >= self.port.first_unexpired(self.channel) else 0
         if error := limit_error(self.move, self._stored(), request.limits, removed_ns):
             self.post(Event.REFUSED, pb.Envelope(error=error))
             return
