@@ -142,7 +142,10 @@ class Driver:
         self.ticks = self.writes = 0
 
     async def wait_idle(self) -> None:
-        """Wait until no journal write is in progress and the entries that the writes committed are applied."""
+        """Wait until no journal write is in progress and the entries that the writes committed are applied.
+
+        Frames are dropped meanwhile, because a busy leader would never let a follower become idle.
+        """
         if not self.is_closed and (self._step_is_due or self._log.in_flight is not None):
             self._became_idle = self._became_idle or asyncio.Event()
             await self._became_idle.wait()
@@ -157,7 +160,7 @@ class Driver:
 
     def receive(self, frames: Iterable[bytes | memoryview]) -> None:
         """Process `frames` from other nodes, then send, write and tick once for the whole batch."""
-        if self._peers is not None and not self.is_closed:
+        if self._peers is not None and not self.is_closed and self._became_idle is None:
             self._follow_ups.run(partial(self._receive, self._peers, frames))
 
     def _receive(self, peers: Peers, frames: Iterable[bytes | memoryview]) -> None:
