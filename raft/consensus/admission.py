@@ -20,6 +20,7 @@ from typing import Final, Protocol, TypeAlias
 from raft.membership import Configuration, Member
 from stan_common.rate_limit import RateLimit
 
+from .catch_up import CatchUp
 from .replica import Replica
 
 logger = logging.getLogger(__name__)
@@ -28,7 +29,11 @@ MembershipCallback: TypeAlias = Callable[[str | None], None]
 """The callback of a membership request. It is called once, with None on success or with the reason for failure."""
 
 LEARNER_LAG_MAX: Final = 64
-"""The maximum number of entries that a learner may lack when it becomes a member."""
+LEARNER_LAG_MAX_S: Final = 1.0
+"""A learner becomes a member when it lacks at most this many entries, or only those of this many seconds.
+
+A busy cluster commits more entries than that during one round trip to a distant learner.
+"""
 
 APPEARANCE_TIMEOUT_S: Final = 1.0
 """Seconds that the leader waits for a node to connect after an operator adds it. Then it is added unconnected."""
@@ -84,6 +89,7 @@ class Admission:
     _is_serving: bool = False
     _learners: dict[Member, float] = field(default_factory=dict)
     """The nodes that are catching up, each with the clock time at which it was last reachable."""
+    _catch_ups: dict[Member, CatchUp] = field(default_factory=dict)
     _changes: list[_Change] = field(default_factory=list)
     _refusal_log: RateLimit = field(default_factory=lambda: RateLimit(REFUSAL_LOG_INTERVAL_NS))
     _removed: set[Member] = field(default_factory=set)
@@ -108,6 +114,7 @@ class Admission:
         """Drop all learners and fail all pending changes, because leadership has ended."""
         self._is_serving = self.is_self_removed = False
         self._learners.clear()
+        self._catch_ups.clear()
         self._refusal_log = RateLimit(REFUSAL_LOG_INTERVAL_NS)
         self._removed.clear()
         changes, self._changes = self._changes, []
@@ -218,6 +225,7 @@ class Admission:
             elif now - self._learners[member] > LEARNER_TIMEOUT_S:
                 logger.warning('node "%s" stopped responding while joining the cluster: join abandoned', member.node_id)
                 del self._learners[member]
+        self._catch_ups = {member: self._catch_ups.get(member) or CatchUp() for member in self._learners}
 
     def _next_configuration(self, configuration: Configuration) -> Configuration | None:
         """Return the next configuration to propose, which differs by one member, or None if no change is ready."""
@@ -245,15 +253,17 @@ class Admission:
         return None
 
     def _has_caught_up(self, learner: Member) -> bool:
-        """Return whether the log of `learner` matches the leader's, except for a few entries that are in flight.
+        """Return whether the log of `learner` matches the leader's, except for the entries that are in flight.
 
         A small lag is not enough: after an import or a restore, the log is so short that even an empty node has one.
         """
         progress = None if self.replica.sender is None else self.replica.sender.find(learner)
         if progress is None or progress.is_probing or not self.peers.is_up(learner):
             return False
-        last_index = self.replica.consensus.last_index
-        return progress.next_index > last_index and last_index - progress.match_index <= LEARNER_LAG_MAX
+        last_index, catch_up, now = self.replica.consensus.last_index, self._catch_ups[learner], self.clock()
+        catch_up.sample(last_index, progress.match_index, now)
+        is_close = progress.next_index > last_index and last_index - progress.match_index <= LEARNER_LAG_MAX
+        return is_close or now - catch_up.current_s <= LEARNER_LAG_MAX_S
 
     def _has_appeared(self, learner: Member) -> bool:
         """Return whether `learner` has ever responded, or is reachable. A dead node seems reachable for two seconds."""

@@ -32,7 +32,8 @@ async def test_replacement_node_joins_even_if_it_restarts_while_catching_up(
     leader = next(peer for peer in peers.values() if peer.leads)
     lost, other = [peer for peer in peers.values() if peer is not leader]
     await stopped(lost)  # and its disk is gone
-    monkeypatch.setattr(admission, "LEARNER_LAG_MAX", -1)  # it is still catching up ...
+    has_caught_up = admission.Admission._has_caught_up
+    monkeypatch.setattr(admission.Admission, "_has_caught_up", lambda *_: False)  # it is still catching up ...
     empty = Peer(nats.url, tmp_path / "2", lost.node_id, cluster_id, PEERS)
     await empty.__aenter__()
     await until(lambda: empty.raft.last_applied >= 2)
@@ -44,7 +45,7 @@ async def test_replacement_node_joins_even_if_it_restarts_while_catching_up(
     again = Peer(nats.url, tmp_path / "1", leader.node_id, cluster_id, PEERS)
     await again.__aenter__()
     await until(lambda: other.leads or again.leads)
-    monkeypatch.setattr(admission, "LEARNER_LAG_MAX", 64)
+    monkeypatch.setattr(admission.Admission, "_has_caught_up", has_caught_up)
     back = Peer(nats.url, tmp_path / "2", lost.node_id, cluster_id, PEERS)
     await back.__aenter__()
     try:
@@ -93,7 +94,7 @@ async def test_node_that_is_removed_while_it_joins_stops_sending_join_requests(
 
     If the node kept asking, the next leader would admit it again.
     """
-    monkeypatch.setattr(admission, "LEARNER_LAG_MAX", -1)  # it never finishes catching up
+    monkeypatch.setattr(admission.Admission, "_has_caught_up", lambda *_: False)  # it never finishes catching up
     monkeypatch.setattr(bootstrap, "ACCEPTED_WAIT_S", 0.01)
     waits: list[float] = []
     wait = bootstrap.Bootstrap._wait
