@@ -29,6 +29,9 @@ QUEUE_S: Final = 0.2
 
 POLL_S: Final = 0.5
 
+TOGETHER_MAX: Final = 256
+"""The number of channels that are read together. Each costs memory, and adds a page to the member's transactions."""
+
 
 class ObstacleError(Exception):
     """The copy cannot continue now. The text tells operators why."""
@@ -42,6 +45,8 @@ class Caller:
         self.leadership = raft.leadership
         self.is_final = False
         """Whether the calls belong to a final round, for which the leader keeps one commit and the log after it."""
+        self.wants_max = TOGETHER_MAX
+        """The most wants that a call may have. The leader can raise it with its catalog."""
         self._raft = raft
         self._replies: asyncio.Queue[CopyReply] = asyncio.Queue()
         self._arrivals_s: deque[float] = deque(maxlen=WINDOW)
@@ -72,7 +77,7 @@ class Caller:
             async for answer in self._answers(call, math.inf):
                 for table in answer.tables:
                     tables[table.name] += zip(table.keys, table.records, strict=True)
-                is_complete = answer.is_last
+                is_complete, self.wants_max = answer.is_last, answer.wants_max or TOGETHER_MAX
         return tables
 
     async def _answers(self, call: pb.Call, end_s: float) -> AsyncIterator[pb.Answer]:

@@ -41,16 +41,18 @@ class Want(_message.Message):
     def __init__(self, channel_id: _Optional[int] = ..., start: _Optional[int] = ..., stop: _Optional[int] = ..., is_backward: _Optional[bool] = ...) -> None: ...
 
 class Answer(_message.Message):
-    __slots__ = ("refusal", "tables", "parts", "is_last")
+    __slots__ = ("refusal", "tables", "parts", "is_last", "wants_max")
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     TABLES_FIELD_NUMBER: _ClassVar[int]
     PARTS_FIELD_NUMBER: _ClassVar[int]
     IS_LAST_FIELD_NUMBER: _ClassVar[int]
+    WANTS_MAX_FIELD_NUMBER: _ClassVar[int]
     refusal: str
     tables: _containers.RepeatedCompositeFieldContainer[Table]
     parts: _containers.RepeatedCompositeFieldContainer[Part]
     is_last: bool
-    def __init__(self, refusal: _Optional[str] = ..., tables: _Optional[_Iterable[_Union[Table, _Mapping]]] = ..., parts: _Optional[_Iterable[_Union[Part, _Mapping]]] = ..., is_last: _Optional[bool] = ...) -> None: ...
+    wants_max: int
+    def __init__(self, refusal: _Optional[str] = ..., tables: _Optional[_Iterable[_Union[Table, _Mapping]]] = ..., parts: _Optional[_Iterable[_Union[Part, _Mapping]]] = ..., is_last: _Optional[bool] = ..., wants_max: _Optional[int] = ...) -> None: ...
 
 class Table(_message.Message):
     __slots__ = ("name", "keys", "records")

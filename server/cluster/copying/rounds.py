@@ -15,8 +15,9 @@ from functools import partial
 from typing import Final, TypeVar
 
 from raft.journal.trailing import SNAPSHOT_HOLD_BYTES
-from server.cluster.copying.calls import Caller, ObstacleError
+from server.cluster.copying.calls import TOGETHER_MAX, Caller, ObstacleError
 from server.cluster.copying.progress import Meter
+from server.cluster.copying.supplier import read_parts
 from server.cluster.copying.target import Target
 from server.config.units import quote
 from store.constants import READ_AHEAD_BYTES
@@ -40,21 +41,20 @@ PLANNING_SHARE: Final = 0.1
 
 SMALL_BYTES: Final = SNAPSHOT_HOLD_BYTES // 8
 
-WANTS_MAX: Final = 256
-"""The number of channels that are copied together. Each adds a page to every transaction."""
-
 DAMAGE_ATTEMPTS: Final = 4
 """How often a member gives up at damaged messages before it may skip them. The leader may be repairing them."""
 
 CHANNELS_PER_ITERATION: Final = 500
 
 
-def is_little(missing_bytes: int, earlier_bytes: float) -> bool:
+def is_little(missing_bytes: int, earlier_bytes: float, *, is_finished: bool) -> bool:
     """Return whether a round that began with `missing_bytes` should be followed by a final one. Pure.
 
-    A leader holds only so much of its log. Below that limit, further rounds are useful only while they gain quickly.
+    A leader holds only so much of its log. Below that limit, further rounds are useful only while they gain: quickly,
+    or at all if they run out of time. Traffic on many channels can keep every round from finishing.
     """
-    return missing_bytes <= SMALL_BYTES or earlier_bytes / 2 < missing_bytes <= SNAPSHOT_HOLD_BYTES
+    useful_bytes = earlier_bytes / 2 if is_finished else earlier_bytes
+    return missing_bytes <= SMALL_BYTES or useful_bytes <= missing_bytes <= SNAPSHOT_HOLD_BYTES
 
 
 class Rounds:
@@ -81,7 +81,7 @@ class Rounds:
             missing_bytes, is_finished = await self._round()
             if caller.is_final and is_finished:
                 break
-            caller.is_final = is_finished and is_little(missing_bytes, earlier_bytes)
+            caller.is_final = is_little(missing_bytes, earlier_bytes, is_finished=is_finished)
             earlier_bytes = missing_bytes
         tables = await caller.records()
         await self._target.flush()
@@ -99,9 +99,11 @@ class Rounds:
         await self._compare(await self._make_room(catalog))
         wants = await self._plan(catalog)
         missing_bytes, now_s = self._meter.missing_bytes, self._clock()
+        if missing_bytes <= SMALL_BYTES and len(wants) > TOGETHER_MAX and not self._caller.is_final:
+            return missing_bytes, False  # the cost is per channel, and traffic would make the final round pay it again
         end_s = now_s + max(FINAL_ROUND_S if self._caller.is_final else ROUND_S, (now_s - began_s) / PLANNING_SHARE)
         while wants and self._clock() < end_s:
-            wants[:WANTS_MAX] = await self._copy(wants[:WANTS_MAX], catalog, end_s)
+            wants[: self._caller.wants_max] = await self._copy(wants[: self._caller.wants_max], catalog, end_s)
         return missing_bytes, not wants
 
     async def _flag(self, catalog: State) -> None:
@@ -135,7 +137,7 @@ class Rounds:
 
     async def _compare(self, channels: list[Channel]) -> None:
         while channels:
-            some = dict(enumerate(channels[:WANTS_MAX]))
+            some = dict(enumerate(channels[: self._caller.wants_max]))
             wants = [Want(own.channel_id, range(own.last_seq, own.last_seq + 1)) for own in some.values()]
             ours = await self._in_thread(partial(_digests, self._target.store.supply(), wants))
             async for parts in self._caller.parts(wants):
@@ -143,7 +145,7 @@ class Rounds:
                     own = some.pop(number)
                     if copying.compare(self._state, own, ours[number], _digested(part)):
                         logger.warning("channel %s differs from the leader's, and is copied whole", quote(own.name))
-            channels[:WANTS_MAX] = some.values()
+            channels[: self._caller.wants_max] = some.values()
 
     async def _plan(self, catalog: State) -> list[Want]:
         """Create the missing channels, and return what to fetch, largest first: limits soon replace a small channel."""
@@ -166,7 +168,7 @@ class Rounds:
         """Make one call, and return what is left of `wants`."""
         async for parts in self._caller.parts(wants, end_s):
             await self._target.admit(sum(len(part.data) for _, part in parts))
-            for number, part in parts:
+            async for number, part in _gradually(parts):
                 wants[number] = self._add(wants[number], part, catalog)
             self._target.store.resume_work()
             self._meter.obstacle = ""
@@ -194,15 +196,15 @@ class Rounds:
 
 def _digests(supply: Supply, wants: list[Want]) -> dict[int, Part]:
     with closing(supply):
-        return {number: _digested(part) for parts in supply.parts(wants, READ_AHEAD_BYTES) for number, part in parts}
+        return {number: _digested(part) for number, part in read_parts(supply, wants, READ_AHEAD_BYTES)}
 
 
 def _digested(part: Part) -> Part:
     return part._replace(data=hashlib.sha256(part.data).digest())
 
 
-async def _gradually(channels: Iterable[Channel]) -> AsyncIterator[Channel]:
-    for count, channel in enumerate(list(channels), 1):
-        yield channel
+async def _gradually(items: Iterable[T]) -> AsyncIterator[T]:
+    for count, item in enumerate(list(items), 1):
+        yield item
         if not count % CHANNELS_PER_ITERATION:
             await asyncio.sleep(0)

@@ -16,18 +16,22 @@ from raft.engine import Role
 from raft.membership import Member
 from raft.messages import CopyReply, CopyRequest
 from raft.node import RaftNode
+from server.cluster.copying import calls
 from server.cluster.copying import copying_pb2 as pb
 from server.cluster.copying.calls import WINDOW, ObstacleError
 from server.config.units import quote
 from store.errors import CorruptionError, StoreError
 from store.lmdb.load import Tables
-from store.lmdb.supply import Supply, batches
+from store.lmdb.supply import Found, Supply, batches
 from store.machine.copying import Want
 from store.store import Store
 
 logger = logging.getLogger(__name__)
 
 REPLY_BYTES: Final = 1024 * 1024
+
+WANTS_MAX: Final = 4096
+"""The most wants in a call. That many small ones fill a reply, so the number of round trips depends on the bytes."""
 
 IDLE_S: Final = 5.0
 """The time without a request after which a member's commit is released, so that the store can reuse its free pages."""
@@ -157,10 +161,17 @@ def _answers(supply: Supply, call: pb.Call) -> Generator[bytes, None, None]:
         raise ObstacleError(f"it does not know calls of topic {call.topic}")
 
 
+def read_parts(supply: Supply, wants: list[Want], batch_bytes: int) -> Iterator[Found]:
+    """Yield all parts of `wants`, of which a limited number are read together."""
+    for start in range(0, len(wants), calls.TOGETHER_MAX):
+        for batch in supply.parts(wants[start : start + calls.TOGETHER_MAX], batch_bytes):
+            yield from ((start + number, part) for number, part in batch)
+
+
 def _parts(supply: Supply, call: pb.Call) -> Iterator[bytes]:
     wants = [Want(want.channel_id, range(want.start, want.stop), want.is_backward) for want in call.wants]
     left = sum(len(want.seqs) for want in wants)
-    for batch in supply.parts(wants, REPLY_BYTES):
+    for batch in batches(read_parts(supply, wants, REPLY_BYTES), lambda found: len(found[1].data), REPLY_BYTES):
         left -= sum(part.length for _, part in batch)
         answer = pb.Answer(is_last=not left)
         for number, (kind, length, data) in batch:
@@ -173,7 +184,7 @@ def _tables(tables: Tables) -> Iterator[bytes]:
     left = sum(map(len, tables.values()))
     for batch in batches(rows, lambda row: len(row[2]), REPLY_BYTES):
         left -= len(batch)
-        answer = pb.Answer(is_last=not left)
+        answer = pb.Answer(is_last=not left, wants_max=WANTS_MAX)
         for name, group in groupby(batch, itemgetter(0)):
             _, keys, records = zip(*group, strict=True)
             answer.tables.add(name=name, keys=keys, records=records)
