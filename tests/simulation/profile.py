@@ -118,6 +118,11 @@ class Profile:
     rot: tuple[str, ...] = ()
     """The further events of a seed with bit rot. They are methods of `rot.world.Rot`."""
     is_encrypted: bool = False
+    round_trip_s: float = 0.0
+    """The round trip between the nodes of a `steady.Steady` cluster."""
+    steady_channels: int = 1
+    steady_rate: int = 50
+    """The messages per second that such a cluster receives, in rotation on its `steady_channels`."""
 
     channels: tuple[str, ...] = ()
     """The checked channels that the clients use. There are few, so that clients share them."""

@@ -19,6 +19,8 @@ from . import (  # noqa: F401  they register defects
     read_scenarios,
     revert_scenarios,
     reverts,
+    steady,
+    steady_scenarios,
     work_queue_defects,
 )
 from .bridge import defects  # noqa: F401  it registers its defects
@@ -40,17 +42,20 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--bridge", action="store_true", help="run the seeds of the JetStream bridge")
     parser.add_argument("--reverts", action="store_true", help="run the seeds in which any disks revert")
     parser.add_argument("--rot", action="store_true", help="run the seeds in which bits flip in the stores")
+    parser.add_argument("--steady", action="store_true", help="run the seeds in which the load never pauses")
     parser.add_argument("--copies", action="store_true", help="make nodes copy messages from the leader more often")
     parser.add_argument("--trace", action="store_true", help="print what happens")
     options = parser.parse_args(arguments)
     seeds = range(*map(int, options.seeds.split(":")))
     node_counts = tuple(int(one) for one in options.nodes.split(",") if one)
     chosen = "".join(f" --{name} {value}" for name in ("nodes", "weather", "defect") if (value := vars(options)[name]))
-    chosen += "".join(f" --{name}" for name in ("bridge", "reverts", "rot", "copies") if vars(options)[name])
+    chosen += "".join(f" --{name}" for name in ("bridge", "reverts", "rot", "steady", "copies") if vars(options)[name])
     command = f"TEST_MEMORY_LIMIT={pinned_budget.LIMIT} {parser.prog}" if pinned_budget.LIMIT else parser.prog
     kind, profile_of = (bridge.Seed, bridge.draw) if options.bridge else (Simulation, draw)
     if options.reverts:
         kind, profile_of = reverts.Forks, reverts.draw
+    if options.steady:
+        kind, profile_of = steady.Steady, steady.draw
     if options.rot:
         kind = rot.Rot
         profile_of = rot.draw

@@ -137,6 +137,12 @@ def test_divergence_after_reverted_disks_is_always_detected(seeds: str) -> None:
 
 
 @pytest.mark.slow
+def test_service_returns_while_traffic_and_expiry_continue() -> None:
+    """R21, B328."""
+    assert run.main(["--steady", "--seeds", "0:4"]) == 0
+
+
+@pytest.mark.slow
 def test_bit_rot_costs_only_the_messages_without_an_intact_copy() -> None:
     assert run.main(["--rot", "--seeds", "2:5"]) == 0
 

@@ -45,6 +45,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "small-memory": lambda n: "env TEST_MEMORY_LIMIT=1MB " + KINDS["simulation"](n),
     "bridge": lambda n: KINDS["simulation"](n) + " --bridge",
     "reverts": lambda n: KINDS["simulation"](n) + " --reverts",
+    "steady": lambda n: KINDS["simulation"](n) + " --steady",
     "rot": lambda n: KINDS["simulation"](n) + " --rot",
     "model": lambda n: f"python -m tests.model.long --seed {n} --rounds 1",
     "fuzz": lambda n: f"python -m tests.fuzz.long --seed {n} --rounds 1",
@@ -67,7 +68,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "rejoin": lambda _: CAMPAIGNS["rejoin"],
     "upgrade": lambda _: CAMPAIGNS["upgrade"],
 }
-"""The command for a round's seed. The first eight kinds need nothing but Python."""
+"""The command for a round's seed. The first nine kinds need nothing but Python."""
 
 ON_REQUEST: Final = ("arm64", "cold", "rejoin", "upgrade")
 """The kinds that run only if --only names them. They use no seed, so they have a single round."""

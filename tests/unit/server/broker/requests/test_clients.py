@@ -64,6 +64,20 @@ def test_connects_missed_before_this_leadership_are_registered_once_without_an_a
     assert set(leader.store.state.clients) == {"me", "late"}
 
 
+def test_connects_that_keep_arriving_do_not_prolong_the_replay_of_missed_ones(leader):
+    """R21."""
+    clients = leader.leadership.components.clients
+    clients.missed = MissedConnects(lambda: 0)
+
+    def arrive(number):
+        request = pb.ConnectRequest(clientID=f"c{number}", heartbeatInbox=f"hb.{number}")
+        clients.missed.connect(request.SerializeToString(), b"r.%d" % number)
+
+    arrive(0)
+    steps = [arrive(number) for number, _ in zip(range(1, 10), clients.connect_missed(), strict=False)]
+    assert len(steps) == 1
+
+
 def test_connect_that_a_new_leader_has_already_replayed_is_not_refused_as_a_duplicate(leader):
     """O475: a leader replays connects that it saved as a follower, and the replay can overtake the request itself."""
     clients = leader.leadership.components.clients

@@ -1,6 +1,9 @@
 """Expiry of messages by age, with and without traffic, across restarts and clock steps."""
 
 import asyncio
+from collections import Counter
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -8,7 +11,7 @@ from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import Expire
-from store.errors import CorruptionError
+from store.errors import CorruptionError, NotLoadedError
 from tests.support.leader_harness import assert_ended, leading
 
 S = 10**9
@@ -156,6 +159,48 @@ def test_restarted_server_serves_no_clients_until_expired_messages_are_removed(a
     assert beginning.done()
     assert aging.leadership.is_serving
     assert aging.seqs("in") == []
+
+
+def test_new_leader_serves_during_a_long_removal_but_withholds_the_expired_messages(aging, monkeypatch):
+    """B328, R21."""
+    monkeypatch.setattr("server.broker.removal_steps.STEP_MESSAGES", 1)
+    me = aging.client()
+    me.subscribe("foo", "in", max_in_flight=2, ack_wait_s=1)
+    me.publish("foo", 50)
+    aging.wall_offset_ns += 9 * S
+    me.publish("foo")
+    aging.stop()
+    aging.take()
+    aging.wall_offset_ns += 2 * S
+    aging.log.term += 1
+    aging.log.is_applying_at_once = False
+    aging.begun()
+    for _ in range(20):
+        aging.log.apply_next()
+        aging.loop.move(0.16)
+    assert aging.leadership.is_serving
+    assert aging.channel("foo").first_seq < 50
+    assert aging.seqs("in") == [51, "51r1", "51r2"]
+
+
+def test_new_leader_does_not_wait_for_the_retries_of_unreadable_channels(aging):
+    """R21: the disk is so slow that one of the two channels is always being read."""
+    for name in ("bad", "worse"):
+        aging.client(name).publish(name)
+    aging.stop()
+    attempts = Counter()
+
+    def read(channel, *_arguments):
+        attempts[channel.name] += 1
+        if attempts[channel.name] % 2 == 0:
+            raise CorruptionError(f"channel {channel.name}, sequence 1", "a block", "none")
+        raise NotLoadedError(SimpleNamespace(when_done=partial(aging.loop.call_later, 6 * len(channel.name))))
+
+    aging.store.reads.timestamp_of = aging.store.reads.first_message_at_or_after = read
+    aging.log.term += 1
+    aging.begun()
+    aging.loop.move(32)
+    assert aging.leadership.is_serving
 
 
 def test_messages_that_arrive_while_an_expiry_is_uncommitted_expire_on_time(aging):

@@ -7,6 +7,8 @@ from random import Random
 import pytest
 import pytest_asyncio
 
+from server.cluster.copying.copying_pb2 import Call
+from server.protocol.stan_pb2 import MsgProto
 from server.storage.backup.incomplete import prepare_for
 from store.archive.slices import SliceBounds
 from store.entries import block
@@ -287,3 +289,28 @@ async def test_salvage_keeps_the_journals_messages_after_a_partly_copied_block(s
     assert prepare_for(store, log_entry(9, [operation], [data]))
     assert store.reads.read_messages(store.state.channels["foo"], 1, 99, 10**6) == (1, messages(1, 15))
     assert not prepare_for(store, log_entry(10, [CreateChannel(1, "never committed", UNLIMITED)]))
+
+
+@pytest.mark.parametrize(("wants_max", "sizes"), [(4096, [300, 300]), (0, [256, 44, 256, 44])])
+async def test_many_small_channels_are_compared_and_copied_once_in_calls_as_large_as_the_leader_allows(
+    site, monkeypatch, wants_max, sizes
+):
+    """O980: a leader that announces no limit would read all channels of a call together."""
+    monkeypatch.setattr("server.cluster.copying.supplier.WANTS_MAX", wants_max)
+    monkeypatch.setattr("server.cluster.copying.supplier.REPLY_BYTES", 50_000)
+    leader, member, ids, calls = site(), site(), range(2, 302), []
+
+    def publish(node, seq):
+        contents = {one: MsgProto(sequence=seq, subject=f"c{one}", timestamp=seq).SerializeToString() for one in ids}
+        operations, blocks = zip(*(append(one, seq, [contents[one]]) for one in ids), strict=True)
+        node.store.apply([log_entry(node.store.last_applied()[0] + 1, operations, blocks)])
+
+    for node in (leader, member):
+        node.apply(*SETUP, *(CreateChannel(one, f"c{one}", UNLIMITED) for one in ids))
+        publish(node, 1)
+    publish(leader, 2)
+    member.passes = lambda request: calls.append(Call.FromString(request.body)) or True
+    await member.copy_from(leader)
+    assert [len(call.wants) for call in calls if call.wants] == sizes
+    assert [call for call in calls if call.wants][-1].is_final
+    assert_equal(member, leader)

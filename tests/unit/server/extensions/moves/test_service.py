@@ -118,6 +118,15 @@ def test_monitoring_lists_a_running_channel_move_with_an_error_while_the_recipie
     assert (list(moves.running()), groups.stored()) == ([], (False, True))
 
 
+def test_expired_messages_do_not_move_while_their_removal_is_unfinished(groups: Groups) -> None:
+    """B328."""
+    groups.us.leadership.components.channels.expired[groups.us.channel("foo").channel_id] = 3
+    groups.command()
+    groups.run(16)
+    assert groups.stored() == (False, True)
+    assert (groups.eu.channel("foo").first_seq, groups.eu.channel("foo").last_seq) == (3, 3)
+
+
 def test_channel_move_sends_data_larger_than_max_payload_in_parts(groups: Groups) -> None:
     Client(groups.us, "me").publish("foo", data=bytes(900))
     for number in range(30):

@@ -1,5 +1,7 @@
 """When the open batch becomes an entry, its contents and their order, and which callbacks are notified."""
 
+import asyncio
+
 import pytest
 
 from server.broker.ingest.batches import EARLY_PROGRESS_MAX
@@ -485,6 +487,40 @@ def test_graceful_stop_loses_no_acks_if_nats_exits_first(leader):
     leader.stop()
     assert sub.floor == 3
     assert leader.store.state.progress_is_exact
+
+
+def test_graceful_stop_does_not_wait_for_a_subscriber_with_a_backlog(leader, monkeypatch):
+    """R21: each entry with the subscriber's progress lets it receive more, which needs another entry."""
+    monkeypatch.setattr("server.broker.delivery.dispatcher.SEND_AHEAD_MAX", 4)
+    me = leader.client()
+    me.publish("foo", 200)
+    leader.log.is_applying_at_once = False
+    leader.feed(me.subscribe_bytes("foo", "in", durable="d"))
+    stopping = asyncio.Task(leader.leadership.stop(), loop=leader.loop)
+    for _ in range(6):
+        leader.loop.run()
+        if leader.log.proposed:
+            leader.log.apply_next()
+    leader.loop.run()
+    assert stopping.done()
+    assert leader.store.state.progress_is_exact
+
+
+def test_barrier_waits_for_all_earlier_batches_but_not_for_later_traffic(leader, monkeypatch):
+    """R21."""
+    monkeypatch.setattr("server.broker.ingest.batches.BATCH_MAX_BYTES", 1000)
+    me = leader.client()
+    leader.log.is_applying_at_once = False
+    for size in (1, 2000, 2000, 1):  # one batch is in flight, two are full, and one is open
+        me.publish("foo", data=bytes(size))
+    barrier = asyncio.Task(leader.leadership.components.proposer.barrier(), loop=leader.loop)
+    for _ in range(4):
+        leader.loop.run()
+        assert not barrier.done()
+        me.publish("bar")
+        leader.log.apply_next()
+    leader.loop.run()
+    assert (barrier.done(), leader.channel("foo").last_seq, len(leader.log.proposed)) == (True, 4, 1)
 
 
 def test_drain_returns_after_the_leadership_has_ended(leader):
