@@ -8,12 +8,12 @@ from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from functools import lru_cache, partial
+from dataclasses import dataclass, field
+from functools import partial
 from itertools import accumulate
 from typing import Final, Protocol
 
-from store.constants import READ_CACHE_MAX_BYTES
+from store.constants import READ_AHEAD_BYTES, READ_CACHE_MAX_BYTES
 from store.entries import block
 from store.entries.message import is_lost, timestamp_ns
 from store.errors import (
@@ -36,9 +36,6 @@ Split = tuple[int, list[bytes], int]
 
 BlockAt = Callable[[int, int], tuple[int, bytes]]
 
-CURSORS_MAX: Final = 256
-"""The number of channels in which the position of requests is remembered."""
-
 
 class Ticket(Load, Protocol):
     """A load that waits until the memory has room, and whose result then stays in memory until `release`."""
@@ -50,29 +47,27 @@ class Ticket(Load, Protocol):
 
 @dataclass(slots=True, eq=False)
 class ReadCursor:
-    """The position of a reader among a channel's stored blocks, from which its reads and its read-ahead are sized.
+    """The position of a subscriber among a channel's stored blocks, and the loads that it holds.
 
-    The owner of a cursor that `takes_tickets` must call `release` if it does not use a finished load, and when it ends.
+    After each load, its owner must call `release` once it has had the chance to use the result.
     """
 
-    takes_tickets: bool = False
-    ticket: Ticket | None = None
+    tickets: list[Ticket] = field(default_factory=list)
+    """The tickets in order of arrival. Only the last one can be unfinished."""
     next_seq: int = 0
     """The sequence after the last block that was read."""
-    load_seq: int = 0
-    """The first sequence of the load that the reader is working through, or 0."""
-    asked_seq: int = 0
-    """The sequence that the reader is waiting for, or 0 once it has got a block."""
-    asked_bytes: int = 0
-
-    def passed(self, found: tuple[int, bytes]) -> None:
-        self.next_seq, self.asked_seq = found[0] + block.count(found[1]), 0
-        self.release()
+    load_bytes: int = 0
+    """The size of the last load that was requested."""
 
     def release(self) -> None:
-        ticket, self.ticket = self.ticket, None
-        if ticket is not None:
-            ticket.release()
+        """Release the finished tickets."""
+        while self.tickets and self.tickets[0].is_done:
+            self.tickets.pop(0).release()
+
+    def cancel(self) -> None:
+        """Release the unfinished ticket, if there is one."""
+        if self.tickets and not self.tickets[-1].is_done:
+            self.tickets.pop().release()
 
 
 class BlockSource(Protocol):
@@ -94,6 +89,11 @@ class BlockReader(Protocol):
         This method waits if the backend is unavailable. Raises DamagedBlockError if the state machine can continue
         without the result, and otherwise CorruptionError.
         """
+
+
+def bytes_of(channel: Channel, count: int) -> int:
+    """Estimate the size of `count` of the channel's messages."""
+    return count * channel.total_bytes // max(channel.count, 1)
 
 
 def search(seqs: range, time_ns: int, timestamp_of: Callable[[int], int]) -> int:
@@ -121,8 +121,6 @@ class ChannelReader:
         self.unreadable: dict[int, int] = {}
         """The highest sequence that could not be read, keyed by channel ID. An unreachable database does not count."""
         self._on_damage = on_damage
-        self.shared_cursor: Callable[[int], ReadCursor] = lru_cache(CURSORS_MAX)(lambda _channel_id: ReadCursor())
-        """Returns the cursor of a channel's readers that have none of their own, such as requests and mirrors."""
         self._reader = reader
         self._cache: OrderedDict[int, Split] = OrderedDict()
         self._cache_bytes = 0
@@ -135,7 +133,8 @@ class ChannelReader:
 
         The result has at most `max_count` messages and `max_bytes` bytes, but a first message that is larger is still
         returned. It ends early at an unreadable or lost message, and is empty beyond the end of the channel. Raises
-        CorruptionError if the first message cannot be read.
+        CorruptionError if the first message cannot be read. A caller that does not repeat its read as soon as a load is
+        done must have a `cursor`.
         """
         assert max_count > 0
         first = max(seq, channel.first_seq)
@@ -157,10 +156,10 @@ class ChannelReader:
             if end <= recent.count and not is_lost(recent.messages[0]):
                 return first, recent.messages[start:end]
         self.has_missed |= recent is None and first <= last
-        return self._from_blocks(channel, first, max_count, max_bytes, cursor or self.shared_cursor(channel.channel_id))
+        return self._from_blocks(channel, first, max_count, max_bytes, cursor)
 
     def _from_blocks(
-        self, channel: Channel, first: int, max_count: int, max_bytes: int, cursor: ReadCursor
+        self, channel: Channel, first: int, max_count: int, max_bytes: int, cursor: ReadCursor | None
     ) -> tuple[int, list[bytes]]:
         """Collect the result of `read_messages` block by block."""
         found: list[bytes] = []
@@ -168,15 +167,16 @@ class ChannelReader:
         last = min(channel.last_seq, first + max_count - 1)
         while position <= last:
             try:
-                taken = self._from_block(channel, position, last, cursor)
+                taken = self._from_block(channel, position, last, max_bytes, cursor)
                 lost = len(taken) if is_lost(taken[0]) else 0  # the rest of this block is lost too
             except GapError as gap:
                 lost = gap.seqs.stop - position
             except (CorruptionError, NotLoadedError):
-                if found:
-                    cursor.release()  # the caller does not learn of the load, so it would never use it
-                    break
-                raise
+                if not found:
+                    raise
+                if cursor is not None:
+                    cursor.cancel()  # the caller does not learn of the load, so it would never release it
+                break
             if lost:
                 if found:
                     break
@@ -194,9 +194,11 @@ class ChannelReader:
             position += len(taken)
         return first, found
 
-    def _from_block(self, channel: Channel, seq: int, last: int, cursor: ReadCursor) -> list[bytes]:
+    def _from_block(
+        self, channel: Channel, seq: int, last: int, max_bytes: int, cursor: ReadCursor | None
+    ) -> list[bytes]:
         """Return the messages from `seq` to `last`, or to the end of the block if that comes first."""
-        first_seq, messages = self._split_at(channel, seq, cursor)
+        first_seq, messages = self._split_at(channel, seq, min(max_bytes, bytes_of(channel, last + 1 - seq)), cursor)
         taken = messages[seq - first_seq : last + 1 - first_seq]
         if not taken:
             raise CorruptionError(
@@ -206,7 +208,7 @@ class ChannelReader:
 
     def read_block(self, channel: Channel, seq: int, last: int) -> bytes:
         """Return a block of the messages or placeholders from `seq`, up to `last` at most. Raises StoreError."""
-        return block.encode(self._from_block(channel, seq, last, self.shared_cursor(channel.channel_id)))
+        return block.encode(self._from_block(channel, seq, last, READ_AHEAD_BYTES, None))
 
     def timestamp_of(self, channel: Channel, seq: int) -> int:
         """Return the timestamp of message `seq`, which must exist, in Unix nanoseconds."""
@@ -216,7 +218,7 @@ class ChannelReader:
                 f"the channel has sequences {channel.first_seq} to {channel.last_seq}"
             )
         try:
-            first_seq, messages = self._split_at(channel, seq, None)
+            first_seq, messages = self._split_at(channel, seq, 0, None)
         except GapError as gap:
             return gap.timestamp_ns
         try:
@@ -246,7 +248,7 @@ class ChannelReader:
                 seq = channel.gap_at(seq, error.next_seq).stop
         return channel.last_timestamp_ns
 
-    def _split_at(self, channel: Channel, seq: int, cursor: ReadCursor | None) -> tuple[int, list[bytes]]:
+    def _split_at(self, channel: Channel, seq: int, size: int, cursor: ReadCursor | None) -> tuple[int, list[bytes]]:
         """Return the first sequence and the messages of the block that contains `seq`."""
         recent = channel.tail.find(seq)
         if recent is not None and recent.messages is not None:
@@ -259,22 +261,24 @@ class ChannelReader:
             first_seq = recent.first_seq
             data = recent.data
         else:
-            first_seq, data = self.stored_block(channel, seq, cursor)
+            first_seq, data = self.stored_block(channel, seq, size, cursor)
         messages = block.split(data)
         self._add_to_cache(channel.channel_id, (first_seq, messages, len(data) + SPLIT_OVERHEAD_BYTES * len(messages)))
         return first_seq, messages
 
-    def stored_block(self, channel: Channel, seq: int, cursor: ReadCursor | None) -> tuple[int, bytes]:
-        """Read as a `BlockSource` does, and record any damage. Without `cursor`, nothing is read ahead."""
+    def stored_block(
+        self, channel: Channel, seq: int, size: int, cursor: ReadCursor | None = None
+    ) -> tuple[int, bytes]:
+        """Read as a `BlockSource` does, and record any damage. The caller wants about `size` bytes from `seq`."""
         try:
-            return self._fetch(channel, seq, cursor)
+            return self._fetch(channel, seq, size, cursor)
         except (GapError, NotLoadedError, UnreadableError):
             raise
         except StoreError:
             self.note_unreadable(channel.channel_id, seq)
             raise
 
-    def _fetch(self, channel: Channel, seq: int, _cursor: ReadCursor | None, /) -> tuple[int, bytes]:
+    def _fetch(self, channel: Channel, seq: int, _size: int, _cursor: ReadCursor | None, /) -> tuple[int, bytes]:
         return self._reader.block_at(channel.channel_id, seq)
 
     def note_unreadable(self, channel_id: int, seq: int) -> None:
@@ -293,7 +297,7 @@ class ChannelReader:
         for channel_id in list(self.unreadable):
             try:
                 with suppress(GapError):
-                    self._fetch(channels[channel_id], self.unreadable[channel_id], None)
+                    self._fetch(channels[channel_id], self.unreadable[channel_id], 0, None)
             except NotLoadedError as missing:
                 return missing.load
             except StoreError:

@@ -3,12 +3,12 @@
 A read whose result is not in memory starts a *load* (a query on one of those threads) and raises NotLoadedError. The
 caller repeats the read when that load has finished, and then gets the result or the error.
 
-Most callers do so at once. A subscriber first waits for its turn, and there can be thousands, so its cursor takes a
+Most callers do so at once. A subscriber first waits to be scheduled, and there can be thousands, so its cursor takes a
 *ticket*. Tickets are granted in order of arrival when the memory has room, and then hold their load until it is used.
 """
 
 from bisect import bisect_right
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -24,7 +24,7 @@ from stan_common.memory_budget import scaled
 from store.constants import BLOCK_MAX_BYTES
 from store.entries import block
 from store.errors import CorruptionError, DamagedBlockError, GapError, Load, NotLoadedError, UnreadableError
-from store.machine.reading import ReadCursor
+from store.machine.reading import ReadCursor, Ticket
 from store.machine.state import Channel
 from store.persistence.loads import LoadMemory, QueryLoad, Use
 from store.persistence.threads import Threads
@@ -34,6 +34,9 @@ KEPT_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=2 * 1024 * 1024)
 
 RUNNING_MAX: Final = scaled(64, at_least=8)
 """The most tickets whose loads are unfinished. Each can turn out to be a message of the maximum size."""
+
+REQUESTED_MAX: Final = 4
+"""The number of the latest requests whose loads outlive their eviction. The console polls, and so holds no load."""
 
 OVERHEAD_BYTES: Final = 1024
 BLOCK_OVERHEAD_BYTES: Final = 128
@@ -54,7 +57,7 @@ class SlowReader(Protocol):
     threads: int
     """The number of queries that may run at once."""
     first_read_bytes: int
-    """How much a reader gets that is not known to be sequential."""
+    """The smallest size of a load."""
     read_ahead_bytes: int
     """The most that one load reads."""
 
@@ -62,7 +65,7 @@ class SlowReader(Protocol):
         """On the store's thread, return the block that contains `seq` if it can be read without waiting."""
 
     def blocks_from(self, channel_id: int, seq: int, max_bytes: int) -> list[tuple[int, bytes]]:
-        """Return consecutive blocks of about `max_bytes`, at least one, each after its first sequence.
+        """Return consecutive blocks of about `max_bytes`, at least one, as (first sequence, block) pairs.
 
         The first contains `seq`, or a later message if that is removed. May raise GapError.
         """
@@ -76,13 +79,14 @@ class SlowReader(Protocol):
 
 @dataclass(slots=True, eq=False)
 class _Ticket:
-    """A subscriber's place in the queue for memory, and then its hold on a load. It implements `Ticket`."""
+    """The place of some subscribers in the queue for memory, and then their hold on a load. It implements `Ticket`."""
 
     channel: Channel
     seq: int
     max_bytes: int
     on_release: Callable[["_Ticket"], None]
     load: QueryLoad | None = None
+    holders: int = 0
     is_done: bool = False
     waiters: list[Callable[[], object]] = field(default_factory=list)
 
@@ -109,80 +113,72 @@ class Loader:
         self._loads: WeakValueDictionary[tuple[object, ...], QueryLoad] = WeakValueDictionary()
         self._memory = LoadMemory(KEPT_MAX_BYTES)
         self._queued: OrderedDict[_Ticket, None] = OrderedDict()
-        self._running: set[_Ticket] = set()
+        self._unfinished: dict[tuple[int, int], _Ticket] = {}
+        """The queued tickets and those whose loads are running, by channel ID and sequence."""
+        self._requested: deque[QueryLoad] = deque(maxlen=REQUESTED_MAX)
         self._is_granting = False
         self._all_threads: list[Threads] = []
         self._threads = self.new_threads(reader.threads)
 
     # ---- blocks
 
-    def block_at(self, channel: Channel, seq: int, cursor: ReadCursor) -> tuple[int, bytes]:
-        """Return the block that contains `seq`, after its first sequence, and move `cursor` to it."""
-        load = self._load_at(channel.channel_id, seq, cursor)
-        if _has_no_blocks(load) and (found := self._reader.cached_block(channel, seq)):
-            cursor.passed(found)
-            return found
-        if load is None or load.result is None:
-            raise NotLoadedError(self._ask(channel, seq, cursor))
-        found = _block_of(load, seq)
-        if cursor.load_seq != load.seq:
-            self._leave(channel.channel_id, cursor)
-        cursor.load_seq = load.seq
-        self._memory.put(load, Use.CURRENT, monotonic())
-        cursor.passed(found)
-        if load.seqs.stop < channel.stored_end:
-            self._read_ahead(load)
+    def block_at(self, channel: Channel, seq: int, size: int, cursor: ReadCursor | None = None) -> tuple[int, bytes]:
+        """Return the first sequence and the bytes of the block that contains `seq`. The caller wants `size` bytes."""
+        held = cast("list[_Ticket]", cursor.tickets) if cursor else ()
+        loads = (one.load for one in held if one.load and (seq == one.load.seq or seq in one.load.seqs))
+        load = next(loads, None) or self._shared_load(channel.channel_id, seq)
+        has_failed = load is not None and load.result is not None and not load.seqs
+        found = self._reader.cached_block(channel, seq) if load is None or has_failed else None
+        if found is None:
+            if load is None or load.result is None:
+                self._leave(channel.channel_id, seq)
+                size = min(size, self._reader.read_ahead_bytes)
+                if cursor is not None:
+                    raise NotLoadedError(self._ticket(channel, seq, size, cursor))
+                raise NotLoadedError(load or self._request(channel, seq, size))
+            found = _block_of(load, seq)
+            self._use(channel, load, is_sequential=size > 0)
+        if cursor is not None:
+            cursor.next_seq = found[0] + block.count(found[1])
         return found
-
-    def single_block(self, channel: Channel, seq: int) -> tuple[int, bytes]:
-        """Return the block that contains `seq` to a caller that wants no other, and does not return to it."""
-        load = self._shared_load(channel.channel_id, seq)
-        if _has_no_blocks(load) and (found := self._reader.cached_block(channel, seq)):
-            return found
-        load = load or self._load_blocks(channel.channel_id, seq, self._reader.first_read_bytes, Use.PASSED)
-        return _block_of(load, seq)
-
-    def _load_at(self, channel_id: int, seq: int, cursor: ReadCursor) -> QueryLoad | None:
-        """Return a load that contains `seq` or asks for it, preferably the cursor's own."""
-        held = None if cursor.ticket is None else cast("_Ticket", cursor.ticket).load
-        if held is not None and (seq == held.seq or seq in held.seqs):
-            return held
-        current = self._loads.get((channel_id, "block", cursor.load_seq))
-        if current is not None and seq in current.seqs:
-            return current
-        return self._shared_load(channel_id, seq)
 
     def _shared_load(self, channel_id: int, seq: int) -> QueryLoad | None:
         return self._memory.find(channel_id, seq) or self._find(channel_id, ("block", seq))
 
-    def _leave(self, channel_id: int, cursor: ReadCursor) -> None:
-        load = self._loads.get((channel_id, "block", cursor.load_seq))
+    def _use(self, channel: Channel, load: QueryLoad, *, is_sequential: bool) -> None:
+        if is_sequential:
+            self._leave(channel.channel_id, load.seqs.start)
+            self._memory.put(load, Use.CURRENT, monotonic())
+            load.is_unused = False
+            if load.seqs.stop < channel.stored_end:
+                self._read_ahead(load)
+        elif load.is_unused and load.use is Use.CURRENT:
+            self._memory.put(load, Use.PASSED, monotonic())
+
+    def _leave(self, channel_id: int, seq: int) -> None:
+        """Mark the load that ends before `seq` as passed."""
+        load = self._memory.find(channel_id, seq - 1)
         if load is not None and load.use is Use.CURRENT:
             self._memory.put(load, Use.PASSED, monotonic())
-        cursor.load_seq = 0
 
-    def _ask(self, channel: Channel, seq: int, cursor: ReadCursor) -> Load:
-        """Return what the cursor's reader must wait for.
+    def _request(self, channel: Channel, seq: int, size: int) -> QueryLoad:
+        """Start a load for a caller without a cursor. The load that precedes `seq` shows how that caller reads."""
+        previous = self._memory.last_before(channel.channel_id, seq) if size else None
+        size = min(size, self._share_bytes())
+        if previous is not None:
+            is_overtaken = previous.is_unused and previous.use is Use.CURRENT
+            size = self._grown(size, previous.size, is_next=seq == previous.seqs.stop, is_overtaken=is_overtaken)
+        self._requested.append(load := self._load_blocks(channel.channel_id, seq, size, Use.CURRENT))
+        return load
+
+    def _grown(self, size: int, previous_bytes: int, *, is_next: bool, is_overtaken: bool) -> int:
+        """Return the size of a load of which the reader wants `size` bytes now.
 
         A sequential reader gets twice as much as before, within its share of the memory. One that a limit has overtaken
-        while it waited may exceed that share, or it might never catch up.
+        during its last load may exceed that share, or it might never catch up.
         """
-        if cursor.ticket is not None and not cursor.ticket.is_done:
-            return cursor.ticket
-        cursor.release()
-        self._leave(channel.channel_id, cursor)
-        if seq != cursor.asked_seq:
-            max_bytes = min(2 * max(cursor.asked_bytes, BLOCK_MAX_BYTES), self._reader.read_ahead_bytes)
-            if not 0 < cursor.asked_seq < seq:
-                max_bytes = min(max_bytes, self._share_bytes()) if seq == cursor.next_seq else 0
-            cursor.asked_seq, cursor.asked_bytes = seq, max(max_bytes, self._reader.first_read_bytes)
-        if not cursor.takes_tickets:
-            load = self._shared_load(channel.channel_id, seq)
-            return load or self._load_blocks(channel.channel_id, seq, cursor.asked_bytes, Use.CURRENT)
-        cursor.ticket = ticket = _Ticket(channel, seq, cursor.asked_bytes, self._release)
-        self._queued[ticket] = None
-        self._grant()
-        return ticket
+        doubled = min(2 * max(previous_bytes, BLOCK_MAX_BYTES), self._reader.read_ahead_bytes)
+        return max(size, doubled if is_overtaken else min(doubled, self._share_bytes()) if is_next else 0)
 
     def _share_bytes(self) -> int:
         return self._memory.share_bytes(len(self._queued), monotonic())
@@ -201,6 +197,7 @@ class Loader:
                 self._reserve(self._load_blocks(load.channel_id, load.seqs.stop, max_bytes, Use.AHEAD))
 
     def _load_blocks(self, channel_id: int, seq: int, max_bytes: int, use: Use) -> QueryLoad:
+        max_bytes = max(max_bytes, self._reader.first_read_bytes)
         query = partial(self._reader.blocks_from, channel_id, seq, max_bytes)
         load = self._load(channel_id, ("block", seq), query, use)
         load.seq, load.size = seq, _estimate(max_bytes)
@@ -214,24 +211,46 @@ class Loader:
 
     # ---- tickets
 
+    def _ticket(self, channel: Channel, seq: int, size: int, cursor: ReadCursor) -> Ticket:
+        """Return the cursor's unfinished ticket, or give it one. Cursors that want the same message share a ticket."""
+        last = cast("_Ticket", cursor.tickets[-1]) if cursor.tickets else None
+        if last is not None and not last.is_done:
+            return last
+        is_overtaken = last is not None and cursor.next_seq <= last.seq < seq
+        size = self._grown(size, cursor.load_bytes, is_next=seq == cursor.next_seq, is_overtaken=is_overtaken)
+        key = channel.channel_id, seq
+        if (ticket := self._unfinished.get(key)) is None:
+            ticket = self._unfinished[key] = _Ticket(channel, seq, size, self._release)
+            self._queued[ticket] = None
+            if (load := self._find(channel.channel_id, ("block", seq))) is not None and load.use is Use.BUSY:
+                self._queued.move_to_end(ticket, last=False)  # it waits for its read-ahead, which has its memory
+        ticket.holders += 1
+        cursor.tickets.append(ticket)
+        cursor.load_bytes = size
+        self._grant()
+        return ticket
+
     def _grant(self) -> None:
         """Give the oldest tickets their loads, as far as the memory has room."""
-        if self._is_granting:  # a ticket whose load was in memory has finished at once
+        if self._is_granting:  # prevents a recursion through tickets that finish at once
             return
         self._is_granting = True
         try:
-            while self._queued and len(self._running) < RUNNING_MAX:
+            while self._queued and len(self._unfinished) - len(self._queued) < RUNNING_MAX:
                 ticket = next(iter(self._queued))
                 channel_id, seq = ticket.channel.channel_id, max(ticket.seq, ticket.channel.first_seq)
                 if seq >= ticket.channel.stored_end:  # a limit has removed all the messages that need a load
-                    self._release(ticket)
+                    self._finish_ticket(ticket)
                     continue
                 load = self._shared_load(channel_id, seq)
-                size = _estimate(ticket.max_bytes) if load is None else load.size
-                if self._memory.is_busy and not self._memory.has_room(size, Use.CURRENT):
+                size = (
+                    _estimate(max(ticket.max_bytes, self._reader.first_read_bytes))
+                    if load is None
+                    else load.size * (load.use is not Use.BUSY)
+                )
+                if size and self._memory.is_busy and not self._memory.has_room(size, Use.CURRENT):
                     return
                 del self._queued[ticket]
-                self._running.add(ticket)
                 ticket.load = load = load or self._load_blocks(channel_id, seq, ticket.max_bytes, Use.CURRENT)
                 load.holders += 1
                 self._reserve(load)
@@ -240,21 +259,26 @@ class Loader:
             self._is_granting = False
 
     def _finish_ticket(self, ticket: _Ticket) -> None:
-        self._running.discard(ticket)
+        self._queued.pop(ticket, None)
+        del self._unfinished[ticket.channel.channel_id, ticket.seq]
         ticket.is_done = True
+        self._release_if_unheld(ticket)
         _notify(ticket.waiters)
         self._grant()
 
     def _release(self, ticket: _Ticket) -> None:
-        """End a ticket. If its load is unfinished, it still counts as running, and its waiters are called then."""
-        load, ticket.load = ticket.load, None
-        if load is None:
-            self._queued.pop(ticket, None)
+        ticket.holders -= 1
+        if not ticket.holders and ticket in self._queued:
             self._finish_ticket(ticket)
-        else:
+        elif ticket.is_done:
+            self._release_if_unheld(ticket)
+            self._grant()
+
+    def _release_if_unheld(self, ticket: _Ticket) -> None:
+        if not ticket.holders and (load := ticket.load) is not None:
+            ticket.load = None
             load.holders -= 1
             self._memory.put(load, Use.CURRENT, monotonic())
-            self._grant()
 
     # ---- other queries
 
@@ -270,7 +294,11 @@ class Loader:
 
     def result(self, channel_id: int, key: tuple[str, int], query: Callable[[], T]) -> T:
         """Return the result of `query`, which `key` identifies within its channel. Raises NotLoadedError first."""
-        return cast("T", _result_of(self._find(channel_id, key) or self._load(channel_id, key, query, Use.PASSED)))
+        if (load := self._find(channel_id, key)) is None:
+            self._requested.append(load := self._load(channel_id, key, query, Use.CURRENT))
+        elif load.use is Use.CURRENT:
+            self._memory.put(load, Use.PASSED, monotonic())
+        return cast("T", _result_of(load))
 
     def forget_errors(self) -> None:
         for load in self._loads.values():
@@ -333,11 +361,6 @@ class Loader:
         self._memory.make_room(load.size)
         self._memory.put(load, use, monotonic())
         self._grant()
-
-
-def _has_no_blocks(load: QueryLoad | None) -> bool:
-    """Return whether the page cache is worth a try, because no load has the block or is about to."""
-    return load is None or (load.result is not None and not load.seqs)
 
 
 def _estimate(max_bytes: int) -> int:

@@ -1,4 +1,4 @@
-"""Keeps the results of background reads within the memory budget, and decides which of them give way. Pure."""
+"""Keeps the results of background reads within the memory budget, and decides which of them are evicted. Pure."""
 
 from bisect import bisect_right, insort
 from collections import OrderedDict
@@ -8,15 +8,17 @@ from enum import IntEnum
 from math import inf
 from typing import Any, Final
 
+OVERLAPS_MAX: Final = 4
+
 IDLE_S: Final = 1.0
-"""The time after which a reader that has not asked for a block counts as having left its loads behind."""
+"""The time after which a load that nobody has used counts as passed."""
 
 
 class Use(IntEnum):
     """What a load's memory is used for. Loads are evicted in this order, and then the least recently used first."""
 
     PASSED = 0
-    """Its reader has moved on or is idle. Another reader may still come by."""
+    """Its reader has moved on or is idle. Another reader may still use it."""
     AHEAD = 1
     CURRENT = 2
     """A reader is working through it."""
@@ -36,9 +38,11 @@ class QueryLoad:
     seqs: range = range(0)
     """The sequences of the messages that the query has read. Empty unless it found a block or a gap."""
     size: int = 0
-    """The memory that it counts as, which is an estimate until it has finished."""
+    """Its accounted size, which is an estimate until it has finished."""
     ahead_bytes: int = 0
     """How much to read after these blocks once they are used. It is 0 unless their reader is sequential."""
+    is_unused: bool = True
+    """Whether no reader has taken messages from it yet. Looking up a timestamp does not count."""
     use: Use | None = None
     """None if the load is not counted. Its result then lives only as long as its reader refers to it."""
     used_s: float = 0.0
@@ -64,15 +68,20 @@ class LoadMemory:
         """The loads that have messages, ordered by channel and first sequence."""
 
     def find(self, channel_id: int, seq: int) -> QueryLoad | None:
-        """Return a load that contains `seq`. One that overlaps another can be missed."""
-        if at := bisect_right(self._by_position, (channel_id, seq, inf), key=_position):
-            load = self._by_position[at - 1]
-            if load.channel_id == channel_id and seq in load.seqs:
-                return load
-        return None
+        """Return a load that contains `seq`. One that many others overlap can be missed."""
+        return next((load for load in self._up_to(channel_id, seq) if seq in load.seqs), None)
+
+    def last_before(self, channel_id: int, seq: int) -> QueryLoad | None:
+        return next(iter(self._up_to(channel_id, seq - 1)), None)
+
+    def _up_to(self, channel_id: int, seq: int) -> list[QueryLoad]:
+        """Return the channel's last few loads that begin at or before `seq`, the latest first."""
+        at = bisect_right(self._by_position, (channel_id, seq, inf), key=_position)
+        nearest = self._by_position[max(at - OVERLAPS_MAX, 0) : at]
+        return [load for load in reversed(nearest) if load.channel_id == channel_id]
 
     def put(self, load: QueryLoad, use: Use, now_s: float) -> None:
-        """Count `load` as just used for `use`, or as busy if it is."""
+        """Count `load` as recently used for `use`. A held or unfinished load stays BUSY."""
         if load.use is not None:
             self._uncount(load, load.use)
         elif load.seqs:

@@ -23,7 +23,7 @@ LENGTHS_MAX: Final = 512
 
 
 class Reads(ChannelReader):
-    """Reads the channels of `state` from memory or from `backend`. A snapshot replaces it together with them.
+    """Reads the channels of `state` from memory or from `backend`. Installing a snapshot creates a new `Reads`.
 
     With `slow_reader`, reads run in the background, and `post` brings their results to the store's thread.
     """
@@ -44,12 +44,10 @@ class Reads(ChannelReader):
         if self._loader is not None and isinstance(backend, SizeReader):
             self.measurer = Measurer(state, backend, backend, self._loader)
 
-    def _fetch(self, channel: Channel, seq: int, cursor: ReadCursor | None, /) -> tuple[int, bytes]:
+    def _fetch(self, channel: Channel, seq: int, size: int, cursor: ReadCursor | None, /) -> tuple[int, bytes]:
         if self._loader is None:
             return self._backend.block_at(channel.channel_id, seq)
-        if cursor is None:
-            return self._loader.single_block(channel, seq)
-        return self._loader.block_at(channel, seq, cursor)
+        return self._loader.block_at(channel, seq, size, cursor)
 
     def close(self) -> None:
         self.is_closed = True

@@ -15,6 +15,7 @@ from typing import Final
 from store.entries import block
 from store.entries.message import payload
 from store.errors import CorruptionError, GapError, Load, NotLoadedError, UnreadableError
+from store.machine.reading import bytes_of
 from store.machine.state import Channel
 from store.persistence.reads import Reads
 
@@ -97,7 +98,7 @@ class SearchStep:
         if (recent := channel.tail.find(self.next)) is not None:
             return recent.first_seq, bytes(recent.data)
         try:
-            return self._reads.stored_block(channel, self.next, self._reads.shared_cursor(channel.channel_id))
+            return self._reads.stored_block(channel, self.next, bytes_of(channel, self._query.seqs.stop - self.next))
         except GapError as gap:
             self._skip_to(gap.seqs.stop)
         except UnreadableError:

@@ -72,7 +72,7 @@ class TableReader:
         """Return the first stored sequence at or after `seq`, and a block that starts there. May raise GapError."""
         last_seq, last_ns = self.newest.get(channel_id, (0, 0))  # before the query, so that no later row looks missing
         with self._reading(channel_id, seq) as connection:
-            sizes = _sizes(connection, channel_id, seq)
+            sizes = _sizes(connection, channel_id, seq, max_bytes)
             if not sizes:
                 later, channel = _next_seq(connection, channel_id, seq), self._channels.get(channel_id)
                 if not self._is_clustered and channel is not None and channel.first_seq <= seq <= last_seq:
@@ -80,7 +80,7 @@ class TableReader:
                     self._log_gap(channel, missing)
                     raise GapError(missing, self._timestamp_from(connection, channel_id, last_ns, seq))
                 if later:
-                    seq, sizes = later, _sizes(connection, channel_id, later)
+                    seq, sizes = later, _sizes(connection, channel_id, later, max_bytes)
             rows = connection.rows(
                 "SELECT data FROM Messages WHERE id=%s AND seq>=%s AND seq<%s ORDER BY seq",
                 (channel_id, seq, seq + fitting_count(sizes, max_bytes)),
@@ -144,11 +144,11 @@ def _next_seq(connection: Connection, channel_id: int, seq: int) -> int:
     return cast("int | None", found) or 0
 
 
-def _sizes(connection: Connection, channel_id: int, seq: int) -> list[int]:
-    """Return the sizes of up to READ_MAX_COUNT messages starting at `seq`, stopping at the first gap."""
+def _sizes(connection: Connection, channel_id: int, seq: int, max_bytes: int) -> list[int]:
+    """Return the sizes of the messages from `seq` to the first gap, up to READ_MAX_COUNT for a read of full size."""
     rows = connection.rows(
         "SELECT seq, size FROM Messages WHERE id=%s AND seq>=%s AND seq<%s ORDER BY seq",
-        (channel_id, seq, seq + READ_MAX_COUNT),
+        (channel_id, seq, seq + max(READ_MAX_COUNT * max_bytes // READ_MAX_BYTES, 1)),
     )
     return [cast("int", size) for number, (found, size) in enumerate(rows) if found == seq + number]
 

@@ -63,7 +63,7 @@ class DeadLettering:
         return [deadline for deadline in due if deadline[0] not in slots]
 
     def give_up(self, seqs: list[int], now_ns: int) -> tuple[list[int], list[int]]:
-        """Drop or dead-letter the first of the ascending `seqs` (B276).
+        """Drop or dead-letter as many of the ascending `seqs` as one step can read (B276).
 
         Return those that must be redelivered instead (B278), and those that this step could not read. The caller must
         give the latter a deadline.

@@ -114,7 +114,7 @@ class Dispatcher(ABC):
         """The most that one step reads. It is lower once a subscriber is paced."""
         self._prefers_new = False
         """Whether redeliveries have congested the client, so that new messages go first once it recovers (B466)."""
-        self._new_cursor, self._pending_cursor = ReadCursor(takes_tickets=True), ReadCursor(takes_tickets=True)
+        self._new_cursor, self._pending_cursor = ReadCursor(), ReadCursor()
         self._retry_ns = 0
         """The time at which the failed read of a new message is retried."""
 
@@ -234,8 +234,9 @@ class Dispatcher(ABC):
     def close(self) -> None:
         """Cancel the timer and break the reference cycles."""
         self.alarm.end()
-        self._new_cursor.release()
-        self._pending_cursor.release()
+        for cursor in (self._new_cursor, self._pending_cursor):
+            cursor.cancel()
+            cursor.release()
         self.redelivery.close()
         self.subscribers.clear()
         self.role = None
@@ -248,10 +249,9 @@ class Dispatcher(ABC):
         try:
             self._redeliver()
             self.deliver()
-        finally:  # a read that this step could not use must not hold up the reads of others
-            for cursor in (self._new_cursor, self._pending_cursor):
-                if cursor.ticket is not None and cursor.ticket.is_done:
-                    cursor.release()
+        finally:  # even a load that this step could not use must make room for other readers
+            self._new_cursor.release()
+            self._pending_cursor.release()
 
     def _redeliver(self) -> None:
         if self.log.unreported >= UNREPORTED_MAX:

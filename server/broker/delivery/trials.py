@@ -184,7 +184,7 @@ class Trials:
         return seqs
 
     def begin(self, subscriber: Subscriber, seqs: list[int], done: int) -> None:
-        """Note that `done` of the suspects that `step` chose have been sent. The others keep their places in line."""
+        """Note that `done` of the suspects that `step` chose have been sent. The others are parked again."""
         self._waiting = None if done else subscriber
         if done and self._reservations.holder(subscriber.contact) is subscriber:
             self._running[subscriber] = seqs[0]

@@ -122,8 +122,16 @@ class DataApi(Extension):
             self._handle(verb, payload, send, is_local=True)
 
     def _handle(
-        self, verb: str, body: bytes, send: Callable[[bytes], object], *, is_local: bool, received_ns: int = 0
+        self,
+        verb: str,
+        body: bytes,
+        send: Callable[[bytes], object],
+        *,
+        is_local: bool,
+        received_ns: int = 0,
+        loads: tuple[Load, ...] = (),
     ) -> None:
+        """Answer a request. `loads` keeps what its earlier attempts have read in memory."""
         port = self._port
         fields: dict[str, object] = {}
 
@@ -151,7 +159,8 @@ class DataApi(Extension):
                 handler(request, done)
         except NotLoadedError as missing:  # handlers read messages before they change anything
             received_ns = received_ns or port.shell.monotonic_ns()
-            retry = partial(self._handle, verb, body, send, is_local=is_local, received_ns=received_ns)
+            loads = (*loads[-1:], missing.load)
+            retry = partial(self._handle, verb, body, send, is_local=is_local, received_ns=received_ns, loads=loads)
             self._repeat_after(missing.load, retry, received_ns, done)
         except RequestError as error:
             done(Refusal(error.wire_text))

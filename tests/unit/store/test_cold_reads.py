@@ -76,7 +76,7 @@ def test_replay_waits_only_until_it_is_read_ahead_of(pair):
     for expected in pair.expected.tail:
         assert pair.loaded(pair.store.reads.read_block, expected.first_seq, 1000) == expected.data
         pair.run()
-    assert pair.waits == 2
+    assert pair.waits == 1
     assert pair.cold.read_bytes < 1.2 * pair.expected.total_bytes
 
 

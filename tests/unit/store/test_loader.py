@@ -49,7 +49,7 @@ class Rows:
         return [(max(seq, self.first_seq), block.encode([b"a", b"b"]))]
 
     def read(self, seq, cursor=None):
-        return self.loader.block_at(channel_of(1, 100), seq, cursor or ReadCursor())
+        return self.loader.block_at(channel_of(1, 100), seq, 1, cursor)
 
     def load(self, seq, cursor=None):
         with pytest.raises(NotLoadedError) as missing:
@@ -69,17 +69,12 @@ def rows(monkeypatch):
     rows.loader.close()
 
 
-@pytest.mark.parametrize("takes_tickets", [False, True])
-def test_readers_share_one_query(rows, takes_tickets):
+@pytest.mark.parametrize("cursor", [lambda: None, ReadCursor])
+def test_readers_share_one_query(rows, cursor):
     with pytest.raises(NotLoadedError):
-        rows.read(5, ReadCursor(takes_tickets))
-    rows.load(5, ReadCursor(takes_tickets))
-    assert (rows.read(5)[0], rows.read(6)[0], rows.loader.single_block(channel_of(1, 9), 6)[0], rows.queries) == (
-        5,
-        5,
-        5,
-        1,
-    )
+        rows.read(5, cursor())
+    rows.load(5, cursor())
+    assert (rows.read(5)[0], rows.read(6)[0], rows.queries) == (5, 5, 1)
 
 
 def test_read_of_messages_removed_meanwhile_returns_the_oldest_remaining_block(rows):
@@ -103,7 +98,7 @@ def test_read_failure_is_cached_for_the_channel_until_it_expires(rows, monkeypat
 
 
 def test_ticket_keeps_its_error_until_the_reader_returns(rows, monkeypatch):
-    rows.error, cursor = UnreadableError("channel 1, sequence 5", "timeout"), ReadCursor(takes_tickets=True)
+    rows.error, cursor = UnreadableError("channel 1, sequence 5", "timeout"), ReadCursor()
     rows.load(5, cursor)
     monkeypatch.setattr(module, "monotonic", lambda: 1)
     with pytest.raises(UnreadableError):
@@ -147,9 +142,7 @@ class Replays:
 
     def add(self, channel_ids, last_seq=None):
         for channel_id in channel_ids:
-            self.ready.append(
-                (channel_of(channel_id, self.count), 1, last_seq or self.count, ReadCursor(takes_tickets=True))
-            )
+            self.ready.append((channel_of(channel_id, self.count), 1, last_seq or self.count, ReadCursor()))
 
     def run(self):
         """Give each reader that is not waiting one turn at a time, and finish all loads in between."""
@@ -157,15 +150,17 @@ class Replays:
             for _ in range(len(self.ready)):
                 channel, seq, last_seq, cursor = reader = self.ready.popleft()
                 try:
-                    self.loader.block_at(channel, seq, cursor)
+                    self.loader.block_at(channel, seq, 1, cursor)
                 except NotLoadedError as missing:
                     self.waits += 1
                     missing.load.when_done(partial(self.ready.append, reader))
                 else:
                     if seq < last_seq:
                         self.ready.append((channel, seq + 1, last_seq, cursor))
+                if cursor is not None:
+                    cursor.release()
             self.cold.run()
-            alive = sum(load.size for load in self.loader._loads.values())
+            alive = sum(load.size for load in self.loader._loads.values() if load not in self.loader._requested)
             assert alive <= module.KEPT_MAX_BYTES + module.RUNNING_MAX * max(len(self.data) - BLOCK_MAX_BYTES, 0)
         assert not self.loader._queued
 
@@ -186,6 +181,21 @@ def test_ten_thousand_readers_use_every_read_within_the_smallest_budget(monkeypa
     replays.add(range(10_000))
     replays.run()
     assert replays.read_count == replays.waits == 20_000
+
+
+def test_subscribers_at_the_same_position_share_a_read_although_others_queue_between_them(monkeypatch):
+    replays = Replays(monkeypatch, 2 * MIB, 64_000, 5)
+    for _ in range(10):
+        replays.add(range(60))
+    replays.run()
+    assert replays.read_count == 60 * 5
+
+
+def test_requests_at_different_positions_of_a_channel_are_each_read_ahead_of(monkeypatch):
+    replays = Replays(monkeypatch, 16 * MIB, 64_000, 600)
+    replays.ready.extend((channel_of(1, 600), first, first + 149, None) for first in (1, 201, 401))
+    replays.run()
+    assert replays.waits == 3 * 2
 
 
 def test_stalled_readers_leave_their_memory_to_a_replay(monkeypatch):

@@ -6,6 +6,7 @@ from server.config.model import StoreLimits
 from store.errors import NotLoadedError
 from store.persistence.loads import Use
 from tests.support.cold_reads import ColdReads
+from tests.support.data_requests import answers, send
 from tests.support.leader_harness import leading
 
 JOB = bytes(40_000)
@@ -25,6 +26,7 @@ class Disk:
         leader.store.read_in_background()
         leader.store.reads._cache_max_bytes = 0
         self.memory = leader.store.reads._loader._memory
+        self.busy = self.memory._loads[Use.BUSY]
 
     def finish(self):
         """Finish all loads that can start, before the leader gets to use any."""
@@ -32,7 +34,7 @@ class Disk:
             self.loads += count
             while not self.leader.posted.empty():
                 self.leader.posted.get()()
-            assert sum(self.memory._bytes) <= self.memory.max_bytes + 2 * len(JOB)
+            assert sum(self.memory._bytes) <= self.memory.max_bytes + 2 * len(JOB) or len(self.busy) == 1
 
     def run(self, seconds=0.01):
         self.leader.loop.move(seconds)
@@ -89,9 +91,9 @@ def test_new_messages_wait_for_those_that_were_parked_behind_a_suspect(monkeypat
         assert found == list(range(1, 71))
 
 
-def backlogs(leader, monkeypatch, readers, count=3, **options):
+def backlogs(leader, monkeypatch, readers, count=3, client=None, **options):
     """Subscribe to `readers` channels, with memory for two loads at a time."""
-    me = leader.client()
+    me = client or leader.client()
     for number in range(readers):
         me.publish(f"old{number}", count, JOB)
     disk = Disk(leader, monkeypatch, 140_000)
@@ -104,7 +106,7 @@ def test_every_read_is_used_and_readers_are_served_in_order_of_arrival(monkeypat
         leader.take()
         for _ in range(100):
             disk.run()
-        assert [frame.subject for frame in leader.take()][:40] == [f"in{number}" for number in range(40)]
+        assert list(dict.fromkeys(frame.subject for frame in leader.take())) == [f"in{number}" for number in range(40)]
         assert leader.delivery().pending == 120
         assert disk.loads <= 120
 
@@ -121,7 +123,7 @@ def test_subscribers_that_cannot_take_their_reads_hold_up_nobody(monkeypatch, re
         for _ in range(30):
             disk.run()
         assert numbers(leader, "in19") == [1, 2, 3]
-        assert not disk.memory._loads[Use.BUSY]
+        assert not disk.busy
         assert reason != "closed" or disk.loads <= 5  # only the reads that had started are wasted
 
 
@@ -155,7 +157,7 @@ def test_reader_that_a_limit_overtakes_in_the_queue_keeps_its_place(monkeypatch)
         leader.store._tail.max_bytes = 10**6
         me.publish("old4", 2, JOB)
         me.publish("old5", 3, JOB)
-        for _ in range(4):
+        for _ in range(6):
             disk.run()
         assert (numbers(leader, "in4"), numbers(leader, "in5"), leader.store.unreadable) == ([3], [4], {})
 
@@ -175,3 +177,39 @@ def test_message_that_cannot_be_given_up_keeps_its_place_while_it_is_read(monkey
         for _ in range(3):
             disk.run()
         assert numbers(leader, "in") == [1, 2]
+
+
+def test_step_can_read_a_load_twice_that_exceeds_every_cache(monkeypatch):
+    """B278: a message that cannot be given up is read for that attempt, and again for its redelivery."""
+    with leading(limits=StoreLimits(max_deliveries=1, dead_letters="jobs")) as leader:
+        me = leader.client()
+        me.publish("jobs", 2, JOB)
+        me.subscribe("jobs", "in", ack_wait_s=5)
+        for number in range(5):
+            me.publish(f"old{number}", 70, JOB)
+        disk = Disk(leader, monkeypatch, 0)
+        leader.loop.move(4.9)
+        for number in range(5):
+            me.subscribe(f"old{number}", f"in{number}", ack_wait_s=100)
+        leader.take()
+        leader.loop.move(0.2)
+        for _ in range(20):
+            disk.run()
+        assert numbers(leader, "in") == [1, 2]
+        assert leader.delivery().pending < 2 + 5 * 70
+
+
+def test_request_that_needs_two_loads_keeps_the_first_while_it_waits_for_the_second(monkeypatch):
+    monkeypatch.setattr("store.persistence.loader.REQUESTED_MAX", 0)
+    with leading(allow_data_requests=True) as leader:
+        me = leader.client()
+        for _ in range(6):
+            me.publish("jobs", 1, JOB)
+            leader.loop.move(1)
+        since = leader.store.reads.timestamp_of(leader.channel("jobs"), 4)
+        _, disk, _ = backlogs(leader, monkeypatch, 5, client=me)
+        leader.nats.is_writable = False
+        send(leader, "read.messages", channel="jobs", since=since, count=1)
+        for _ in range(5):
+            disk.run()
+        assert [answer["result"]["first"] for answer in answers(leader)] == [4]
