@@ -15,7 +15,7 @@ from server.protocol.subjects import Subjects
 from tests.support.history import Acked, Ended, Kind, Leaving, Opened, Outcome, Received, Recording
 
 from .network import Connection
-from .ordering import Sent
+from .ordering import ResumeOrder, Sent
 from .profile import CLUSTER_ID, JUDGED
 from .violation import ViolationError
 
@@ -304,6 +304,8 @@ class Subscription:
         """The received payloads by identity. Each message that a server sends is a separate object."""
         if recording.kind is Kind.GROUP and client.world.profile.single_active:
             client.network.taps[self._inbox] = self._sent
+        elif recording.kind is Kind.DURABLE and recording.channel in JUDGED:
+            client.network.taps[self._inbox] = ResumeOrder(client.world, recording, self._inbox).sent
 
     async def open(self) -> bool:
         """Subscribe, and return whether that succeeded."""

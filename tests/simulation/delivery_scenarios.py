@@ -5,6 +5,7 @@ from collections.abc import Callable
 from tests.support.history import Kind, Outcome, Received, Recording, Requested
 
 from .client import SUBJECTS, Client, Subscription
+from .reads import ReadSpeed
 from .scenarios import Scenario, scenario
 from .violation import ViolationError
 from .worker import Worker
@@ -72,3 +73,37 @@ def delay_across_a_move(world: Scenario) -> None:
         world.until(lambda: world.counts["moves"], "the channel did not move")
 
     _postpone(world, move)
+
+
+def _resume_from_a_cold_disk(world: Scenario, channel: str) -> None:
+    """Two runs of a worker leave the same messages pending. After a reboot, the third must get all of them in order."""
+    host, client = world.begin().host, Client(world, "me")
+    recording = world.record(channel, Kind.DURABLE, max_in_flight=8)
+    world.do(client.connect())
+    for _ in range(12):
+        client.publish(channel, 9000)  # each message has its own block
+        world.wait(0.05)
+    for _ in range(2):
+        world.do((worker := Subscription(client, recording, lambda: 1000.0)).open())
+        world.wait(0.3)
+        world.do(worker.end(SUBJECTS.close_subscription))
+    host.process.kill()
+    host.reads = ReadSpeed(miss=1.0, delay_s=0.02)
+    world.start(host)
+    world.form()
+    earlier = len(recording.events)
+    world.do(Subscription(client, recording).open())
+    world.come_to_rest()
+    seqs = [one.sequence for one in recording.events[earlier:] if isinstance(one, Received)]
+    if seqs != [*range(1, 13)]:
+        raise ViolationError("B284", f"the resumed durable gets {seqs}")
+
+
+@scenario(node_counts=(1,), weather="rough", tail_max_bytes=0)
+def durable_resumes_from_a_cold_disk(world: Scenario) -> None:
+    _resume_from_a_cold_disk(world, "a")
+
+
+@scenario(node_counts=(1,), weather="rough", tail_max_bytes=0, max_deliveries=5)
+def durable_with_suspects_resumes_from_a_cold_disk(world: Scenario) -> None:
+    _resume_from_a_cold_disk(world, "jobs")

@@ -1,6 +1,6 @@
-"""Checks the queue groups of channels with `single_active` (B480 to B484), at the end of a run.
+"""Checks the order of the deliveries to resumed durables (B284) and to queue groups with `single_active` (B480 to B484).
 
-The checker sees every delivery that a server passed to NATS, whether or not it arrived, so most rules hold under any
+The checks see every delivery that a server passed to NATS, whether or not it arrived, so most rules hold under any
 faults.
 """
 
@@ -12,6 +12,7 @@ from unittest.mock import patch
 
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.delivery.trials import Trials
+from server.protocol.stan_pb2 import MsgProto
 from tests.support.history import Acked, Calm, Leaving, Outcome, Recording, Requested
 
 from .violation import ViolationError
@@ -49,6 +50,32 @@ def recorded_trials(trials: set[tuple[str, int]]) -> Iterator[None]:
 
     with patch.object(Trials, "step", record):
         yield
+
+
+class ResumeOrder:
+    """Checks that one subscription of a durable is first sent each message in order, until the leader changes.
+
+    Suspects go before the other messages, and have their own order (B455). A message request can postpone a message.
+    """
+
+    def __init__(self, world: "Simulation", recording: Recording, inbox: str) -> None:
+        self._world, self._recording, self._inbox = world, recording, inbox
+        self._leader_changes = len(world.leader_changes)
+        self._offered: set[int] = set()
+        self._newest = {False: 0, True: 0}
+        """The highest sequence that was sent, by whether it was a suspect."""
+
+    def sent(self, payload: bytes) -> None:
+        world, seq = self._world, MsgProto.FromString(payload).sequence
+        if seq in self._offered or len(world.leader_changes) != self._leader_changes:
+            return
+        self._offered.add(seq)
+        is_trial = (self._inbox, seq) in world.trials
+        newest = self._newest[is_trial] = max(self._newest[is_trial], seq)
+        requests = (one for one in self._recording.events if isinstance(one, Requested))
+        if seq < newest and not any(one.sequence == seq for one in requests):
+            text = f"{self._recording.name} of {self._recording.channel} is sent {newest} before {seq}"
+            world.time.fail(ViolationError("B455" if is_trial else "B284", text))
 
 
 class Ordering:
