@@ -1,4 +1,4 @@
-"""Checks the order of the deliveries to resumed durables (B284) and to queue groups with `single_active` (B480 to B484).
+"""Checks the order of deliveries to resumed durables (B284) and to queue groups with `single_active` (B480 to B484).
 
 The checks see every delivery that a server passed to NATS, whether or not it arrived, so most rules hold under any
 faults.
