@@ -4,6 +4,7 @@ Its timer also runs the removal of acknowledged messages.
 """
 
 import logging
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -39,6 +40,9 @@ ROUND_S: Final = 0.1
 """The interval between checks for expiry. Removal may be late (B328), so messages that expire in it share an entry."""
 
 ROUND_NS: Final = round(ROUND_S * 1e9)
+
+REMOVALS_MAX: Final = 250
+"""The most channels whose expired messages are being removed at once. More would queue entries ahead of publishes."""
 
 RECOVERY_POLL_S: Final = 0.01
 DATABASE_WAIT_NS: Final = 5_000_000_000
@@ -111,6 +115,9 @@ class Sweeper:
     acked_removal: AckedRemoval = field(init=False)
     _ages: Deadlines[int] = field(default_factory=Deadlines)
     _expiring: set[int] = field(default_factory=set)
+    _unremoved: deque[int] = field(default_factory=deque)
+    """The IDs of the channels that wait for the next step of their removal, because `REMOVALS_MAX` are running."""
+    _removals: int = 0
     _loading: set[int] = field(default_factory=set)
     """The IDs of the channels whose expiry waits for the store to read messages."""
     _unsearched: set[int] = field(default_factory=set)
@@ -158,7 +165,7 @@ class Sweeper:
             lambda: not self._unsearched.isdisjoint(self._loading), DATABASE_WAIT_NS if is_database else inf
         )
         self._is_recovering, self._found = False, list(self.channels.expired.items())
-        await self.shell.run_in_slices(map(self._remove_expired, list(self.channels.expired)))
+        await self.shell.run_in_slices(map(self._queue_removal, list(self.channels.expired)))
 
     async def wait_for_removal(self) -> None:
         """On a new leader, wait briefly until the messages that `wait_for_reads` found are removed, but no others."""
@@ -312,26 +319,36 @@ class Sweeper:
         self._ages.schedule(channel_id, self.shell.wall_ns() + ROUND_NS)  # more can expire during a long removal
         self._start_timer()
         if not (is_removing or self._is_recovering):
-            self._remove_expired(channel_id)
+            self._queue_removal(channel_id)
 
-    def _remove_expired(self, channel_id: int) -> None:
-        """Remove the messages that `Channels.expired` withholds from subscribers, until none is left."""
-        channel, expired = self.state.channels_by_id.get(channel_id), self.channels.expired
-        if channel is None:
-            del expired[channel_id]
-            return
+    def _queue_removal(self, channel_id: int) -> None:
+        """Remove the messages that `Channels.expired` withholds from subscribers. Channels take turns at each step."""
+        self._unremoved.append(channel_id)
+        self._start_removals()
 
-        def ends() -> Iterator[int]:
-            while channel.first_seq < expired.get(channel_id, 0):
-                yield next(removal_steps.first_seq_steps(channel, expired[channel_id]))
-            expired.pop(channel_id, None)
-            self._ages.forget(channel_id)
+    def _start_removals(self) -> None:
+        while self._unremoved and self._removals < REMOVALS_MAX and not self.shell.is_stopping:
+            channel_id = self._unremoved.popleft()
+            if (channel := self._unless_removed(channel_id)) is not None:
+                self._removals += 1
+                end = next(removal_steps.first_seq_steps(channel, self.channels.expired[channel_id]))
+                self.remove(channel, iter([end]), partial(self._step_applied, channel_id))
 
-        def done(_result: Result) -> None:
-            if channel_id not in self.state.channels_by_id:
-                expired.pop(channel_id, None)
+    def _step_applied(self, channel_id: int, _result: Result) -> None:
+        self._removals -= 1
+        if self._unless_removed(channel_id) is not None:
+            self._unremoved.append(channel_id)
+        self._start_removals()
 
-        self.remove(channel, ends(), done)
+    def _unless_removed(self, channel_id: int) -> Channel | None:
+        """Return the channel if it still has expired messages. Otherwise end its removal."""
+        channel = self.state.channels_by_id.get(channel_id)
+        if channel is not None and channel.first_seq < self.channels.expired[channel_id]:
+            return channel
+        del self.channels.expired[channel_id]
+        self._ages.forget(channel_id)
+        self._schedule_age(channel_id)
+        return None
 
     def _repeat_after(self, load: Load, channel_id: int, step: Callable[[], None]) -> None:
         def repeat() -> None:

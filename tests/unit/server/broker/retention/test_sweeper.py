@@ -183,6 +183,23 @@ def test_new_leader_serves_during_a_long_removal_but_withholds_the_expired_messa
     assert aging.seqs("in") == [51, "51r1", "51r2"]
 
 
+def test_expiry_of_many_channels_queues_no_entries_ahead_of_publishes(monkeypatch):
+    """R21: each channel expires a message during every commit, and all of them still get their turn."""
+    monkeypatch.setattr("server.broker.ingest.batches.REQUESTS_MAX", 2)
+    monkeypatch.setattr("server.broker.retention.sweeper.REMOVALS_MAX", 4)
+    with leading(limits=StoreLimits(max_age_ns=10 * S), hb_interval_ns=10**15) as leader:
+        me, names = leader.client(), [f"c{number}" for number in range(20)]
+        for name in names * 25:
+            me.publish(name)
+            leader.loop.move(0.02)
+        leader.log.is_applying_at_once = False
+        for _ in range(20):
+            leader.loop.move(0.4)
+            assert len(leader.leadership.components.batches.full) <= 2
+            leader.log.apply_next()
+        assert min(leader.channel(name).first_seq for name in names) > 5
+
+
 def test_new_leader_does_not_wait_for_the_retries_of_unreadable_channels(aging):
     """R21: the disk is so slow that one of the two channels is always being read."""
     for name in ("bad", "worse"):
