@@ -1,18 +1,19 @@
 """Runs processes as on a separate host, with its own volume, memory limit and disk speed, and counts what they read.
 
 The volume is ext4 on a loop device. The device uses direct I/O, so the image file is not cached a second time outside
-the memory limit. The limits are version 1 cgroups below those of the caller. That version does not throttle the
-kernel's background writeback, and a request below the limits is as fast as the machine's disk.
+the memory limit. The limits are version 1 cgroups below those of the caller. A request below the limits is as fast as
+the machine's disk.
 """
 
 import os
 import secrets
+import shlex
 import shutil
 import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,6 +21,7 @@ from typing import Final
 
 from tests.support.processes import wait_until
 
+CGROUPS: Final = Path("/sys/fs/cgroup")
 CONTROLLERS: Final = ("memory", "blkio")
 SECTOR_BYTES: Final = 512
 IDLE_S: Final = 1.0
@@ -51,17 +53,33 @@ class Host:
 
     def command(self, *words: str) -> list[str]:
         """Return a command that runs `words` within the host's limits, without a further process."""
-        files = [str(cgroup / "cgroup.procs") for cgroup in self.cgroups.values()]
-        return ["sh", "-ec", 'echo 0 >"$1"; echo 0 >"$2"; shift 2; exec "$@"', "host", *files, *words]
+        return command_in(self.cgroups.values(), words)
 
     @contextmanager
     def throttled(self, bytes_per_s: int, operations_per_s: int = 0, *, reads_only: bool = False) -> Iterator[None]:
-        """Limit the speed of the volume, separately for reads and writes. 0 means no limit."""
+        """Limit the speed of the host's processes, separately for reads and writes. 0 means no limit."""
+        with self._limited(self.cgroups["blkio"], bytes_per_s, operations_per_s, reads_only=reads_only):
+            yield
+
+    @contextmanager
+    def slowed(self, operations_per_s: int) -> Iterator[None]:
+        """Limit the reads, and separately the writes, of everything that `throttled` does not limit.
+
+        That is the caller with its children, and the kernel's writeback and journal commits, which version 1 charges
+        to the root cgroup. They share one queue if the caller is in that cgroup. Other devices are not affected.
+        """
+        with ExitStack() as stack:
+            for cgroup in {CGROUPS / "blkio", _own_cgroup("blkio")}:
+                stack.enter_context(self._limited(cgroup, 0, operations_per_s, reads_only=False))
+            yield
+
+    @contextmanager
+    def _limited(self, cgroup: Path, bytes_per_s: int, operations_per_s: int, *, reads_only: bool) -> Iterator[None]:
         number = _attribute(self.device, "dev").read_text().strip()
         with ExitStack() as stack:
             for direction in ("read",) if reads_only else ("read", "write"):
                 for unit, limit in (("bps", bytes_per_s), ("iops", operations_per_s)):
-                    file = self.cgroups["blkio"] / f"blkio.throttle.{direction}_{unit}_device"
+                    file = cgroup / f"blkio.throttle.{direction}_{unit}_device"
                     file.write_text(f"{number} {limit}")
                     stack.callback(file.write_text, f"{number} 0")
             yield
@@ -70,6 +88,10 @@ class Host:
         """Return the device's counters. Only the difference between two calls is meaningful."""
         operations, _, sectors, *_ = map(int, _attribute(self.device, "stat").read_text().split())
         return Reads(sectors * SECTOR_BYTES, operations)
+
+    def writes(self) -> int:
+        """Return the number of completed write operations, including those of the kernel's writeback."""
+        return int(_attribute(self.device, "stat").read_text().split()[4])
 
     def wait_idle(self, timeout_s: float = 120) -> float:
         """Wait until reading has stopped. Return the monotonic time of the last read, or of the call if it is later."""
@@ -90,14 +112,14 @@ class Host:
         _run(*MOUNT, self.device, self.directory)
 
 
-def missing_prerequisite() -> str:
+def missing_prerequisite(controllers: Iterable[str] = CONTROLLERS) -> str:
     """Return why this machine cannot run hosts, as the reason for `skipif`, or "" if it can."""
     if os.geteuid() != 0 or not os.access("/dev/loop-control", os.W_OK):
         return "a test host needs root and loop devices"
     for program in ("losetup", "mkfs.ext4", "mount"):
         if not shutil.which(program):
             return f"a test host needs {program}"
-    for controller in CONTROLLERS:
+    for controller in controllers:
         if not os.access(_own_cgroup(controller), os.W_OK):
             return f"a test host needs a writable {controller} controller of cgroup v1"
     return ""
@@ -123,20 +145,33 @@ def running_host(image: Path, *, memory_bytes: int, read_ahead_kib: int = 128) -
         stack.callback(directory.rmdir)
         _run(*MOUNT, device, directory)
         stack.callback(_run, "umount", directory)
-        name = f"test-host-{secrets.token_hex(4)}"
-        cgroups = {controller: _own_cgroup(controller) / name for controller in CONTROLLERS}
-        for cgroup in cgroups.values():
-            cgroup.mkdir()
-            stack.callback(_remove_cgroup, cgroup)
+        cgroups = {controller: stack.enter_context(new_cgroup(controller)) for controller in CONTROLLERS}
         (cgroups["memory"] / "memory.limit_in_bytes").write_text(str(memory_bytes))
         yield Host(directory, device, cgroups)
 
 
+@contextmanager
+def new_cgroup(controller: str) -> Iterator[Path]:
+    """Provide a cgroup below the caller's. At the end its processes are killed."""
+    cgroup = _own_cgroup(controller) / f"test-host-{secrets.token_hex(4)}"
+    cgroup.mkdir()
+    try:
+        yield cgroup
+    finally:
+        _remove_cgroup(cgroup)
+
+
+def command_in(cgroups: Iterable[Path], words: Sequence[str]) -> list[str]:
+    """Return a command that runs `words` in these cgroups, without a further process."""
+    joins = "".join(f"echo 0 >{shlex.quote(str(cgroup / 'cgroup.procs'))}; " for cgroup in cgroups)
+    return ["sh", "-ec", f'{joins}exec "$@"', "host", *words]
+
+
 def _own_cgroup(controller: str) -> Path:
-    root = Path("/sys/fs/cgroup", controller)
+    root = CGROUPS / controller
     for line in Path("/proc/self/cgroup").read_text().splitlines():
         _, name, path = line.split(":", 2)
-        if name == controller:
+        if controller in name.split(","):
             return root / path.lstrip("/")
     return root
 
