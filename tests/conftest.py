@@ -2,6 +2,7 @@
 
 A quick test is one without the marker `slow`, and fails if it is skipped. If CI is set, so does a slow test
 whose reason is not in EXPECTED_SKIPS. On other systems than Linux, a test with the marker `linux` is slow and skipped.
+In a selected environment, every test may be skipped like a slow one.
 """
 
 import gc
@@ -10,12 +11,13 @@ import resource
 import signal
 import sys
 from collections.abc import Generator, Iterator
+from contextlib import nullcontext
 
 import pytest
 from hypothesis import settings
 from hypothesis.internal.conjecture import providers
 
-from tests.support import log_allowances, pinned_budget  # noqa: F401  it sets the memory budget
+from tests.support import environments, log_allowances, pinned_budget  # noqa: F401  it sets the memory budget
 
 EXPECTED_SKIPS = ("TEST_ORIGINAL_DATA is not set", "TEST_ORIGINAL_SERVER is not set", "controller of cgroup v1")
 """The only reasons for a skip that CI allows: no package provides the original's binary and data, or cgroup v1."""
@@ -25,6 +27,7 @@ SLOW_DIRECTORIES = (
     "tests/deploy/",
     "tests/containers/",
     "tests/machines/",
+    "tests/environments/",
     "tests/fuzz/",
     "tests/unit/server/storage/migrate/",
 )
@@ -44,6 +47,20 @@ if sys.platform == "darwin":  # with its default of 256 open files, every server
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "linux: depends on Linux's system calls, files, error texts or page size")
+    try:
+        environments.selected()
+    except ValueError as error:
+        raise pytest.UsageError(str(error)) from None
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _in_selected_environment() -> Iterator[None]:
+    """Run all tests in the environment that TEST_ENVIRONMENT selects, if it is set."""
+    environment = environments.selected()
+    if environment.words and (reason := environment.missing_prerequisite()):
+        pytest.skip(reason)
+    with environment.activated() if environment.words else nullcontext():
+        yield
 
 
 @pytest.hookimpl(wrapper=True)
@@ -82,7 +99,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     report = yield
     if report.skipped and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2]
-        if not item.get_closest_marker("slow"):
+        if not item.get_closest_marker("slow") and not environments.selected().words:
             report.outcome, report.longrepr = "failed", f"Only a test that is marked slow may be skipped. {reason}"
         elif os.environ.get("CI") and not any(text in reason for text in EXPECTED_SKIPS):
             report.outcome, report.longrepr = "failed", f"Unexpected skip in continuous integration. {reason}"

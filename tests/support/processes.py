@@ -7,8 +7,9 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Protocol
+from typing import ClassVar, Final, Protocol
 
+from tests.support.cluster.namespaces import entering
 from tests.support.log_reader import Line, LogReader, WaitError
 from tests.support.warm_python import Host, WarmProcess
 
@@ -33,6 +34,9 @@ class Run:
 
 class LoggedProcess:
     """A program that can run several times, one run after the other. All times are monotonic nanoseconds."""
+
+    server_command: ClassVar[Callable[[], Sequence[str]] | None] = None
+    """Set by an active `Environment`. It returns the command that `fork_server` then runs instead of forking."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -110,6 +114,9 @@ class LoggedProcess:
     ) -> None:
         """Start the streaming server as a `WarmProcess`, in a network namespace unless its name is empty."""
         host = self.fork_host
+        if LoggedProcess.server_command is not None and host is None and module == "server":
+            self.execute([*entering(namespace), *LoggedProcess.server_command(), *words], environment=environment)
+            return
         self._begin(lambda: WarmProcess(module, words, environment=environment, namespace=namespace, host=host))
 
     def _begin(self, start: Callable[[], subprocess.Popen[str] | WarmProcess]) -> None:

@@ -28,7 +28,7 @@ STATIC: Final = (
     Step("types", (*PYTHON, "mypy")),
 )
 
-OWN_STEPS: Final = ("tests/integration", "tests/deploy", "tests/containers", "tests/machines")
+OWN_STEPS: Final = ("tests/integration", "tests/deploy", "tests/containers", "tests/machines", "tests/environments")
 """The directories without quick tests."""
 
 UNDER_COVERAGE: Final = tuple(path for paths in TESTS.values() for path in paths if path.startswith("tests/unit/"))

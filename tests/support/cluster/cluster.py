@@ -7,7 +7,7 @@ import os
 import shutil
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -34,7 +34,7 @@ class Cluster(ClusterBase[Node]):
     """Nodes that each have their own network namespace, nats-server and disk, so that faults can hit them.
 
     With `beside`, this is a second cluster group on the machines of that cluster, which must be started before this one
-    and closed after it.
+    and closed after it. `own_disks` replace the disks that the nodes of these names would get.
     """
 
     def __init__(
@@ -43,8 +43,10 @@ class Cluster(ClusterBase[Node]):
         settings: NodeSettings | None = None,
         *,
         beside: "Cluster | None" = None,
+        own_disks: Mapping[str, Disk] | None = None,
     ) -> None:
         self.settings = settings or NodeSettings(clustered=len(names) > 1)
+        self._own_disks = own_disks or {}
         self.directory = disks.run_directory()
         self.wall_offset_ns = time.time_ns() - time.monotonic_ns()
         self.network: Network | Loopback
@@ -197,6 +199,8 @@ class Cluster(ClusterBase[Node]):
         )
 
     def _make_disk(self, name: str) -> Disk:
+        if name in self._own_disks:
+            return self._own_disks[name]
         directory = self.directory / name
         return PlainDisk(directory) if Capability.IMAGE_DISKS in capabilities.missing() else ImageDisk(directory)
 

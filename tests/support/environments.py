@@ -1,0 +1,136 @@
+"""Runs the servers of a test session where users run them. internals/testing.md describes the words of the setting."""
+
+import functools
+import os
+import random
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+from unittest import mock
+
+from tests.support import hosts, installations
+from tests.support.processes import LoggedProcess
+
+VARIABLE: Final = "TEST_ENVIRONMENT"
+PYTHONS: Final = ("debian-python", "newest-python")
+CONDITIONS: Final = ("overlayfs", "slow-volume", "small-memory", "cpu-limit", "distant", "expiry")
+SERVER: Final = "server="
+"""The prefix of a word that selects another server: a commit, a checkout, or a virtual environment that has one."""
+
+COMMAND: Final = "nats-streaming-server"
+IMAGES: Final = tempfile.gettempdir()
+"""The directory for the images of volumes, which must not move to a volume with the other temporary files."""
+
+VOLUME_BYTES: Final = 4 << 30
+FULL_SHARE: Final = 0.8
+OPERATIONS_PER_S: Final = 100
+"""The speed of a slow volume. Source: AWS gp2 up to 33 GiB, without burst credits."""
+
+LIMITS: Final = {
+    "small-memory": ("memory", "memory.limit_in_bytes", 128 << 20),
+    "cpu-limit": ("cpu", "cpu.cfs_quota_us", 50_000),  # of each period of 100 ms
+}
+"""The controller, file and value of each limit, which applies to one server and its embedded nats-server."""
+
+
+@dataclass(frozen=True, slots=True)
+class Environment:
+    """A combination of words. Raises ValueError if one is unknown, or contradicts another."""
+
+    words: tuple[str, ...]
+
+    def __post_init__(self) -> None:
+        for word in self.words:
+            if word not in (*PYTHONS, *CONDITIONS) and not (word.startswith(SERVER) and word != SERVER):
+                allowed = ", ".join((*PYTHONS, *CONDITIONS, f"{SERVER}COMMIT", f"{SERVER}DIRECTORY"))
+                raise ValueError(f"{VARIABLE}: unknown word {word!r}, allowed: {allowed}")
+        for prefixes in (PYTHONS, SERVER):
+            if len(found := [word for word in self.words if word.startswith(prefixes)]) > 1:
+                raise ValueError(f"{VARIABLE}: {found[0]!r} cannot be combined with {found[1]!r}")
+
+    def __contains__(self, word: str) -> bool:
+        return word in self.words
+
+    def __str__(self) -> str:
+        return ",".join(self.words)
+
+    def missing_prerequisite(self) -> str:
+        """Return why this machine cannot provide the environment, or "" if it can."""
+        if "debian-python" in self and not Path("/etc/debian_version").exists():
+            return "debian-python needs Debian"
+        if "newest-python" in self and not shutil.which(os.environ.get("NEWEST_PYTHON") or "micromamba"):
+            return "newest-python needs micromamba, or an interpreter in NEWEST_PYTHON"
+        return hosts.missing_prerequisite((*hosts.CONTROLLERS, "cpu"))
+
+    @contextmanager
+    def activated(self) -> Iterator[None]:
+        """Install the server, and run it instead of forks of the checkout. Temporary files go to the volume."""
+        with ExitStack() as stack:
+            # The installation is not in memory, so that the kernel can evict its pages as on a user's machine.
+            program = self._install(Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp"))))
+            stack.enter_context(mock.patch.object(tempfile, "tempdir", str(self.mount_volume(stack))))
+            command = functools.partial(self._command, program, stack)
+            stack.enter_context(mock.patch.object(LoggedProcess, "server_command", command))
+            yield
+
+    def _install(self, directory: Path) -> Path:
+        """Return the path of the server's command."""
+        server = next((word.removeprefix(SERVER) for word in self.words if word.startswith(SERVER)), None)
+        if server and Path(server, "bin", COMMAND).exists():
+            return Path(server, "bin", COMMAND).absolute()
+        python = ""
+        if "debian-python" in self:
+            python = "/usr/bin/python3"
+        elif "newest-python" in self:
+            python = installations.newest_python(directory / "python")
+        if server and Path(server).is_dir():
+            return installations.install(directory / "venv", checkout=Path(server).resolve(), python=python) / COMMAND
+        return installations.install(directory / "venv", server, python=python) / COMMAND
+
+    def mount_volume(self, stack: ExitStack) -> Path:
+        """Return the directory of a new volume. It is never tmpfs, whose pages would count against a memory limit."""
+        image = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=IMAGES)), "image")
+        hosts.create_image(image, VOLUME_BYTES)
+        host = stack.enter_context(hosts.running_host(image, memory_bytes=-1))
+        if "slow-volume" in self:
+            usage = shutil.disk_usage(host.directory)
+            with (host.directory / "ballast").open("wb") as ballast:
+                os.posix_fallocate(ballast.fileno(), 0, int(usage.total * FULL_SHARE) - usage.used)
+            stack.enter_context(host.slowed(OPERATIONS_PER_S))
+        if "overlayfs" not in self:
+            return host.directory
+        *layers, merged = (host.directory / name for name in ("lower", "upper", "work", "merged"))
+        for directory in (*layers, merged):
+            directory.mkdir()
+        options = ",".join(f"{layer.name}dir={layer}" for layer in layers)
+        subprocess.run(["mount", "-t", "overlay", "-o", options, "overlay", merged], check=True)
+        stack.callback(subprocess.run, ["umount", merged], check=True)
+        return merged
+
+    def _command(self, program: Path, stack: ExitStack) -> list[str]:
+        """Return a command for one start, with new cgroups as a restarted container has."""
+        cgroups = []
+        for word, (controller, file, value) in LIMITS.items():
+            if word in self:
+                cgroups.append(stack.enter_context(hosts.new_cgroup(controller)))
+                (cgroups[-1] / file).write_text(str(value))
+        unset = ["--unset=PYTHONPATH"]
+        if "small-memory" in self:
+            unset.append("--unset=NATS_STREAMING_MEMORY_LIMIT")  # the server must find the cgroup's limit itself
+        return hosts.command_in(cgroups, ["env", *unset, str(program)])
+
+
+def selected() -> Environment:
+    """Return the environment that the variable selects. It has no words if the variable is not set."""
+    return Environment(tuple(word for part in os.environ.get(VARIABLE, "").split(",") if (word := part.strip())))
+
+
+def draw(seed: int) -> Environment:
+    """Return the combination of a seed."""
+    chance = random.Random(f"environment {seed}")
+    return Environment((chance.choice(PYTHONS), *(word for word in CONDITIONS if chance.random() < 0.6)))
