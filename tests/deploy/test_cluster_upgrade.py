@@ -27,6 +27,7 @@ from tests.support.client_worker import ClientWorker, data_of, publish_all
 from tests.support.cluster.agreement import all_follow, end_alike
 from tests.support.cluster.offline import StoppedNode, compare
 from tests.support.cluster_groups import command, group_of
+from tests.support.effort import examples
 from tests.support.failovers import loaded
 from tests.support.message_requests import OK, ask
 from tests.support.nats_process import NatsProcess
@@ -34,7 +35,7 @@ from tests.support.pages import fetch, wait_page
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import RawNats
-from tests.support.releases import NEWEST, Release, former, levels
+from tests.support.releases import NEWEST, OLDER, Release, former, levels
 from tests.support.server_process import SIGTERM_STATUS
 from tests.support.store_digest import digest
 from tests.support.three_nodes import PATIENT, ClusterNode, ThreeNodes, bad_lines
@@ -51,6 +52,9 @@ ANNOUNCED_LEVELS = {"e85ccaf": 3, "9ceb8ae": 4, "021a09f": 4, "b5e0044": 5, "8c1
 
 REPORTED_VERSIONS = {"021a09f": "0.5.0", "b5e0044": "0.6.0", "8c19e3f": "0.7.0", "fd849eb": "0.8.0", "92c9f53": "0.9.0"}
 """The version of each earlier release whose nodes send reports to each other."""
+
+REPRESENTATIVES = ("5f9db2a", "e85ccaf", "b5e0044", NEWEST)
+"""A release without a feature level, one without reports, one with both, and the last. `tools/soak` runs them all."""
 
 
 def is_ready(node: ClusterNode) -> bool:
@@ -164,6 +168,7 @@ async def bury(nodes: ThreeNodes, *letters: DeadLetter) -> None:
             await grave.publish("dead", b"poison", reply=letter.encode())
 
 
+@pytest.mark.parametrize("former", [*OLDER, NEWEST] if examples(1) > 1 else REPRESENTATIVES, indirect=True)
 def test_followers_of_an_older_release_apply_admin_changes_from_an_upgraded_leader(
     former: Release, tmp_path: Path
 ) -> None:

@@ -25,9 +25,9 @@ class Release:
     host: Host | None = None
 
 
-@pytest.fixture(scope="module", params=[*OLDER, NEWEST])
+@pytest.fixture(scope="module")
 def former(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
-    """Provide an earlier release from the Git history of this checkout."""
+    """Provide an earlier release from the Git history of this checkout. The test's parameter is its commit."""
     commit = request.param
     command = ["git", "archive", commit, "server", "raft", "st*"]  # store, and stan_common if the release has it
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)

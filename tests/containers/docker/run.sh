@@ -43,6 +43,6 @@ rm /run/check/base.tar.gz
 step "tests"
 export BASE_IMAGE CONTAINER_ENGINE=docker STREAMING_IMAGE=localhost/nats-streaming-server:check
 docker build --quiet --tag "$STREAMING_IMAGE" .
-# The test of Prometheus does not depend on the engine, and podman runs it.
+# podman runs the tests of Prometheus and of node faults. `tools/soak --only docker` runs the latter here too.
 .venv/bin/python -m pytest -q -p no:cacheprovider -o faulthandler_timeout=0 --durations=0 --durations-min=1 \
-    tests/containers/docker tests/containers/test_cluster.py -k "not prometheus" "$@"
+    tests/containers/docker tests/containers/test_cluster.py -k "not prometheus and not node_faults" "$@"
