@@ -5,6 +5,7 @@ import itertools
 import math
 import os
 import secrets
+import shlex
 import subprocess
 import sys
 import time
@@ -29,6 +30,7 @@ CAMPAIGNS: Final = {
     "copies": "python -m tests.support.campaigns.copies",
     "damage": "python -m tests.support.campaigns.damage",
     "endurance": "python -m tests.support.campaigns.endurance",
+    "environment": "python -m tests.support.campaigns.environment",
     "jetstream": "python -m tests.support.campaigns.jetstream",
     "kills": "python -m tests.support.campaigns.kills",
     "nfs": "python -m tests.support.campaigns.nfs",
@@ -59,10 +61,14 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "damage": lambda n: f"{CAMPAIGNS['damage']} --kind {('one', 'all', 'one', 'power', 'removal')[n % 5]} --seed {n}",
     "copies": lambda n: f"{CAMPAIGNS['copies']} --rounds 5 --seed {n}",
     "nfs": lambda n: f"{CAMPAIGNS['nfs']} --rounds 1 --seed {n}",
+    "environment": lambda n: f"{CAMPAIGNS['environment']} --seed {n}",
     "campaign": lambda n: (
         f"{CAMPAIGNS['campaign']} --rounds 1 --classes F{(*range(1, 17), 18)[n % 17]} --seed {n}"
         + " --groups" * (n // 17 % 2)
     ),
+    "releases": lambda _: "python -m pytest -q tests/deploy/test_cluster_upgrade.py -k apply_admin_changes",
+    "docker": lambda _: "tools/checks/docker -k node_faults",
+    "podman": lambda _: "tools/checks/containers -k rolling_upgrade_of_the_manual",
     "arm64": lambda _: "tools/checks/arm64",
     "cold": lambda _: CAMPAIGNS["cold"],
     "rejoin": lambda _: CAMPAIGNS["rejoin"],
@@ -70,7 +76,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
 }
 """The command for a round's seed. The first nine kinds need nothing but Python."""
 
-ON_REQUEST: Final = ("arm64", "cold", "rejoin", "upgrade")
+ON_REQUEST: Final = ("releases", "docker", "podman", "arm64", "cold", "rejoin", "upgrade")
 """The kinds that run only if --only names them. They use no seed, so they have a single round."""
 
 ENDURANCE: Final = "endurance"
@@ -81,14 +87,18 @@ def split(command: str) -> list[str]:
     return [sys.executable if word == "python" else word for word in command.split()]
 
 
-def rounds(kinds: Sequence[str], first_seed: int, end_s: float) -> Iterator[Step]:
-    """Yield one round of each kind with the first seed, and then rounds with the following seeds until `end_s`."""
+def rounds(kinds: Sequence[str], first_seed: int, end_s: float, more: Sequence[str]) -> Iterator[Step]:
+    """Yield one round of each kind with the first seed, and then rounds with the following seeds until `end_s`.
+
+    `more` is appended to every command.
+    """
     for seed in itertools.count(first_seed):
         for kind in kinds:
             if seed > first_seed and time.monotonic() >= end_s:
                 return
-            words = split(KINDS[kind](seed))
-            yield Step(f"{kind} {seed}", words, ENVIRONMENT, is_verbose=kind in ("mutation", *ON_REQUEST))
+            words = [*split(KINDS[kind](seed)), *more]
+            slots = CORES if kind == "environment" else 1  # it has its own CPU limits, and tests with short timeouts
+            yield Step(f"{kind} {seed}", words, ENVIRONMENT, slots, is_verbose=kind in ("mutation", *ON_REQUEST))
         if not (kinds := [kind for kind in kinds if kind not in ON_REQUEST]):
             return
 
@@ -105,7 +115,9 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=10.0, help="start no round after this time (default: 10)")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**8), help="the first seed (default: random)")
     parser.add_argument("--only", metavar="KINDS", help=f"some of: {', '.join(KINDS)}; or {ENDURANCE} alone")
-    parser.add_argument("--commit", help=f"with --only {ENDURANCE}: run this commit alone, instead of the checkout")
+    parser.add_argument(
+        "--commit", help=f"with --only {ENDURANCE} or --only environment: run this commit instead of the checkout"
+    )
     options = parser.parse_args()
     default = [kind for kind in KINDS if kind not in ON_REQUEST]
     kinds = list(default if options.only is None else dict.fromkeys(options.only.split(",")))
@@ -119,8 +131,9 @@ def main() -> int:
         os.execve(sys.executable, [*split(CAMPAIGNS[ENDURANCE]), *words], os.environ | ENVIRONMENT)
     if ENDURANCE in kinds:
         parser.error(f"--only: the kind {ENDURANCE!r} must be the only one, got {options.only}")
-    if options.commit is not None:
-        parser.error(f"--commit {options.commit}: this option requires --only {ENDURANCE}")
+    if options.commit is not None and kinds != ["environment"]:
+        parser.error(f"--commit {options.commit}: this option requires --only {ENDURANCE} or --only environment")
+    more = [] if options.commit is None else [f"--commit={options.commit}"]
     if "original" in kinds and not os.environ.get(ORIGINAL_VARIABLE):
         if options.only is not None:
             parser.error(f"--only: the kind 'original' needs the original's binary in {ORIGINAL_VARIABLE}")
@@ -128,11 +141,11 @@ def main() -> int:
         kinds.remove("original")
     if "mutation" in kinds and subprocess.call(["tools/setup", "mutation"]):
         return 1
-    steps = rounds(kinds, options.seed, time.monotonic() + options.minutes * 60)
+    steps = rounds(kinds, options.seed, time.monotonic() + options.minutes * 60, more)
     verdicts = run_steps(steps, CORES)
     failed = [name.split() for name, verdict in verdicts.items() if verdict != "passed"]
     for kind, seed in failed:
-        print(f"To repeat a failed round: tools/soak --minutes 0 --only {kind} --seed {seed}")
+        print(f"To repeat a failed round: tools/soak --minutes 0 --only {kind} --seed {seed}", *map(shlex.quote, more))
     print(f"{len(verdicts) - len(failed)} passed, {len(failed)} failed")
     return int(bool(failed))
 

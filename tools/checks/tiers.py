@@ -59,6 +59,15 @@ PYTHON_LOOP: Final = (
 SIMULATION: Final = tuple(f"tests/simulation/test_{name}.py" for name in ("seeds", "scenarios", "settings"))
 """The longest tests that run entirely in virtual time."""
 
+UNFAVOURABLE: Final = "debian-python,overlayfs,slow-volume,small-memory,cpu-limit,distant,expiry"
+"""The environment of the step `environment`, unless TEST_ENVIRONMENT selects another."""
+
+IN_ENVIRONMENT: Final = (
+    *(f"tests/conformance/test_{name}.py" for name in ("publish", "acks", "delivery", "order", "durables", "restart")),
+    "tests/environments",
+)
+"""The tests of that step. All conformance tests would add five minutes, so only `tools/soak` runs them there."""
+
 
 def ignoring(*paths: str) -> list[str]:
     return [f"--ignore={path}" for path in paths]
@@ -95,6 +104,8 @@ def remaining_steps() -> list[Step]:
     posix_only = "server/(admin/screen|nats/embedded/launcher).py"
     slow = ("-m", "slow", "-n", str(workers), "--dist", "loadfile", "--no-loadscope-reorder")
     patient = ("--timeout=1800", "-o", "faulthandler_timeout=0")
+    campaign = ("-m", "campaign or not slow", "-o", "faulthandler_timeout=0")
+    environment = {"TEST_ENVIRONMENT": os.environ.get("TEST_ENVIRONMENT") or UNFAVOURABLE}
     in_quick_tier = [path for paths in QUICK_GROUPS.values() for path in paths]
     return [
         Step("tests", (*PYTEST, *slow, *ignoring(*OWN_STEPS[1:], *SIMULATION)), slots=workers),
@@ -116,6 +127,7 @@ def remaining_steps() -> list[Step]:
         Step("deploy", nox_session("deploy"), slots=2, is_optional=True),
         Step("docker", ("tools/checks/docker",), slots=4, is_optional=True),
         Step("versions", nox_session("versions"), slots=2, is_optional=True),
+        Step("environment", (*PYTEST, *campaign, *IN_ENVIRONMENT), environment, slots=4),
     ]
 
 
