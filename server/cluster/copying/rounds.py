@@ -139,8 +139,9 @@ class Rounds:
         while channels:
             some = dict(enumerate(channels[: self._caller.wants_max]))
             wants = [Want(own.channel_id, range(own.last_seq, own.last_seq + 1)) for own in some.values()]
-            ours = await self._in_thread(partial(_digests, self._target.store.supply(), wants))
-            async for parts in self._caller.parts(wants):
+            reading = self._thread.submit(partial(_digests, self._target.store.supply(), wants))
+            async for parts in self._caller.parts(wants):  # both nodes read at the same time
+                ours = await asyncio.wrap_future(reading)
                 for number, part in parts:
                     own = some.pop(number)
                     if copying.compare(self._state, own, ours[number], _digested(part)):
