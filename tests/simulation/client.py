@@ -352,7 +352,7 @@ class Subscription:
 
     def _sent(self, payload: bytes) -> None:
         world, message = self._client.world, pb.MsgProto.FromString(payload)
-        first = world.retention.first[message.subject]
+        first = world.retention.first_unexpired(message.subject)
         key = self._inbox, message.sequence
         sent = Sent(self._time.now_ns, *key, message.redelivered, first, is_trial=key in world.trials)
         world.trials.discard(key)

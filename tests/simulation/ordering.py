@@ -32,7 +32,7 @@ class Sent(NamedTuple):
     sequence: int
     redelivered: bool
     first_kept: int
-    """The first sequence that the channel held at that time."""
+    """The first unexpired sequence that the channel held at that time."""
     is_trial: bool
     """Whether the server sent the message as a suspect, which goes before all others (B455)."""
 

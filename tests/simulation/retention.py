@@ -138,6 +138,13 @@ class Retention:
         if not profile.remove_acked or at_ns < self._timestamps[name, seq] + profile.min_age_s * 10**9:
             raise ViolationError("B472" if profile.remove_acked else "B475", f"{text}, but should stay as history")
 
+    def first_unexpired(self, name: str) -> int:
+        """Return the first sequence that a subscriber must get. Expired messages are skipped before their removal."""
+        seq, now_ns, max_age_ns = self.first[name], self._world.time.now_ns, self._profile.max_age_s * 10**9
+        while name == "limited" and 0 < max_age_ns <= now_ns - self._timestamps.get((name, seq), now_ns):
+            seq += 1
+        return seq
+
     def first_offered(self, recording: Recording, seq: int) -> int:
         """Skip the jobs from `seq` on that only a position kept when the subscriber began (B477)."""
         world, name = self._world, recording.channel
