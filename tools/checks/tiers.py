@@ -104,7 +104,7 @@ def remaining_steps() -> list[Step]:
     posix_only = "server/(admin/screen|nats/embedded/launcher).py"
     slow = ("-m", "slow", "-n", str(workers), "--dist", "loadfile", "--no-loadscope-reorder")
     patient = ("--timeout=1800", "-o", "faulthandler_timeout=0")
-    campaign = ("-m", "campaign or not slow", "-o", "faulthandler_timeout=0")
+    campaign = ("-m", "campaign or not slow", "--maxfail=5", "-o", "faulthandler_timeout=0")
     environment = {"TEST_ENVIRONMENT": os.environ.get("TEST_ENVIRONMENT") or UNFAVOURABLE}
     in_quick_tier = [path for paths in QUICK_GROUPS.values() for path in paths]
     return [
@@ -126,8 +126,8 @@ def remaining_steps() -> list[Step]:
         Step("machines", (*PYTEST, "-n", "2", "-o", "faulthandler_timeout=0", "tests/machines"), slots=4),
         Step("deploy", nox_session("deploy"), slots=2, is_optional=True),
         Step("docker", ("tools/checks/docker",), slots=4, is_optional=True),
+        Step("environment", (*PYTEST, *campaign, *IN_ENVIRONMENT), environment, slots=2),
         Step("versions", nox_session("versions"), slots=2, is_optional=True),
-        Step("environment", (*PYTEST, *campaign, *IN_ENVIRONMENT), environment, slots=4),
     ]
 
 
