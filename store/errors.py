@@ -13,7 +13,8 @@
     ├── EncryptedSourceError          operator: messages to import are encrypted, and no key matches
     ├── CorruptionError               operator: stored data is damaged
     │   ├── DamagedBlockError         skip or repair: the other blocks can still be read
-    │   └── UnreadableError           retry: the database is not responding
+    │   └── UnreadableError           retry: a query has failed
+    │       └── UnreachableError      retry: the database is not responding
     ├── GapError                      skip: rows were deleted from a standalone server's database
     ├── NotLoadedError                retry: the messages are still being read from the disk or the database
     ├── SourceError                   operator: the SQL data source name is invalid
@@ -152,6 +153,10 @@ class UnreadableError(CorruptionError):
 
     def __str__(self) -> str:
         return f"{self.where} cannot be read: {self.reason}"
+
+
+class UnreachableError(UnreadableError):
+    """The data at `where` is unreadable because the database does not respond, and so is all other data."""
 
 
 class GapError(StoreError):

@@ -17,7 +17,7 @@ from store.constants import BLOCK_MAX_BYTES
 from store.entries import block
 from store.entries.message import is_lost, timestamp_ns
 from store.entries.message import seq as seq_of
-from store.errors import CorruptionError, DatabaseError, GapError, UnreadableError
+from store.errors import CorruptionError, DatabaseError, DatabaseLostError, GapError, UnreachableError, UnreadableError
 from store.machine.reading import search
 from store.machine.state import Channel, State
 from store.sql.database import Connection, Database
@@ -131,10 +131,12 @@ class TableReader:
         """Open a transaction whose queries all see the same rows, even if the writer deletes some meanwhile."""
         where = f"channel {channel_id}, sequence {seq}"
         if reason := self._keeper.last_error:
-            raise UnreadableError(where, reason)
+            raise UnreachableError(where, reason)
         try:
             with self._database.transaction(is_snapshot=True) as connection:
                 yield connection
+        except DatabaseLostError as error:
+            raise UnreachableError(where, str(error)) from error
         except DatabaseError as error:
             raise UnreadableError(where, str(error)) from error
 

@@ -29,7 +29,7 @@ from server.protocol.message_requests import MessageRequest
 from stan_common.memory_budget import scaled
 from store.constants import SEND_AHEAD_MAX
 from store.entries.message import redelivered
-from store.errors import CorruptionError, NotLoadedError
+from store.errors import CorruptionError, NotLoadedError, UnreachableError
 from store.machine.reading import ReadCursor
 from store.machine.state import Channel, Group, Subscription
 
@@ -401,7 +401,8 @@ class Dispatcher(ABC):
         """Read as many of the ascending `pending` sequences from the store as one step allows, possibly none.
 
         Return the number of sequences processed, the sequences found, and their messages. Messages that a limit removed
-        (B267) or that are too large (B97) are dropped. Unreadable messages wait for their next deadline (B273).
+        (B267) or that are too large (B97) are dropped. Unreadable messages wait for their next deadline (B273),
+        except that a database outage does not let new messages overtake those that must precede them.
         """
         seqs: list[int] = []
         found: list[bytes] = []
@@ -417,6 +418,9 @@ class Dispatcher(ABC):
             except CorruptionError as error:
                 if is_readable:
                     self._log_unreadable(pending[done], error)
+                if isinstance(error, UnreachableError) and self.redelivery.blocks_new:
+                    self._scheduler.wake_later(READ_RETRY_NS / 1e9, self)
+                    break
                 is_readable = False
                 done += 1
                 continue

@@ -63,6 +63,10 @@ class Redelivery:
         self._tasks: deque[Iterator[None]] | None = None
         """The unfinished tasks that set deadlines, oldest first. Redelivery waits until they are complete."""
 
+    @property
+    def blocks_new(self) -> bool:
+        return self.in_first_pass or (self.retries is not None and self.retries.trials.blocks_new)
+
     def start(self, start: Start, pages: Iterable[Page], ack_waits_ns: dict[int, int]) -> None:
         """Schedule the messages that are already pending, given the ack wait of each slot."""
         dispatcher, window = self._dispatcher, self._dispatcher.window

@@ -7,7 +7,7 @@ neither PubAcks nor the subscribers that keep up.
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, Generic, Protocol, TypeVar
 
@@ -32,6 +32,17 @@ class Schedulable(Protocol):
 
     def serve(self) -> None:
         """Redeliver the messages whose ack wait has expired, then send new messages to the subscriber."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Pause:
+    """The wait before a failed read is repeated, in the form of a `Load`."""
+
+    shell: Shell
+    delay_s: float
+
+    def when_done(self, callback: Callable[[], object]) -> None:
+        self.shell.call_later(self.delay_s, callback)
 
 
 S = TypeVar("S", bound=Schedulable)
@@ -107,6 +118,11 @@ class Scheduler(Generic[S]):
         if load not in loads:
             loads.add(load)
             after_load(self.shell, load, wake)
+
+    def wake_later(self, delay_s: float, dispatcher: S) -> None:
+        """Suspend the dispatcher for `delay_s`, unless it already waits for the store."""
+        if dispatcher.key not in self._loading:
+            self.wake_after(_Pause(self.shell, delay_s), dispatcher)
 
     def forget(self, dispatcher: S) -> None:
         for waiting in (self._acked, self._background, self._loading):

@@ -1,9 +1,12 @@
 """O970: subscribers whose messages are not in memory share the budget for reads, and get their messages in order."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from server.config.model import StoreLimits
-from store.errors import NotLoadedError
+from store.errors import NotLoadedError, UnreachableError
+from store.lmdb.backend import LmdbBackend
 from store.persistence.loads import Use
 from tests.support.cold_reads import ColdReads
 from tests.support.data_requests import answers, send
@@ -213,3 +216,31 @@ def test_request_that_needs_two_loads_keeps_the_first_while_it_waits_for_the_sec
         for _ in range(5):
             disk.run()
         assert [answer["result"]["first"] for answer in answers(leader)] == [4]
+
+
+@pytest.mark.parametrize("group", ["", "workers"])
+@pytest.mark.parametrize("runs", [1, 2], ids=["interrupted", "suspects"])
+def test_resumed_durable_keeps_its_order_through_a_database_outage(monkeypatch, runs, group):
+    """B273, B284: the new messages are in memory, and the pending ones cannot be read for a while."""
+    with leading(limits=StoreLimits(max_deliveries=5)) as leader:
+        me, options = leader.client(), {"durable": "d", "group": group, "ack_wait_s": 100}
+        me.publish("jobs", 3, JOB)
+        for _ in range(runs):
+            ended = me.subscribe("jobs", "old", **options)
+            leader.loop.move(1)
+            me.end("subclose", "jobs", ended.ack_inbox)
+        disk, found = Disk(leader, monkeypatch, 0), []
+        leader.store._tail.max_bytes = 10**6
+        me.publish("jobs")
+        with monkeypatch.context() as outage:
+            read = Mock(side_effect=UnreachableError("channel 1", "connection refused"))
+            outage.setattr(LmdbBackend, "blocks_from", read)
+            subscription = me.subscribe("jobs", "in", **options)
+            for _ in range(50):
+                disk.run(0.1)
+            assert 2 <= read.call_count <= 6
+        for _ in range(50):
+            disk.run(0.1)
+            found += (new := numbers(leader, "in"))
+            me.ack(subscription, *new)
+        assert found == [1, 2, 3, 4]
