@@ -36,7 +36,7 @@ def audit(directory: Path, part: str, exceptions: str) -> subprocess.CompletedPr
     (directory / "dist").mkdir()
     for target in ("default", "drop-in", "minimal"):
         (directory / f"dist/{target}.spdx.json").touch()
-    command = [sys.executable, "-m", "nox", "--no-install", "-s", f"audit-{part}"]
+    command = [sys.executable, "-m", "nox", "-R", "-s", f"audit-{part}"]
     return subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
 
 
