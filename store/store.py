@@ -18,30 +18,26 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from store.constants import (
-    PENDING_MAX_BYTES,
-    TAIL_MAX_BYTES,
     TAIL_START_BYTES,
     WAIT_MAX_S,
     WRITE_DELAY_S,
     WRITE_DUE_BLOCKS,
     WRITE_DUE_BYTES,
 )
-from store.encryption.operator_key import OperatorKey
 from store.entries.entry import EncodedEntry, Entry, decode, decode_own
 from store.entries.operations import Operation
 from store.errors import InvariantError, NotLoadedError, StoreError
-from store.files.directory import DataDirectory, private_directory
+from store.files.directory import DataDirectory
 from store.files.fence import NO_FENCE, Fence
 from store.lmdb.backend import BAD_PAGE_ERRORS, LmdbBackend
 from store.lmdb.compaction import STEP_BYTES
 from store.lmdb.completion import PreparedRecords, open_beside
-from store.lmdb.environment import Environment, StoreIdentity, open_environment
+from store.lmdb.environment import Environment
 from store.lmdb.scrub import ScrubPosition, Step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME
 from store.lmdb.supply import Supply
@@ -56,9 +52,6 @@ from store.persistence.loader import SlowReader
 from store.persistence.reads import Reads
 from store.persistence.writer import Writer
 from store.sizes import Sizes
-
-if TYPE_CHECKING:
-    from store.lmdb.archiver import Archiver
 
 logger = logging.getLogger(__name__)
 
@@ -531,63 +524,3 @@ class Store(Sizes):
         if self._is_closed or self._broken is not None:
             condition = "closed" if self._is_closed else f"broken: {self._broken!r}"
             raise StoreError(f"the store is {condition}") from self._broken
-
-
-def open_store(  # noqa: PLR0913 - independent keyword arguments
-    directory: DataDirectory | None,
-    identity: StoreIdentity,
-    callbacks: Callbacks,
-    *,
-    tail_max_bytes: int = TAIL_MAX_BYTES,
-    pending_max_bytes: int = PENDING_MAX_BYTES,
-    operator_key: OperatorKey | None = None,
-    database: Backend | None = None,
-    is_commit_point: bool = False,
-    archiver: "Archiver | None" = None,
-) -> Store:
-    """Open or create the store.
-
-    The backend is `database` if given (SQL), otherwise LMDB in `directory` (FILE), or LMDB in an unlinked temporary
-    file if `directory` is None (MEMORY).
-
-    - `is_commit_point` means that there is no journal, so an entry is not durable until the store has written it.
-    - `operator_key` is the key for encryption at rest, or None if there is no key.
-    - `archiver` archives the messages that limits remove from a FILE store.
-
-    The store closes `database`, even if this function raises. The store unlocks `directory` when it is closed, but if
-    this function raises, the caller must unlock it.
-
-    Raises IdentityError, FormatVersionError, CorruptionError, EncryptionKeyError or StoreError.
-    """
-    with ExitStack() as on_failure:
-        if database is not None:
-            on_failure.callback(database.close)
-            backend = database
-        else:
-            path = None if directory is None else directory.store_path
-            if directory is None:
-                with private_directory() as private:
-                    environment = open_environment(
-                        private, identity, is_synced=False, operator_key=operator_key, is_random=True
-                    )
-            else:
-                environment = open_environment(
-                    directory.store_path,
-                    identity,
-                    is_synced=True,
-                    operator_key=operator_key,
-                    fence=directory.fence,
-                    is_random=True,
-                )
-            on_failure.callback(environment.close)
-            backend = LmdbBackend(environment, path, archiver)
-        store = Store(
-            backend,
-            directory,
-            callbacks,
-            tail_max_bytes=tail_max_bytes,
-            pending_max_bytes=pending_max_bytes,
-            is_commit_point=is_commit_point,
-        )
-        on_failure.pop_all()
-    return store

@@ -25,6 +25,7 @@ from server.storage.location import (
 from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError, IdentityError
 from store.lmdb.environment import StoreIdentity
+from store.opening import open_store
 from store.sql.backend import SqlBackend
 from store.sql.database import Database
 from store.sql.keys import wrapped_keys
@@ -32,7 +33,7 @@ from store.sql.lock_keeper import LockKeeper
 from store.sql.lock_row import BLOCKED_SESSIONS
 from store.sql.opening import StoredInfo, find
 from store.sql.outage import repeat_if_lost
-from store.store import Callbacks, Store, open_store
+from store.store import Callbacks, Store
 
 logger = logging.getLogger(__name__)
 

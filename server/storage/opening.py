@@ -55,7 +55,8 @@ from store.files.system import sync_directory
 from store.files.volume import read_volume
 from store.lmdb import layout
 from store.lmdb.environment import StoreIdentity, read_meta, read_store_identity
-from store.store import Callbacks, Store, open_store
+from store.opening import open_store
+from store.store import Callbacks, Store
 
 if TYPE_CHECKING:
     from server.storage.archiving import Archiving

@@ -17,7 +17,8 @@ from store.entries.entry import EncodedEntry
 from store.files.directory import DataDirectory
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import Result, Subscription
-from store.store import Callbacks, open_store
+from store.opening import open_store
+from store.store import Callbacks
 from tests.fuzz.verdict import is_reserved
 from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, LogEntry
 from tests.support.moved_loop import NS

@@ -21,7 +21,8 @@ from store.entries.operations import Append, CreateChannel, DeleteChannel, Expir
 from store.files.directory import DataDirectory
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import Result, Subscription
-from store.store import Callbacks, Store, open_store
+from store.opening import open_store
+from store.store import Callbacks, Store
 from tests.model.rules import Condition
 from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, LogEntry, parse_frames
 from tests.support.store_digest import digest

@@ -33,7 +33,8 @@ from store.errors import CorruptionError
 from store.files.directory import DataDirectory
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import Channel, Refusal, Subscription
-from store.store import Callbacks, Store, open_store
+from store.opening import open_store
+from store.store import Callbacks, Store
 from tests.support.exact_delivery import exact_statistics
 from tests.support.moved_loop import NS, MovedLoop
 from tests.support.nats_wire import Frame, encode_message, parse_frames, wildcard

@@ -47,7 +47,8 @@ from store.lmdb.salvage import read_chunks
 from store.lmdb.store_repair import repair_store
 from store.machine import copying
 from store.machine.tail import Block
-from store.store import Callbacks, Store, open_store
+from store.opening import open_store
+from store.store import Callbacks, Store
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -24,7 +24,8 @@ from store.encryption.keyring import stored_keyring
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import STORE_DIRECTORY, DataDirectory
 from store.lmdb.environment import read_store_identity
-from store.store import Callbacks, Store, open_store
+from store.opening import open_store
+from store.store import Callbacks, Store
 from tests.support.cluster.leadership import CLUSTER
 from tests.support.history import Violation
 from tests.support.store_digest import digest

@@ -13,7 +13,8 @@ from store.files.directory import DataDirectory
 from store.lmdb.environment import StoreIdentity
 from store.machine.apply import apply_entry
 from store.machine.state import Result, State
-from store.store import Callbacks, Store, open_store
+from store.opening import open_store
+from store.store import Callbacks, Store
 
 if TYPE_CHECKING:
     from tests.unit.store.places import Tables

@@ -15,8 +15,9 @@ from store.entries.operations import CloseClient, DeleteChannel
 from store.errors import IdentityError, InvariantError, StoreError, WriteError
 from store.lmdb.environment import StoreIdentity
 from store.lmdb.snapshot import CLOSER_THREAD_NAME
+from store.opening import open_store
 from store.sql import sizes
-from store.store import Callbacks, open_store
+from store.store import Callbacks
 from tests.support.databases import DRIVERS
 from tests.support.store_digest import digest
 from tests.unit.store.builders import (

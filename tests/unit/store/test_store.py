@@ -33,7 +33,8 @@ from store.lmdb import environment, layout
 from store.lmdb.batch import PART
 from store.lmdb.environment import StoreIdentity
 from store.machine.tail import Block
-from store.store import Callbacks, open_store
+from store.opening import open_store
+from store.store import Callbacks
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
 from tests.support.cluster.disks import ImageDisk, run_directory

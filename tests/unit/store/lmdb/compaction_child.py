@@ -10,7 +10,8 @@ from pathlib import Path
 
 from store.files.directory import DataDirectory
 from store.lmdb.environment import StoreIdentity
-from store.store import Callbacks, open_store
+from store.opening import open_store
+from store.store import Callbacks
 from tests.unit.store.builders import IDENTITY, Host
 from tests.unit.store.crash_child import FATAL_STATUS, log
 

@@ -12,7 +12,8 @@ from store.encryption.operator_key import OperatorKey
 from store.files.directory import DataDirectory
 from store.lmdb.environment import StoreIdentity
 from store.lmdb.scrub import ACCOUNTING, ScrubPosition
-from store.store import Callbacks, open_store
+from store.opening import open_store
+from store.store import Callbacks
 from tests.unit.store.builders import DEADLINE_S, log_entry
 
 
