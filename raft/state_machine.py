@@ -79,6 +79,12 @@ class PreparedSnapshot(Protocol):
 class SnapshotStore(Protocol):
     """Creates snapshots of the store, and installs snapshots that another node created."""
 
+    def write_soon(self) -> None:
+        """Request that the applied entries be made durable. Call this on the event loop's thread."""
+
+    def when_durable(self, callback: Callable[[], None]) -> None:
+        """Act as `write_soon` does, and call `callback` on the event loop once those entries are durable."""
+
     def copy_bytes(self) -> int:
         """Return the estimated size of a snapshot. Call this on the event loop's thread."""
 

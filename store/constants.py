@@ -73,6 +73,9 @@ A transaction rewrites the record and often the last block of each channel that 
 on the number of channels than on the number of messages. The journal holds the entries in the meantime.
 """
 
+POSTPONED_MAX_S: Final = 10.0
+"""The longest further pause of a file store whose transactions cost many disk operations."""
+
 WRITE_DUE_BYTES: Final = scaled(8 * 1024 * 1024)
 """The size of unwritten messages at which the store writes without delay, to bound memory use and crash recovery."""
 

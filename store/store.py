@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from time import monotonic
 
 from store.constants import (
     TAIL_START_BYTES,
@@ -49,6 +50,7 @@ from store.machine.state import Channel, Result, State, free_gradually
 from store.machine.tail import Block
 from store.persistence.backend import Backend, Prepared
 from store.persistence.loader import SlowReader
+from store.persistence.pacing import FREED_MIN_BYTES, WriteBudget
 from store.persistence.reads import Reads
 from store.persistence.writer import Writer
 from store.sizes import Sizes
@@ -98,6 +100,10 @@ class Store(Sizes):
         self._tail_max_bytes = tail_max_bytes
         self._pending_max_bytes = pending_max_bytes
         self._due_bytes = min(WRITE_DUE_BYTES, pending_max_bytes // 2)
+        self._budget = WriteBudget()
+        self._is_space_tight = False
+        self._waiters: deque[tuple[int, Callable[[], None]]] = deque()
+        """The callbacks of `when_durable`, each after the index that it waits for."""
         self._directory = directory
         self._callbacks = callbacks
         self._is_failure_reported = False
@@ -214,6 +220,13 @@ class Store(Sizes):
             or changes.deleted
         ):
             self._writer.hurry()
+        elif self._writer.postponed_s:
+            budget = self._budget
+            budget.entries_left -= 1
+            budget.bytes_left -= len(entry.data)
+            is_shrinking = changes.removed_bytes >= changes.block_bytes + FREED_MIN_BYTES
+            if budget.entries_left < 0 or budget.bytes_left < 0 or is_shrinking:
+                self._writer.end_postponement()
         return results
 
     def _hide(self, results: Sequence[Result]) -> None:
@@ -403,6 +416,24 @@ class Store(Sizes):
         """
         self._writer.hurry()
 
+    def end_postponement(self) -> None:
+        """Request that the next transaction wait only for the usual delay. Frequent calls cost little."""
+        self._writer.end_postponement()
+
+    def set_space_tight(self, *, is_tight: bool) -> None:
+        """While disk space is tight, save space instead of disk operations. Small transactions free pages sooner."""
+        self._is_space_tight = is_tight
+        if is_tight:
+            self._writer.end_postponement()
+
+    def when_durable(self, callback: Callable[[], None]) -> None:
+        """Write the applied entries soon, and then call `callback`, unless the store fails or is closed first."""
+        if self._durable_index >= self._index:
+            callback()
+        else:
+            self._waiters.append((self._index, callback))
+            self.write_soon()
+
     @property
     def is_written(self) -> bool:
         """Whether all applied entries and all copied messages are durable."""
@@ -459,7 +490,8 @@ class Store(Sizes):
             transaction = self._backend.collect(self.state, self._index, self._term)
             self._written_index = self._index
             self._writing_bytes = transaction.block_bytes
-            self._writer.submit(transaction)
+            postponed_s = self._budget.spend(transaction.operations, monotonic())
+            self._writer.submit(transaction, 0.0 if self._is_space_tight else postponed_s)
 
     def _collect_part(self) -> bool:
         """If many state changes are unwritten, encode some of them for the next transaction and return True.
@@ -492,6 +524,8 @@ class Store(Sizes):
         if self._reported_index < self._durable_index:
             self._reported_index = self._durable_index
             self._callbacks.on_durable(self._durable_index)
+        while self._waiters and self._waiters[0][0] <= self._durable_index:
+            self._waiters.popleft()[1]()
         if self.state.is_incomplete:
             self.on_written()
         if self._writer.failure is not None and not (self._is_failure_reported or self.needs_replacement):

@@ -27,9 +27,11 @@ class Snapshots:
         self._directory = data_directory
         self.files = SnapshotFiles(data_directory / SNAPSHOT_DIRECTORY)
         self._loop = loop
+        self._is_closed = False
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="snapshot")
 
     def open_sink(self, size: int) -> FileSink:
+        self._store.write_soon()  # only a written store can mend the snapshot
         return self.files.open_sink(size)
 
     def prepare(self, directory: Path, key: bytes, done: Callable[[PreparedSnapshot | BaseException], None]) -> None:
@@ -41,6 +43,7 @@ class Snapshots:
 
     def close(self) -> None:
         """Wait for snapshot work in progress, which still uses the store."""
+        self._is_closed = True
         self._thread.shutdown()
 
     def is_small(self) -> bool:
@@ -55,6 +58,11 @@ class Snapshots:
 
     def create(self, done: Callable[[OpenSnapshot | BaseException], None]) -> None:
         self.request_scrub()
+        self._store.when_durable(lambda: self._create(done))  # a member that has lost its store needs recent entries
+
+    def _create(self, done: Callable[[OpenSnapshot | BaseException], None]) -> None:
+        if self._is_closed:
+            return
         size = self._store.copy_bytes()
 
         def copy(directory: Path) -> tuple[int, int]:

@@ -159,6 +159,7 @@ class SpaceGuard:
             is_paused = can_commit_without_full_members(configuration, levels)
         self._log_changes(blocking, is_paused=is_paused, is_accepting=is_leader and not own.refusal)
         self._blocking, self._is_paused = blocking, is_paused
+        self._data.store.set_space_tight(is_tight=own.is_tight)
         raft.set_space(own.level, own.headroom_mib, claim_space=self._claim_space)
         refusal = responses.LOW_DISK_SPACE if blocking else own.refusal
         self._router.refuse_publishes(refusal, self._shortage(is_leader=is_leader))

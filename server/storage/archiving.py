@@ -67,7 +67,8 @@ class Archiving:
             check_s = loop.time() + CHECK_S
             while loop.time() < check_s:
                 await asyncio.sleep(SPLITTING_CHECK_S if self.archiver.is_splitting else CHECK_S / 4)
-                store.resume_work()
+                if self.archiver.is_behind or store.state.changes.trimmed:  # any removal can complete a slice
+                    store.resume_work()
             try:
                 if storage_space.refusal or (loop.time() >= drain_s and storage_space.is_nearly_full()):
                     drain_s = loop.time() + DRAIN_INTERVAL_S

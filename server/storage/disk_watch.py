@@ -49,6 +49,11 @@ class Space:
     available_bytes: int
     reserve_bytes: int
 
+    @property
+    def is_tight(self) -> bool:
+        """Whether the pages that large transactions occupy for a while could take the rest of the space."""
+        return self.available_bytes < self.reserve_bytes * 5 // 2
+
     def level(self, before: SpaceLevel) -> SpaceLevel:
         """Return the level, given the previous one. Against flapping, a better level needs 1/4 of the reserve extra."""
         quarter = self.reserve_bytes // 4
@@ -100,10 +105,11 @@ class DiskWatch:
     measure: Callable[[], Space]
     loop: asyncio.AbstractEventLoop
     on_change: Callable[[SpaceLevel, Space], None]
-    """Called with the previous level and the new measurement when the level or the headroom in MiB has changed."""
+    """Called with the previous level and the new measurement when `level`, `headroom_mib` or `is_tight` changes."""
     is_follower: Callable[[], bool] = lambda: False
     level: SpaceLevel = SpaceLevel.OK
     headroom_mib: int = 0
+    is_tight: bool = False
     unclaimed_bytes: int = 0
     """The space that a follower may still fill with entries before the next measurement.
 
@@ -122,9 +128,9 @@ class DiskWatch:
         """Measure the free space, report any change, and schedule the next measurement sooner if little is left."""
         space, before = self.measure(), self.level
         self.unclaimed_bytes = space.available_bytes - space.reserve_bytes // 8
-        now = (space.level(before), headroom_mib(space.available_bytes - space.reserve_bytes))
-        if now != (before, self.headroom_mib):
-            self.level, self.headroom_mib = now
+        now = (space.level(before), headroom_mib(space.available_bytes - space.reserve_bytes), space.is_tight)
+        if now != (before, self.headroom_mib, self.is_tight):
+            self.level, self.headroom_mib, self.is_tight = now
             self.on_change(before, space)
         if self.level is SpaceLevel.OK or (self.level is SpaceLevel.LOW and self.is_follower()):
             self.timer.start(min(MEASURE_INTERVAL_S, space.available_bytes / 2 / WRITE_RATE_MAX_BYTES_S))
@@ -172,6 +178,10 @@ class StorageSpace:
     def headroom_mib(self) -> int:
         """The smallest headroom of any volume or of the store's size limit, or 0 if all have plenty."""
         return min((watch.headroom_mib for watch in self._watches.values() if watch.headroom_mib), default=0)
+
+    @property
+    def is_tight(self) -> bool:
+        return any(watch.is_tight for watch in self._watches.values())
 
     @property
     def refusal(self) -> str:

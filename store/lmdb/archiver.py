@@ -9,8 +9,8 @@ A slice that does not fit on the disk is written in small parts, and so are the 
 disk space triggers `drain` (O606). Each part has its own files and its own run of the archive script. Further parts
 wait until the script has handled the previous ones.
 
-The thread that owns the store may call `drain` at any time, and selects the next transaction's channels with `wanted`
-while the writer is idle. The other methods run on the writer thread.
+The thread that owns the store may use `drain` and `is_behind` at any time, and selects the next transaction's channels
+with `wanted` while the writer is idle. The other methods run on the writer thread.
 """
 
 import logging

@@ -182,7 +182,7 @@ class LmdbBackend:
                 if compaction.result is not None:
                     self._compacted_view = CommitReader(compaction.result)
 
-        return Transaction(index, batch.block_bytes, commit)
+        return Transaction(index, batch.block_bytes, commit, batch.operations if environment.is_synced else 0)
 
     def _write(self, environment: Environment, batch: Batch) -> list[bytes]:
         """Commit `batch` on the writer thread. After LMDB has refused a page, avoid damaged blocks from then on."""

@@ -19,6 +19,11 @@ REMOVED: Final = b""
 PART: Final = 1000
 """Number of changed records encoded per event loop iteration, which takes a few milliseconds (measured)."""
 
+COMMIT_OPERATIONS: Final = 10
+"""The writes that any commit needs, for the roots of its trees, the meta page and the file system's own journal."""
+
+RECORDS_PER_PAGE: Final = 16
+
 
 @dataclass(frozen=True, slots=True)
 class ChannelEnd:
@@ -53,6 +58,12 @@ class Batch:
     """The retained sequence ranges of the channels to check for removed messages that need archiving."""
     splices: list[Splice] = field(default_factory=list)
 
+    @property
+    def operations(self) -> int:
+        """An estimate of the scattered writes. In a large store, each end of a channel has its own leaf page."""
+        record_count = sum(map(len, self.records.values()))
+        return COMMIT_OPERATIONS + len(self.blocks) + len(self.first_seqs) + record_count // RECORDS_PER_PAGE
+
 
 class Collector:
     """Builds the batch for the next LMDB transaction from the in-memory changes made since the previous batch.
@@ -82,7 +93,7 @@ class Collector:
         encoded, self._records = self._records, _empty_records()
         meta = encoded[layout.META]
         meta[layout.APPLIED_KEY] = records.seal(layout.APPLIED_KEY, records.encode_applied(index, term))
-        if changes.is_cluster_changed or changes.is_client_number_changed:
+        if changes.is_cluster_changed or changes.is_counter_changed:
             meta[layout.CLUSTER_KEY] = records.seal(layout.CLUSTER_KEY, records.encode_cluster(state))
             if state.used_level or changes.is_copy_changed:
                 meta[layout.FORMAT_KEY] = records.seal(layout.FORMAT_KEY, records.encode_format(state))

@@ -135,7 +135,17 @@ class Messages(Part):
         *("tail", "head", "hidden"),
     )
     indexes = ("channels", "channels_by_id", "tail", "recounts")
-    changes = ("channels", "deleted", "trimmed", "recounts", "blocks", "block_count", "block_bytes", "splices")
+    changes = (
+        "channels",
+        "deleted",
+        "trimmed",
+        "recounts",
+        "blocks",
+        "block_count",
+        "block_bytes",
+        "removed_bytes",
+        "splices",
+    )
 
     def note_changed(self, state: State, channel: Channel) -> None:
         state.changes.channels.add(channel.channel_id)

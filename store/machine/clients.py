@@ -30,7 +30,7 @@ def register(state: State, client: Client) -> None:
     state.next_client_number += 1
     state.add_client(client)
     state.changes.clients[client.number] = client
-    state.changes.is_client_number_changed = True
+    state.changes.is_counter_changed = True
 
 
 @applies(CloseClient)

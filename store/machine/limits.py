@@ -65,6 +65,7 @@ def remove_before(state: State, channel: Channel, first_seq: int, reader: BlockR
     """Remove the messages below `first_seq`, whether or not they are readable."""
     if channel.first_seq <= channel.last_seq < first_seq:
         channel.first_seq = first_seq
+        state.changes.removed_bytes += channel.total_bytes
         channel.total_bytes = 0
         _record_trim(state, channel)
     while channel.first_seq < first_seq:
@@ -106,6 +107,7 @@ def remove(
             head.first_seq, head.ends = channel.first_seq, head.ends[begin + number :]
         if excess_count > available or excess_bytes > freed:  # otherwise the next block is probably the last
             excess_count, excess_bytes = _remove_blocks(channel, excess_count, excess_bytes, last)
+    state.changes.removed_bytes += total_bytes - channel.total_bytes
     if recount is not None:
         recount.measured_bytes -= total_bytes - channel.total_bytes
     _record_trim(state, channel)

@@ -293,10 +293,10 @@ class Changes:
     """
 
     is_cluster_changed: bool = False
-    """True if a cluster-wide field of `State` has changed, such as an ID counter or the configuration."""
-    is_client_number_changed: bool = False
-    """True if `next_client_number` has changed. It is stored with the cluster-wide fields, but need not be written
-    early, which would cause a transaction every 20 ms while clients keep connecting."""
+    """True if a cluster-wide field of `State` has changed, such as the feature level or the configuration."""
+    is_counter_changed: bool = False
+    """True if `next_client_number` or `next_subscription_id` has changed. They are cluster-wide fields, but are not
+    written early, which would cause a transaction every 20 ms while clients keep connecting or subscribing."""
     channels: set[int] = field(default_factory=set)
     limits: set[int] = field(default_factory=set)
     """The IDs of the channels whose leader-enforced limits (age, inactivity, subscription count) have changed."""
@@ -330,6 +330,8 @@ class Changes:
     """The appended blocks by channel ID, oldest first, each as its first sequence and its encoded data."""
     block_count: int = 0
     block_bytes: int = 0
+    removed_bytes: int = 0
+    """The size of the messages that were removed from the `trimmed` channels."""
     splices: list[Splice] = field(default_factory=list)
     is_copy_changed: bool = False
     """True if an incomplete store has changed. That needs a transaction, although no entry was applied."""

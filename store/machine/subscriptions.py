@@ -132,7 +132,7 @@ def _create(state: State, channel: Channel, operation: Subscribe) -> Result:
     state.add_subscription(subscription)
     state.changes.subscriptions.add(subscription.subscription_id)
     state.next_subscription_id = subscription.subscription_id + 1
-    state.changes.is_cluster_changed = True
+    state.changes.is_counter_changed = True
     return None
 
 

@@ -22,6 +22,8 @@ class Transaction:
     """The size in bytes of the blocks appended since the previous transaction, including any already removed."""
     commit: Callable[[], None]
     """Writes the changes durably. Called once, on the writer thread, and blocks. Any exception stops the process."""
+    operations: int = 0
+    """An estimate of the disk operations that merging this transaction with the next one would save."""
 
 
 @runtime_checkable

@@ -1,9 +1,13 @@
 """The background thread that commits transactions to the backend, one at a time.
 
-The thread pauses after each transaction so that changes accumulate. The pause has a fixed part, which is skipped only
-while the *owner* (the `Store`) waits for the result, and an optional delay, which the owner can end with `hurry`. The
-thread reports to the owner's thread by queueing an event and calling `wake`; the owner then calls `take_events`. After
-a failure, the thread writes nothing more.
+The thread pauses after each transaction so that changes accumulate. The pause has three parts:
+
+1. A fixed part, which is skipped only while the *owner* (the `Store`) waits for the result.
+2. An optional *delay*, which the owner can end with `hurry`.
+3. A *postponement* that the owner chooses for each transaction, and can end with `hurry` or `end_postponement`.
+
+The thread reports to the owner's thread by queueing an event and calling `wake`; the owner then calls `take_events`.
+After a failure, the thread writes nothing more.
 """
 
 import threading
@@ -40,6 +44,8 @@ class Writer:
         self.failure: WriteError | None = None
         self.is_idle = True
         """True when a transaction can be submitted. It stays False after a failure."""
+        self.postponed_s = 0.0
+        """The postponement after the last submitted transaction, or 0 if it has been ended."""
         self._place = place
         self._wake = wake
         self._has_pause = has_pause
@@ -50,20 +56,30 @@ class Writer:
         self._new_event = threading.Condition()
         self._skip_pause = threading.Event()
         self._skip_delay = threading.Event()
+        self._skip_postponement = threading.Event()
         self._thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
         self._thread.start()
 
-    def submit(self, transaction: Transaction) -> None:
+    def submit(self, transaction: Transaction, postponed_s: float = 0.0) -> None:
         assert self.is_idle
         self.is_idle = False
         if self._skip_delay.is_set():
             self._skip_delay.clear()
+        self.postponed_s = postponed_s
+        if postponed_s:
+            self._skip_postponement.clear()
         self._transactions.put(transaction)
 
     def hurry(self) -> None:
-        """Skip the delay before the next transaction. Does not block."""
+        """Skip the delay and the postponement before the next transaction. Does not block."""
         if not self._skip_delay.is_set():
             self._skip_delay.set()
+            self.end_postponement()
+
+    def end_postponement(self) -> None:
+        if self.postponed_s:
+            self.postponed_s = 0.0
+            self._skip_postponement.set()
 
     def take_events(self) -> list[Transaction]:
         """Return the transactions committed since the last call, and update `failure` and `is_idle`."""
@@ -110,6 +126,7 @@ class Writer:
                 self._post_events(transaction)
                 self._skip_pause.wait(WRITE_PAUSE_S)
                 self._skip_delay.wait(self._delay_s)
+                self._skip_postponement.wait(self.postponed_s)
                 self._post_events(None)
             else:
                 self._post_events(transaction, None)

@@ -186,6 +186,7 @@ class StoreWriter:
     """Replaces the store's writer thread. A transaction is committed after a random time, or lost in a crash."""
 
     failure = None
+    postponed_s = 0.0
 
     def __init__(self, _place: str, wake: Callable[[], None], **_options: object) -> None:
         self._wake = wake
@@ -200,7 +201,7 @@ class StoreWriter:
     def is_idle(self) -> bool:
         return self._transaction is None and not self._committed
 
-    def submit(self, transaction: Transaction) -> None:
+    def submit(self, transaction: Transaction, _postponed_s: float) -> None:
         self._transaction, self._copied = transaction, copied_ranges(self._store.state)
         if self._process is not None:
             world = self._process.world
@@ -208,6 +209,8 @@ class StoreWriter:
 
     def hurry(self) -> None:
         """Do nothing, because the random duration of a transaction includes the writer's pause."""
+
+    end_postponement = hurry
 
     def _written(self, transaction: Transaction) -> None:
         if transaction is self._transaction and not self._process.loop.is_dead:

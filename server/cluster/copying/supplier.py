@@ -79,6 +79,7 @@ class Supplier:
             self._loop.call_later(IDLE_S, self._expire, member)
         session = self._sessions.setdefault(member, _Session())
         session.heard_s = self._loop.time()
+        self._store.end_postponement()  # the member can copy only what is written
         if request.body:
             try:
                 self._begin(session, request)

@@ -36,6 +36,7 @@ from server.storage.release import read_newer_release
 from server.storage.streams.layout import consumers, location_of, streams
 from server.version import VERSION
 from stan_common.tls import system_context
+from store.constants import POSTPONED_MAX_S
 from store.errors import CorruptionError as StoreCorruptionError
 from store.files.directory import is_in_use
 from store.files.system import sync_directory
@@ -133,12 +134,15 @@ def write_backup(store: Path, source: DataPaths, file: Path, created: str, store
 
 
 def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
-    """Wait up to `wait_s` until the store has the journal's last entry and the leader's commit index, `wanted`."""
+    """Wait up to `wait_s` until the store has the journal's last entry and the leader's commit index, `wanted`.
+
+    This process cannot end the pause between the server's transactions, so that does not count towards `wait_s`.
+    """
     if paths.is_clustered and not wanted and is_in_use(paths.path):
         time.sleep(REPLICATION_WAIT_S)
     last_index = read_last_index(paths.journal)
-    checked_s = time.monotonic()
-    deadline_s = checked_s + wait_s
+    deadline_s = time.monotonic() + wait_s
+    checked_s = time.monotonic() + POSTPONED_MAX_S  # until then, a missing entry is no reason to read the journal
     while is_incomplete(paths.store):
         if time.monotonic() > deadline_s or not is_in_use(paths.path):
             raise DataError(INCOMPLETE_TEXT)
@@ -152,7 +156,7 @@ def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
                 f"{missing}, which its server had not stored when it stopped: start the server and retry when it is"
                 f" ready{others if paths.is_clustered else ''}"
             )
-        if now_s > deadline_s:
+        if now_s > deadline_s + POSTPONED_MAX_S:
             raise UnavailableError(
                 f"{missing}, which was not committed within {wait_s:g} s: no quorum is reachable, or"
                 " the node is far behind; back up another node"

@@ -78,7 +78,7 @@ def test_every_state_field_is_declared_in_channel_parts():
     assert sorted(FIELDS) == sorted(field.name for field in fields(Channel))
     assert sorted([*INDEXES, *CLUSTER_WIDE]) == sorted(field.name for field in fields(State))
     assert sorted(
-        [*changes, "is_cluster_changed", "is_client_number_changed", "is_copy_changed", "clients", "closed"]
+        [*changes, "is_cluster_changed", "is_counter_changed", "is_copy_changed", "clients", "closed"]
     ) == sorted(field.name for field in fields(Changes))
 
 

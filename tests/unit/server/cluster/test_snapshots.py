@@ -18,6 +18,7 @@ from store.errors import StoreError
 from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.volume import Volume, read_volume
 from tests.support.snapshot_threads import await_removals
+from tests.unit.store.lmdb.compaction_steps import apply
 
 T = TypeVar("T")
 
@@ -76,6 +77,21 @@ async def test_snapshot_is_created_transferred_and_installed_without_leftover_fi
     await_removals()
     for name in ("a", "b"):
         assert [path for path in (tmp_path / name / SNAPSHOT_DIRECTORY).rglob("*") if path.is_file()] == []
+
+
+@pytest.mark.asyncio
+async def test_snapshot_includes_the_entries_that_were_not_yet_written(tmp_path: Path, monkeypatch) -> None:
+    """O975."""
+    monkeypatch.setattr("store.store.WRITE_DELAY_S", 3600)
+    data = opened(tmp_path, "a")
+    apply(data.store)
+    apply(data.store)
+    snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop())
+    snapshot = await ended(snapshots.create)
+    assert (snapshot.index, snapshot.term) == data.store.last_applied()
+    snapshot.close()
+    snapshots.close()
+    data.close()
 
 
 @pytest.mark.asyncio

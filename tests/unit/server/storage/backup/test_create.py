@@ -48,7 +48,18 @@ def test_killed_server_whose_store_is_behind_its_journal_is_refused(folder, tmp_
     assert verify(folder).journal_last_index == backups.INDEX + 1
 
 
-def test_backup_times_out_if_the_last_entry_is_never_committed(folder, tmp_path):
+def test_pause_between_transactions_does_not_count_towards_the_timeout(folder, tmp_path, monkeypatch):
+    """O975."""
+    indexes = [backups.INDEX, backups.INDEX - 1, backups.INDEX - 1]
+    monkeypatch.setattr(create, "read_applied", lambda _: (None, indexes.pop()))
+    lock = DataDirectory(folder)
+    assert make_backup(folder, tmp_path / "new", wait_s=0).index == backups.INDEX
+    assert not indexes
+    lock.unlock()
+
+
+def test_backup_times_out_if_the_last_entry_is_never_committed(folder, tmp_path, monkeypatch):
+    monkeypatch.setattr(create, "POSTPONED_MAX_S", 0)
     log_one_more(folder)
     lock = DataDirectory(folder)
     with pytest.raises(UnavailableError, match=r"needs entry 78, which was not committed within 0 s"):
@@ -75,6 +86,7 @@ def test_backup_does_not_wait_for_an_entry_that_a_new_leader_truncated(folder, t
 
     monkeypatch.setattr(create, "read_last_index", read_and_cut_off)
     monkeypatch.setattr(create, "JOURNAL_INTERVAL_S", 0)
+    monkeypatch.setattr(create, "POSTPONED_MAX_S", 0)
     assert make_backup(folder, tmp_path / "new", wait_s=60).index == backups.INDEX
     assert found == [backups.INDEX + 1, backups.INDEX]
     lock.unlock()
