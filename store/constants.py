@@ -32,6 +32,9 @@ its own memory mapping. A block with a single message may be larger.
 BLOCK_SMALL_BYTES: Final = 8 * 1024
 """New messages are merged into a channel's last stored block if both they and that block are smaller than this."""
 
+BLOCK_LARGE_BYTES: Final = 48 * 1024
+"""Smaller blocks are joined once they add up to this size. The unused part of the last page then averages 4 %."""
+
 REWRITE_MAX_BYTES: Final = scaled(64 * 1024 * 1024)
 """The total size of the stored blocks that one transaction may merge new messages into. It holds them all in memory."""
 
@@ -107,7 +110,7 @@ ARCHIVE_RETRY_S: Final = 10.0
 FILE_MESSAGE_OVERHEAD: Final = 40
 """Bytes of overhead that the FILE store counts per message against max_bytes, like the original (O511)."""
 
-assert BLOCK_SMALL_BYTES < BLOCK_MAX_BYTES
+assert BLOCK_SMALL_BYTES < BLOCK_LARGE_BYTES < BLOCK_MAX_BYTES
 assert WRITE_DUE_BLOCKS <= TAIL_MAX_BLOCKS
 assert WRITE_DUE_BYTES < TAIL_MAX_BYTES
 assert SPLIT_MAX_BYTES <= TAIL_MAX_BYTES <= PENDING_MAX_BYTES

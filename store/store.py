@@ -257,6 +257,12 @@ class Store(Sizes):
         self._backend.compact(reserve_bytes, step_bytes)
         self.resume_work()
 
+    def reclaim(self, reserve_bytes: int) -> None:
+        """Start punching holes where the data file has free pages, in the background. That needs no room for a copy."""
+        assert isinstance(self._backend, LmdbBackend)
+        self._backend.reclaim(reserve_bytes)
+        self.resume_work()
+
     def resume_work(self) -> None:
         """Start a transaction if archiving or compaction needs one. They would otherwise wait for the next entry."""
         self.write_soon()
@@ -487,6 +493,8 @@ class Store(Sizes):
             or self._backend.has_background_work
         ):
             self._is_writing_copy = changes.is_copy_changed
+            if isinstance(self._backend, LmdbBackend):
+                self._backend.may_join = not self._is_space_tight
             transaction = self._backend.collect(self.state, self._index, self._term)
             self._written_index = self._index
             self._writing_bytes = transaction.block_bytes

@@ -15,7 +15,7 @@ from typing import Final, Protocol
 from raft.space import SpaceLevel, headroom_mib
 from server.protocol import responses
 from server.runtime.timer import RepeatingTimer
-from store.files.volume import RESERVE_MAX_BYTES, Volume, read_volume
+from store.files.volume import RESERVE_MAX_BYTES, SIZELESS, Volume, read_volume
 from store.store import Store
 
 logger = logging.getLogger(__name__)
@@ -220,9 +220,12 @@ class StorageSpace:
 
         This can be true while publishes are still accepted, because the free pages count as available space.
         """
-        if self._store_directory is None:
-            return bool(self.refusal)
-        return bool(self.refusal) or read_volume(self._store_directory).free_bytes < 2 * self.resume_bytes()
+        return bool(self.refusal) or self.room_bytes() < 0
+
+    def room_bytes(self) -> int:
+        """Return how much the files on the store's volume can grow before it is nearly full. It can be negative."""
+        directory = self._store_directory
+        return (SIZELESS if directory is None else read_volume(directory)).free_bytes - 2 * self.resume_bytes()
 
     def needs_free_pages(self) -> bool:
         """Return whether giving the store file's unused pages back to the file system would improve the level."""

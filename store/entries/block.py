@@ -147,15 +147,17 @@ def merge(blocks: Sequence[bytes | memoryview]) -> bytes:
     return HEADER.pack(number, _checksum(body)) + body
 
 
-def runs(blocks: list[bytes | memoryview]) -> Iterator[tuple[int, list[bytes | memoryview]]]:
+def runs(
+    blocks: list[bytes | memoryview], max_bytes: int = BLOCK_MAX_BYTES
+) -> Iterator[tuple[int, list[bytes | memoryview]]]:
     """Group consecutive blocks into runs that can be merged, and yield each with the index of its first block.
 
-    A run fits in BLOCK_MAX_BYTES or consists of a single block, and never mixes placeholders for lost messages with
+    A run fits in `max_bytes` or consists of a single block, and never mixes placeholders for lost messages with
     real messages.
     """
     start = 0
     while start < len(blocks):
-        end = run_end(blocks, start, BLOCK_MAX_BYTES)
+        end = run_end(blocks, start, max_bytes)
         yield start, blocks[start:end]
         start = end
 

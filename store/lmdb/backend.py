@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 import lmdb
@@ -20,6 +21,7 @@ from store.lmdb.completion import PreparedRecords
 from store.lmdb.environment import Environment
 from store.lmdb.load import load
 from store.lmdb.reader import CommitReader
+from store.lmdb.reclaiming import Reclaiming
 from store.lmdb.scrub import ScrubPosition, Step, scrub_step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironment, copy_environment, prepare_copy
 from store.lmdb.supply import Supply
@@ -46,6 +48,9 @@ class Space:
     """The most bytes of live data that this file has held. After a restart, the size of the file counts as the peak."""
     is_compacting: bool
     has_failed: bool = False
+    search_s: float = 0.0
+    """The CPU time that LMDB has spent searching fragmented free pages since the last attempt at a compaction."""
+    is_reclaiming: bool = False
 
 
 class LmdbBackend:
@@ -67,6 +72,8 @@ class LmdbBackend:
         self._environment = environment
         self.view = CommitReader(environment)
         """The newest commit. The writer thread replaces it, as that would block the event loop on a frozen volume."""
+        self.may_join = True
+        """Whether the disk has room to join blocks. The pages that this frees are not reusable at once."""
         self._notes = Notes()
         self._store_directory = store_directory
         self._archiver = archiver
@@ -75,6 +82,8 @@ class LmdbBackend:
         self._switching = threading.Lock()
         """Keeps another thread from picking up the LMDB environment while compaction is replacing it."""
         self._compaction: Compaction | None = None
+        self._reclaiming: Reclaiming | None = None
+        """A pass that returns free pages without a compaction."""
         self._has_failed = self._is_withheld = False
         self._peak_bytes = environment.usage(self.view.transaction).file_bytes
         self._compacted_view: CommitReader | None = None
@@ -145,7 +154,7 @@ class LmdbBackend:
     @property
     def has_background_work(self) -> bool:
         """Whether a repair, deletion, compaction or archiving needs a transaction. They advance only with one."""
-        return bool(self._patches or self._compaction or self._notes.deletions.is_behind) or (
+        return bool(self._patches or self._compaction or self._reclaiming or self._notes.deletions.is_behind) or (
             self._archiver is not None and self._archiver.is_behind
         )
 
@@ -161,7 +170,9 @@ class LmdbBackend:
         replace_file = self._end_compaction()
         environment = self._environment
         compaction = self._compaction
-        self._peak_bytes = max(self._peak_bytes, environment.usage(self.view.transaction).live_bytes)
+        usage, search = environment.usage(self.view.transaction), self._notes.search
+        self._peak_bytes = max(self._peak_bytes, usage.live_bytes)
+        operations = batch.operations + search.begin(usage.file_bytes - usage.live_bytes)
         patches = self._patches
         self._patches = []
 
@@ -176,19 +187,21 @@ class LmdbBackend:
                 patch.done(bool(keys))
             if archiver is not None:
                 archiver.committed()
+            if self._reclaiming is not None:
+                self._reclaim(self._reclaiming, search.last_s)
             if compaction is not None:
                 compaction.has_bad_page = self._has_bad_page
-                compaction.step(batch, message_keys)
+                compaction.step(batch, message_keys, search.last_s)
                 if compaction.result is not None:
                     self._compacted_view = CommitReader(compaction.result)
 
-        return Transaction(index, batch.block_bytes, commit, batch.operations if environment.is_synced else 0)
+        return Transaction(index, batch.block_bytes, commit, operations if environment.is_synced else 0)
 
     def _write(self, environment: Environment, batch: Batch) -> list[bytes]:
         """Commit `batch` on the writer thread. After LMDB has refused a page, avoid damaged blocks from then on."""
         if not self._has_bad_page:
             try:
-                return write(environment, batch, self._archiver, self._notes)
+                return write(environment, batch, self._archiver, self._notes, may_join=self.may_join)
             except BAD_PAGE_ERRORS as error:
                 logger.warning("the store has a damaged page, and is written around it: %s", error)
             self._has_bad_page = True
@@ -217,12 +230,31 @@ class LmdbBackend:
     def patch(self, patch: Patch) -> None:
         self._patches.append(patch)
 
+    def reclaim(self, reserve_bytes: int) -> None:
+        """Start returning the free pages to the file system, unless that or a compaction is under way."""
+        if self._compaction is None and self._reclaiming is None and self._store_directory is not None:
+            logger.info("returning the store's free pages to the file system: bytes=%d", self.reusable_bytes())
+            self._reclaiming = Reclaiming(self._environment, reserve_bytes, is_withheld=self._is_withheld)
+
+    def _reclaim(self, reclaiming: Reclaiming, least_s: float) -> None:
+        """Take a step on the writer thread, and repeat it for `least_s`."""
+        end_s = monotonic() + least_s
+        try:
+            while reclaiming.step():
+                if monotonic() >= end_s:
+                    return
+        except (StoreError, OSError) as error:
+            logger.warning("cannot return the store's free pages to the file system: %s", error)
+        self._is_withheld = reclaiming.is_withheld
+        self._has_failed |= reclaiming.is_withheld  # a compaction then continues while disk space is low
+        self._reclaiming = None
+
     def compact(self, reserve_bytes: int, step_bytes: int) -> None:
-        """Start rewriting the data file without its free pages, unless that is already under way.
+        """Start rewriting the data file without its free pages, unless that or `reclaim` is already under way.
 
         About `step_bytes` are copied after each transaction. `reserve_bytes` is the disk space to leave free.
         """
-        if self._compaction is None and MOVES_OPEN_FILES:
+        if self._compaction is None and self._reclaiming is None and MOVES_OPEN_FILES:
             usage = self._environment.usage(self.view.transaction)
             logger.info("compacting the store: file_bytes=%d live_bytes=%d", usage.file_bytes, usage.live_bytes)
             self._compaction = Compaction(
@@ -241,6 +273,7 @@ class LmdbBackend:
         self._compaction = None
         self._has_failed = compaction.has_failed
         self._is_withheld = compaction.is_withheld
+        self._notes.search.total_s = 0.0
         if compaction.result is None:
             return None
         self._at_path = None
@@ -251,6 +284,7 @@ class LmdbBackend:
             self._environment, self.view = compaction.result, self._compacted_view
         self._compacted_view = None
         self._peak_bytes = compaction.peak_bytes
+        self._notes = Notes(self._notes.deletions)  # the copy has other block boundaries and free pages
         self._has_bad_page = False
         file_bytes = compaction.result.usage(self.view.transaction).file_bytes
 
@@ -282,6 +316,8 @@ class LmdbBackend:
             peak_bytes=max(self._peak_bytes, usage.live_bytes),
             is_compacting=self._compaction is not None,
             has_failed=self._has_failed,
+            search_s=self._notes.search.total_s,
+            is_reclaiming=self._reclaiming is not None,
         )
 
     def sizes(self) -> tuple[int, int]:

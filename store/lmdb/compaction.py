@@ -2,27 +2,30 @@
 
 The live records are copied in key order to a second file, in one step after each transaction of the store. A step first
 replays that transaction's changes to the keys that are already copied, so the copy never falls behind, and no read
-transaction outlives a step.
+transaction outlives the next commit's step. Small blocks are joined on the way.
 
-Invariant: after a step, the copy equals the store for all keys copied so far.
+Invariant: after a step, each record of the copy has the content of the store's records from its key up to the next one.
 
 The store does not depend on an incomplete copy, which is removed after an error or a crash. The complete copy is
-fsynced and then replaces the data file in one rename. Values are copied as they are stored, so encrypted values stay
-encrypted.
+fsynced and then replaces the data file in one rename. Encrypted values stay encrypted.
 """
 
 import logging
+import operator
 import os
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from io import FileIO
+from itertools import islice, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import lmdb
 
+from store.constants import BLOCK_MAX_BYTES
 from store.errors import StoreError
 from store.files.directory import private_directory
 from store.files.regions import WholePass
@@ -40,6 +43,7 @@ from store.lmdb.environment import (
     remove_compact_files,
     translate_errors,
 )
+from store.lmdb.joining import JoinedRecord, join_records
 from store.lmdb.pages import Pages
 from store.lmdb.reclaiming import Reclaiming
 from store.lmdb.snapshot import replace_store_files
@@ -93,6 +97,10 @@ class Compaction:
         self._reclaiming = None if directory is None else Reclaiming(source, reserve_bytes, is_withheld=is_withheld)
         self._target: Environment | None = None
         self._regions = WholePass()
+        self._joined_count = 0
+        """How many fewer blocks the copy has than the copied part of the store."""
+        self._previous: Transaction[memoryview] | None = None
+        """The commit of the store that the copy matches."""
         self._position = (0, b"")
         """The next record that compaction copies: the index of its database in `layout.DATABASES`, and its key."""
 
@@ -101,20 +109,27 @@ class Compaction:
         """Whether the file system has yet to free the space of holes punched in the data file (see reclaiming.py)."""
         return self.result is None and self._reclaiming is not None and self._reclaiming.is_withheld
 
-    def step(self, batch: Batch, message_keys: Iterable[bytes]) -> None:
+    def step(self, batch: Batch, message_keys: Iterable[bytes], least_s: float = 0.0) -> None:
         """Apply `batch`, which the store has just committed, to the copy, and then copy more records.
 
-        `message_keys` are the keys of the blocks that the transaction stored or deleted.
+        `message_keys` are the keys of the blocks that the transaction stored or deleted. The step is repeated for
+        `least_s`, because a compaction would never finish with one step after each slow transaction.
         """
+        end_s = time.monotonic() + least_s
         try:
-            if self._target is None and self._make_space():
-                self._target = self._create_target()
-            if self._target is not None:
-                self._copy(self._target, _changed_keys(batch, message_keys), batch.block_bytes)
+            self._advance(_changed_keys(batch, message_keys), batch.block_bytes)
+            while self.result is None and time.monotonic() < end_s:
+                self._advance({name: [] for name in layout.DATABASES}, 0)
         except (StoreError, lmdb.Error, OSError) as error:
             logger.warning("store compaction failed, the store is unchanged: %s", error)
             self.has_failed = True
             self.discard()
+
+    def _advance(self, changed: Mapping[bytes, list[bytes]], added_bytes: int) -> None:
+        if self._target is None and self._make_space():
+            self._target = self._create_target()
+        if self._target is not None:
+            self._copy(self._target, changed, added_bytes)
 
     def install(self) -> int | None:
         """Durably rename the complete copy over the data file, and return a descriptor of the old file.
@@ -135,6 +150,7 @@ class Compaction:
     def discard(self) -> None:
         """Close and delete the compacted copy. No step may be running."""
         target, self._target, self.result = self._target, None, None
+        self._previous = None
         if target is not None:
             target.close()
         if self._directory is not None:
@@ -199,13 +215,18 @@ class Compaction:
         # Each step copies more than the transaction added, so the copy catches up at any publish rate.
         budget = self._step_bytes + added_bytes * 5 // 4 + KEY_COST_BYTES * sum(map(len, changed.values()))
         self._check_space(min(budget, max(self._source.usage().live_bytes - target.usage().live_bytes, 0)))
-        with target.handle.begin(write=True) as writing, self._source.view() as reading:
+        reading = self._source.view()
+        with target.handle.begin(write=True) as writing:
+            if self._joined_count:
+                keys = changed[layout.MESSAGES]
+                changed = {**changed, layout.MESSAGES: sorted({*keys, *self._undo_joins(writing, target, keys)})}
             self._replay_changes(reading, writing, target, changed)
             while budget > 0 and not self._is_at_end:
                 budget -= self._append(reading, writing, target, budget)
             if self._is_at_end:
                 self._compare_counts(reading, writing, target)
-            wait_until_thawed(self._source.data_path)  # ending a view writes to the lock file too
+        wait_until_thawed(self._source.data_path)  # ending a view writes to the lock file too
+        self._previous = None if self._is_at_end else reading
         self.peak_bytes = max(self.peak_bytes, target.usage().live_bytes)
         if self._is_at_end:
             self.result = target
@@ -213,6 +234,28 @@ class Compaction:
     @property
     def _is_at_end(self) -> bool:
         return self._position[0] == len(layout.DATABASES)
+
+    def _undo_joins(self, writing: "Transaction[bytes]", target: Environment, changed: list[bytes]) -> list[bytes]:
+        """Return the keys of all blocks that the copy has joined with a `changed` one, and count them as separate."""
+        assert self._previous is not None
+        copied = writing.cursor(target.databases[layout.MESSAGES])
+        source = self._previous.cursor(self._source.databases[layout.MESSAGES])
+        tree = Tree(self._source, self._previous)
+        _, uncopied = self._position
+        keys, end, changed_keys = [], b"", set(changed)
+        for key in sorted(changed_keys):
+            if not end <= key < uncopied:
+                continue
+            has_next = copied.set_range(key + b"\0")
+            end = copied.key() if has_next else uncopied
+            if (copied.prev() if has_next else copied.last()) and source.set_key(copied.key()):
+                parts = list(takewhile(partial(operator.gt, end), map(bytes, source.iternext(values=False))))
+                if len(parts) > 1:
+                    if not changed_keys.issuperset(parts):
+                        tree.prefetch(islice(tree.nodes(parts[0]), len(parts)), BLOCK_MAX_BYTES)
+                    self._joined_count -= len(parts) - 1
+                    keys += parts
+        return keys
 
     def _replay_changes(
         self,
@@ -246,12 +289,18 @@ class Compaction:
             tree.prefetch(tree.nodes(first_key), ahead_bytes, self._regions)
         elif not first_key:
             tree.prefetch_pages()
-        for key, value in self._items(reading, name, first_key):
+        records: Iterator[JoinedRecord] = (
+            JoinedRecord(bytes(key), value) for key, value in self._items(reading, name, first_key)
+        )
+        if name == layout.MESSAGES and not self.has_bad_page:  # `_undo_joins` needs a cursor
+            records = join_records(records, self._source.keyring)
+        for key, value, parts in records:
             if used >= budget:
-                self._position = (number, bytes(key))
+                self._position = (number, key)
                 break
             items.append((key, value))
-            used += max(len(value), KEY_COST_BYTES)
+            used += max(len(value), KEY_COST_BYTES * parts)
+            self._joined_count += parts - 1
         writing.cursor(target.databases[name]).putmulti(items, append=True)
         return used
 
@@ -270,6 +319,8 @@ class Compaction:
         for name in layout.DATABASES:
             expected = reading.stat(self._source.databases[name])["entries"]
             found = writing.stat(target.databases[name])["entries"]
+            if name == layout.MESSAGES:
+                found += self._joined_count
             if found != expected:
                 raise StoreError(
                     f"the copy has {found} records in {name.decode()}, the store has {expected}:"

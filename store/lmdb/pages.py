@@ -10,9 +10,9 @@ import mmap
 import os
 import struct
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator
 from io import FileIO
-from itertools import pairwise
+from itertools import islice, pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -83,10 +83,10 @@ class TreePage:
         self._data = data
         self._used_bytes = len(data) - upper
 
-    def offsets_from(self, key: bytes) -> Sequence[int]:
-        """Return the offsets of the items from the last one at or before `key`. All keys must have its length."""
+    def position_of(self, key: bytes) -> int:
+        """Return the position of the last item at or before `key`, or else 0. All keys must have its length."""
         data, begin, end = self._data, _NODE.size, _NODE.size + len(key)
-        return self.offsets[bisect_right(self.offsets, key, 1, key=lambda at: data[at + begin : at + end]) - 1 :]
+        return bisect_right(self.offsets, key, 1, key=lambda at: data[at + begin : at + end]) - 1
 
     def node(self, offset: int) -> Node:
         data = self._data
@@ -212,7 +212,7 @@ class Pages(PageFile):
         self._roots[FREE_LIST] = root_of(newest.free_list)
 
     def nodes(self, name: bytes, start: bytes) -> Iterator[Node]:
-        """Yield the records of a database in order, from the last one at or before `start` in that key's page."""
+        """Yield the records of a database in order, from the last one at or before `start`."""
         if name not in self._roots:
             raise CorruptionError(self.path, f"a database {name.decode()}", "none")
         if self._roots[name] != NO_PAGE:
@@ -221,18 +221,36 @@ class Pages(PageFile):
     def _walk(
         self, page: int, start: bytes, low: bytes = b"", high: bytes = b"", depth: int = 0, *, is_free_list: bool
     ) -> Iterator[Node]:
-        """Yield the records below `page`, whose keys must be at least `low`, and below `high` unless that is empty."""
+        """Return the records below `page`, whose keys must be at least `low`, and below `high` unless that is empty."""
         if page not in self._parsed:
             self._parsed[page] = self.parse(page, is_free_list=is_free_list)
         is_leaf, nodes = self._parsed[page]
         if depth > DEPTH_MAX or (is_leaf and nodes[0].key < low) or b"" < high <= nodes[-1].key:
             raise self._damaged(page, "keys within the range of its parent")
-        for at in range(max(bisect_right(nodes, start, key=lambda node: node.key) - 1, 0), len(nodes)):
-            if is_leaf:
-                yield nodes[at]
-            else:
-                bounds = max(nodes[at].key, low), nodes[at + 1].key if at + 1 < len(nodes) else high
-                yield from self._walk(nodes[at].page, start, *bounds, depth + 1, is_free_list=is_free_list)
+        first = max(bisect_right(nodes, start, key=lambda node: node.key) - 1, 0)
+        if is_leaf:
+            return islice(nodes, first, None)
+
+        def walk_child(at: int) -> Iterator[Node]:
+            bounds = max(nodes[at].key, low), nodes[at + 1].key if at + 1 < len(nodes) else high
+            return self._walk(nodes[at].page, start, *bounds, depth + 1, is_free_list=is_free_list)
+
+        return walk_branch(walk_child, range(first, len(nodes)), start)
+
+
+def walk_branch(walk_child: Callable[[int], Iterator[Node]], positions: range, start: bytes) -> Iterator[Node]:
+    """Yield a branch's records from the last one at or before `start`, which belongs to the first of `positions`.
+
+    A branch keeps the key of a deleted record. If that block was joined, its messages are in the preceding child.
+    """
+    nodes = walk_child(positions.start)
+    first = next(nodes)
+    if positions.start and first.key > start:
+        yield from walk_child(positions.start - 1)
+    yield first
+    yield from nodes
+    for position in positions[1:]:
+        yield from walk_child(position)
 
 
 def root_of(record: bytes) -> int:

@@ -1,4 +1,4 @@
-"""Punches holes where the data file has free pages, so that compaction can run on a nearly full disk (O541).
+"""Punches holes at the data file's free pages, for larger values or a compaction on a nearly full disk (O541, O977).
 
 LMDB keeps a B-tree that maps the ID of each transaction to the pages that it freed. The binding does not expose that
 tree, so this module reads it with `store.lmdb.pages`, and releases nothing from a file of another format.
@@ -13,13 +13,14 @@ again. That moves it to new extents, which frees the old ones. The bytes and the
 reader nor crash recovery notices.
 """
 
+import heapq
 import mmap
 import os
 import struct
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from io import FileIO
-from itertools import takewhile
+from itertools import islice, takewhile
 from pathlib import Path
 from typing import Final
 
@@ -47,7 +48,7 @@ RELEASED_MIN_BYTES: Final = 1024 * 1024
 """Free space is checked for growth only after this many bytes of holes. Other writes would mask a smaller gain."""
 
 STEP_PAGES: Final = 8192
-"""Number of pages examined per step. Steps are bounded because the file system locks the file while it frees pages."""
+"""Number of pages released per step. Steps are bounded because the file system locks the file while it frees pages."""
 
 _NUMBER: Final = struct.Struct("=Q")
 
@@ -132,7 +133,7 @@ class FreePages:
         self._has_begun = False
 
     def release(self) -> bool:
-        """Punch holes for the free pages among the next STEP_PAGES pages.
+        """Punch holes for the next STEP_PAGES free pages.
 
         Returns False when the pass is finished or the file system does not support holes. Raises CorruptionError or
         OSError.
@@ -145,7 +146,6 @@ class FreePages:
         handle, path = self._environment.handle, self._environment.data_path
         info, page_bytes = handle.info(), handle.stat()["psize"]
         end = min(self._end, info["last_pgno"] + 1)
-        self._end = max(end - STEP_PAGES, META_PAGES)
         oldest_id = min([info["last_txnid"], *_reader_ids(handle.readers())])
         if not has_known_layout(Path(path)):
             return False
@@ -153,15 +153,17 @@ class FreePages:
             self._environment.fence.hold(file.fileno())
             with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as mapped:
                 pages = Pages(file, path, page_bytes, info["last_txnid"])
-                free = sorted(_free_pages(pages, mapped, oldest_id, range(self._end, end)))
+                lists = _free_lists(pages, mapped, oldest_id, range(META_PAGES, end))
+                free = sorted(islice(heapq.merge(*lists, reverse=True), STEP_PAGES))
             is_supported = all(
                 punch_hole(file.fileno(), at * page_bytes, count * page_bytes) for at, count in _runs(free)
             )
-        return is_supported and end > META_PAGES
+        self._end = free[0] if free else META_PAGES
+        return is_supported and bool(free)
 
 
-def _free_pages(pages: Pages, mapped: mmap.mmap, oldest_id: int, wanted: range) -> Iterator[int]:
-    """Yield the page numbers in `wanted` that were freed before transaction `oldest_id`.
+def _free_lists(pages: Pages, mapped: mmap.mmap, oldest_id: int, wanted: range) -> Iterator[Iterator[int]]:
+    """Yield descending lists of the page numbers in `wanted` that were freed before transaction `oldest_id`.
 
     A long list is searched in the `mapped` file, because each step needs only a small part of it.
     """
@@ -170,9 +172,9 @@ def _free_pages(pages: Pages, mapped: mmap.mmap, oldest_id: int, wanted: range) 
             return
         start = node.page * pages.page_bytes
         if not node.page:
-            yield from _among(node.data, 0, wanted)
+            yield _among(node.data, 0, wanted)
         elif overflow_pages(node.page, mapped[start : start + HEADER_BYTES]):
-            yield from _among(mapped, start + HEADER_BYTES, wanted)
+            yield _among(mapped, start + HEADER_BYTES, wanted)
         else:
             raise CorruptionError(pages.path, f"page {node.page} of the free list", "other data")
 

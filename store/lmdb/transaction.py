@@ -8,21 +8,20 @@ import errno
 import logging
 import os
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 import lmdb
 
-from store.constants import BLOCK_SMALL_BYTES, REWRITE_MAX_BYTES
-from store.encryption.keyring import Keyring
-from store.entries import block
+from store.constants import BLOCK_SMALL_BYTES
 from store.errors import CorruptionError
 from store.lmdb import deletion, layout, placement, stored
-from store.lmdb.batch import REMOVED, Batch, Stored
+from store.lmdb.allocation import PageSearch
+from store.lmdb.batch import REMOVED, Batch
 from store.lmdb.environment import Environment, translate_errors
+from store.lmdb.joining import BlockWriter, SmallEnd
 from store.lmdb.splicing import write_splices
-from store.lmdb.tree import IRREGULAR, Tree
+from store.lmdb.tree import Tree
 
 if TYPE_CHECKING:
     from store.lmdb.archiver import Archiver
@@ -41,8 +40,8 @@ class Notes:
     """What the writer remembers between transactions. A restart may forget it."""
 
     deletions: deletion.Deletions = field(default_factory=deletion.Deletions)
-    small_ends: set[int] = field(default_factory=set)
-    """The IDs of the channels whose last block is known to be small, so that reading it costs little."""
+    small_ends: dict[int, SmallEnd] = field(default_factory=dict)
+    search: PageSearch = field(default_factory=PageSearch)
 
 
 def write(
@@ -52,6 +51,7 @@ def write(
     notes: Notes | None = None,
     *,
     has_bad_page: bool = False,
+    may_join: bool = True,
 ) -> list[bytes]:
     """Write and commit `batch`, and return the keys of the blocks that were stored or deleted.
 
@@ -59,7 +59,7 @@ def write(
     have removed are kept until their messages are archived. Raises lmdb.Error, or OSError if the disk is full.
     """
     try:
-        return _write(environment, batch, archiver, notes or Notes(), has_bad_page=has_bad_page)
+        return _write(environment, batch, archiver, notes or Notes(), has_bad_page=has_bad_page, may_join=may_join)
     except SystemError as error:  # the binding reports some errors of a cursor this way
         if isinstance(error.__cause__, lmdb.Error):
             raise error.__cause__ from None
@@ -79,6 +79,7 @@ def _write(
     notes: Notes,
     *,
     has_bad_page: bool,
+    may_join: bool,
 ) -> list[bytes]:
     databases, deletions = environment.databases, notes.deletions
     # Clear stale readers, such as a killed backup, which would block page reuse forever.
@@ -103,19 +104,19 @@ def _write(
                 deleted += deletion.delete_channels(tree, messages, whole)
         _rewrite_keys(environment, transaction)
         _write_records(environment, transaction, batch)
-        values = _block_values(messages, tree, batch, notes.small_ends, environment.keyring, may_merge=not has_bad_page)
-        messages.putmulti(values)
+        blocks = BlockWriter(messages, tree, environment.keyring, notes.small_ends, notes.search)
+        blocks.write(batch, may_read=not has_bad_page, may_join=may_join)
         spliced = write_splices(messages, batch.splices, environment.keyring)
         if archiver is not None:
             meta = databases[layout.META]
             first_seqs = archiver.archive(transaction, meta, messages, tree, batch.ends, environment.keyring)
             ends = whole + first_seqs
             if has_bad_page:
-                deleted = deletion.delete_around_damage(environment, transaction, ends, values)
+                deleted = deletion.delete_around_damage(environment, transaction, ends, blocks.heads)
             else:  # the tree lacks this transaction's blocks, and the archiver has just read those below `first_seqs`
                 deleted = deletion.delete_channels(tree, messages, whole) + deletion.delete_below(messages, ends)
     deletions.forget(finished)
-    return deleted + spliced + [key for key, _ in values]
+    return deleted + spliced + blocks.joined_keys + [key for key, _ in blocks.heads]
 
 
 def _write_records(environment: Environment, transaction: "lmdb.Transaction[memoryview]", batch: Batch) -> None:
@@ -128,72 +129,12 @@ def _write_records(environment: Environment, transaction: "lmdb.Transaction[memo
                 transaction.put(key, record, db=databases[name])
 
 
-def _block_values(
-    messages: "lmdb.Cursor[memoryview]",
-    tree: Tree,
-    batch: Batch,
-    small_ends: set[int],
-    keyring: Keyring | None,
-    *,
-    may_merge: bool,
-) -> list[tuple[bytes, bytes | memoryview]]:
-    """Return the keys and values of the new blocks. With `may_merge`, one can replace its small stored predecessor."""
-    values = []
-    small_bytes = min(BLOCK_SMALL_BYTES, REWRITE_MAX_BYTES // max(len(batch.blocks), 1))
-    for channel_id, new in batch.blocks.items():
-        blocks = new
-        if (
-            sum([len(data) for _, data in new]) < small_bytes
-            and may_merge
-            and (channel_id in small_ends or not _is_large(tree, channel_id, new[0][0] - 1))
-        ):
-            blocks = _small_predecessor(messages, channel_id, new[0], small_bytes, keyring) + new
-        for start, run in block.runs([data for _, data in blocks]):
-            key = layout.MESSAGE_KEY.pack(channel_id, blocks[start][0])
-            data = run[0] if len(run) == 1 else block.merge(run)
-            values.append((key, stored.to_stored(key, data, keyring)))
-        (small_ends.add if len(values[-1][1]) < BLOCK_SMALL_BYTES else small_ends.discard)(channel_id)
-    small_ends.difference_update(batch.deleted_channels)
-    return values
-
-
-def _is_large(tree: Tree, channel_id: int, seq: int) -> bool:
-    """Return whether the block with `seq` is too large for a merge. A cursor would read all of it to find that out."""
-    with suppress(*IRREGULAR):
-        for node in tree.blocks(channel_id, seq):
-            return node.size >= BLOCK_SMALL_BYTES
-    return False
-
-
 def _rewrite_keys(environment: Environment, transaction: "lmdb.Transaction[memoryview]") -> None:
     """Give this commit its own copy of the data keys. If that page is lost, a repair finds the previous commit's."""
     meta = environment.databases[layout.META]
     record = None if environment.keyring is None else transaction.get(layout.KEYS_KEY, db=meta)
     if record is not None:
         transaction.put(layout.KEYS_KEY, bytes(record), db=meta)
-
-
-def _small_predecessor(
-    cursor: "lmdb.Cursor[memoryview]", channel_id: int, following: Stored, small_bytes: int, keyring: Keyring | None
-) -> list[Stored]:
-    """Return the stored block just before `following` if it is small, intact and can be merged, else an empty list."""
-    first_seq, new = following
-    if not (cursor.prev() if cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, first_seq)) else cursor.last()):
-        return []
-    key = bytes(cursor.key())
-    found_channel_id, previous_first_seq = layout.MESSAGE_KEY.unpack(key)
-    if found_channel_id != channel_id:
-        return []
-    value = cursor.value()
-    if len(value) >= small_bytes:
-        return []
-    try:
-        data = stored.from_stored(key, bytes(value), keyring)
-    except CorruptionError:
-        return []  # leave the damaged block unchanged, so that reading it reports the damage
-    is_followed = previous_first_seq + block.count(data) == first_seq
-    name = block.subject(data)  # a placeholder has none, and a block under a damaged key has another channel's
-    return [(previous_first_seq, data)] if is_followed and name and name == block.subject(new) else []
 
 
 @dataclass(frozen=True, slots=True)

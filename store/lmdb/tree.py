@@ -21,7 +21,16 @@ from store.files.random_reads import merge
 from store.files.regions import WholePass
 from store.lmdb import layout, records
 from store.lmdb.environment import Environment
-from store.lmdb.pages import DATABASE_RECORD, DEPTH_MAX, HEADER_BYTES, NO_PAGE, Node, TreePage, overflow_pages
+from store.lmdb.pages import (
+    DATABASE_RECORD,
+    DEPTH_MAX,
+    HEADER_BYTES,
+    NO_PAGE,
+    Node,
+    TreePage,
+    overflow_pages,
+    walk_branch,
+)
 
 IRREGULAR: Final = (StoreError, OSError, *records.DECODE_ERRORS)
 """What a tree raises for a page that is damaged, has an unknown format, or may not be waited for."""
@@ -51,7 +60,7 @@ class Tree:
         self._pages: dict[int, TreePage] = {}
 
     def nodes(self, start: bytes, *, may_wait: bool = True) -> Iterator[Node]:
-        """Yield the records in order, from the last one at or before `start` in that key's page."""
+        """Yield the records in order, from the last one at or before `start`."""
         _, _, root = DATABASE_RECORD.unpack(self._record)
         if root != NO_PAGE:
             yield from self._walk(root, start, 0, may_wait=may_wait)
@@ -69,11 +78,14 @@ class Tree:
         if depth > DEPTH_MAX:
             raise CorruptionError(self._path, "a tree", "a cycle")
         page = self._page(number, may_wait=may_wait)
-        for node in map(page.node, page.offsets_from(start) if start else page.offsets):
-            if page.is_leaf:
-                yield node
-            else:
-                yield from self._walk(node.page, start, depth + 1, may_wait=may_wait)
+        first = page.position_of(start) if start else 0
+        if page.is_leaf:
+            return map(page.node, page.offsets[first:])
+
+        def walk_child(position: int) -> Iterator[Node]:
+            return self._walk(page.node(page.offsets[position]).page, start, depth + 1, may_wait=may_wait)
+
+        return walk_branch(walk_child, range(first, len(page.offsets)), start)
 
     def _page(self, number: int, *, may_wait: bool) -> TreePage:
         page = self._pages.get(number)

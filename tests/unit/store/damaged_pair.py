@@ -26,8 +26,10 @@ class Pair:
         self.host = Host()
         self.store = self._open()
         self.apply(*SETUP)
+        self.store.set_space_tight(is_tight=True)  # keeps the blocks separate
         for number in range(12):
             self.publish(10, 1000 + number)
+        self.store.set_space_tight(is_tight=False)
 
     def _open(self) -> Store:
         key = OperatorKey(b"key", cipher=Cipher.AES) if self._is_encrypted else None

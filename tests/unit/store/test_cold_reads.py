@@ -71,6 +71,7 @@ def pair(request, tmp_path, monkeypatch):
 
 def test_replay_waits_only_until_it_is_read_ahead_of(pair):
     """O970."""
+    pair.store.set_space_tight(is_tight=True)  # keeps the blocks as they are published
     for _ in range(30):
         pair.publish(10, 6000)
     for expected in pair.expected.tail:
@@ -282,12 +283,14 @@ def test_recount_after_damage_continues_in_the_background(pair, offset):
 
 def test_small_publish_does_not_read_a_large_last_block(tmp_path, monkeypatch):
     pair = ColdPair(tmp_path, monkeypatch)
+    pair.publish(10, 6000)
+    count = pair.stored_blocks()
     pair.restart()
-    with patch("store.lmdb.transaction._small_predecessor", side_effect=AssertionError):
+    with patch("store.lmdb.joining._joinable", side_effect=AssertionError):
         pair.publish(1, 10)
     pair.restart()
     pair.publish(1, 10)
-    assert pair.stored_blocks() == 13
+    assert pair.stored_blocks() == count + 1
     pair.store.close()
 
 

@@ -1,11 +1,12 @@
 """When the store is compacted."""
 
 import math
+from types import SimpleNamespace
 
 import pytest
 
 from server.config.file_store import FileOptions
-from server.storage.compaction import is_due, repeats_failure
+from server.storage.compaction import RECLAIM_RETRY_S, compactor, is_due, repeats_failure, should_reclaim
 from store.lmdb.backend import Space
 
 MB = 1024 * 1024
@@ -69,6 +70,42 @@ def test_failed_compaction_is_repeated_only_after_a_deletion(has_failed, live, e
     """O542."""
     space = Space(100 * MB, live * MB, 100 * MB, is_compacting=False, has_failed=has_failed)
     assert repeats_failure(space, 30 * MB) is expected
+
+
+@pytest.mark.parametrize(("search_s", "room", "expected"), [(9, 2000, False), (11, 2000, True), (11, 900, False)])
+def test_compaction_is_due_once_searches_have_cost_as_much_and_if_it_fits(search_s, room, expected):
+    """O978."""
+    space = Space(1500 * MB, 1000 * MB, 1500 * MB, is_compacting=False, search_s=search_s)
+    facts = {"since_last_s": 300, "is_disk_low": False, "needs_free_pages": False, "room_bytes": room * MB}
+    assert is_due(space, FileOptions(), **facts) is expected
+
+
+@pytest.mark.parametrize(
+    ("room", "reusable", "expected"), [(-1, 200, True), (-1, 100, False), (900, 200, False), (900, 4000, True)]
+)
+def test_free_pages_are_returned_before_the_volume_is_nearly_full(room, reusable, expected):
+    """O977."""
+    assert should_reclaim(room * MB, reusable_bytes=reusable * MB, kept_bytes=0, resume_bytes=320 * MB) is expected
+
+
+def test_free_pages_that_could_not_be_returned_are_tried_again_only_later():
+    """O977: some file systems cannot punch holes, and a backup keeps its pages."""
+    started = []
+    store = SimpleNamespace(
+        space=lambda: Space(9000 * MB, 8000 * MB, 8000 * MB, is_compacting=False),
+        reusable_bytes=lambda: reusable * MB,
+        reclaim=lambda _: started.append(now),
+    )
+    space = SimpleNamespace(
+        room_bytes=lambda: -1,
+        resume_bytes=lambda: 320 * MB,
+        is_nearly_full=lambda: True,
+        needs_free_pages=lambda: False,
+    )
+    check = compactor(store, FileOptions(), space)
+    for now, reusable in ((0, 1000), (1, 0), (2, 200), (3, 200), (4, 300), (2 + RECLAIM_RETRY_S, 300)):  # noqa: B007
+        check(now)
+    assert started == [0, 2, 2 + RECLAIM_RETRY_S]
 
 
 def test_unreachable_percentage_gets_a_warning():

@@ -12,6 +12,7 @@ import pytest
 
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
+from store.entries import block
 from store.entries.operations import CreateChannel, DeleteChannel, InitCluster, Limits
 from store.lmdb import compaction, layout
 from store.lmdb.backend import LmdbBackend
@@ -36,9 +37,18 @@ OWNER = StoreIdentity(**IDENTITY)
 REPLACED_BYTES = 3 * TRUNCATE_STEP_BYTES + 1
 
 
-def everything(environment):
+def everything(environment, state):
+    """Return all records and retained messages, whatever the boundaries of their blocks."""
     with environment.handle.begin() as transaction:
-        return {name: list(transaction.cursor(database)) for name, database in environment.databases.items()}
+        found = {name: list(transaction.cursor(database)) for name, database in environment.databases.items()}
+    found[layout.MESSAGES] = [
+        (channel_id, seq, message)
+        for key, value in found[layout.MESSAGES]
+        for channel_id, first_seq in [layout.MESSAGE_KEY.unpack(key)]
+        for seq, message in enumerate(block.split(value), first_seq)
+        if seq >= state.channels_by_id[channel_id].first_seq
+    ]
+    return found
 
 
 @pytest.mark.parametrize("seed", [0, *slow(range(1, 12))])
@@ -61,7 +71,8 @@ def test_compacted_store_equals_an_uncompacted_one_after_each_transaction(tmp_pa
         compacted.collect(state, index, 1).commit()
         write(plain._environment, batch)
         replaced += compacted._environment is not before
-        assert everything(compacted._environment) == everything(plain._environment)
+        assert everything(compacted._environment, state) == everything(plain._environment, state)
+        assert not compacted.space().has_failed
     for backend in backends:
         backend.close()
     assert replaced >= 3

@@ -141,6 +141,28 @@ def test_holes_are_punched_if_a_compacted_copy_does_not_fit(tmp_path, monkeypatc
     assert file_names(tmp_path) == ["data.mdb", "lock.mdb"]
 
 
+def test_free_pages_are_returned_without_a_compaction(tmp_path):
+    """O977."""
+    file = tmp_path / "store" / "data.mdb"
+    with opened(tmp_path, tail_max_bytes=0) as (store, host):
+        mostly_deleted(store)
+        expected = digest(store)
+        store.reclaim(MB)
+        host.run_until(lambda: not store.space().is_reclaiming)
+        assert allocated_bytes(file) < 3 * MB < 19 * MB < file.stat().st_size
+        assert digest(store) == expected
+    check_structure(file)
+
+
+def test_hole_punching_takes_steps_only_for_the_free_pages(environment, monkeypatch):
+    """O977."""
+    monkeypatch.setattr(reclaiming, "STEP_PAGES", 100)
+    change(environment, {}, {b"%03d" % number: b"x" * 60_000 for number in range(300)})
+    change(environment, {}, {b"000": None, b"299": None})
+    change(environment, {}, {b"step": b"x"})
+    assert len(list(iter(FreePages(environment).release, False))) == 2
+
+
 def test_file_is_rewritten_if_holes_free_no_space(tmp_path, monkeypatch):
     """O541: btrfs frees the space of a hole only when the data around it is rewritten.
 

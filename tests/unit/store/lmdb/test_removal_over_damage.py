@@ -92,6 +92,7 @@ def test_lagging_member_accepts_a_damaged_snapshot_and_keeps_its_own_copies(pair
 
     lagging = Pair(tmp_path_factory.mktemp("lagging"), is_encrypted=is_encrypted)
     lagging.damage(31, PAYLOAD)
+    pair.store.set_space_tight(is_tight=True)  # keeps the blocks separate
     pair.publish(10, 1000)
     pair.publish(10, 1000)
     for seq in (21, 31, 41, 121):

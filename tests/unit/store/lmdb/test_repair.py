@@ -31,6 +31,7 @@ def directory(tmp_path):
             subscribe(6, queue_group="g"),
         ]
         store.apply([log_entry(1, operations)])
+        store.set_space_tight(is_tight=True)  # keeps the blocks separate
         for _ in range(5):
             fill(store, PER_BLOCK, per_block=PER_BLOCK, size=100)
             store.flush()

@@ -23,7 +23,7 @@ class Written(Machine):
 
     def __init__(self, directory):
         super().__init__(*SETUP, CreateChannel(2, "bar", UNLIMITED))
-        self.environment = open_environment(directory, IDENTITY, is_synced=False)
+        self.environment = open_environment(directory, IDENTITY, is_synced=False, is_random=True)
         self.write()
 
     def write(self):
@@ -75,7 +75,7 @@ def test_small_last_block_is_not_rewritten_for_a_large_one(written):
 
 @pytest.mark.parametrize(("channel_ids", "first_seqs"), [([1], [1]), ([1, 2], [1, 3])])
 def test_channels_share_one_memory_budget_for_extending_blocks(written, monkeypatch, channel_ids, first_seqs):
-    monkeypatch.setattr("store.lmdb.transaction.REWRITE_MAX_BYTES", 1000)
+    monkeypatch.setattr("store.lmdb.joining.REWRITE_MAX_BYTES", 1000)
     for first_seq, count in ((1, 2), (3, 1)):
         for channel_id in channel_ids:
             written.publish(channel_id, messages(first_seq, count, size=300))
