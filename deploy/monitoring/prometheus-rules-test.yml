@@ -592,7 +592,7 @@ tests:
           - exp_labels: {severity: warning, job: stan, instance: a}
             exp_annotations:
               summary: "The disk of a is slow"
-              description: "An fsync of the journal takes 250ms on average. Every publish waits for an fsync."
+              description: "An fsync of the journal takes 250ms on average. Every publish waits for an fsync. Check the volume's IOPS limit and burst credits. See `stan-admin manual troubleshoot a-slow-disk`."
 
   - name: the process and its NATS server
     interval: 15s

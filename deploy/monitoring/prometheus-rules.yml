@@ -290,7 +290,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} is slow"
-          description: "An fsync of the journal takes {{ $value | humanizeDuration }} on average. Every publish waits for an fsync."
+          description: "An fsync of the journal takes {{ $value | humanizeDuration }} on average. Every publish waits for an fsync. Check the volume's IOPS limit and burst credits. See `stan-admin manual troubleshoot a-slow-disk`."
 
   - name: nats-streaming-process
     rules:

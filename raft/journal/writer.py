@@ -10,11 +10,10 @@ Rules:
 import logging
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass
 from enum import Enum, auto
 from queue import Empty, SimpleQueue
 from time import perf_counter
-from typing import Protocol, TypeAlias, TypeVar
+from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
 from raft.constants import PREPARE_IDLE_S
 from raft.errors import InvariantError, SyncFailedError
@@ -37,14 +36,13 @@ class Post(Protocol):
         """Schedule the callback. This may be called from another thread."""
 
 
-@dataclass(frozen=True, slots=True)
-class WriterStatistics:
-    """A journal writer's counters since startup, and its disk usage. All are zero for an in-memory journal."""
+class WriteTotals(NamedTuple):
+    """A journal writer's counters since startup. All are zero for an in-memory journal."""
 
     writes: int = 0
     write_s: float = 0.0
     """Total duration of all writes in seconds, including their fsyncs."""
-    disk_bytes: int = 0
+    record_bytes: int = 0
 
 
 class JournalWriter(Protocol):
@@ -56,8 +54,11 @@ class JournalWriter(Protocol):
     def shrink(self) -> None:
         """Request that unneeded journal files be deleted after the submitted writes. Does not wait."""
 
-    def statistics(self) -> WriterStatistics:
-        """Return the writer's statistics for monitoring. This scans the journal directory."""
+    def totals(self) -> WriteTotals:
+        """Return the counters of the completed writes, without touching the disk."""
+
+    def disk_bytes(self) -> int:
+        """Return the size of the journal's files. This scans the journal directory."""
 
     def submit(self, group: WriteGroup, done: Done) -> None:
         """Write and fsync a batch of records, and then call `done(group)` on the event loop."""
@@ -78,8 +79,11 @@ class MemoryWriter:
     def shrink(self) -> None:
         """Do nothing: there are no files."""
 
-    def statistics(self) -> WriterStatistics:
-        return WriterStatistics()
+    def totals(self) -> WriteTotals:
+        return WriteTotals()
+
+    def disk_bytes(self) -> int:
+        return 0
 
     def close(self) -> None:
         """Do nothing: there is no thread to stop and no file to close."""
@@ -106,6 +110,7 @@ class FileWriter:
         self._guard = guard or (lambda: None)
         self._writes = 0
         self._write_s = 0.0
+        self._record_bytes = 0
         self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="journal-writer", daemon=True)
         self._thread.start()
@@ -122,8 +127,11 @@ class FileWriter:
         """Queue the deletion of obsolete and spare segments for the writer thread. A failure stops the writer."""
         self._jobs.put(_Maintenance.SHRINK)
 
-    def statistics(self) -> WriterStatistics:
-        return WriterStatistics(self._writes, self._write_s, self._files.disk_bytes())
+    def totals(self) -> WriteTotals:
+        return WriteTotals(self._writes, self._write_s, self._record_bytes)
+
+    def disk_bytes(self) -> int:
+        return self._files.disk_bytes()
 
     def close(self) -> None:
         """Finish the submitted writes, stop the thread and close the files. Blocks until the thread has exited."""
@@ -159,6 +167,7 @@ class FileWriter:
         self._files.write(group)
         self._write_s += perf_counter() - begin
         self._writes += 1
+        self._record_bytes += group.record_bytes
         self._post(done, group)
         self._files.recycle()
 

@@ -96,6 +96,8 @@ class StorageStatistics:
     journal_sync_count: int
     journal_sync_ns: int
     """Total time spent writing and fsyncing the journal, in nanoseconds."""
+    slow_write_ms: int = 0
+    """The typical duration of a journal write if the disk stays slow, and otherwise 0 (O357)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -34,6 +34,7 @@ from server.monitoring.source import (
     StorageStatistics,
     Traffic,
 )
+from server.monitoring.status.slow_disk import Sample, SlowDisk
 from server.nats.connection import NatsConnection
 from server.node.healer import Healer
 from server.node.leader.components import Components
@@ -94,6 +95,7 @@ class NodeMonitoringSource:
     _rules: tuple[Options, LimitRules] | None = None
     _lag_ns: int = 0
     load: LoopLoad = field(default_factory=LoopLoad)
+    _slow_disk: SlowDisk = field(default_factory=SlowDisk)
     _timer: asyncio.TimerHandle | None = None
 
     def start(self, started_ns: int) -> None:
@@ -299,7 +301,7 @@ class NodeMonitoringSource:
         data = self.data
         if data is None or self.shutdown.is_stopping or self.shutdown.is_fatal:
             return None
-        written = data.writer.statistics()
+        written = data.writer.totals()
         file_bytes, map_bytes = data.store.sizes()
         volume = SIZELESS if data.directory is None else read_volume(data.directory)
         return StorageStatistics(
@@ -311,15 +313,18 @@ class NodeMonitoringSource:
             is_disk_low=self.router is not None and bool(self.router.refusal),
             stream_sizes=() if self.router is None else self.router.stream_sizes,
             journal_first_index=data.log.first_index,
-            journal_bytes=written.disk_bytes,
+            journal_bytes=data.writer.disk_bytes(),
             journal_sync_count=written.writes,
             journal_sync_ns=round(written.write_s * 1e9),
+            slow_write_ms=self._slow_disk.write_ms,
         )
 
     def _sample(self, due_s: float) -> None:
         now_s = self.loop.time()
         self._lag_ns = max(0, round((now_s - due_s) * 1e9))
         self.load.sample(now_s, self.selector.busy_s)
+        if self.data is not None:
+            self._slow_disk.add(Sample(now_s, self.data.writer.totals(), self.selector.busy_s, self._lag_ns / 1e9))
         self._timer = self.loop.call_at(now_s + LAG_SAMPLE_INTERVAL_S, self._sample, now_s + LAG_SAMPLE_INTERVAL_S)
 
 

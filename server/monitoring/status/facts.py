@@ -47,6 +47,8 @@ class NodeFacts:
     """A message that names the streams that fill the node's disk and says how to shrink them; empty if none do."""
     is_backlog_full: bool = False
     """Whether publishes are refused because the Raft log does not keep up with them."""
+    slow_write_ms: int = 0
+    """The typical duration of a journal write if the disk stays slow, and otherwise 0 (O357)."""
     is_nats_unresponsive: bool = False
     are_queue_groups_blocked: bool = False
     load: float | None = None

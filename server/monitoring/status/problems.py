@@ -329,6 +329,13 @@ def _of_node(node: NodeFacts, connection: Sequence[str], *, needs_snapshots: boo
         text = "publishes are refused: they arrive faster than they can be stored"
         advice = "Look for a slow disk or database, on the followers too"
         yield _at_node(node.id, "publishes_refused", ERROR, text, advice)
+    if node.slow_write_ms:
+        text = f"its disk is slow: a journal write took about {node.slow_write_ms} ms for much of the last minute"
+        advice = (
+            "Check the volume's IOPS limit and burst credits, and raise the limit or use a faster disk:"
+            " `stan-admin manual troubleshoot a-slow-disk`"
+        )
+        yield _at_node(node.id, "disk_slow", WARNING, text, advice)
     if node.is_serving and node.load is not None and node.load > LOAD_MAX:  # a busy follower may be catching up
         text = f"its event loop was busy for {node.load:.0%} of the last minute"
         advice = "If this persists, partition the channels across servers or clusters: `stan-admin manual partitioning`"

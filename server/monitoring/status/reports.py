@@ -23,6 +23,7 @@ SENDERS_MAX: Final = 64
 """The maximum number of nodes whose reports are kept. Without a cluster secret, any NATS client could invent nodes."""
 
 _MAC_BYTES: Final = 32
+_OMITTED_IF_UNSET: Final = ("quorum_loss", "slow_write_ms")
 
 
 class Reports:
@@ -66,8 +67,8 @@ class Reports:
 
 
 def _document(facts: object) -> dict[str, object]:
-    if isinstance(facts, NodeFacts) and facts.quorum_loss is None:  # leaves room for findings in a small max_payload
-        return {name: value for name, value in vars(facts).items() if name != "quorum_loss"}
+    if isinstance(facts, NodeFacts):  # leaves room for findings in a small max_payload
+        return {name: value for name, value in vars(facts).items() if value or name not in _OMITTED_IF_UNSET}
     return copy_document(facts) if isinstance(facts, CopyStatus) else vars(facts)
 
 

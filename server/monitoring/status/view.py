@@ -149,6 +149,7 @@ class StatusView:
             shortage=status.space_shortage,
             stream_advice="" if internals.storage is None else describe_streams(internals.storage.stream_sizes),
             is_backlog_full=status.is_backlog_full,
+            slow_write_ms=0 if internals.storage is None else internals.storage.slow_write_ms,
             is_nats_unresponsive=status.is_nats_unresponsive,
             are_queue_groups_blocked=status.are_queue_groups_blocked,
             load=round(internals.loop_load, 3),

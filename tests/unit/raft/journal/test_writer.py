@@ -238,8 +238,9 @@ async def test_explicit_sync_runs_between_groups_and_is_not_counted_as_one(tmp_p
     writer.sync()
     await written(writer, journal.log)
     writer.sync()
-    figures = writer.statistics()
-    assert (figures.writes, figures.write_s > 0, figures.disk_bytes > 0) == (1, True, True)
+    totals = writer.totals()
+    assert (totals.writes, totals.write_s > 0) == (1, True)
+    assert len(command(1)) < totals.record_bytes < writer.disk_bytes()
     writer.close()
 
 

@@ -71,6 +71,8 @@ def test_lag_old_losses_and_running_moves_are_not_problems():
         ({"a": replace(A, is_backlog_full=True)}, "publishes_refused", 'node "a"'),
         ({"a": replace(A, is_nats_unresponsive=True)}, "nats_unresponsive", 'node "a"'),
         ({"a": replace(A, are_queue_groups_blocked=True)}, "requests_blocked", 'node "a"'),
+        ({"a": replace(A, slow_write_ms=50)}, "disk_slow", 'node "a"'),
+        ({"b": replace(B, slow_write_ms=50)}, "disk_slow", 'node "b"'),
         ({"a": replace(A, load=0.71)}, "load", 'node "a"'),
         ({"b": replace(B, open_fds=81, max_fds=100)}, "descriptors_low", 'node "b"'),
         ({"b": replace(B, shortage="full")}, "disk_low", 'node "b"'),
