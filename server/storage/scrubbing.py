@@ -27,6 +27,16 @@ SHARE_MIN: Final = 0.01
 SHARE_MAX: Final = 0.1
 """The largest share of the time in which a pass reads and verifies. It pauses for the rest."""
 
+READS_PER_S: Final = 40
+"""The rate of reads that a pass exceeds only to end in time. It leaves room for light traffic on a volume of 100 IOPS.
+
+The share of the time cannot ensure that, because such a volume is fast until its burst credits have run out.
+"""
+
+PLANNED_SHARE: Final = 0.5
+LATEST_SHARE: Final = 0.9
+"""The shares of the interval that a pass is planned to take, and that it may take to stay within READS_PER_S."""
+
 PAUSE_MAX_S: Final = 10.0
 START_DELAY_S: Final = 10.0
 """The time after startup in which no scheduled pass runs, because the node is busiest then."""
@@ -72,9 +82,11 @@ def decode_state(content: bytes) -> tuple[History, ScrubPosition | None, dict[Sc
     return History(**history), position and decode(*position), damages
 
 
-def pause_after(busy_s: float, allowed_s: float) -> float:
-    """Return the pause after a step that took `busy_s`, and may take `allowed_s` for the pass to end in time. Pure."""
-    return min(max(busy_s / SHARE_MAX, min(allowed_s, busy_s / SHARE_MIN)) - busy_s, PAUSE_MAX_S)
+def pause_after(busy_s: float, reads: int, allowed_s: float) -> float:
+    """Return the pause after a step. `allowed_s` is its part of the interval, or 0 if the pass is urgent. Pure."""
+    by_time_s = min(busy_s / SHARE_MIN, allowed_s * PLANNED_SHARE)
+    by_reads_s = min(reads / READS_PER_S, allowed_s * LATEST_SHARE)
+    return min(max(busy_s / SHARE_MAX, by_time_s, by_reads_s) - busy_s, PAUSE_MAX_S)
 
 
 class Scrubber:
@@ -191,7 +203,7 @@ class Scrubber:
                 saved_s = loop.time()
                 await self.save()
             share = 0 if self._is_urgent or self.damages else step.read_bytes / max(self._store.copy_bytes(), 1)
-            await asyncio.sleep(pause_after(self._busy_s, share * self._interval_ns / 2e9))  # half is kept in reserve
+            await asyncio.sleep(pause_after(self._busy_s, step.reads, share * self._interval_ns / 1e9))
         level = logging.INFO if self._is_urgent else logging.DEBUG
         history.finished_ns = now_ns()
         history.found, history.found_since = max(history.found_since, len(self.damages)), 0

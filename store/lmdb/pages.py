@@ -119,7 +119,7 @@ class PageFile:
     def __init__(self, file: FileIO, path: str, page_bytes: int) -> None:
         self.path = path
         self.page_bytes = page_bytes
-        self.read_bytes = self._file_bytes = 0
+        self.reads = self.read_bytes = self._file_bytes = 0
         self._file = file
         self._buffer = memoryview(mmap.mmap(-1, _READ_MAX_BYTES))  # direct I/O needs aligned memory
 
@@ -188,6 +188,7 @@ class PageFile:
                 raise
             set_direct(self._file.fileno(), is_direct=False)  # the file system needs a larger alignment
             count = self._file.readinto(whole_pages) or 0
+        self.reads += 1
         self.read_bytes += count
         return bytes(self._buffer[: min(size, count)])
 

@@ -67,6 +67,7 @@ class Step(NamedTuple):
     following: ScrubPosition
     damage: Damage | None = None
     read_bytes: int = 0
+    reads: int = 0
 
 
 def scrub_step(environment: Environment, position: ScrubPosition) -> Step:
@@ -81,7 +82,7 @@ def scrub_step(environment: Environment, position: ScrubPosition) -> Step:
                 set_direct(file.fileno(), is_direct=environment.fence.allows_direct_io)
                 pages = Pages(file, path, environment.handle.stat()["psize"], view.id())
                 check = _check_blocks if _TREES[position.stage] == layout.MESSAGES else _check_records
-                return check(environment, pages, position)._replace(read_bytes=pages.read_bytes)
+                return check(environment, pages, position)._replace(read_bytes=pages.read_bytes, reads=pages.reads)
             finally:
                 wait_until_thawed(path)  # ending a view writes to the lock file
     except StoreError as error:

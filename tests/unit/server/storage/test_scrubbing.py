@@ -10,12 +10,39 @@ from store.lmdb.scrub import ScrubPosition
 from tests.unit.store.builders import SETUP, fill, opened
 from tests.unit.store.lmdb.damage_steps import SIZE, apply, damage_message
 
-DAY_NS = 86_400 * 10**9
+DAY_S = 86_400
+DAY_NS = DAY_S * 10**9
 
 
-@pytest.mark.parametrize(("allowed_s", "pause_s"), [(0, 0.09), (0.5, 0.49), (60, 0.99)])
+@pytest.mark.parametrize(("allowed_s", "pause_s"), [(0, 0.09), (1, 0.49), (60, 0.99)])
 def test_pass_works_for_one_to_ten_percent_of_the_time(allowed_s, pause_s):
-    assert pause_after(0.01, allowed_s) == pytest.approx(pause_s)
+    assert pause_after(0.01, 1, allowed_s) == pytest.approx(pause_s)
+
+
+@pytest.mark.parametrize(("store_mb", "reads_per_mb"), [(100, 135), (20_000, 135), (100_000, 23)])
+@pytest.mark.parametrize("read_s", [0.0001, 0.001])
+def test_scheduled_pass_limits_its_reads_even_on_a_fast_disk(store_mb, reads_per_mb, read_s):
+    """O910."""
+    busy_s = reads_per_mb * read_s
+    step_s = busy_s + pause_after(busy_s, reads_per_mb, DAY_S / store_mb)
+    assert round(reads_per_mb / step_s) <= 40
+    assert store_mb * step_s < DAY_S
+
+
+def test_limit_on_reads_delays_neither_a_late_pass_nor_an_urgent_one():
+    assert 100_000 * (0.02 + pause_after(0.02, 135, DAY_S / 100_000)) < DAY_S
+    assert pause_after(0.02, 135, 0) == pause_after(0.02, 0, 0)
+
+
+def test_step_counts_a_read_for_each_block(tmp_path):
+    with opened(tmp_path) as (store, _):
+        apply(store, *SETUP)
+        reads = []
+        for _ in range(2):
+            fill(store, 1, size=60_000)
+            store.flush()
+            reads.append(store.scrub(ScrubPosition.of_message(1, 1)).reads)
+        assert reads[1] == reads[0] + 1
 
 
 async def run_until(scrubber, condition):
