@@ -1,4 +1,4 @@
-"""Runs the three nodes of this server or of JetStream on test hosts, behind one interface, for `rejoin.py`."""
+"""Runs the nodes of a streaming server or of JetStream on test hosts, behind one interface."""
 
 import json
 import os
@@ -6,6 +6,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import Final
 
 from benchmarks import service
@@ -34,7 +35,7 @@ class NodeExitError(Exception):
 
 
 class Cluster(ABC):
-    """One node on each host, by name. `stack` kills the processes."""
+    """One node on each host, by name. A single node is a standalone server. `stack` kills the processes."""
 
     ELECTED_TEXT: str
     READY_PATH: str
@@ -50,6 +51,11 @@ class Cluster(ABC):
         for name in self.nodes:
             self.spawn(name)
         self.wait_ready()
+
+    def form(self) -> None:
+        """Start the nodes for the first time, and wait until they accept messages."""
+        self.start()
+        self.leader()
 
     def wait_ready(self) -> None:
         wait_until(lambda: all(map(self.is_ready, self.nodes)), "readiness", *self.nodes.values(), timeout_s=TIMEOUT_S)
@@ -69,6 +75,8 @@ class Cluster(ABC):
         return sum(node.log.count(self.ELECTED_TEXT) for node in self.nodes.values())
 
     def leader(self) -> str:
+        if len(self.nodes) == 1:
+            return next(iter(self.nodes))
         wait_until(lambda: any(map(self._leads, self.nodes)), "a leader", *self.nodes.values())
         return next(filter(self._leads, self.nodes))
 
@@ -98,6 +106,14 @@ class Cluster(ABC):
         """Return the sequence of the service's newest message on a node, or 0 if it is unknown."""
 
     @abstractmethod
+    def count(self, channel: str) -> int:
+        """Return the number of messages in a channel."""
+
+    @abstractmethod
+    def store_files(self, name: str) -> list[Path]:
+        """Return the files and directories of a node's store, without its journal or Raft log."""
+
+    @abstractmethod
     def received_bytes(self, name: str) -> int:
         """Return the size of the NATS messages that the most recently started node has received."""
 
@@ -106,12 +122,13 @@ class Cluster(ABC):
 
 
 class StreamingCluster(Cluster):
-    """The nodes share a NATS server outside their hosts."""
+    """The nodes share a NATS server outside their hosts. A change of `options` applies from their next start."""
 
     ELECTED_TEXT = leadership.BECAME_TEXT
     READY_PATH = "/healthz?kind=ready&leader=1"
 
     def __init__(self, build: Build, hosts: Mapping[str, Host], stack: ExitStack) -> None:
+        self.options: list[str] = [*QUIET]
         self._server = build.server
         self._nats_monitoring = f"{HOST}:{free_port()}"
         configuration = f'{NATS_CONFIGURATION}http: "{self._nats_monitoring}"\n'
@@ -123,15 +140,16 @@ class StreamingCluster(Cluster):
         self._earlier_connections = set(self._sent_by_connection())
         host = self.hosts[name]
         home = host.directory / DATA
-        words = ["-a", HOST, "-m", str(self._monitoring[name]), "-ns", self._nats.url, "-hbi", "1h", *QUIET, *UNLIMITED]
-        words += ["-st", "FILE", "-dir", str(home / "data"), "-cluster_log_path", str(home / "log")]
-        words += ["-clustered", "-cluster_node_id", name, "-cluster_peers", ",".join(self.nodes)]
+        words = ["-a", HOST, "-m", str(self._monitoring[name]), "-ns", self._nats.url, "-hbi", "1h", *UNLIMITED]
+        words += ["-st", "FILE", "-dir", str(home / "data"), *self.options]
+        if len(self.nodes) > 1:
+            words += ["-clustered", "-cluster_node_id", name, "-cluster_peers", ",".join(self.nodes)]
+            words += ["-cluster_log_path", str(home / "log")]
         environment = {**os.environ, **self._server.environment}
         self.nodes[name].execute(host.command(*self._server.command, *words), environment=environment)
 
     def fill(self, contents: Contents) -> None:
-        self.start()
-        self.leader()
+        self.form()
         time.sleep(1)  # The followers apply the entry that initialises the store.
         self.stop()
         period = Period(time.time_ns() - AGE_NS, time.time_ns())
@@ -148,6 +166,12 @@ class StreamingCluster(Cluster):
     def position(self, name: str) -> int:
         return int(self._document(name, f"/streaming/channelsz?channel={service.CHANNEL}").get("last_seq", 0))
 
+    def count(self, channel: str) -> int:
+        return int(self._document(self.leader(), f"/streaming/channelsz?channel={channel}")["msgs"])
+
+    def store_files(self, name: str) -> list[Path]:
+        return [path for path in (self.hosts[name].directory / DATA / "data").rglob("*") if "journal" not in path.parts]
+
     def received_bytes(self, _name: str) -> int:
         return sum(size for cid, size in self._sent_by_connection().items() if cid not in self._earlier_connections)
 
@@ -159,8 +183,21 @@ class StreamingCluster(Cluster):
         return bool(leadership.leads_in(self.nodes[name].lines))
 
 
+class OriginalCluster(StreamingCluster):
+    """The original has no readiness probe, and `fill` cannot write its store."""
+
+    READY_PATH = "/streaming/serverz"
+
+    def __init__(self, build: Build, hosts: Mapping[str, Host], stack: ExitStack) -> None:
+        super().__init__(build, hosts, stack)
+        self.options.clear()
+
+    def is_ready(self, name: str) -> bool:
+        return super().is_ready(name) and any(map(self._leads, self.nodes))
+
+
 class JetStreamCluster(Cluster):
-    """One stream with three replicas and the default fsync interval. Clients connect to the stream's leader."""
+    """One stream with a replica on each node and the default fsync interval. Clients connect to its leader."""
 
     ELECTED_TEXT = "new stream leader"
     READY_PATH = "/healthz"
@@ -177,13 +214,13 @@ class JetStreamCluster(Cluster):
             f'{NATS_CONFIGURATION}server_name: "{name}"\n'
             f'listen: "{HOST}:{self._ports[name]}"\nhttp: "{HOST}:{self._monitoring[name]}"\n'
             f'jetstream {{ store_dir: "{host.directory / DATA}", max_file_store: 1TB }}\n'
-            + cluster_section(self._routes[name], list(self._routes.values()))
+            + (cluster_section(self._routes[name], list(self._routes.values())) if len(self.nodes) > 1 else "")
         )
         memory_bytes = int((host.cgroups["memory"] / "memory.limit_in_bytes").read_text())
         environment = os.environ | {"GOMEMLIMIT": str(memory_bytes * 3 // 4)}  # Go does not read the cgroup's limit.
         self.nodes[name].execute(host.command(nats_server_binary(), "-c", str(file)), environment=environment)
 
-    def fill(self, contents: Contents) -> None:
+    def form(self) -> None:
         def is_created() -> bool:
             stream = {"name": STREAM, "subjects": [f"{STREAM}.>"], "storage": "file", "num_replicas": len(self.nodes)}
             with suppress(GeneratorError):
@@ -192,6 +229,9 @@ class JetStreamCluster(Cluster):
 
         self.start()
         wait_until(is_created, "the stream", *self.nodes.values())
+
+    def fill(self, contents: Contents) -> None:
+        self.form()
         count = contents.channels * contents.count
         load = Load(len(PAYLOAD), len(PAYLOAD), window=500, channels=contents.channels, in_turn=True)
         with Traffic(self.target(), load, f"{STREAM}.{PREFIX}") as traffic:
@@ -208,6 +248,13 @@ class JetStreamCluster(Cluster):
 
     def position(self, name: str) -> int:
         return int(self._stream(name).get("state", {}).get("last_seq", 0))
+
+    def count(self, channel: str) -> int:
+        info = jetstream_request(self.target().port, f"STREAM.INFO.{STREAM}", {"subjects_filter": channel})
+        return int(info["state"]["subjects"][channel])
+
+    def store_files(self, name: str) -> list[Path]:
+        return list((self.hosts[name].directory / DATA / "jetstream" / "$G").rglob("*"))
 
     def received_bytes(self, name: str) -> int:
         return int(self._document(name, "/varz")["in_bytes"])

@@ -37,6 +37,7 @@ CAMPAIGNS: Final = {
     "original": "python -m tests.support.campaigns.original",
     "rejoin": "python benchmarks/rejoin.py",
     "upgrade": "python -u -m benchmarks.upgrade",
+    "volume": "python benchmarks/volume.py",
 }
 """The kinds that also run alone, with options of their own."""
 
@@ -73,10 +74,11 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "cold": lambda _: CAMPAIGNS["cold"],
     "rejoin": lambda _: CAMPAIGNS["rejoin"],
     "upgrade": lambda _: CAMPAIGNS["upgrade"],
+    "volume": lambda _: CAMPAIGNS["volume"],
 }
 """The command for a round's seed. The first nine kinds need nothing but Python."""
 
-ON_REQUEST: Final = ("releases", "docker", "podman", "arm64", "cold", "rejoin", "upgrade")
+ON_REQUEST: Final = ("releases", "docker", "podman", "arm64", "cold", "rejoin", "upgrade", "volume")
 """The kinds that run only if --only names them. They use no seed, so they have a single round."""
 
 ENDURANCE: Final = "endurance"

@@ -1,0 +1,53 @@
+"""The emulated cloud volume counts and delays operations, and the benchmark that uses it runs."""
+
+import math
+import mmap
+import os
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from benchmarks.volume import latency, main
+from tests.support.cloud_volume import CloudVolume, cloud_volume, missing_prerequisite
+
+pytestmark = pytest.mark.skipif(bool(missing_prerequisite()), reason=missing_prerequisite())
+
+
+@pytest.fixture
+def volume() -> Iterator[CloudVolume]:
+    with cloud_volume(2**24) as running:
+        yield running
+
+
+def write_and_read(volume: CloudVolume, size: int) -> None:
+    descriptor = os.open(volume.disk, os.O_RDWR | os.O_DIRECT)
+    with os.fdopen(descriptor, "rb"), mmap.mmap(-1, size) as written, mmap.mmap(-1, size) as read:
+        written.write(os.urandom(size))
+        os.pwrite(descriptor, written, 0)
+        os.fsync(descriptor)
+        os.preadv(descriptor, [read], 0)
+        assert read[:] == written[:]
+
+
+def test_an_operation_has_up_to_256_kib_and_a_flush_is_free(volume: CloudVolume) -> None:
+    write_and_read(volume, 2**20)
+    assert volume.operations() == (4, 4)
+
+
+@pytest.mark.parametrize(("budget", "latency_us"), [(50, 0), (0, 15_000)])
+def test_reads_and_writes_share_the_limits(volume: CloudVolume, budget: int, latency_us: int) -> None:
+    volume.limit(budget, latency_us)
+    begin_s = time.monotonic()
+    for _ in range(10):
+        write_and_read(volume, 4096)
+    assert time.monotonic() - begin_s >= 0.3
+
+
+def test_a_failed_publish_counts_as_a_timeout() -> None:
+    assert latency([(1, 2), (2, math.inf), (3, 3.5)]) == {"p50 ms": 1000, "p99 ms": 30_000, "failed": 1}
+
+
+def test_the_benchmark_measures_a_standalone_server(capfd: pytest.CaptureFixture[str]) -> None:
+    assert main(["--only", "replay,scrub", "--seconds", "1"]) == 0
+    assert [line.split()[0] for line in capfd.readouterr().out.splitlines()] == ["disk", "replay", "scrub"]
