@@ -108,6 +108,7 @@ class Scrubber:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="scrub")
         self._busy_s = 0.0
         self._load()
+        self._last_step = self.position or ScrubPosition()
 
     @property
     def is_overdue(self) -> bool:
@@ -177,7 +178,7 @@ class Scrubber:
             await self.save()
 
     async def save(self) -> None:
-        content = encode_state(self.history, self.position, self.damages)
+        content = encode_state(self.history, self.position and self.position.lasting(self._last_step), self.damages)
         await asyncio.wrap_future(self._thread.submit(self._write, content, is_synced=bool(self.damages)))
 
     def _begin(self) -> None:
@@ -198,7 +199,7 @@ class Scrubber:
                 await self._wait(RETRY_S)
                 continue
             if self.position is position:  # otherwise a request has restarted the pass
-                self.position = step.following
+                self.position, self._last_step = step.following, position
             if loop.time() >= saved_s + SAVE_INTERVAL_S:
                 saved_s = loop.time()
                 await self.save()

@@ -75,7 +75,7 @@ async def test_position_findings_and_schedule_survive_restarts(tmp_path, monkeyp
         await first.close()
         second = restart()
         assert (second.position, list(second.damages)) == (
-            ScrubPosition.of_message(1, 11),
+            ScrubPosition.of_message(1, 0),  # see `ScrubPosition.lasting`
             [ScrubPosition.of_message(1, 1)],
         )
         await run_until(second, lambda: second.history.finished_ns)
