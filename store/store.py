@@ -3,8 +3,8 @@
 An entry is normally durable in the journal (the Raft log on disk) before it is applied, so applying an entry does not
 wait for the disk unless the store `is_full`. One transaction is written at a time, and it records the last applied
 entry. Changes made in the meantime go into the next transaction. LMDB transactions are delayed to make them larger,
-unless something needs a write (see `write_soon`). After an error in applying or writing, nothing more is written,
-because stopping is safer than persisting a wrong state.
+and costly ones are postponed further (`store.persistence.pacing`), unless something needs a write (see `write_soon`).
+After an error in applying or writing, nothing more is written, because stopping is safer than persisting a wrong state.
 
 Without a journal, an entry is durable only once the store has written it. The entries of each loop iteration are then
 written as one transaction without a pause, and messages are hidden from subscribers until they are durable. The
@@ -103,7 +103,7 @@ class Store(Sizes):
         self._budget = WriteBudget()
         self._is_space_tight = False
         self._waiters: deque[tuple[int, Callable[[], None]]] = deque()
-        """The callbacks of `when_durable`, each after the index that it waits for."""
+        """The calls of `when_durable`, as pairs of an index and its callback."""
         self._directory = directory
         self._callbacks = callbacks
         self._is_failure_reported = False
@@ -415,7 +415,7 @@ class Store(Sizes):
     # ---- background writes
 
     def write_soon(self) -> None:
-        """Request that the applied entries be written without the usual delay. Does not block.
+        """Request that the applied entries be written without a delay or postponement. Does not block.
 
         The store also skips the delay on its own when many messages are unwritten, a channel is deleted or a
         cluster-wide field changes, and while it compacts or archives.

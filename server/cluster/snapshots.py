@@ -31,7 +31,7 @@ class Snapshots:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="snapshot")
 
     def open_sink(self, size: int) -> FileSink:
-        self._store.write_soon()  # only a written store can mend the snapshot
+        self._store.write_soon()  # mending a damaged snapshot reads this node's messages from disk
         return self.files.open_sink(size)
 
     def prepare(self, directory: Path, key: bytes, done: Callable[[PreparedSnapshot | BaseException], None]) -> None:

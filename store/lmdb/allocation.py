@@ -24,8 +24,9 @@ FITTING_BYTES: Final = 3 * 4096 - HEADER_BYTES - SEALING_BYTES
 
 RETRY_FACTOR: Final = 10_000
 """After a search for a merged block, blocks stay small for this many times its duration."""
+RETRY_MAX_S: Final = 3600
 
-OPERATIONS_PER_S: Final = 2000
+REWRITTEN_PAGES_PER_S: Final = 2000
 """The approximate number of pages of the free list that LMDB rewrites for each second of searching."""
 
 
@@ -44,12 +45,16 @@ class PageSearch:
     def block_max_bytes(self) -> int:
         return FITTING_BYTES if self.needs_small_blocks else BLOCK_MAX_BYTES
 
-    def begin(self, free_bytes: int) -> int:
-        """Begin a transaction in a file with `free_bytes` of free pages. Return the disk operations to expect."""
-        operations, self.last_s = round(self.last_s * OPERATIONS_PER_S), 0.0
+    @property
+    def operations(self) -> int:
+        """An estimate of the disk operations that the latest transaction's searches have caused."""
+        return round(self.last_s * REWRITTEN_PAGES_PER_S)
+
+    def begin(self, free_bytes: int) -> None:
+        """Begin a transaction in a file with `free_bytes` of free pages."""
+        self.last_s = 0.0
         self._is_timed = free_bytes >= TIMED_MIN_BYTES
         self.needs_small_blocks = self._is_timed and monotonic() < self._retry_at_s
-        return operations
 
     def put(self, cursor: "lmdb.Cursor[memoryview]", key: bytes, value: bytes | memoryview) -> None:
         if not self._is_timed:
@@ -61,6 +66,6 @@ class PageSearch:
         if spent_s >= SLOW_S:
             # An earlier search, for a large message, slows down the rest of its transaction even if the blocks fit.
             if not self.last_s and len(value) <= BLOCK_MAX_BYTES + SEALING_BYTES:
-                self.needs_small_blocks, self._retry_at_s = True, monotonic() + RETRY_FACTOR * spent_s
+                self.needs_small_blocks, self._retry_at_s = True, monotonic() + min(RETRY_FACTOR * spent_s, RETRY_MAX_S)
             self.last_s += spent_s
             self.total_s += spent_s

@@ -37,6 +37,9 @@ logger = logging.getLogger(__name__)
 
 BAD_PAGE_ERRORS: Final = (lmdb.CorruptedError, lmdb.PageNotFoundError)
 
+RECLAIM_S: Final = 0.1
+"""How long holes are punched after a transaction. A step over existing holes is too quick to be worth one."""
+
 
 @dataclass(frozen=True, slots=True)
 class Space:
@@ -172,7 +175,8 @@ class LmdbBackend:
         compaction = self._compaction
         usage, search = environment.usage(self.view.transaction), self._notes.search
         self._peak_bytes = max(self._peak_bytes, usage.live_bytes)
-        operations = batch.operations + search.begin(usage.file_bytes - usage.live_bytes)
+        operations = batch.operations + search.operations
+        search.begin(usage.file_bytes - usage.live_bytes)
         patches = self._patches
         self._patches = []
 
@@ -188,7 +192,7 @@ class LmdbBackend:
             if archiver is not None:
                 archiver.committed()
             if self._reclaiming is not None:
-                self._reclaim(self._reclaiming, search.last_s)
+                self._reclaim(self._reclaiming, max(search.last_s, RECLAIM_S))
             if compaction is not None:
                 compaction.has_bad_page = self._has_bad_page
                 compaction.step(batch, message_keys, search.last_s)

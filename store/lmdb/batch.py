@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
+from store.constants import BLOCK_MAX_BYTES
 from store.lmdb import layout, records
 from store.machine import extension_state, subscribers
 from store.machine.state import Changes, Channel, Splice, State
@@ -57,6 +58,8 @@ class Batch:
     ends: list[ChannelEnd] = field(default_factory=list)
     """The retained sequence ranges of the channels to check for removed messages that need archiving."""
     splices: list[Splice] = field(default_factory=list)
+    short_channels: Collection[int] = ()
+    """The IDs of the channels that removals keep short. Large blocks would hold too many of their removed messages."""
 
     @property
     def operations(self) -> int:
@@ -116,6 +119,11 @@ class Collector:
             blocks=blocks,
             ends=list(ends.values()),
             splices=[splice for splice in changes.splices if splice.channel_id in channels],
+            short_channels={
+                one.channel_id
+                for one in map(channels.get, blocks)
+                if one and one.first_seq > 1 and one.total_bytes < 2 * BLOCK_MAX_BYTES
+            },
         )
 
     def _encode(self, changed: Iterable[tuple[bytes, bytes, bytes]]) -> None:

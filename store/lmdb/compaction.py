@@ -219,7 +219,7 @@ class Compaction:
         with target.handle.begin(write=True) as writing:
             if self._joined_count:
                 keys = changed[layout.MESSAGES]
-                changed = {**changed, layout.MESSAGES: sorted({*keys, *self._undo_joins(writing, target, keys)})}
+                changed = {**changed, layout.MESSAGES: sorted({*keys, *self._keys_to_separate(writing, target, keys)})}
             self._replay_changes(reading, writing, target, changed)
             while budget > 0 and not self._is_at_end:
                 budget -= self._append(reading, writing, target, budget)
@@ -235,13 +235,15 @@ class Compaction:
     def _is_at_end(self) -> bool:
         return self._position[0] == len(layout.DATABASES)
 
-    def _undo_joins(self, writing: "Transaction[bytes]", target: Environment, changed: list[bytes]) -> list[bytes]:
+    def _keys_to_separate(
+        self, writing: "Transaction[bytes]", target: Environment, changed: list[bytes]
+    ) -> list[bytes]:
         """Return the keys of all blocks that the copy has joined with a `changed` one, and count them as separate."""
         assert self._previous is not None
         copied = writing.cursor(target.databases[layout.MESSAGES])
         source = self._previous.cursor(self._source.databases[layout.MESSAGES])
         tree = Tree(self._source, self._previous)
-        _, uncopied = self._position
+        _, uncopied = self._position  # the messages are the last database
         keys, end, changed_keys = [], b"", set(changed)
         for key in sorted(changed_keys):
             if not end <= key < uncopied:
@@ -292,7 +294,7 @@ class Compaction:
         records: Iterator[JoinedRecord] = (
             JoinedRecord(bytes(key), value) for key, value in self._items(reading, name, first_key)
         )
-        if name == layout.MESSAGES and not self.has_bad_page:  # `_undo_joins` needs a cursor
+        if name == layout.MESSAGES and not self.has_bad_page:  # `_keys_to_separate` needs a cursor
             records = join_records(records, self._source.keyring)
         for key, value, parts in records:
             if used >= budget:

@@ -88,7 +88,8 @@ class BlockWriter:
                 end = self._ends[channel_id] = SmallEnd(seq) if end else _find_end(self._tree, channel_id, seq)
             new_bytes = sum([len(data) for _, data in new])
             old: list[Stored] = []
-            if budget > 0 and not self._search.needs_small_blocks and end.fills_block(new_bytes, len(first)):
+            stays_small = self._search.needs_small_blocks or channel_id in batch.short_channels
+            if budget > 0 and not stays_small and end.fills_block(new_bytes, len(first)):
                 budget -= end.size
                 self._tree.prefetch(self._tree.blocks(channel_id, end.first_seq), end.size)
                 old = self._read(channel_id, end.first_seq, new[0])

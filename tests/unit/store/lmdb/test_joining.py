@@ -10,7 +10,7 @@ from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.entries import block
 from store.entries.message import lost
-from store.entries.operations import CreateChannel, DeleteChannel, Expire
+from store.entries.operations import CreateChannel, DeleteChannel, Expire, Limits, SetLimits
 from store.lmdb import allocation, joining, layout, stored
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.check import check_file
@@ -113,6 +113,27 @@ def test_busy_channels_and_large_messages_are_not_read_again(store, monkeypatch,
     monkeypatch.delattr(joining, "_joinable")
     store.trickle(6, number, size)
     store.assert_readable()
+
+
+def test_channel_with_a_small_limit_keeps_small_blocks(store, written):
+    """O976: a large block would nearly double its size on disk."""
+    store.apply(SetLimits(1, Limits(45, 0, 0)))
+    store.trickle(30, 10)
+    assert max(written) < 11_000
+
+
+def test_saved_position_of_a_scrub_is_never_joined(store, monkeypatch):
+    """Release 0.9.0 would not find that block after a rollback."""
+    monkeypatch.setattr("store.lmdb.scrub.STEP_RECORDS", 6)
+    store.trickle(59, 10)
+    first = ScrubPosition.of_message(0, 0)
+    second = store.backend.scrub(first).following
+    third = store.backend.scrub(second).following
+    store.trickle(1, 10)
+    with store.messages_table() as transaction:
+        assert not transaction.get(third.key)
+        assert transaction.get(third.lasting(second).key)
+    assert second.lasting(first) == ScrubPosition.of_message(1, 0)
 
 
 def test_blocks_from_before_a_restart_are_joined(store):
