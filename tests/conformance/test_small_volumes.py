@@ -99,6 +99,28 @@ async def change(server: ServerProcess, verb: str) -> None:
     assert done.status == 0, done
 
 
+async def test_large_messages_get_the_space_of_removed_small_ones(tmp_path: Path) -> None:
+    """O977: a third of the store becomes free, which is too little for a compaction."""
+    with volume(tmp_path / "disk", 256) as disk, ServerProcess(directory=disk / "data", options=OPTIONS) as server:
+        async with Clients(server.url) as clients:
+            client = await clients.connect()
+            names = [CHANNEL, "b", "c"]
+            for _ in range(1000):
+                answers = await asyncio.gather(*(client.publish(name, BODY[:60_000]) for name in names))
+                assert not any(answer.error for answer in answers)
+            free_bytes = shutil.disk_usage(disk).free
+            await change(server, "purge")
+
+            async def is_returned() -> bool:
+                return shutil.disk_usage(disk).free > free_bytes + 30 * MIB
+
+            await until(is_returned, "the free pages are returned")
+            for _ in range(120):
+                assert not (await client.publish(CHANNEL, BODY, timeout_s=30)).error
+        server.wait_for_log("returning the store's free pages")
+        assert "compacting the store" not in server.log
+
+
 @pytest.mark.parametrize("verb", ["delete", "purge"])
 async def test_volume_can_be_refilled_after_messages_are_removed(tmp_path: Path, verb: str) -> None:
     """O532, O600, O601."""
