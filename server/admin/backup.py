@@ -77,7 +77,9 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
     wait: Annotated[
         float,
         typer.Option(
-            min=0, metavar="SECONDS", help="How long to wait for the server to write acknowledged data to its store."
+            min=0,
+            metavar="SECONDS",
+            help="How long to wait for the server to write acknowledged data to its store, beyond the usual 10 s.",
         ),
     ] = 30,
     survivor: Annotated[

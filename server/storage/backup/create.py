@@ -158,7 +158,7 @@ def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
             )
         if now_s > deadline_s + POSTPONED_MAX_S:
             raise UnavailableError(
-                f"{missing}, which was not committed within {wait_s:g} s: no quorum is reachable, or"
+                f"{missing}, which was not committed within {wait_s + POSTPONED_MAX_S:g} s: no quorum is reachable, or"
                 " the node is far behind; back up another node"
             )
         if now_s > checked_s + JOURNAL_INTERVAL_S:
