@@ -10,6 +10,7 @@ point.
 
 import logging
 import os
+from collections.abc import Callable
 from pathlib import Path
 
 from raft.errors import CorruptionError
@@ -18,7 +19,7 @@ from store.files.system import sync_directory
 from .extent import read_extent
 from .files import JournalFiles
 from .identity import JournalIdentity, lock_directory, read_identity, segment_file, write_identity
-from .log import Log
+from .log import Log, LogEntry
 from .reader import read_journal, segment_numbers
 from .recovery import JournalRecovery, LiveSegment
 from .replay import Salvage
@@ -37,11 +38,18 @@ def repair_identity(directory: Path, identity: JournalIdentity) -> None:
         sync_directory(directory)
 
 
-def repair_journal(directory: Path, applied_index: int, applied_term: int, cipher: EntryCipher | None = None) -> bool:
+def repair_journal(
+    directory: Path,
+    applied_index: int,
+    applied_term: int,
+    cipher: EntryCipher | None = None,
+    rescue: Callable[[list[LogEntry], Salvage], list[LogEntry]] | None = None,
+) -> bool:
     """Repair the journal in `directory` if it is corrupt, and return whether a repair was needed.
 
-    `applied_index` and `applied_term` identify the store's last entry. `cipher` decrypts encrypted entries. The call
-    blocks. Raises CorruptionError if the identity file is corrupt, JournalInUseError or OSError.
+    `applied_index` and `applied_term` identify the store's last entry. `cipher` decrypts encrypted entries. Given the
+    entries that are kept, `rescue` returns further ones, which it derives from `Salvage.stranded`. The call blocks.
+    Raises CorruptionError if the identity file is corrupt, JournalInUseError or OSError.
     """
     identity = read_identity(directory)
     if identity is None:
@@ -55,7 +63,10 @@ def repair_journal(directory: Path, applied_index: int, applied_term: int, ciphe
     log = Log()
     if applied_index:
         log.reset(applied_index, applied_term, applied_term)
-    for entry in salvage.unapplied(found.log):
+    entries = salvage.unapplied(found.log)
+    if rescue is not None and salvage.stranded:
+        entries += rescue(entries, salvage)
+    for entry in entries:
         log.add(*entry)
     log.setCurrentTerm(max(1, found.log.term, *(entry.term for entry in log)), None)
     for loss in salvage.losses:

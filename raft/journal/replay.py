@@ -120,6 +120,8 @@ class Salvage:
     applied_term: int
     losses: list[str] = field(default_factory=list)
     """A description of everything that is left out."""
+    stranded: list[LogEntry] = field(default_factory=list)
+    """The intact entries that the store lacks, but that do not continue the log because an earlier one is lost."""
     _gap: CorruptionError | None = None
     """The damage after which no entry has been accepted yet."""
     _last_index: int = 0
@@ -132,6 +134,9 @@ class Salvage:
 
     def apply(self, log: ReplayedLog, record: Record) -> None:
         """Apply a record that follows damage, and so may not fit the log."""
+        if isinstance(record, EntryRecord | TruncateRecord):
+            while self.stranded and self.stranded[-1].index >= record.index:
+                self.stranded.pop()
         match record:
             case EntryRecord():
                 self._last_index = record.index
@@ -143,6 +148,7 @@ class Salvage:
                 if not follows:
                     continues_store = record.index == self.applied_index + 1 and record.term >= self.applied_term
                     if record.index > self.applied_index and not continues_store:
+                        self.stranded.append(LogEntry(record.command, record.index, record.term))
                         return
                     log.entries, log.next_index = [], record.index
                 self._gap = None
@@ -151,7 +157,7 @@ class Salvage:
                 self._last_index = record.index - 1
                 log.cut(record.index)
             case ResetRecord():
-                self._gap, self._last_index = None, 0
+                self._gap, self._last_index, self.stranded = None, 0, []
                 log.apply(record)
             case VoteRecord() | StateRecord():
                 log.term = max(log.term, record.term)

@@ -7,6 +7,7 @@ stores them, so committed data could be lost. It heals from the other members in
 import logging
 import secrets
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -23,9 +24,11 @@ from server.storage.location import JOURNAL_DIRECTORY
 from store.encryption.key_file import KEY_FILE, read_key_file
 from store.encryption.operator_key import OperatorKey
 from store.errors import CorruptionError
+from store.files.directory import STORE_DIRECTORY
 from store.files.fence import NO_FENCE, Fence
 from store.files.system import sync_directory
 from store.lmdb.environment import StoreIdentity, read_store_identity
+from store.lmdb.load import read_channels
 
 if TYPE_CHECKING:
     from store.lmdb.salvage import Owner
@@ -104,8 +107,10 @@ class Repair:
         """
         if self._applied is not None:
             from raft.journal.journal_repair import repair_journal  # noqa: PLC0415  seldom needed
+            from server.storage.stranded_entries import rescue  # noqa: PLC0415  seldom needed
 
-            repair_journal(journal_directory, *self._applied, cipher)
+            channels = read_channels(self._directory / STORE_DIRECTORY)
+            repair_journal(journal_directory, *self._applied, cipher, partial(rescue, channels))
             self._rewind_journal(journal_directory, *self._applied, cipher)
 
     def _rewind_journal(self, directory: Path, index: int, term: int, cipher: EntryCipher | None) -> None:

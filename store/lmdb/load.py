@@ -3,12 +3,13 @@
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from pathlib import Path
 from time import sleep
 from typing import TYPE_CHECKING, Final, Protocol
 
 from store.errors import CorruptionError
 from store.lmdb import layout, records
-from store.lmdb.environment import Environment, translate_errors
+from store.lmdb.environment import DATA_FILE, Environment, open_handle, translate_errors
 from store.lmdb.tree import Tree
 from store.machine import extension_state, subscribers
 from store.machine.state import Channel, Recount, State
@@ -77,6 +78,14 @@ class ReceivedRecords:
 
     def items(self, name: bytes, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         return (item for item in self._tables[name] if item[0].startswith(prefix))
+
+
+def read_channels(directory: Path) -> list[Channel]:
+    """Return the channels of the store in `directory`, which no process may have open. Raises StoreError."""
+    path = str(directory / DATA_FILE)
+    with translate_errors(path), open_handle(directory, is_read_only=True) as handle, handle.begin() as transaction:
+        cursor = transaction.cursor(handle.open_db(layout.CHANNELS, txn=transaction, create=False))
+        return [records.decode_channel(int.from_bytes(key), records.unseal(key, value, path)) for key, value in cursor]
 
 
 def load(environment: Environment, on_damage: OnDamage = refuse) -> tuple[State, int, int]:

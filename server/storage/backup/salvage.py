@@ -34,10 +34,12 @@ from server.storage.backup.verify import Report
 from server.storage.location import DataPaths, find_data_paths
 from server.storage.phases import BeginPhase, no_phases
 from server.storage.repair_option import owner_of, read_trimmed
+from server.storage.stranded_entries import rescue
 from server.storage.streams.layout import location_of
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import stored_keyring
 from store.encryption.operator_key import OperatorKey
+from store.entries import block
 from store.errors import CorruptionError, DirectoryInUseError
 from store.files.directory import LOCK_FILE, STORE_DIRECTORY, DataDirectory, hold_shared_lock
 from store.files.temporary import TemporaryDirectory
@@ -99,7 +101,7 @@ class RecoveredCopy:
     entries: Sequence[LogEntry]
     messages: int
     log_end: tuple[int, int]
-    """The term and index of the last log entry that the copy includes."""
+    """The term and index of the last log entry up to which the copy includes all."""
     losses: Sequence[str]
     """A description of each piece of unreadable data that the copy lacks."""
     warnings: Sequence[str]
@@ -146,11 +148,15 @@ def recovered_copy(
         with open_copy(temporary, identity, operator_key) as store:
             applied = applied_entries(store.configuration(), *position)
             entries = unapplied_entries(log, store, salvage)
+            rescued = []
             if store.state.is_incomplete:
                 losses.append(incomplete.LOSS)
+            elif salvage.stranded:
+                rescued = rescue(store.state.channels.values(), entries, salvage)
             messages = _apply(store, entries)
             index, term = store.last_applied()
-            entries = entries[: index - position[0]]
+            entries = entries[: index - position[0]] + rescued
+            messages += _apply(store, rescued)
             configuration = decode_configuration(store.configuration()) if store.configuration() else None
         yield RecoveredCopy(
             source=paths.path,
@@ -243,4 +249,5 @@ def _apply(store: Store, entries: Sequence[LogEntry]) -> int:
         copying.flag(store.state, is_incomplete=False)
         committed = takewhile(partial(incomplete.prepare_for, store), committed)
     results = store.apply(committed)
-    return sum(result.count for entry_results in results for result in entry_results if isinstance(result, Block))
+    blocks = (result for entry_results in results for result in entry_results if isinstance(result, Block))
+    return sum(one.count for one in blocks if not block.is_lost(one.data))

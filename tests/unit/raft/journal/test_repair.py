@@ -64,6 +64,20 @@ def test_damaged_frame_loses_later_entries_unless_the_store_has_applied_it(tmp_p
         assert "dropped entries 4 to 20 of the journal" in caplog.text
 
 
+def test_intact_entries_after_a_damaged_frame_are_offered_for_a_rescue(tmp_path):
+    """O556."""
+    file, *_ = filled(tmp_path)
+    flip(file, 3 * SECTOR + 100)  # entry 4
+    offered = []
+
+    def rescue(kept, salvage):
+        offered.extend(entry.index for entry in kept + salvage.stranded)
+        return []
+
+    assert repair_journal(tmp_path, 2, 1, rescue=rescue)
+    assert offered == [3, *range(5, 21)]
+
+
 def test_entries_lost_at_the_end_are_logged(tmp_path, caplog):
     """O556."""
     *_, file = filled(tmp_path)

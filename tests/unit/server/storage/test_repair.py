@@ -19,9 +19,9 @@ from server.storage.location import ClusterRecord, write_record
 from server.storage.opening import open_data
 from server.storage.repair_option import MARKER_FILE, REPEATED_TEXT
 from store.encryption.key_file import KEY_FILE
-from store.entries.operations import CreateChannel
+from store.entries.operations import CreateChannel, Expire, SetExtensionState
 from tests.support.server_process import REPOSITORY
-from tests.unit.store.builders import SETUP, UNLIMITED, log_entry
+from tests.unit.store.builders import SETUP, UNLIMITED, LogEntry, append, connect, log_entry, messages
 
 
 def options(directory, *, truncate=False, **fields):
@@ -94,6 +94,43 @@ def test_repair_recovers_from_a_corrupt_journal_key_file(start, tmp_path, caplog
     assert list(repaired.store.state.channels) == ["foo"]
     assert "any entries after 1 are lost" in caplog.text
     start(encrypted())
+
+
+def test_damaged_write_costs_only_its_own_messages_although_the_store_lacks_the_later_ones(start, tmp_path, caplog):
+    """O556."""
+
+    def opened():
+        return open_data(options(tmp_path), loop=loop, on_durable=lambda _index: None, on_fatal=lambda _error: None)
+
+    loop = asyncio.new_event_loop()
+    entries = [log_entry(1, SETUP), log_entry(2, [CreateChannel(2, "bar", UNLIMITED)])]
+    for seq in range(1, 8):
+        operation, block = append(2, seq, messages(seq, 1, size=600))
+        entries.append(log_entry(2 + seq, [operation, SetExtensionState(2, "position", b"%d" % seq, seq)], [block]))
+    entries.append(log_entry(10, [Expire(2, 2), connect("late")]))
+    data = opened()
+    for index, term, command, *_ in entries:
+        data.log.add(b"\0" + bytes(command), index, term)
+        data.writer.submit(group := data.log.take(), lambda _: None)
+        data.log.done(group)
+    data.store.apply(entries[:1])
+    data.close()
+    data.archiving.scripts.stop()
+    (segment,) = (tmp_path / "journal").glob("*.segment")
+    segment.write_bytes(segment.read_bytes().replace(b"\3" * 600, bytes(600)).replace(b"\5" * 600, bytes(600)))
+
+    start(options(tmp_path, truncate=True))
+    assert all(f"messages {seq} to {seq} of channel bar are lost" in caplog.text for seq in (3, 5))
+    data = opened()
+    data.store.apply(LogEntry(index, term, memoryview(command)[1:]) for command, index, term in data.log if index > 1)
+    channel = data.store.state.channels["bar"]
+    found = dict(data.store.reads.read_messages(channel, seq, 1, 1000) for seq in range(1, 8))
+    data.close()
+    data.archiving.scripts.stop()
+    loop.close()
+    assert found == {seq: messages(seq, 1, size=600) for seq in (2, 4, 6, 7)}
+    assert channel.extension_state["position"] == b"7"
+    assert "late" not in data.store.state.clients
 
 
 def test_corruption_errors_come_with_advice_for_the_setup(tmp_path):

@@ -141,10 +141,20 @@ def test_corrupt_data_is_reported_as_lost_and_the_rest_is_kept(folder, tmp_path)
         content = file.read_bytes()
         file.write_bytes(content.replace(text, b"x" + text[1:], 1))
     made = back_up_survivor(folder, tmp_path / "new")
-    assert (made.messages, made.uncertain_messages) == (40, 10)
+    assert (made.messages, made.uncertain_messages) == (60, 20)
+    assert "messages 41 to 50 of channel foo are lost" in str(made.losses)
     assert "messages 1 to 30 of channel foo are lost" in str(made.losses)  # they are one block
     assert f"dropped entries {INDEX + 2} to {INDEX + 3} of the journal" in str(made.losses)
-    assert check_file(tmp_path / "new").state.channels["foo"].last_seq == 40
+    assert check_file(tmp_path / "new").state.channels["foo"].last_seq == 60
+
+
+def test_messages_of_a_later_leader_are_not_saved_across_a_lost_entry(folder, tmp_path):
+    """The lost write may have replaced the entries before it."""
+    log(folder, published(31, 10))
+    log(folder, published(41, 10), published(51, 10), term=TERM + 1)
+    file = next(journal(folder).glob("*.segment"))
+    file.write_bytes(file.read_bytes().replace(bytes([45]) * 400, bytes(400), 1))
+    assert back_up_survivor(folder, tmp_path / "new").messages == 40
 
 
 def admin(*words):
