@@ -11,6 +11,7 @@ Rules:
 - Recovery and live readers treat the zeros after the last frame like preallocated space. A live reader sees every
   completed write, because a direct write evicts its pages from the page cache before it returns.
 - Direct I/O is used only for synchronous writes. Without fsync (O418), the page cache is what makes writes fast.
+  Such a write still fills a new page with zeros (`fills_pages`), or the kernel would first read it from the disk.
 - It is not used on NFS, where a direct write can outlive the lock that fences it (see `store.files.fence`).
 - If the file system refuses direct I/O, either for the file or for a write, the segment uses the page cache instead.
 """
@@ -34,12 +35,13 @@ _ZEROS: Final = bytes(PAGE_BYTES)
 class Appender:
     """Writes consecutive frames to one segment file at a time. The caller owns the file's descriptor."""
 
-    __slots__ = ("_descriptor", "_end", "_may_be_direct", "_staging", "is_direct")
+    __slots__ = ("_descriptor", "_end", "_fills_pages", "_may_be_direct", "_staging", "is_direct")
 
-    def __init__(self, *, may_be_direct: bool) -> None:
+    def __init__(self, *, may_be_direct: bool, fills_pages: bool = False) -> None:
         self.is_direct = False
         """Whether writes to the current segment bypass the page cache."""
         self._may_be_direct = may_be_direct
+        self._fills_pages = fills_pages
         self._descriptor = -1
         self._end = 0
         self._staging = memoryview(mmap.mmap(-1, STAGING_BYTES, access=mmap.ACCESS_COPY))
@@ -62,6 +64,8 @@ class Appender:
                     raise
                 self.is_direct = False
         if not self.is_direct:
+            if self._fills_pages and size > -self._end % PAGE_BYTES:
+                buffers = [*buffers, _ZEROS[: -(self._end + size) % PAGE_BYTES]]
             write_all(self._descriptor, buffers, self._end)
         self._end += size
 

@@ -185,7 +185,7 @@ class JournalFiles:
 
         Freeing disk space turns this off until the next segment starts, so that new spares do not take the space again.
         """
-        self._appender = Appender(may_be_direct=is_synced and fence.allows_direct_io)
+        self._appender = Appender(may_be_direct=is_synced and fence.allows_direct_io, fills_pages=not is_synced)
         self._descriptor = open_file(self._active.file, os.O_RDWR, is_synced=is_synced)
         self._lock = lock
         try:

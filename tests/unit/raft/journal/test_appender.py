@@ -63,6 +63,19 @@ def test_append_never_changes_the_bytes_of_earlier_frames(tmp_path, monkeypatch,
     assert writer.is_direct == disk.is_direct == (not options)
 
 
+def test_write_without_fsync_covers_each_new_page_completely(tmp_path):
+    """The kernel would otherwise read the page, which costs more disk operations than all the writes."""
+    file, expected = tmp_path / "segment", b""
+    file.write_bytes(b"o" * 4 * PAGE_BYTES)
+    with file.open("r+b") as opened:
+        writer = Appender(may_be_direct=False, fills_pages=True)
+        writer.start(opened.fileno(), 0)
+        for size in (512, 512, 3072, 4608, 4096):
+            writer.append([b"n" * size], size)
+            expected += b"n" * size
+            assert file.read_bytes().rstrip(b"o") == expected + bytes(-len(expected) % PAGE_BYTES)
+
+
 def test_other_errors_are_not_retried(tmp_path, monkeypatch):
     Disk(monkeypatch, accepted_writes=0, error=errno.EIO)
     with (tmp_path / "segment").open("w+b") as opened:
