@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 import lmdb
@@ -241,12 +240,10 @@ class LmdbBackend:
             self._reclaiming = Reclaiming(self._environment, reserve_bytes, is_withheld=self._is_withheld)
 
     def _reclaim(self, reclaiming: Reclaiming, least_s: float) -> None:
-        """Take a step on the writer thread, and repeat it for `least_s`."""
-        end_s = monotonic() + least_s
+        """Take a step of at least `least_s` on the writer thread."""
         try:
-            while reclaiming.step():
-                if monotonic() >= end_s:
-                    return
+            if reclaiming.step(least_s):
+                return
         except (StoreError, OSError) as error:
             logger.warning("cannot return the store's free pages to the file system: %s", error)
         self._is_withheld = reclaiming.is_withheld

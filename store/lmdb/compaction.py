@@ -117,19 +117,16 @@ class Compaction:
         """
         end_s = time.monotonic() + least_s
         try:
-            self._advance(_changed_keys(batch, message_keys), batch.block_bytes)
-            while self.result is None and time.monotonic() < end_s:
-                self._advance({name: [] for name in layout.DATABASES}, 0)
+            if self._target is None and self._make_space(least_s):
+                self._target = self._create_target()
+            if self._target is not None:
+                self._copy(self._target, _changed_keys(batch, message_keys), batch.block_bytes)
+                while self.result is None and time.monotonic() < end_s:
+                    self._copy(self._target, {name: [] for name in layout.DATABASES}, 0)
         except (StoreError, lmdb.Error, OSError) as error:
             logger.warning("store compaction failed, the store is unchanged: %s", error)
             self.has_failed = True
             self.discard()
-
-    def _advance(self, changed: Mapping[bytes, list[bytes]], added_bytes: int) -> None:
-        if self._target is None and self._make_space():
-            self._target = self._create_target()
-        if self._target is not None:
-            self._copy(self._target, changed, added_bytes)
 
     def install(self) -> int | None:
         """Durably rename the complete copy over the data file, and return a descriptor of the old file.
@@ -161,14 +158,14 @@ class Compaction:
                     "cannot remove the incomplete compaction file; it is removed at the next start: %s", error
                 )
 
-    def _make_space(self) -> bool:
+    def _make_space(self, least_s: float = 0.0) -> bool:
         """Return whether the copy fits on the disk. If not, gain space by punching holes at free data file pages.
 
         Raises StoreError if the copy still does not fit when no more space can be gained.
         """
         live_bytes, free_bytes = self._source.usage().live_bytes, self._source.disk_free_bytes()
         if free_bytes < live_bytes + self._reserve_bytes:
-            if self._reclaiming is not None and self._reclaiming.step():
+            if self._reclaiming is not None and self._reclaiming.step(least_s):
                 return False
             if (
                 self._reclaiming is None

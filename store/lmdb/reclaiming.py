@@ -22,6 +22,7 @@ from collections.abc import Iterator, Sequence
 from io import FileIO
 from itertools import islice, takewhile
 from pathlib import Path
+from time import monotonic
 from typing import Final
 
 from store.errors import CorruptionError
@@ -65,10 +66,16 @@ class Reclaiming:
         self._hole_end = 0
         """The offset after the last hole that the rewrite has passed."""
         self._steps = self._run()
+        self._has_begun = False
 
-    def step(self) -> bool:
-        """Punch the next holes or rewrite the next data. Return False when done. Raises CorruptionError or OSError."""
-        return next(self._steps, False)
+    def step(self, least_s: float = 0.0) -> bool:
+        """Punch the next holes or rewrite the next data, for at least `least_s`. Return False when done.
+
+        Call it once after each transaction. Raises CorruptionError or OSError.
+        """
+        end_s = monotonic() + (least_s if self._has_begun else 0)  # `FreePages` first waits for a transaction
+        self._has_begun = True
+        return any(monotonic() >= end_s for _ in self._steps)
 
     def _run(self) -> Iterator[bool]:
         allocated, free = allocated_bytes(self._path), self._environment.disk_free_bytes()

@@ -142,12 +142,15 @@ def test_holes_are_punched_if_a_compacted_copy_does_not_fit(tmp_path, monkeypatc
 
 
 def test_free_pages_are_returned_without_a_compaction(tmp_path):
-    """O977."""
+    """O977: that includes pages which a read still used during the first transaction."""
     file = tmp_path / "store" / "data.mdb"
     with opened(tmp_path, tail_max_bytes=0) as (store, host):
         mostly_deleted(store)
         expected = digest(store)
-        store.reclaim(MB)
+        with store._backend.view.environment.view():
+            store.reclaim(MB)
+            apply(store)
+            store.flush()
         host.run_until(lambda: not store.space().is_reclaiming)
         assert allocated_bytes(file) < 3 * MB < 19 * MB < file.stat().st_size
         assert digest(store) == expected
