@@ -1,10 +1,12 @@
 """Fixtures for tests that run within one process."""
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from store.encryption import operator_key
+from tests.support.snapshot_threads import await_removals
 from tests.support.steady_loop import SteadyLoop
 
 
@@ -22,3 +24,10 @@ def _cheap_key_derivation() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(operator_key, "SCRYPT_COST", 2)
         yield
+
+
+@pytest.fixture
+def tmp_path(tmp_path: Path) -> Iterator[Path]:
+    """Let the threads that remove snapshots finish first. They would otherwise log a failure during the next test."""
+    yield tmp_path
+    await_removals()
