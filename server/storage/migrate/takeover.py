@@ -59,8 +59,8 @@ from store.files.directory import (
     own_directory,
     stop_original,
 )
+from store.files.room import require_room
 from store.files.system import sync_directory
-from store.files.volume import read_volume
 from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
 from store.original.raft_log import LogEnd
@@ -330,12 +330,8 @@ def _check_lossless(source: OriginalData) -> None:
 
 
 def _check_space(source: OriginalData, staging: Path) -> None:
-    """Raise DataError unless the volume has room for the store."""
-    volume, copied = read_volume(staging.parent), staging / DATA_FILE
-    needed = int(source.total_bytes * SPACE_FACTOR) + volume.reserve_bytes
-    needed -= copied.stat().st_size if copied.exists() else 0
-    if volume.free_bytes < needed:
-        raise DataError(
-            f"taking over {quote(source.place)} needs {needed:,} bytes of disk space, but {volume.free_bytes:,} are"
-            " free: enlarge the volume, or import into another with nats-streaming-server import stan-file"
-        )
+    """Raise NoRoomError unless the volume has room for the store."""
+    copied = staging / DATA_FILE
+    needed = int(source.total_bytes * SPACE_FACTOR) - (copied.stat().st_size if copied.exists() else 0)
+    advice = "enlarge the volume, or import into another with nats-streaming-server import stan-file"
+    require_room(Path(source.place), needed, "taking over the original's data", advice)

@@ -10,10 +10,10 @@ import pytest
 from server.config.model import Options
 from server.errors import DataError
 from server.storage.location import find_data_paths
-from server.storage.migrate import takeover
 from server.storage.migrate.source import ReadOptions
 from server.storage.migrate.takeover import Takeover, import_ahead
 from store.errors import StoreError
+from store.files import room
 from store.files.volume import Volume
 from tests.support.imported_data import QUIET, imported
 from tests.support.original_store import OriginalStore, message
@@ -56,7 +56,7 @@ def test_originals_files_stay_unchanged_and_may_be_copied_or_deleted(old, tmp_pa
 def test_refused_takeover_changes_nothing(old, monkeypatch, cause):
     """O531."""
     if cause == "disk space":
-        monkeypatch.setattr(takeover, "read_volume", lambda _: Volume(1 << 30, 1 << 20))
+        monkeypatch.setattr(room, "read_volume", lambda _: Volume(1 << 30, 1 << 20))
     elif cause == "would lose":
         old.channel("store").subscription(2, "me", "other", durable="d\udce9")
     elif cause == "a gap":
@@ -64,7 +64,7 @@ def test_refused_takeover_changes_nothing(old, monkeypatch, cause):
     before = contents(old.directory)
     with (
         (old.directory / "server.dat").open("ab" if cause == "running server" else "rb"),
-        pytest.raises((DataError, StoreError), match=cause),
+        pytest.raises((DataError, StoreError, room.NoRoomError), match=cause),
     ):
         start(old.directory, cluster_id="other" if cause == "cluster ID" else "test-cluster")
     assert contents(old.directory) == before

@@ -1,0 +1,20 @@
+import pytest
+
+from store.files import room
+from store.files.room import NoRoomError, require_room
+from store.files.volume import Volume
+
+MIB = 1024 * 1024
+
+
+@pytest.fixture(autouse=True)
+def _volume(monkeypatch):
+    monkeypatch.setattr(room, "read_volume", lambda _: Volume(1024 * MIB, 200 * MIB))
+
+
+@pytest.mark.parametrize(("is_serving", "most_mib"), [(True, 120), (False, 200)])
+def test_maintenance_is_refused_only_if_it_takes_the_space_of_the_service(tmp_path, is_serving, most_mib):
+    """O615"""
+    require_room(tmp_path / "new" / "store", most_mib * MIB, "the copy", "enlarge it", is_serving=is_serving)
+    with pytest.raises(NoRoomError, match=r"the copy needs .* 200 MiB are free \(1 MiB are missing\): enlarge it$"):
+        require_room(tmp_path, most_mib * MIB + 1, "the copy", "enlarge it", is_serving=is_serving)
