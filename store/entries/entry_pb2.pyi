@@ -314,10 +314,12 @@ class CleanStop(_message.Message):
     def __init__(self) -> None: ...
 
 class BeginLeadership(_message.Message):
-    __slots__ = ("send_ahead",)
+    __slots__ = ("send_ahead", "is_after_loss")
     SEND_AHEAD_FIELD_NUMBER: _ClassVar[int]
+    IS_AFTER_LOSS_FIELD_NUMBER: _ClassVar[int]
     send_ahead: int
-    def __init__(self, send_ahead: _Optional[int] = ...) -> None: ...
+    is_after_loss: bool
+    def __init__(self, send_ahead: _Optional[int] = ..., is_after_loss: _Optional[bool] = ...) -> None: ...
 
 class Operation(_message.Message):
     __slots__ = ("init_cluster", "create_channel", "set_limits", "delete_channel", "append", "expire", "connect_client", "close_client", "subscribe", "close_subscription", "unsubscribe", "progress", "clean_stop", "begin_leadership", "group_progress", "record_closed_connections", "receive_channel", "release_channel", "adopt_channel", "offer_channel", "set_extension_state", "record_owner", "confirm_restore", "set_mark", "record_group_token", "set_delays", "set_active_member")

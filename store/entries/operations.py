@@ -389,6 +389,8 @@ class BeginLeadership:
     level: ClassVar[int] = 1
     send_ahead: int
     """The most messages that the previous leader may have sent to one subscription without logging that."""
+    is_after_loss: bool = False
+    """Whether a repair has dropped entries, in which offline durables may have resumed. No leader proposes this."""
 
 
 Operation = (

@@ -46,15 +46,16 @@ def begin_leadership(state: State, operation: BeginLeadership) -> Result:
 
     The new leader flags these messages as redelivered when it sends them. The highest such sequence is stored in
     `maybe_sent_to` of each online subscription and queue group. Offline durables are skipped, because their exact
-    position was replicated when they were closed.
+    position was replicated when they were closed, unless entries have been lost since.
     """
-    if state.progress_is_exact:
+    is_after_loss = operation.is_after_loss
+    if state.progress_is_exact and not is_after_loss:
         return None
     last_seqs = {channel_id: channel.last_seq for channel_id, channel in state.channels_by_id.items()}
     changed = []
     for subscription in state.subscriptions.values():  # there can be many, but most are caught up and skipped early
         last_sent, last_seq = subscription.last_sent, last_seqs[subscription.channel_id]
-        if last_sent >= last_seq or not subscription.is_online or subscription.queue_group:
+        if last_sent >= last_seq or not (subscription.is_online or is_after_loss) or subscription.queue_group:
             continue
         maybe_sent_to = last_sent + operation.send_ahead
         if maybe_sent_to > last_seq:  # noqa: PLR1730  calling min() would double the cost of the loop
@@ -66,7 +67,7 @@ def begin_leadership(state: State, operation: BeginLeadership) -> Result:
     for group in state.groups.values():
         last_seq = state.channels_by_id[group.channel_id].last_seq
         maybe_sent_to = min(last_seq, group.holders.last + operation.send_ahead)
-        if group.members and maybe_sent_to > max(group.holders.last, group.maybe_sent_to):
+        if (group.members or is_after_loss) and maybe_sent_to > max(group.holders.last, group.maybe_sent_to):
             group.maybe_sent_to = maybe_sent_to
             state.changes.groups.add(group.group_id)
     return None

@@ -147,8 +147,9 @@ def recovered_copy(
         log = _read_journal(paths.journal, copy, salvage, operator_key)
         with open_copy(temporary, identity, operator_key) as store:
             applied = applied_entries(store.configuration(), *position)
-            entries = unapplied_entries(log, store, salvage)
-            rescued = []
+            entries, rescued = salvage.unapplied(log), []
+            if _is_foreign([*log.entries, *salvage.stranded], store):  # a restart would ignore the journal too
+                entries, salvage.stranded = [], []
             if store.state.is_incomplete:
                 losses.append(incomplete.LOSS)
             elif salvage.stranded:
@@ -176,12 +177,9 @@ def recovered_copy(
         )
 
 
-def unapplied_entries(log: ReplayedLog, store: Store, salvage: Salvage) -> list[LogEntry]:
-    """Return the entries that a restarted node would apply to `store`, if they were all committed."""
-    entries = salvage.unapplied(log)
-    if not store.configuration():  # a store that has lost its cluster record has no history to compare
-        return entries
-    return [] if has_other_history(log.entries, store) else entries
+def _is_foreign(entries: Sequence[LogEntry], store: Store) -> bool:
+    # A store that has lost its cluster record has no history to compare.
+    return bool(store.configuration()) and has_other_history(entries, store)
 
 
 def open_copy(directory: Path, identity: StoreIdentity, operator_key: OperatorKey | None) -> closing[Store]:

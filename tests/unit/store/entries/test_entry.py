@@ -88,7 +88,7 @@ kinds = {
         u64,
     ),
     CleanStop: st.just(CleanStop()),
-    BeginLeadership: st.builds(BeginLeadership, u64),
+    BeginLeadership: st.builds(BeginLeadership, u64, st.booleans()),
 }
 operations = st.one_of(*kinds.values())
 appends = st.tuples(st.builds(Append, u64, u64, u64, st.just(0), i64), blocks)

@@ -132,3 +132,22 @@ def test_data_of_a_newer_release_is_exported_only_on_request(tmp_path):
     a, b = node(tmp_path / "a", 1), node(tmp_path / "b")
     (b / "test-cluster/10.0.0.release").touch()
     assert "release 10.0.0" in forced(a, b).losses[0]
+
+
+@pytest.mark.parametrize("is_stranded", [False, True])
+def test_entries_of_another_history_are_not_saved_across_a_lost_entry(tmp_path, is_stranded):
+    """O556: the journal and the store have the same terms, from different leaderships."""
+    a = node(tmp_path / "a")
+    other = Configuration.of(GENESIS, [Member("a", "a" * 32)], (COMMON, CURRENT._replace(leadership=99)))
+    commands = [published(31, 1), published(32, 1), published(33, 1)]
+    commands.insert(2 if is_stranded else 0, CONFIGURATION + other.encode())
+    journal = open_journal(
+        a / "test-cluster", cluster_id="test-cluster", node_id="a", new_incarnation="a" * 32, segment_bytes=16384
+    )
+    for index, command in enumerate(commands, 52):
+        journal.log.add(command, index, CURRENT.term)
+        journals.write(journal)
+    journal.files.close()
+    for segment in a.rglob("*.segment"):
+        segment.write_bytes(segment.read_bytes().replace(bytes([32]) * 400, bytes(400)))
+    assert forced(a).messages == 30
