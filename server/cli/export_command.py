@@ -9,10 +9,10 @@ import typer
 
 from raft.errors import RaftError
 from server.admin.output import AsJson, clean, counted, show
+from server.admin.progress import shown_phases
 from server.cli.file_errors import explained_file_errors
 from server.cli.import_command import KeyFile, new_app, read_key
 from server.cli.printing import fail, print_output
-from server.cli.progress import shown_phases
 from server.config.cluster import ClusterOptions
 from server.config.pasted_text import check_path
 from server.config.units import quote

@@ -13,9 +13,9 @@ from pydantic import SecretStr
 
 from raft.errors import RaftError
 from server.admin.output import AsJson, clean, show
+from server.admin.progress import shown_phases
 from server.cli.file_errors import explained_file_errors
 from server.cli.printing import fail, print_output
-from server.cli.progress import shown_phases
 from server.config.encryption import KEY_VARIABLE, EncryptionOptions, KeyText
 from server.config.files import read_secret
 from server.config.pasted_text import check_path
