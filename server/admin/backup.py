@@ -2,7 +2,6 @@
 
 import dataclasses
 import os
-import shutil
 import signal
 import sys
 from collections.abc import Iterator, Sequence
@@ -19,24 +18,25 @@ from raft.errors import RaftError
 from server.admin.arguments import addresses
 from server.admin.encryption_key import KeyOption, operator_key
 from server.admin.output import AsJson, DryRun, IgnoredYes, Yes, clean, fail, finish_dry_run, progress, show
+from server.admin.progress import shown_phases
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
-from server.errors import BackupError, ServerError
+from server.errors import ServerError
+from server.storage.backup.output import Target
 from server.storage.backup.restore import Restored
 from server.storage.backup.restore import restore as restore_file
+from server.storage.backup.source import Source
 from server.storage.backup.verify import Report
 from server.storage.backup.verify import verify as verify_path
-from server.storage.location import find_data_paths
+from server.storage.location import DataPaths, find_data_paths
 from server.storage.new_directory import Clustered
 from server.storage.streams.layout import SUBDIRECTORY, location_of, streams
 from store.errors import StoreError
 from store.files.directory import own_directory
-from store.files.temporary import TemporaryDirectory
 from store.sql.source import Driver
 
 STANDARD_STREAM: Final = Path("-")
 
 SIGTERM_STATUS: Final = 128 + signal.SIGTERM
-TEMPORARY_PREFIX: Final = "stan-backup-"
 
 UNCERTAIN_TEXT: Final = (
     "log entries that are not known to be committed: {0.uncertain_entries:,}, with {0.uncertain_messages:,} messages,"
@@ -99,48 +99,56 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
     as_json: AsJson = False,
 ) -> None:
     """Write all acknowledged data to a backup file. The server may be running or stopped."""
-    from server.storage.backup.create import make_backup  # noqa: PLC0415  `verify` and `restore` start faster without
+    from server.storage.backup.create import make_backup  # noqa: PLC0415  slow to import
 
     if survivor and monitoring:
         fail("--monitoring cannot be used with --survivor: a surviving node has no leader to query")
     if log_path is not None and not survivor:
         fail("--log-path requires --survivor: otherwise the location of the log is read from the data directory")
 
-    def write_backup(target: Path) -> Report:
+    target: Target = getattr(sys.stdout.buffer, "raw", sys.stdout.buffer) if file == STANDARD_STREAM else file
+
+    def write_backup() -> Report:
         if survivor:
             from server.storage.backup.salvage import back_up_survivor  # noqa: PLC0415  loads Raft
 
-            made = back_up_survivor(directory, target, log_path=log_path, operator_key=operator_key(key))
+            with shown_phases(is_logged=True) as begin:
+                made = back_up_survivor(
+                    directory, target, log_path=log_path, operator_key=operator_key(key), begin=begin
+                )
             if made.uncertain_entries:
                 typer.echo(UNCERTAIN_TEXT.format(made), err=True)
             _show_notes("lost", made.losses)
             _warn(made)
             return made
         urls = [url if "://" in url else f"http://{url}" for text in monitoring or () for url in addresses(text)]
-        report = make_backup(directory, target, wait_s=wait, monitoring_urls=urls)
+        with shown_phases(is_logged=True) as begin:
+            report = make_backup(directory, target, wait_s=wait, monitoring_urls=urls, begin=begin)
         _warn(report)
         return report
 
     with exit_on_error():
         if dry_run:
-            find_data_paths(directory, log_path)
+            _check_room(find_data_paths(directory, log_path), target, survivor=survivor)
             replaces = file != STANDARD_STREAM and file.exists()
-            target = "standard output" if file == STANDARD_STREAM else f'"{file}"'
-            effect = f'Backing up "{directory}" {"replaces" if replaces else "writes to"} {target}'
+            name = "standard output" if file == STANDARD_STREAM else f'"{file}"'
+            effect = f'Backing up "{directory}" {"replaces" if replaces else "writes to"} {name}'
             finish_dry_run(effect, {"path": str(file), "replaces": replaces}, as_json=as_json)
         if file != STANDARD_STREAM:
             if file.exists() and not yes:
                 typer.confirm(f"Replace {file}?", abort=True, err=True)
-            _show(write_backup(file), as_json=as_json)
+            _show(write_backup(), as_json=as_json)
             return
         if sys.stdout.isatty():
             fail("cannot write a backup to a terminal: redirect standard output, or pass a file name")
-        with TemporaryDirectory(TEMPORARY_PREFIX) as temporary:
-            made = temporary / "backup"
-            write_backup(made)
-            with made.open("rb") as source:
-                shutil.copyfileobj(source, sys.stdout.buffer)
-                sys.stdout.buffer.flush()
+        write_backup()
+
+
+def _check_room(paths: DataPaths, target: Target, *, survivor: bool) -> None:
+    from server.storage.backup.create import check_backup_room  # noqa: PLC0415  slow to import
+    from server.storage.backup.salvage import check_survivor_room  # noqa: PLC0415  as above
+
+    (check_survivor_room if survivor else check_backup_room)(paths, target)
 
 
 def verify(
@@ -152,8 +160,8 @@ def verify(
     as_json: AsJson = False,
 ) -> None:
     """Check a backup or data directory for corruption. This reads all of it, and prints a summary of its contents."""
-    with exit_on_error(), _seekable(path) as source_path:
-        found = dataclasses.replace(verify_path(source_path, operator_key(key)), path=str(path))
+    with exit_on_error(), shown_phases(is_logged=True) as begin:
+        found = dataclasses.replace(verify_path(_source(path), operator_key(key), begin), path=str(path))
     _show(found, as_json=as_json)
     _show_notes("warning", found.warnings)
     if (found.journal_last_index or 0) > found.index:
@@ -182,8 +190,8 @@ def restore(  # noqa: PLR0913, PLR0917  options of a command
     if not clustered and (node_id or log_path):
         fail("--node-id and --log-path require --clustered")
     node = Clustered(node_id=node_id, log_path=log_path) if clustered else None
-    with exit_on_error(), _seekable(file) as source_path:
-        done = restore_file(source_path, directory, node, operator_key(key), dry_run=dry_run)
+    with exit_on_error(), shown_phases(is_logged=True) as begin:
+        done = restore_file(_source(file), directory, node, operator_key(key), dry_run=dry_run, begin=begin)
     _warn(done)
     if done.mirrored_channels:
         typer.echo(MIRRORED_TEXT.format(done), err=True)
@@ -274,19 +282,8 @@ def exit_on_error() -> Iterator[None]:
         signal.signal(signal.SIGTERM, previous_handler)
 
 
-@contextmanager
-def _seekable(file: Path) -> Iterator[Path]:
-    if file != STANDARD_STREAM:
-        yield file
-        return
-    with TemporaryDirectory(TEMPORARY_PREFIX) as temporary:
-        copy = temporary / "backup"
-        with copy.open("wb") as target:
-            shutil.copyfileobj(sys.stdin.buffer, target)
-        try:
-            yield copy
-        except BackupError as error:
-            raise BackupError("standard input", error.expected, error.found) from error
+def _source(file: Path) -> Source:
+    return sys.stdin.buffer if file == STANDARD_STREAM else file
 
 
 def _show(value: object, *, as_json: bool) -> None:

@@ -4,18 +4,23 @@ Compaction and snapshot installation replace the data file and then the lock fil
 file, the writer does not see the reader and may reuse pages that it is reading. A result is therefore valid only if
 both paths still refer to the same files when the read completes. This check suffices because the writer resumes only
 after the second rename.
+
+A copy to a pipe cannot start again. It continues to read a data file that has been replaced, which nothing writes any
+more. It is valid if its lock file records that file's last commit, which shows that the writer has used that lock file.
 """
 
 import errno
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
 
 import lmdb
 
-from store.errors import StoreError
+from store.errors import CorruptionError, StoreError
+from store.files.random_reads import RandomReads
 from store.lmdb import layout, records
 from store.lmdb.environment import (
     DATA_FILE,
@@ -27,12 +32,17 @@ from store.lmdb.environment import (
     open_handle,
     translate_errors,
 )
+from store.lmdb.sequential_copy import SequentialCopy
 from store.lmdb.snapshot import copy_environment
 
 COPY_TRIES: Final = 5
 """Maximum number of attempts to read the store while its files are being replaced, which is rare."""
 
 Result = TypeVar("Result")
+
+
+class UnprotectedReadError(StoreError):
+    """A server has opened the store with a new lock file, so it may have overwritten the pages that were being read."""
 
 
 def read_applied(directory: Path) -> tuple[StoreIdentity, int]:
@@ -48,6 +58,52 @@ def is_incomplete(directory: Path) -> bool:
     return _read(directory, lambda environment: records.is_incomplete(_meta(environment, layout.FORMAT_KEY)))
 
 
+def used_bytes(directory: Path) -> int:
+    """Return the size of the store in `directory` without its free pages. Raises StoreError."""
+    return _read(directory, lambda environment: _with_databases(environment).usage().live_bytes)
+
+
+@contextmanager
+def sequential_copy(directory: Path) -> Iterator[SequentialCopy]:
+    """Yield a copy of the newest commit in `directory`, whose pages the server cannot reuse during the `with` block.
+
+    The file must have a known layout. What was written is valid only if the block ends without an error. Raises
+    UnprotectedReadError, another StoreError, or OSError.
+    """
+
+    @contextmanager
+    def begin(environment: Environment) -> Iterator[tuple[SequentialCopy, Environment, tuple[int | None, ...]]]:
+        environment = _with_databases(environment)
+        with closing(RandomReads(directory / DATA_FILE)) as file, environment.view() as transaction:
+            yield SequentialCopy(replace(environment, file=file), transaction), environment, _files(directory)
+
+    with _reading(directory, begin) as (copy, environment, files):
+        try:
+            yield copy
+        except CorruptionError:
+            _check_protection(directory, environment, files)
+            raise
+        _check_protection(directory, environment, files)
+
+
+def _check_protection(directory: Path, environment: Environment, files: tuple[int | None, ...]) -> None:
+    """Raise UnprotectedReadError if the data file of `files` may have a writer that uses another lock file."""
+    lock, data = _files(directory)
+    if (lock, data) == files:
+        return
+    if lock is None or data != files[1]:
+        with environment.view() as transaction:  # its ID comes from the lock file
+            if transaction.id() == environment.handle.info()["last_txnid"]:
+                return
+    raise UnprotectedReadError(f"another server took over {environment.data_path} while it was read: try again")
+
+
+def _with_databases(environment: Environment) -> Environment:
+    return replace(
+        environment, databases={name: environment.handle.open_db(name, create=False) for name in layout.DATABASES}
+    )
+
+
 def copy_live(directory: Path, target: Path) -> tuple[int, int]:
     """Copy the store in `directory` consistently into `target`, and return the index and term of its last entry.
 
@@ -61,18 +117,26 @@ def copy_live(directory: Path, target: Path) -> tuple[int, int]:
 
 
 def _read(directory: Path, action: Callable[[Environment], Result]) -> Result:
-    """Run `action` on the store. If the files were replaced meanwhile, discard its result or error and retry."""
+    with _reading(directory, lambda environment: nullcontext(action(environment))) as result:
+        return result
+
+
+@contextmanager
+def _reading(directory: Path, begin: Callable[[Environment], AbstractContextManager[Result]]) -> Iterator[Result]:
+    """Open the store and enter `begin`. If the files were replaced meanwhile, discard its result or error and retry."""
     for _ in range(COPY_TRIES):
         files = _files(directory)
-        try:
-            with _opened(directory) as environment:
-                result = action(environment)
-        except StoreError:
-            if files == _files(directory):
-                raise
-        else:
-            if None not in files and files == _files(directory):
-                return result
+        with ExitStack() as stack:
+            try:
+                with translate_errors(str(directory / DATA_FILE)):
+                    result = stack.enter_context(begin(stack.enter_context(_opened(directory))))
+            except StoreError:
+                if files == _files(directory):
+                    raise
+            else:
+                if None not in files and files == _files(directory):
+                    yield result
+                    return
     raise StoreError(
         f"{directory / DATA_FILE} was replaced {COPY_TRIES} times while it was read,"
         " by compactions or snapshots: try again"
@@ -115,8 +179,11 @@ def _meta(environment: Environment, key: bytes) -> bytes:
 
 
 def _files(directory: Path) -> tuple[int | None, ...]:
-    """Return the inode numbers of the data file and the lock file, with None for a missing file."""
-    return _inode(directory / DATA_FILE), _inode(directory / LOCK_FILE)
+    """Return the inode numbers of the lock file and the data file, with None for a missing file.
+
+    They are read in this order, so that a replacement never appears as a new lock file with the old data file.
+    """
+    return _inode(directory / LOCK_FILE), _inode(directory / DATA_FILE)
 
 
 def _inode(path: Path) -> int | None:

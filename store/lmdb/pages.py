@@ -2,7 +2,7 @@
 
 LMDB reads through its memory map. That would test the page cache instead of the disk, evict the working set, and crash
 the process at some damaged pages. This module uses direct I/O where the file system allows it. It supports data format
-1 of LMDB 0.9 on 64-bit machines.
+1 of LMDB 0.9 on 64-bit machines, and also encodes pages in that format.
 """
 
 import errno
@@ -28,11 +28,13 @@ _HEADER: Final = struct.Struct("=Q2xHHH")
 HEADER_BYTES: Final = _HEADER.size
 META_PAGES: Final = 2
 
-_META: Final = struct.Struct("=II16x48s48sQQ")
-"""Magic number, data format, the records of the free list and the main database, last page, and transaction ID."""
+_META: Final = struct.Struct("=II8xQ48s48sQQ")
+"""Magic number, data format, map size, the records of the free list and main database, last page, transaction ID."""
 
 DATABASE_RECORD: Final = struct.Struct("=6xH24xQQ")
 """The depth of a database's tree, its number of records, and its root page."""
+
+_WHOLE_RECORD: Final = struct.Struct("=IHHQQQQQ")
 
 _NODE: Final = struct.Struct("=IHH")
 """Data size, flags and key size. In a branch page, the first two hold the child's page number."""
@@ -46,6 +48,7 @@ _OVERFLOW: Final = 4
 _META_PAGE: Final = 8
 _DATA_IN_OVERFLOW: Final = 1
 _DATABASE: Final = 2
+_INTEGER_KEYS: Final = 8
 DEPTH_MAX: Final = 32
 _READ_MAX_BYTES: Final = 128 * 1024
 
@@ -57,6 +60,30 @@ class Node(NamedTuple):
     page: int
     size: int
     data: bytes
+
+
+class Database(NamedTuple):
+    """All fields of a `DATABASE_RECORD`. The defaults describe an empty database."""
+
+    padding: int = 0
+    flags: int = 0
+    depth: int = 0
+    branches: int = 0
+    leaves: int = 0
+    overflow_pages: int = 0
+    entries: int = 0
+    root: int = NO_PAGE
+
+    @classmethod
+    def decode(cls, record: bytes | memoryview) -> "Database":
+        return cls(*_WHOLE_RECORD.unpack(record))
+
+    def encode(self) -> bytes:
+        return _WHOLE_RECORD.pack(*self)
+
+    @property
+    def pages(self) -> int:
+        return self.branches + self.leaves + self.overflow_pages
 
 
 class Commit(NamedTuple):
@@ -157,7 +184,7 @@ class PageFile:
 
     def commit(self, page: int) -> Commit:
         data = self.read(page, self.page_bytes)
-        magic, version, free_list, main, last_page, transaction_id = _META.unpack_from(data, _HEADER.size)
+        magic, version, _, free_list, main, last_page, transaction_id = _META.unpack_from(data, _HEADER.size)
         if magic != _MAGIC and _MAGIC in struct.unpack_from("=8I", data):
             raise StoreError(f"{self.path} has the page layout of another build of LMDB")
         if (*_HEADER.unpack_from(data)[:2], magic, version) != (page, _META_PAGE, _MAGIC, 1):
@@ -268,3 +295,67 @@ def has_known_layout(path: Path) -> bool:
     """Return whether this module can read the data file at `path`. Raises OSError."""
     with FileIO(open_file(path, os.O_RDONLY)) as file:
         return file.read(_HEADER.size + 8)[_HEADER.size :] == struct.pack("=II", _MAGIC, 1)
+
+
+def declared_bytes(start: bytes) -> int | None:
+    """Return the size that the data file which begins with `start` claims to have, or None if that is unreadable."""
+    try:
+        page_bytes = Database.decode(_META.unpack_from(start, _HEADER.size)[3]).padding
+        metas = [_META.unpack_from(start, page * page_bytes + _HEADER.size) for page in range(META_PAGES)]
+    except struct.error:
+        return None
+    if any(meta[:2] != (_MAGIC, 1) for meta in metas):
+        return None
+    return int(max(last_page for *_, last_page, _ in metas) + 1) * page_bytes
+
+
+# ---- encoding, for a copy
+
+
+def encode_meta_pages(main: Database, map_bytes: int, page_bytes: int) -> bytes:
+    """Return the first pages of a file that has one commit and no free pages, and ends with the root of `main`."""
+    free_list = Database(padding=page_bytes, flags=_INTEGER_KEYS).encode()
+    encoded = []
+    for page, (database, last_page) in enumerate([(Database(), META_PAGES - 1), (main, main.root)]):
+        meta = _META.pack(_MAGIC, 1, map_bytes, free_list, database.encode(), last_page, page)
+        encoded.append((_HEADER.pack(page, _META_PAGE, 0, 0) + meta).ljust(page_bytes, b"\0"))
+    return b"".join(encoded)
+
+
+def encode_main_page(page: int, databases: dict[bytes, Database], page_bytes: int) -> bytes:
+    items = [
+        _NODE.pack(_WHOLE_RECORD.size, _DATABASE, len(name)) + name + databases[name].encode()
+        for name in sorted(databases)
+    ]
+    return _encode_page(page, _LEAF, items, page_bytes)
+
+
+def encode_tree_page(page: int, nodes: list[Node], page_bytes: int, *, is_leaf: bool) -> bytes:
+    items = []
+    for key, child, size, data in nodes:
+        if not is_leaf:
+            items.append(_NODE.pack(child & 0xFFFFFFFF, child >> 32, len(key)) + key)
+        elif child:
+            items.append(_NODE.pack(size, _DATA_IN_OVERFLOW, len(key)) + key + _NUMBER.pack(child))
+        else:
+            items.append(_NODE.pack(size, 0, len(key)) + key + data)
+    return _encode_page(page, _LEAF if is_leaf else _BRANCH, items, page_bytes)
+
+
+def encode_overflow_pages(page: int, value: bytes, page_bytes: int) -> bytes:
+    count = -(-(_HEADER.size + len(value)) // page_bytes)
+    header = _HEADER.pack(page, _OVERFLOW, count & 0xFFFF, count >> 16)
+    return b"".join((header, value, bytes(count * page_bytes - _HEADER.size - len(value))))
+
+
+def _encode_page(page: int, kind: int, items: list[bytes], page_bytes: int) -> bytes:
+    """Return a page that has the offsets of `items` after its header, and the items at its end."""
+    data, lower, upper = bytearray(page_bytes), _HEADER.size, page_bytes
+    for item in items:
+        upper -= len(item) + len(item) % 2
+        data[upper : upper + len(item)] = item
+        struct.pack_into("=H", data, lower, upper)
+        lower += 2
+    assert lower <= upper
+    _HEADER.pack_into(data, 0, page, kind, lower, upper)
+    return bytes(data)

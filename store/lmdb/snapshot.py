@@ -282,6 +282,7 @@ def prepare_copy(
     keyring_of: Callable[[bytes | None], Keyring | None] = lambda wrapped: open_keyring(wrapped, None),
     own: BlockAt | None = None,
     is_random: bool = False,
+    advance: Callable[[int], None] = lambda _: None,
 ) -> PreparedCopy:
     """Verify and load the store copy in `directory`, and write `identity` into it, durably if `is_synced`.
 
@@ -289,7 +290,7 @@ def prepare_copy(
     keys and returns the keyring that the copy should use. If that keyring encrypts, unencrypted blocks are encrypted.
     If this node has no operator's key to wrap the keyring with, all blocks are decrypted. With this node's `own`
     blocks, damaged messages are no reason to reject the copy. With `is_random`, the verified copy is reopened for
-    random access.
+    random access. `advance` receives the size of each block that is verified.
 
     Raises:
         EncryptionKeyError: the copy is encrypted, and the keyring does not decrypt it.
@@ -304,8 +305,8 @@ def prepare_copy(
             environment = _open_copy(directory, identity, is_synced=is_synced, keyring_of=keyring_of)
             try:
                 state, index, term = load(environment)
-                _check_or_mend(environment, state, own)
-                is_converted, keyring = _convert(environment)
+                used = _check_or_mend(environment, state, own, advance)
+                is_converted, keyring = _convert(environment, used)
             except BaseException:
                 environment.close()
                 raise
@@ -325,25 +326,28 @@ def prepare_copy(
     return PreparedCopy(directory, environment, state, index, term)
 
 
-def _check_or_mend(environment: Environment, state: State, own: BlockAt | None) -> None:
+def _check_or_mend(
+    environment: Environment, state: State, own: BlockAt | None, advance: Callable[[int], None]
+) -> set[bytes]:
+    """Verify the blocks, and return the IDs of the data keys that they use."""
     if state.is_incomplete:
         raise StoreError(f"{environment.data_path} is the copy of an incomplete store")
     try:
-        check_blocks(environment, state)
+        return check_blocks(environment, state, advance)
     except CorruptionError:
         if own is None:
             raise
         mend(environment, state, own)
+        return data_key_ids(environment)
 
 
-def _convert(environment: Environment) -> tuple[bool, Keyring | None]:
-    """Make the encryption of a received copy match this node's settings.
+def _convert(environment: Environment, used: set[bytes]) -> tuple[bool, Keyring | None]:
+    """Make the encryption of a received copy, whose blocks have the data keys `used`, match this node's settings.
 
     Unencrypted message blocks are encrypted if this node encrypts, and all blocks are decrypted if it has no encryption
     key. Returns whether blocks were rewritten, and a keyring with only the keys that the copy still needs.
     """
     keyring = environment.keyring
-    used = data_key_ids(environment)
     if keyring is None:
         if used - {stored.PLAIN_ID}:
             raise EncryptionKeyError(f"{environment.data_path} is encrypted, but its data keys were not provided")

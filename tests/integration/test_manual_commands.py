@@ -98,6 +98,9 @@ def test_backup(terminal: Terminal, tmp_path: Path) -> None:
     terminal.start("nats-streaming-server -c stan.conf", READY)
     terminal.run("stan-pub orders tea")
     terminal.run(*page.take("stan-admin backup"))
+    terminal.run('ssh() { shift; sh -c "$*"; }')
+    terminal.run(*page.take("pipefail"))
+    terminal.run("set +o pipefail; test -d downloaded/store")
     terminal.stop()
 
     terminal.start(*page.take("--dir restored"), READY)

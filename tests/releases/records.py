@@ -52,6 +52,7 @@ from store.machine import closed_connections, subscribers
 from store.machine.state import Channel, Group, State
 from store.sql import pending, rows, rows_pb2
 from store.sql.sealing import RowCipher
+from tests.support.backup_files import read_backup, seal
 
 Parts = dict[str, bytes]
 """The bytes of a sample by file name, key or row. A single value has the empty name."""
@@ -188,7 +189,7 @@ def read_settings(content: bytes) -> object:
 
 def write_backup(directory: Path, manifest: backup.Manifest) -> None:
     (directory / "backup").write_bytes(b"data")
-    backup.seal(directory / "backup", manifest)
+    seal(directory / "backup", manifest)
 
 
 def write_slice(directory: Path, messages: list[bytes]) -> None:
@@ -421,7 +422,7 @@ SAMPLES = {
             release="0.9.0",
         ),
         write_backup,
-        lambda path: backup.read_backup(path / "backup"),
+        lambda path: read_backup(path / "backup"),
     ),
     "archive slice": files(MESSAGES, write_slice),
     "SQL pending": single([7, 9], lambda it: next(pending.encode_arrays(frozenset(it))) or b"", pending.decode_array),

@@ -11,12 +11,12 @@ import lmdb
 import pytest
 
 from server.storage import release
-from server.storage.backup.file import read_backup
 from store.entries import block
 from store.entries.holders import Holders
 from store.lmdb import layout, records, stored
 from store.machine import subscribers
 from tests.releases.records import SAMPLES, Parts
+from tests.support.backup_files import read_backup
 from tests.support.releases import NEWEST, OLDER
 
 HERE = Path(__file__).parent

@@ -7,15 +7,16 @@ Rules:
 - A follower may lack entries that other nodes have acknowledged. The backup waits for entries in transit. A follower
   that is disconnected from the cluster can only be detected by querying the leader, so the caller may pass the nodes'
   monitoring URLs.
-- The copy is checked in the same way as by `verify` before it is renamed to the backup's name.
+- The store is verified while it is copied, and the trailer is written only afterwards.
 """
 
 import re
 import threading
 import time
 import urllib.request
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import as_completed
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
@@ -28,10 +29,12 @@ from server.clock import now_ns
 from server.config.units import SECOND_NS
 from server.errors import DataError, UnavailableError
 from server.runtime.background import start_in_thread
-from server.storage.backup.file import Manifest, seal
+from server.storage.backup.file import CHUNK_BYTES, Manifest
 from server.storage.backup.incomplete import INCOMPLETE
+from server.storage.backup.output import DIRECTORY_PREFIX, BackupWriter, Target, Write, open_target, require_backup_room
 from server.storage.backup.verify import Report, report
 from server.storage.location import DataPaths, find_data_paths
+from server.storage.phases import BeginPhase, no_phases
 from server.storage.release import read_newer_release
 from server.storage.streams.layout import consumers, location_of, streams
 from server.version import VERSION
@@ -39,14 +42,23 @@ from stan_common.tls import system_context
 from store.constants import POSTPONED_MAX_S
 from store.errors import CorruptionError as StoreCorruptionError
 from store.files.directory import is_in_use
-from store.files.system import sync_directory
-from store.files.temporary import TemporaryDirectory
-from store.lmdb.check import check_file
+from store.files.room import NoRoomError, require_room
+from store.files.temporary import TemporaryDirectory, default_parent
+from store.lmdb.check import CheckedFile, check_file
 from store.lmdb.environment import DATA_FILE
-from store.lmdb.live import copy_live, is_incomplete, read_applied
+from store.lmdb.live import (
+    COPY_TRIES,
+    UnprotectedReadError,
+    copy_live,
+    is_incomplete,
+    read_applied,
+    sequential_copy,
+    used_bytes,
+)
+from store.lmdb.pages import has_known_layout
 from store.lmdb.structure import check_structure
 
-DIRECTORY_PREFIX: Final = ".stan-backup-"
+TEMPORARY_ADVICE: Final = "write the backup to a larger volume, or for `-`, set TMPDIR to one"
 
 POLL_S: Final = 0.05
 
@@ -71,66 +83,123 @@ LEADER_POLLS: Final = 20
 _SAMPLE: Final = re.compile(r"^(stan_serving|stan_raft_commit_index) ([0-9.e+]+)$", re.MULTILINE)
 
 
-def make_backup(directory: Path, file: Path, *, wait_s: float, monitoring_urls: Sequence[str] = ()) -> Report:
-    """Write a backup of the data directory to `file`, replacing any existing file, and return a summary. Blocks.
+def make_backup(
+    directory: Path,
+    target: Target,
+    *,
+    wait_s: float,
+    monitoring_urls: Sequence[str] = (),
+    begin: BeginPhase = no_phases,
+) -> Report:
+    """Write a backup of the data directory to `target`, replacing any existing file, and return a summary. Blocks.
 
     `wait_s` is the timeout for the store to catch up with the entries that were acknowledged before the call.
 
-    Raises DataError, UnavailableError, StoreError, RaftError, OSError. In that case `file` is unchanged.
+    Raises DataError, UnavailableError, StoreError, RaftError, OSError. In that case a file is unchanged, and a stream
+    has no trailer.
     """
     created = current_timestamp()
     paths = find_data_paths(directory)
     if paths.is_diverged:
         raise DataError(f"{paths.warnings()[0]}: back up another node, or stop this one and use --survivor")
     if not is_in_use(paths.path):  # a running server has checked this at startup
+        begin(f"Checking {paths.path}", None)
         check_structure(paths.store / DATA_FILE)  # reading past the end of a truncated file would kill the process
         try:
             read_journal(paths.journal, keeps_commands=False)
         except CorruptionError as error:
             raise DataError(f"{error}; use --survivor to back up the readable data") from error
+    begin("Waiting for the server to write its store", None)
     wanted = committed_index(monitoring_urls) if monitoring_urls else 0
     _await_entries(paths, wanted, wait_s)
-    return write_backup(paths.store, paths, file, created, location_of(directory))
+    return write_backup(paths.store, paths, target, created, location_of(directory), begin)
+
+
+def check_backup_room(paths: DataPaths, target: Target) -> None:
+    """Raise NoRoomError if a backup would not fit, for a dry run. Raises StoreError if the store is unreadable."""
+    try:
+        require_backup_room(target, paths, (paths.store / DATA_FILE).stat().st_size)
+    except NoRoomError:  # the exact size omits the free pages, but LMDB may read only a file that has been checked
+        if not is_in_use(paths.path):
+            check_structure(paths.store / DATA_FILE)
+        require_backup_room(target, paths, used_bytes(paths.store))
+
+
+def temporary_parent(target: Target) -> Path:
+    """Return the directory for a backup that needs a temporary copy of the store."""
+    return target.parent if isinstance(target, Path) else default_parent()
 
 
 def current_timestamp() -> str:
     return datetime.fromtimestamp(now_ns() // SECOND_NS, tz=UTC).isoformat().replace("+00:00", "Z")
 
 
-def write_backup(store: Path, source: DataPaths, file: Path, created: str, store_dir: Path) -> Report:
-    """Copy the LMDB environment in `store`, verify the copy, and turn it into the backup `file`.
+def write_backup(
+    store: Path, source: DataPaths, target: Target, created: str, store_dir: Path, begin: BeginPhase
+) -> Report:
+    """Verify the LMDB environment in `store`, and write it to `target` as a backup.
 
     `store_dir` is the directory of the embedded JetStream. The backup records the number of its streams, but not their
     data. Raises DataError, StoreError, OSError.
     """
     stream_count = len(streams(store_dir)) or None
-    with TemporaryDirectory(DIRECTORY_PREFIX, file.parent) as temporary:  # on the file system of `file`, for the rename
-        copy = temporary / DATA_FILE
+
+    def attempt() -> Report:
+        with open_target(target) as write:
+            with _open_copy(store, target) as (checked, size, write_to):
+                if checked.state.is_incomplete:
+                    raise DataError(INCOMPLETE_TEXT)
+                if not checked.state.cluster_id:
+                    raise DataError(f'"{store.parent}" contains no data yet: its server has never been ready')
+                writer = BackupWriter(write, target, source, size, begin("Writing the backup", size))
+                write_to(writer.add)
+            manifest = Manifest(
+                cluster_id=checked.identity.cluster_id,
+                node_id=checked.identity.node_id,
+                index=checked.index,
+                term=checked.term,
+                created=created,
+                data_bytes=size,
+                omitted_streams=stream_count,
+                omitted_consumers=stream_count and len(consumers(store_dir)),
+                release=read_newer_release(source.journal) or VERSION,
+            )
+            writer.finish(manifest)
+        name = str(target) if isinstance(target, Path) else "-"
+        return replace(report(name, checked, manifest), warnings=source.warnings())
+
+    for _ in range(COPY_TRIES - 1 if isinstance(target, Path) else 0):  # a stream cannot start again
+        with suppress(UnprotectedReadError):
+            return attempt()
+    return attempt()
+
+
+@contextmanager
+def _open_copy(store: Path, target: Target) -> Iterator[tuple[CheckedFile, int, Callable[[Write], None]]]:
+    """Yield the content of the store, the size of its copy, and a function that writes the copy.
+
+    Only LMDB can read a file with an unknown page layout, such as that of LMDB 1.0, which needs a temporary copy.
+    """
+    if has_known_layout(store / DATA_FILE):
+        with sequential_copy(store) as copy:
+            yield copy.content, copy.size, copy.write_to
+        return
+    with TemporaryDirectory(DIRECTORY_PREFIX, temporary_parent(target)) as temporary:
+        require_room(temporary.parent, used_bytes(store), "a temporary copy of the store", TEMPORARY_ADVICE)
+        file = temporary / DATA_FILE
         copy_live(store, temporary)
         try:
-            checked = check_file(copy)
+            checked = check_file(file)
         except StoreCorruptionError as error:
-            where = error.where.replace(str(copy), str(source.store / DATA_FILE))
+            where = error.where.replace(str(file), str(store / DATA_FILE))
             raise StoreCorruptionError(where, error.expected, error.found) from error
-        if checked.state.is_incomplete:
-            raise DataError(INCOMPLETE_TEXT)
-        if not checked.state.cluster_id:
-            raise DataError(f'"{store.parent}" contains no data yet: its server has never been ready')
-        manifest = Manifest(
-            cluster_id=checked.identity.cluster_id,
-            node_id=checked.identity.node_id,
-            index=checked.index,
-            term=checked.term,
-            created=created,
-            data_bytes=copy.stat().st_size,
-            omitted_streams=stream_count,
-            omitted_consumers=stream_count and len(consumers(store_dir)),
-            release=read_newer_release(source.journal) or VERSION,
-        )
-        seal(copy, manifest)
-        copy.rename(file)
-        sync_directory(file.parent)
-    return replace(report(str(file), checked, manifest), warnings=source.warnings())
+        yield checked, file.stat().st_size, partial(_write_file, file)
+
+
+def _write_file(path: Path, write: Write) -> None:
+    with path.open("rb") as file:
+        while chunk := file.read(CHUNK_BYTES):
+            write(chunk)
 
 
 def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:

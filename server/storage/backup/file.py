@@ -1,26 +1,26 @@
-"""Turns a copy of a store into a backup file, and reads backup files. A backup is fully verified before use.
+"""Encodes the end of a backup, and reads backups from files and streams. A backup is fully verified before use.
 
 The layout of the file is:
 
     data: an LMDB data file | manifest: JSON | u32 length of the manifest | u32 format version
     | u32 CRC-32C of all preceding bytes | 8 bytes of magic
 
-Integers are little-endian. The metadata comes last so that the copy of the store is written only once and can be
-verified in place.
+Integers are little-endian. The trailer comes last, and is written only when the data has been verified. The output of a
+backup that has failed or was interrupted is therefore not a backup.
 """
 
 import json
 import os
 import struct
+from collections.abc import Callable
 from dataclasses import MISSING, asdict, dataclass, fields
-from pathlib import Path
 from typing import BinaryIO, Final
 
 import google_crc32c
 
 from server.errors import BackupError
 from server.storage.release import is_newer, newer_release_text
-from store.files.system import sync_file
+from store.lmdb.pages import declared_bytes
 
 CHUNK_BYTES: Final = 1024 * 1024
 
@@ -58,10 +58,11 @@ class Manifest:
         return [newer_release_text("the backup", self.release)] if is_newer(self.release) else []
 
 
-def encode(manifest: Manifest) -> bytes:
-    """Return the bytes between the LMDB data and the checksum: the manifest, its length and the format version."""
+def encode_end(manifest: Manifest, checksum: int) -> bytes:
+    """Return the manifest and trailer that follow LMDB data whose CRC-32C is `checksum`."""
     text = json.dumps(asdict(manifest)).encode()
-    return text + SIZES.pack(len(text), FORMAT_VERSION)
+    end = text + SIZES.pack(len(text), FORMAT_VERSION)
+    return end + CHECKSUM.pack(google_crc32c.extend(checksum, end)) + MAGIC
 
 
 def read_trailer(trailer: bytes, *, path: str, file_bytes: int) -> tuple[int, int]:
@@ -92,46 +93,38 @@ def decode(text: bytes, *, path: str) -> Manifest:
         raise BackupError(path, f"a manifest with {', '.join(names)}", repr(text[:200])) from error
 
 
-def seal(path: Path, manifest: Manifest) -> None:
-    """Make the LMDB data file `path` a backup by appending the manifest and trailer, and fsync it. Raises OSError."""
-    with path.open("r+b") as file:
-        checksum = 0
-        while chunk := file.read(CHUNK_BYTES):
-            checksum = google_crc32c.extend(checksum, chunk)
-        assert file.tell() == manifest.data_bytes
-        end = encode(manifest)
-        file.write(end + CHECKSUM.pack(google_crc32c.extend(checksum, end)) + MAGIC)
-        file.flush()
-        sync_file(file.fileno())
+class BackupReader:
+    """Reads the backup in the buffered stream `source` once. Raises BackupError, which has `name`, or OSError."""
 
+    def __init__(self, source: BinaryIO, name: str) -> None:
+        self.name = name
+        self._source = source
+        self._start = source.read(CHUNK_BYTES)
+        self.size = declared_bytes(self._start)
+        """The approximate size of the data, if it is known. It is not verified."""
+        if source.seekable():  # a truncated file is refused at once
+            position = source.tell()
+            self.size = source.seek(0, os.SEEK_END) - position + len(self._start)
+            source.seek(-min(self.size, TRAILER_BYTES), os.SEEK_END)
+            read_trailer(source.read(TRAILER_BYTES), path=name, file_bytes=self.size)
+            source.seek(position)
 
-def read_backup(path: Path, copy: BinaryIO | None = None) -> Manifest:
-    """Verify the checksum of the backup `path`, write its LMDB data to `copy` if given, and return its manifest.
-
-    Raises BackupError, OSError. After an error, the caller must discard `copy`.
-    """
-    name = str(path)
-    with path.open("rb") as file:
-        size = file.seek(0, os.SEEK_END)
-        file.seek(max(0, size - TRAILER_BYTES))
-        length, expected = read_trailer(file.read(TRAILER_BYTES), path=name, file_bytes=size)
-        checked_bytes = size - CHECKSUM.size - len(MAGIC)
-        data_bytes = size - TRAILER_BYTES - length
-        file.seek(0)
-        found = 0
-        offset = 0
-        while offset < checked_bytes:
-            chunk = file.read(min(CHUNK_BYTES, checked_bytes - offset))
-            if not chunk:
-                raise BackupError(name, f"{size} bytes", f"{offset}: the file was truncated while it was being read")
-            found = google_crc32c.extend(found, chunk)
-            if copy is not None and offset < data_bytes:
-                copy.write(chunk[: data_bytes - offset])
-            offset += len(chunk)
+    def read(self, write: Callable[[bytes], object]) -> Manifest:
+        """Pass the LMDB data to `write`, and return the manifest. After an error, the caller must discard the data."""
+        held, found, data_bytes = self._start, 0, 0
+        while chunk := self._source.read(CHUNK_BYTES):
+            if len(chunk) < MANIFEST_MAX_BYTES + TRAILER_BYTES:  # the manifest may have begun before this chunk
+                held += chunk
+                continue
+            write(held)
+            held, found, data_bytes = chunk, google_crc32c.extend(found, held), data_bytes + len(held)
+        length, expected = read_trailer(held[-TRAILER_BYTES:], path=self.name, file_bytes=len(held))
+        found = google_crc32c.extend(found, held[: -CHECKSUM.size - len(MAGIC)])
         if found != expected:
-            raise BackupError(name, f"checksum {expected:08x}", f"{found:08x}")
-        file.seek(data_bytes)
-        manifest = decode(file.read(length), path=name)
-        if manifest.data_bytes != data_bytes:
-            raise BackupError(name, f"{manifest.data_bytes} bytes of data", str(data_bytes))
+            raise BackupError(self.name, f"checksum {expected:08x}", f"{found:08x}")
+        end = len(held) - TRAILER_BYTES - length
+        manifest = decode(held[end:-TRAILER_BYTES], path=self.name)
+        if manifest.data_bytes != data_bytes + end:
+            raise BackupError(self.name, f"{manifest.data_bytes} bytes of data", str(data_bytes + end))
+        write(held[:end])
         return manifest

@@ -2,16 +2,20 @@
 
 import shutil
 from collections.abc import Sequence
-from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-from server.storage.backup.file import read_backup
+from server.storage.backup.file import Manifest
+from server.storage.backup.source import VERIFYING, Source, data_file, extract, open_backup
 from server.storage.new_directory import Clustered, NewDirectory, NewNode, create_journal
+from server.storage.phases import Advance, BeginPhase, no_phases
 from store.encryption.keyring import open_keyring
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import STORE_DIRECTORY
+from store.files.room import require_room
 from store.lmdb.check import check_file
 from store.lmdb.environment import DATA_FILE, StoreIdentity
 from store.lmdb.snapshot import prepare_copy
@@ -45,24 +49,61 @@ class Restored:
 
 
 def restore(
-    file: Path,
+    source: Source,
     directory: Path,
     clustered: Clustered | None = None,
     operator_key: OperatorKey | None = None,
     *,
     dry_run: bool = False,
+    begin: BeginPhase = no_phases,
 ) -> Restored:
-    """Create the data directory of a new node from the backup `file`. `directory` must be absent or empty. Blocks.
+    """Create the data directory of a new node from a backup. `directory` must be absent or empty. Blocks.
 
-    `operator_key` is needed for encrypted data. A dry run checks the target and the file, but not the key.
+    `operator_key` is needed for encrypted data. A dry run checks the target and the backup, but not the key.
 
     Raises BackupError, DataError, OptionError, StoreError, RaftError, OSError. In that case the partial result is
     removed.
     """
     target = NewDirectory.at(directory, STAGING_SUFFIX)
-    manifest = read_backup(file)  # verify the backup before creating anything
-    node = NewNode.of(manifest.cluster_id, manifest.node_id, target.directory, clustered)
-    restored = Restored(
+    advice = "enlarge the volume, or restore to another one"
+    require = partial(require_room, target.directory, task="the restore", advice=advice)
+    with open_backup(source) as reader, ExitStack() as undo:
+        if dry_run:
+            leftover = sum(file.stat().st_size for file in target.staging.rglob(DATA_FILE))
+            require((reader.size or 0) - leftover)
+            with data_file(source, reader, begin) as (file, manifest):
+                node = NewNode.of(manifest.cluster_id, manifest.node_id, target.directory, clustered)
+                state = check_file(file, advance=begin(VERIFYING, manifest.data_bytes)).state
+            return _result(target, node, manifest, state)
+
+        def remove(path: Path) -> None:
+            undo.callback(shutil.rmtree, path, ignore_errors=True)
+
+        undo.callback(_remove_if_empty, [path for path in target.staging.parents if not path.exists()])
+        lock = target.lock()
+        undo.callback(lock.unlock)
+        remove(target.staging)
+        target.clear()
+        copy = target.staging / "copy"
+        copy.mkdir(mode=0o700)
+        manifest = extract(reader, copy / DATA_FILE, require, begin)
+        node = NewNode.of(manifest.cluster_id, manifest.node_id, target.directory, clustered)
+        remove(target.staged_journal(node))
+        state = _populate(copy, target, node, operator_key, begin(VERIFYING, manifest.data_bytes))
+        target.finish(node, remove)
+        undo.pop_all()
+        lock.unlock()
+    return _result(target, node, manifest, state)
+
+
+def _remove_if_empty(directories: Sequence[Path]) -> None:
+    for directory in directories:
+        with suppress(OSError):
+            directory.rmdir()
+
+
+def _result(target: NewDirectory, node: NewNode, manifest: Manifest, state: State) -> Restored:
+    return Restored(
         path=str(target.directory),
         cluster_id=manifest.cluster_id,
         node_id=node.member.node_id,
@@ -72,43 +113,21 @@ def restore(
         omitted_streams=manifest.omitted_streams,
         omitted_consumers=manifest.omitted_consumers,
         warnings=manifest.warnings(),
+        mirrored_channels=sum(MIRROR_KEY in channel.extension_state for channel in state.channels.values()) or None,
     )
-    if dry_run:
-        return replace(restored, mirrored_channels=_count_mirrored(check_file(file).state))
-    with ExitStack() as undo:
-
-        def remove(path: Path) -> None:
-            undo.callback(shutil.rmtree, path, ignore_errors=True)
-
-        lock = target.lock()
-        undo.callback(lock.unlock)
-        remove(target.staging)
-        target.clear()
-        remove(target.staged_journal(node))
-        state = _populate(file, target, node, operator_key)
-        target.finish(node, remove)
-        undo.pop_all()
-        lock.unlock()
-    return replace(restored, mirrored_channels=_count_mirrored(state))
 
 
-def _count_mirrored(state: State) -> int | None:
-    return sum(MIRROR_KEY in channel.extension_state for channel in state.channels.values()) or None
-
-
-def _populate(file: Path, target: NewDirectory, node: NewNode, operator_key: OperatorKey | None) -> State:
-    """Durably create the store and the journal from the backup `file`, in their staging directories."""
-    copy = target.staging / "copy"
-    copy.mkdir(mode=0o700)
-    with (copy / DATA_FILE).open("xb") as output:
-        (copy / DATA_FILE).chmod(0o600)
-        read_backup(file, output)
+def _populate(
+    copy: Path, target: NewDirectory, node: NewNode, operator_key: OperatorKey | None, advance: Advance
+) -> State:
+    """Verify the data file in `copy`, and durably create the store and the journal in their staging directories."""
     member = node.member
     prepared = prepare_copy(
         copy,
         StoreIdentity(node.cluster_id, member.node_id, member.incarnation),
         is_synced=True,
         keyring_of=lambda wrapped: open_keyring(wrapped, operator_key),
+        advance=advance,
     )
     try:
         mark_restored(prepared.state)

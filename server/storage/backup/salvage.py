@@ -29,7 +29,8 @@ from raft.membership import Member, decode_configuration
 from raft.state_machine import CommittedEntry
 from server.errors import DataError
 from server.storage.backup import incomplete
-from server.storage.backup.create import DIRECTORY_PREFIX, current_timestamp, write_backup
+from server.storage.backup.create import TEMPORARY_ADVICE, current_timestamp, temporary_parent, write_backup
+from server.storage.backup.output import DIRECTORY_PREFIX, Target
 from server.storage.backup.verify import Report
 from server.storage.location import DataPaths, find_data_paths
 from server.storage.phases import BeginPhase, no_phases
@@ -42,6 +43,7 @@ from store.encryption.operator_key import OperatorKey
 from store.entries import block
 from store.errors import CorruptionError, DirectoryInUseError
 from store.files.directory import LOCK_FILE, STORE_DIRECTORY, DataDirectory, hold_shared_lock
+from store.files.room import require_room
 from store.files.temporary import TemporaryDirectory
 from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
@@ -68,8 +70,19 @@ class SurvivorReport(Report):
     """A description of each piece of unreadable data that the backup lacks."""
 
 
+def check_survivor_room(paths: DataPaths, file: Target) -> None:
+    """Raise NoRoomError unless the temporary copy fits. The size of the backup is known only after the repair."""
+    size = (paths.store / DATA_FILE).stat().st_size
+    require_room(temporary_parent(file), size, "a temporary copy of the store", TEMPORARY_ADVICE, is_serving=False)
+
+
 def back_up_survivor(
-    directory: Path, file: Path, *, log_path: Path | None = None, operator_key: OperatorKey | None = None
+    directory: Path,
+    file: Target,
+    *,
+    log_path: Path | None = None,
+    operator_key: OperatorKey | None = None,
+    begin: BeginPhase = no_phases,
 ) -> SurvivorReport:
     """Write all readable data of the stopped node in `directory` to the backup `file`, and return a summary. Blocks.
 
@@ -79,8 +92,10 @@ def back_up_survivor(
     """
     created = current_timestamp()
     paths = find_data_paths(directory, log_path)
-    with recovered_copy(paths, file.parent, operator_key) as copy:
-        backup = write_backup(copy.directory / STORE_DIRECTORY, paths, file, created, location_of(directory))
+    TemporaryDirectory(DIRECTORY_PREFIX, temporary_parent(file)).remove()  # frees what a killed backup has left
+    check_survivor_room(paths, file)
+    with recovered_copy(paths, temporary_parent(file), operator_key, begin) as copy:
+        backup = write_backup(copy.directory / STORE_DIRECTORY, paths, file, created, location_of(directory), begin)
     return SurvivorReport(
         **asdict(backup),
         uncertain_from_index=copy.entries[0].index if copy.entries else None,

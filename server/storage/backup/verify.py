@@ -8,9 +8,11 @@ from raft.journal.identity import read_identity
 from raft.journal.log import BASE_COMMAND
 from raft.journal.reader import read_journal
 from server.errors import BackupError, DataError
-from server.storage.backup.file import Manifest, read_backup
+from server.storage.backup.file import Manifest
 from server.storage.backup.incomplete import INCOMPLETE
+from server.storage.backup.source import VERIFYING, Source, data_file, open_backup
 from server.storage.location import find_data_paths
+from server.storage.phases import Advance, BeginPhase, no_phases
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import Keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
@@ -68,37 +70,41 @@ def report(path: str, checked: CheckedFile, manifest: Manifest | None, journal_l
     )
 
 
-def verify(path: Path, operator_key: OperatorKey | None = None) -> Report:
-    """Verify the backup or data directory `path` without modifying it, and return a summary of its contents.
+def verify(source: Source, operator_key: OperatorKey | None = None, begin: BeginPhase = no_phases) -> Report:
+    """Verify the backup or data directory `source` without modifying it, and return a summary of its contents.
 
     `operator_key` is needed for encrypted data. Raises BackupError, DataError, StoreError, RaftError, OSError.
     """
-    return _verify_directory(path, operator_key) if path.is_dir() else _verify_backup(path, operator_key)
+    if isinstance(source, Path) and source.is_dir():
+        return _verify_directory(source, operator_key, begin)
+    return _verify_backup(source, operator_key, begin)
 
 
-def _verify_backup(path: Path, operator_key: OperatorKey | None) -> Report:
-    manifest = read_backup(path)
-    checked = check_file(path, lambda wrapped: stored_keyring(wrapped, operator_key), is_strict=True)
+def _check(file: Path, operator_key: OperatorKey | None, advance: Advance) -> CheckedFile:
+    return check_file(file, lambda wrapped: stored_keyring(wrapped, operator_key), is_strict=True, advance=advance)
+
+
+def _verify_backup(source: Source, operator_key: OperatorKey | None, begin: BeginPhase) -> Report:
+    with open_backup(source) as reader, data_file(source, reader, begin) as (file, manifest):
+        checked = _check(file, operator_key, begin(VERIFYING, manifest.data_bytes))
     for name, expected, found in (
         ("cluster ID", manifest.cluster_id, checked.identity.cluster_id),
         ("index", manifest.index, checked.index),
         ("term", manifest.term, checked.term),
     ):
         if expected != found:
-            raise BackupError(str(path), f"{name} {expected}", str(found))
-    return report(str(path), checked, manifest)
+            raise BackupError(reader.name, f"{name} {expected}", str(found))
+    return report(reader.name, checked, manifest)
 
 
-def _verify_directory(path: Path, operator_key: OperatorKey | None) -> Report:
+def _verify_directory(path: Path, operator_key: OperatorKey | None, begin: BeginPhase) -> Report:
     paths = find_data_paths(path)
     try:
         lock = DataDirectory(paths.path)
     except DirectoryInUseError as error:
         raise DataError(f"{error}: stop the server, or make a backup and verify that") from error
     try:
-        checked = check_file(
-            paths.store / DATA_FILE, lambda wrapped: stored_keyring(wrapped, operator_key), is_strict=True
-        )
+        checked = _check(paths.store / DATA_FILE, operator_key, begin(VERIFYING, None))
         keyring = stored_keyring(read_key_file(paths.journal), operator_key)
         last_index = _verify_journal(paths.journal, checked, keyring)
     finally:

@@ -1,4 +1,4 @@
-"""Reads a store that the parent process has open: `applied`, `copy TARGET`, or `hold`, which reads until it is killed.
+"""Uses a store that the parent has open: `applied`, `copy TARGET`, `clear`, or `hold`, which reads until it is killed.
 
 usage: python -m tests.unit.store.lmdb.live_child <store directory> <what> [target]
 """
@@ -17,6 +17,12 @@ def main(directory: Path, what: str, target: str = "") -> None:
         print(read_applied(directory)[1], flush=True)
     elif what == "copy":
         print(*copy_live(directory, Path(target)), flush=True)
+    elif what == "clear":
+        with open_handle(directory) as handle:
+            for _ in range(4):  # enough commits to reuse the pages of the messages
+                with handle.begin(write=True, db=(messages := handle.open_db(b"messages"))) as transaction:
+                    transaction.drop(messages, delete=False)
+                    transaction.put(b"other", bytes(5000))
     else:
         with open_handle(directory, is_read_only=True, is_shared=True).begin():
             print("reading", flush=True)

@@ -8,8 +8,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from server.errors import BackupError
-from server.storage.backup.file import SIZES, TRAILER_BYTES, read_backup
+from server.storage.backup.file import SIZES, TRAILER_BYTES
 from server.storage.backup.verify import verify
+from tests.support.backup_files import read_backup
 from tests.unit.server.storage.backup.backups import INDEX, SOURCE, TERM, make_backup
 
 

@@ -1,0 +1,190 @@
+"""Backups and restores through pipes, and on volumes with little space."""
+
+import io
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import lmdb
+import pytest
+
+from server.errors import BackupError, DataError
+from server.storage.backup import output
+from server.storage.backup.create import check_backup_room, make_backup
+from server.storage.backup.file import CHUNK_BYTES, BackupReader, Manifest
+from server.storage.backup.output import free_bytes_floor
+from server.storage.backup.restore import restore
+from server.storage.backup.salvage import back_up_survivor
+from server.storage.backup.verify import verify
+from server.storage.location import find_data_paths
+from store.errors import CorruptionError
+from store.files import room
+from store.files.directory import DataDirectory
+from store.files.room import NoRoomError
+from store.files.volume import Volume
+from store.lmdb import environment
+from store.lmdb.conversion import compact
+from store.lmdb.live import UnprotectedReadError
+from tests.support.backup_files import seal
+from tests.unit.server.storage.backup import backups
+from tests.unit.store.builders import messages
+
+MIB = 1024 * 1024
+
+
+class Pipe(io.BytesIO):
+    """A stream whose size is unknown to its reader."""
+
+    def seekable(self):
+        return False
+
+
+@pytest.fixture
+def data(tmp_path, monkeypatch):
+    """A data directory with 3 MB in 60 messages. Its backup is `backup`."""
+    machine = backups.machine()
+    for seq in range(31, 61):
+        machine.publish(1, messages(seq, 1, size=100_000))
+    monkeypatch.setattr(backups, "machine", lambda: machine)
+    restore(backups.make_backup(tmp_path), tmp_path / "data")
+    return tmp_path / "data"
+
+
+def set_free(monkeypatch, mib):
+    """Simulate a volume whose reserve is 32 MiB."""
+    for module in (room, output):
+        monkeypatch.setattr(module, "read_volume", lambda _: Volume(512 * MIB, mib * MIB))
+
+
+def test_backup_is_piped_into_a_restore_without_temporary_files(data, tmp_path, monkeypatch):
+    """O663."""
+    monkeypatch.setattr("tempfile.mkdtemp", None)
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+
+    def back_up():
+        with io.FileIO(writing, "w") as stream:
+            return make_backup(data, stream, wait_s=0)
+
+    with ThreadPoolExecutor() as pool, os.fdopen(reading, "rb") as stream:
+        made = pool.submit(back_up)
+        restore(stream, tmp_path / "restored")
+    assert verify(tmp_path / "restored").messages == made.result().messages == 60
+
+
+def test_output_of_a_failed_backup_does_not_restore(data, tmp_path):
+    """O664."""
+    file, stream = data / "store" / "data.mdb", Pipe()
+    file.write_bytes(file.read_bytes().replace(bytes([60]) * 400, bytes(400), 1))
+    with pytest.raises(CorruptionError, match="sequence 60"):
+        make_backup(data, stream, wait_s=0)
+    assert stream.tell() > MIB
+    with pytest.raises(BackupError, match="truncated"):
+        restore(Pipe(stream.getvalue()), tmp_path / "new" / "data")
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize("size", [0, *(2 * CHUNK_BYTES + extra for extra in (-400, -175, -100, 0, 70_000))])
+def test_stream_is_accepted_only_whole_wherever_its_chunks_end(tmp_path, size):
+    """O664."""
+    file, content, parts = tmp_path / "backup", os.urandom(size), []
+    manifest = Manifest(cluster_id="c", node_id="n", index=1, term=1, created="", data_bytes=size)
+    file.write_bytes(content)
+    seal(file, manifest)
+    assert BackupReader(Pipe(file.read_bytes()), "pipe").read(parts.append) == manifest
+    assert b"".join(parts) == content
+    for end in (0, size // 2, size, -20, -1):
+        with pytest.raises(BackupError):
+            BackupReader(Pipe(file.read_bytes()[:end]), "pipe").read(len)
+
+
+def test_stalled_backup_ends_when_the_volume_fills(data, monkeypatch):
+    """O665."""
+    released, writers = threading.Event(), []
+
+    class Stalled(Pipe):
+        def write(self, chunk):
+            writers.append(threading.current_thread())
+            set_free(monkeypatch, 60)
+            released.wait()
+            return len(chunk)
+
+    set_free(monkeypatch, 200)
+    lock = DataDirectory(data)
+    try:
+        with pytest.raises(DataError, match="has fallen to 60 MiB"):
+            make_backup(data, Stalled(), wait_s=0)
+        set_free(monkeypatch, 1)  # a volume that is already full can be backed up
+        assert make_backup(data, Pipe(), wait_s=0).messages == 60
+    finally:
+        lock.unlock()
+        released.set()
+        writers[0].join()
+
+
+@pytest.mark.parametrize(("free", "own", "floor"), [(400, 0, 64), (400, 360, 28), (20, 0, 18), (10, 0, 5), (0, 0, 0)])
+def test_floor_leaves_a_margin_for_both_the_server_and_the_backup(free, own, floor):
+    """O665."""
+    assert free_bytes_floor(Volume(512 * MIB, free * MIB), own * MIB) == floor * MIB
+
+
+def test_backup_leaves_the_reserve_only_on_the_servers_volume(data, tmp_path, monkeypatch):
+    """O666."""
+    set_free(monkeypatch, 42)
+    with io.FileIO(tmp_path / "redirected", "w") as redirected:
+        for target in (tmp_path / "new", redirected):
+            with pytest.raises(NoRoomError, match=r"the backup needs [34] MiB and must leave 40 MiB"):
+                check_backup_room(find_data_paths(data), target)
+            with pytest.raises(NoRoomError):
+                make_backup(data, target, wait_s=0)
+        assert not redirected.tell()
+    monkeypatch.setattr(output, "_is_on_volume_of", lambda *_: False)
+    set_free(monkeypatch, 4)
+    make_backup(data, tmp_path / "new", wait_s=0)
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+def test_restore_knows_its_need_from_the_start_of_a_stream(data, tmp_path, monkeypatch, dry_run):
+    """O666."""
+    set_free(monkeypatch, 42)
+    stream = Pipe((tmp_path / "backup").read_bytes())
+    with pytest.raises(NoRoomError, match=r"the restore needs [34] MiB"):
+        restore(stream, data.with_name("new"), dry_run=dry_run)
+    assert stream.tell() == CHUNK_BYTES
+
+
+def test_survivor_needs_room_for_one_copy(data, monkeypatch):
+    """O666."""
+    set_free(monkeypatch, 2)
+    with pytest.raises(NoRoomError):
+        back_up_survivor(data, Pipe())
+    set_free(monkeypatch, 5)
+    assert back_up_survivor(data, Pipe()).messages == 60
+
+
+def test_only_a_backup_to_a_file_starts_again_after_a_takeover(data, tmp_path):
+    def begin(_description, total):
+        if total and takeovers:
+            takeovers.pop()
+            (data / "store" / "lock.mdb").unlink()
+            (data / "store" / "lock.mdb").touch()
+        return lambda _: None
+
+    takeovers = [1, 2]
+    with pytest.raises(UnprotectedReadError):
+        make_backup(data, Pipe(), wait_s=0, begin=begin)
+    assert make_backup(data, tmp_path / "new", wait_s=0, begin=begin) == verify(tmp_path / "new")
+
+
+def test_store_of_the_newer_engine_is_backed_up_through_a_temporary_copy(data, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(environment, "ENGINE", 1)
+        compact(data / "store", is_synced=False)
+    with lmdb.open(str(data / "store"), readonly=True) as handle:
+        assert handle.lib_version()[0] == 1
+    file, stream = data / "store" / "data.mdb", Pipe()
+    make_backup(data, stream, wait_s=0)
+    assert verify(Pipe(stream.getvalue())).messages == 60
+    file.write_bytes(file.read_bytes().replace(bytes([60]) * 400, bytes(400), 1))
+    with pytest.raises(CorruptionError, match=str(file)):
+        make_backup(data, Pipe(), wait_s=0)
