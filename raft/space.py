@@ -17,6 +17,9 @@ from raft.membership import Configuration, Member
 PLENTY_MIB: Final = 4096
 """Headroom of this size or more is reported as 0, for "plenty". It far exceeds what a leader has yet to store."""
 
+SCARCE_MIB: Final = 8
+"""The headroom that maintenance leaves to a member of an earlier release."""
+
 
 class SpaceLevel(IntEnum):
     """How short of disk space a node is. Nodes send the numeric values to each other."""
@@ -37,6 +40,26 @@ def headroom_mib(above_reserve_bytes: int) -> int:
     mib = max(above_reserve_bytes >> 20, 1)
     dropped_bits = max(mib.bit_length() - 4, 0)
     return 0 if mib >= PLENTY_MIB else mib >> dropped_bits << dropped_bits
+
+
+def room_mib(room_bytes: int) -> int:
+    """Convert what maintenance may add to a node's store to the value that the node reports (O616).
+
+    That is one more than the whole MiB, because 0 means "not reported". Only seven significant bits are kept.
+    """
+    mib = min(room_bytes >> 20, 1 << 31)
+    dropped_bits = max(mib.bit_length() - 7, 0)
+    return (mib >> dropped_bits << dropped_bits) + 1
+
+
+def reported_room_bytes(room: int, headroom: int) -> int | None:
+    """Return what maintenance may add to the store of a member that reports these values, or None if it is unknown.
+
+    Releases up to 0.9.0 report only their headroom. It omits most free pages, so it counts only when it runs out.
+    """
+    if room:
+        return (room - 1) << 20
+    return 0 if 0 < headroom <= SCARCE_MIB else None
 
 
 def quorum_headroom_mib(configuration: Configuration, headrooms: Mapping[Member, int]) -> int:

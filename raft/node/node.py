@@ -211,7 +211,9 @@ class RaftNode(Queries):
             self._log.record_trim()
             self._driver.write()
 
-    def set_space(self, level: SpaceLevel, headroom_mib: int, *, claim_space: Callable[[int], bool]) -> None:
+    def set_space(
+        self, level: SpaceLevel, headroom_mib: int, room_mib: int = 0, *, claim_space: Callable[[int], bool]
+    ) -> None:
         """Report this node's free disk space to the other nodes (O603).
 
         A follower appends entries only if `claim_space` returns true for their size in bytes.
@@ -220,7 +222,7 @@ class RaftNode(Queries):
         if self._exchange is not None and level is not SpaceLevel.OK:
             self._exchange.server.remove_unused()
         if self._peers is not None and not self._driver.is_closed:
-            self._peers.set_space(level, headroom_mib)
+            self._peers.set_space(level, headroom_mib, room_mib)
             self._driver.flush_links()
 
     def admit(self, member: Member, done: MembershipCallback) -> None:

@@ -128,6 +128,8 @@ class NodeInfo:
     """Whether the node's history differs from the quorum's, so that it takes no part in Raft."""
     copies_messages: bool = False
     """Whether the node can catch up by copying messages, and supply them. SQL stores and release 0.9.0 cannot."""
+    room_mib: int = 0
+    """What maintenance may add to the node's store (`raft.space.room_mib`), or 0 from releases up to 0.9.0."""
 
 
 _INFO_FIELDS: Final = tuple(field.name for field in fields(NodeInfo))

@@ -167,9 +167,9 @@ class Peers:
         """Set the nodes to which this node replicates in `leader_term`, which is 0 unless this node is the leader."""
         self._links.set_followers(leader_term, followers)
 
-    def set_space(self, level: SpaceLevel, headroom_mib: int) -> None:
+    def set_space(self, level: SpaceLevel, headroom_mib: int, room_mib: int) -> None:
         """Set the free disk space that this node reports to the others. A change is sent immediately."""
-        self._info = replace(self._info, space=level, headroom_mib=headroom_mib)
+        self._info = replace(self._info, space=level, headroom_mib=headroom_mib, room_mib=room_mib)
         self._links.set_info(self._info)
 
     def set_diverged(self) -> None:

@@ -16,8 +16,8 @@ from typing import Final
 
 from raft.messages import SNAPSHOT_ID_BYTES
 from store.files.directory import SNAPSHOT_DIRECTORY
+from store.files.room import CATCH_UP_SHARE, require_room, room_in
 from store.files.system import open_file, read_at, start_writeback, sync_directory, sync_file, write_at
-from store.files.volume import check_free_space, read_volume
 
 from .server import OpenSnapshot
 
@@ -37,17 +37,13 @@ WRITE_OUT_BYTES: Final = 4 * 1024 * 1024
 This shortens the fsync at the end of the transfer (measured with 400 MB: 12 ms instead of 150 ms).
 """
 
-RECEIVER_RESERVE_SHARE: Final = 0.125
-"""The share of its volume's reserve that a received snapshot must leave free."""
-
 
 def room_to_receive(directory: Path) -> int:
     """Return the size of the largest snapshot that a node with this data directory accepts."""
     try:
-        volume = read_volume(directory)
+        return room_in(directory, CATCH_UP_SHARE)
     except OSError:
         return 0
-    return volume.free_bytes - int(volume.reserve_bytes * RECEIVER_RESERVE_SHARE)
 
 
 def bytes_in_transit(directory: Path) -> int:
@@ -181,8 +177,7 @@ class SnapshotFiles:
 
         Raises OSError, including when the snapshot would fill the disk (O604).
         """
-        # A small reserve is enough, because little else is written until the snapshot is installed.
-        check_free_space(self._incoming, size, reserve_share=RECEIVER_RESERVE_SHARE)
+        require_room(self._incoming, size, "the snapshot", "enlarge the volume", share=CATCH_UP_SHARE)
         return FileSink(self.incoming_path())
 
     def incoming_path(self) -> Path:

@@ -1,12 +1,15 @@
 """`stan-admin messages`: lists, shows and copies stored messages, in as many requests as needed."""
 
+import os
 import re
 import signal
 import sys
 from base64 import b64encode
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from datetime import UTC
+from functools import partial
+from pathlib import Path
 from typing import Annotated, Final
 
 import typer
@@ -37,10 +40,15 @@ from server.config.units import quote
 from server.errors import ServerError
 from server.monitoring.json_text import rfc3339
 from server.protocol import responses
+from server.protocol.data_api import UnknownRequestError
 from server.protocol.data_requests import ReadMessages
 from server.protocol.names import NAME_MAX_BYTES, is_channel
-from server.protocol.republishing_requests import CopyMessages, ReplayDeadLetters, Republished
+from server.protocol.republishing_requests import CheckCopy, CopyMessages, ReplayDeadLetters, Republished
 from server.protocol.stan_pb2 import MsgProto
+from store.files.room import NoRoomError, step_check
+
+LISTED_FIELDS_BYTES: Final = 128
+"""The approximate size of a listed message without its payload."""
 
 TERMINAL_CHARS_MAX: Final = 1000
 
@@ -86,7 +94,8 @@ def print_list(
     If `document` is given, it converts each message to JSON. Otherwise each row has the sequence, the time and the text
     that `line` returns for the message.
     """
-    with selection.listing(as_json=document is not None) as messages:
+    with selection.listing(as_json=document is not None) as selected:
+        messages = _while_room(selected)
         if document is not None:
             show_each(map(document, messages))
             return
@@ -100,6 +109,21 @@ def print_list(
             print(f"{message.sequence:>9}  {time_text(message):<30}  {text}".rstrip())
         if shortened:
             warn(f"{counted(shortened, 'payload')} shortened; `messages get` and --json show whole payloads")
+
+
+def _while_room(messages: Iterable[MsgProto]) -> Iterator[MsgProto]:
+    """Yield `messages`, but exit before a listing that is redirected to a file takes the space of a running server."""
+    output = Path(os.path.realpath("/dev/stdout"))
+    if not os.path.isfile(output):  # noqa: PTH113  `Path.is_file` raises PermissionError
+        yield from messages
+        return
+    check = step_check(output.parent, "the listing", "write it to another volume, or to a pipe")
+    for message in messages:
+        try:
+            check(LISTED_FIELDS_BYTES + 2 * len(message.data))
+        except NoRoomError as error:
+            fail(str(error))
+        yield message
 
 
 @with_connection_options
@@ -163,6 +187,7 @@ def copy_messages(
     _check_target(address, target)
     effect = f'Copying channel "{source}" to "{target}" publishes {counted_range(first, last)}'
     if dry_run:
+        run_requests(address, partial(_check_room, CheckCopy(channel=source, target=target, first=first, last=last)))
         finish_dry_run(effect, {"copied": last + 1 - first, "first": first, "last": last}, as_json=as_json)
     count, is_complete = 0, True
     if first <= last:
@@ -171,6 +196,12 @@ def copy_messages(
     show_result({"copied": count}, f"{count} copied", as_json=as_json)
     if not is_complete:
         raise typer.Exit(1)
+
+
+async def _check_room(request: CheckCopy, data: DataLink) -> None:
+    with suppress(UnknownRequestError):  # releases up to 0.9.0 cannot check it
+        if text := await data.request(request):
+            raise ServerError(text)
 
 
 def _check_target(address: ClusterAddress, target: str) -> None:

@@ -18,12 +18,10 @@ from server.config.pasted_text import check_path
 from server.config.units import quote
 from server.errors import DataError, OptionError, ServerError
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX
-from server.storage.migrate.exporting import ExportOptions, ExportReport, export_data
+from server.storage.migrate.exporting import SPACE_ADVICE, ExportOptions, ExportReport, export_data
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.errors import StoreError
-
-SPACE_ADVICE: Final = "the export needs room for a copy of each source directory, and for the data of each node"
 
 WORK_QUEUE_NOTES: Final = (
     "if you use work queue settings, remove their options, which the original rejects. It ignores their keys:",

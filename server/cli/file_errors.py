@@ -10,6 +10,7 @@ from server.config.units import quote
 from server.errors import DataError
 from server.storage.file_access import explain_os_error
 from store.errors import WriteError
+from store.files.room import NoRoomError
 
 
 @contextmanager
@@ -20,6 +21,8 @@ def explained_file_errors(target: Path | None, space_advice: str) -> Iterator[No
             with suppress(FileNotFoundError):
                 target.stat()  # an unusable path must fail now, not after all data has been copied
         yield
+    except NoRoomError as error:
+        raise DataError(str(error)) from error
     except (OSError, WriteError) as error:
         cause = error.reason if isinstance(error, WriteError) else error
         if not isinstance(cause, OSError):

@@ -10,7 +10,8 @@ from raft.snapshot.files import FileSink, SnapshotFiles
 from raft.snapshot.server import OpenSnapshot
 from raft.state_machine import PreparedSnapshot, SnapshotStore
 from store.files.directory import SNAPSHOT_DIRECTORY
-from store.files.volume import check_free_space, read_volume
+from store.files.room import SNAPSHOT_SHARE, require_room
+from store.files.volume import read_volume
 
 T = TypeVar("T")
 
@@ -66,7 +67,7 @@ class Snapshots:
         size = self._store.copy_bytes()
 
         def copy(directory: Path) -> tuple[int, int]:
-            check_free_space(directory, size, reserve_share=1)  # using the reserve would block publishes (O608)
+            require_room(directory, size, "the snapshot", "enlarge the volume", share=SNAPSHOT_SHARE)
             return self._store.copy(directory)
 
         self.files.create(copy, self._run, done, self._store.copy_key)

@@ -54,6 +54,12 @@ class NatsJetStream:
         )
 
 
+def mirrors_to_embedded(options: Options) -> bool:
+    """Return whether the mirrors' streams are in the embedded JetStream."""
+    ours, nats = options.jetstream, NatsJetStream.of(options)
+    return nats.is_enabled and not ours.url and ours.domain in ("", nats.domain)
+
+
 @dataclass(frozen=True, slots=True)
 class Identity:
     """The embedded NATS server's server name and cluster name. Both are empty if it is not in a NATS cluster."""

@@ -7,7 +7,7 @@ knows them only as a `BrokerPort`.
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias, TypeVar
 
 from server.broker.channels import Channels, Copier, Feed
 from server.broker.ingest.batches import Batches, Done
@@ -43,6 +43,16 @@ StartScrub: TypeAlias = Callable[[Callable[[dict[str, str]], None]], None]
 def replying(done: Respond[T], reply: Callable[[], T]) -> Done:
     """Return a callback for a proposed operation. It calls `done` with the refusal, or with `reply()` on success."""
     return lambda result: done(result if isinstance(result, Refusal) else reply())
+
+
+class DiskRoom(Protocol):
+    """Applies the rule of `store.files.room`. Each method describes the disk space that `task` lacks, or returns ""."""
+
+    def store_shortage(self, task: str, size: int) -> str:
+        """Check that the store of every reachable member can grow by `size` bytes."""
+
+    def stream_shortage(self, task: str, size: int) -> str:
+        """Check that the streams of this node's embedded JetStream can grow by `size` bytes."""
 
 
 class Extension:
@@ -84,6 +94,7 @@ class BrokerPort:
     destinations: Destinations
     """Resolves the channel to which `append` must write a message that may be meant for another cluster group."""
     start_scrub: StartScrub
+    disk: DiskRoom
     _batches: Batches
     _channels: Channels
     _publish_gate: PublishGate

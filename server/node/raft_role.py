@@ -246,6 +246,7 @@ class RaftRole:
                     on_fatal=self.raft.fail,
                     on_unreadable=self._on_unreadable,
                     start_scrub=self.healer.scrub_all,
+                    disk=self._space,
                     refusal=self._router.refusal,
                 )
             )

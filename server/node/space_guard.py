@@ -17,7 +17,10 @@ from raft.space import (
     can_commit_without_full_members,
     members_blocking_publishes,
     quorum_headroom_mib,
+    reported_room_bytes,
+    room_mib,
 )
+from server.config.nats_jetstream import mirrors_to_embedded
 from server.config.units import quote
 from server.node.reloader import Reloader
 from server.node.routing import ClientRouter
@@ -25,9 +28,10 @@ from server.node.stream_storage import current_directory
 from server.protocol import responses
 from server.runtime.timer import RepeatingTimer
 from server.storage.compaction import compactor
-from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace
+from server.storage.disk_watch import COPIES, MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace
 from server.storage.opening import Data
 from server.storage.streams.usage import describe_streams, measure_streams
+from store.files.room import shortage
 
 if TYPE_CHECKING:
     from server.storage.archiving import Archiving
@@ -160,9 +164,28 @@ class SpaceGuard:
         self._log_changes(blocking, is_paused=is_paused, is_accepting=is_leader and not own.refusal)
         self._blocking, self._is_paused = blocking, is_paused
         self._data.store.set_space_tight(is_tight=own.is_tight)
-        raft.set_space(own.level, own.headroom_mib, claim_space=self._claim_space)
+        raft.set_space(own.level, own.headroom_mib, room_mib(own.spare_bytes()), claim_space=self._claim_space)
         refusal = responses.LOW_DISK_SPACE if blocking else own.refusal
         self._router.refuse_publishes(refusal, self._shortage(is_leader=is_leader))
+
+    def store_shortage(self, task: str, size: int) -> str:
+        """Describe the reachable member with the least room if `task` cannot add `size` bytes there, or return ""."""
+        raft, unsent = self._raft, COPIES * self.waiting_bytes()
+        rooms = {raft.member: self._storage_space.spare_bytes(is_fresh=True)}
+        for member, info in raft.peer_infos().items():
+            room = reported_room_bytes(info.room_mib, info.headroom_mib)
+            if room is not None and raft.configuration is not None and member in raft.configuration.members:
+                rooms[member] = max(room - unsent, 0)
+        least = min(rooms, key=rooms.__getitem__)
+        place = "for the store" if self._reloader.options.cluster is None else f"on node {quote(least.node_id)}"
+        return shortage(place, task, size, rooms[least])
+
+    def stream_shortage(self, task: str, size: int) -> str:
+        """Describe what is missing if `size` bytes of embedded streams would take this node's reserve, or return ""."""
+        options = self._reloader.options
+        directory = current_directory(options, self._reloader.stream_storage) if mirrors_to_embedded(options) else None
+        room = None if directory is None else self._storage_space.spare_bytes_in(directory)
+        return "" if room is None else shortage(f"in {quote(str(directory))}", task, size, room)
 
     def _claim_space(self, size: int) -> bool:
         return not self._is_paused and self._storage_space.claim(size)

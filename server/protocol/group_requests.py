@@ -4,7 +4,7 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
-from server.protocol.data_api import Reply, Request, Result, Text, allowed
+from server.protocol.data_api import Number, Reply, Request, Result, Text, allowed
 
 
 class MoveInfo(Reply):
@@ -83,6 +83,8 @@ class MoveCheck(Reply):
     """The error with which the move would be refused now, or ""."""
     offer: str = ""
     """The donor's description of the channel, which the caller passes on to the recipient for its part of the check."""
+    needed_bytes: int = 0
+    """The disk space that the channel takes in a recipient that accepts it. Releases up to 0.9.0 do not check that."""
 
 
 class ReadMoveOffer(Request[MoveCheck]):
@@ -99,6 +101,8 @@ class CheckMoveOffer(Request[MoveCheck]):
     verb = "read.channels.offer.check"
     server: Text
     offer: Text
+    earlier_bytes: Number = 0
+    """The `needed_bytes` of the moves to this cluster group that are planned before this one."""
 
 
 class CopyRequest(Request[Result]):

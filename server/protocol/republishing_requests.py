@@ -37,6 +37,16 @@ class CopyMessages(Request[Republished]):
     last: Number | None = None
 
 
+class CheckCopy(Request[str]):
+    """Requests the reason why a copy of messages `first` to `last` to `target` would not fit on disk, or ""."""
+
+    verb = "read.messages.copy"
+    channel: Text
+    target: Text
+    first: Number = 1
+    last: Number | None = None
+
+
 class ReplayDeadLetters(Request[Republished]):
     """Moves the dead letters up to sequence `last` back to their original channels. It may take several requests."""
 

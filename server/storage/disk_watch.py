@@ -15,6 +15,7 @@ from typing import Final, Protocol
 from raft.space import SpaceLevel, headroom_mib
 from server.protocol import responses
 from server.runtime.timer import RepeatingTimer
+from store.files.room import SERVICE_SHARE, STEP_BYTES, device_of, service_bytes
 from store.files.volume import RESERVE_MAX_BYTES, SIZELESS, Volume, read_volume
 from store.store import Store
 
@@ -48,6 +49,14 @@ class Space:
 
     available_bytes: int
     reserve_bytes: int
+    uncounted_bytes: int = field(default=0, compare=False)
+    """The size of the store's free pages that are not part of `available_bytes`."""
+
+    @property
+    def spare_bytes(self) -> int:
+        """The space that maintenance may fill (O615). The uncounted pages help only while another step fits."""
+        spare = self.available_bytes - int(self.reserve_bytes * SERVICE_SHARE)
+        return spare + self.uncounted_bytes if spare >= COPIES * STEP_BYTES else 0
 
     @property
     def is_tight(self) -> bool:
@@ -74,7 +83,8 @@ def space_on(volume: Volume, *, promised_bytes: int, reusable_bytes: int, messag
     free = volume.free_bytes - promised_bytes
     # Two of the largest messages may be accepted between two measurements, and each is written twice.
     for_messages = min(4 * message_max_bytes, volume.total_bytes // 4, RESERVE_MAX_BYTES)
-    return Space(max(free + min(reusable_bytes, free), 0), max(volume.reserve_bytes, for_messages))
+    counted = min(reusable_bytes, free)
+    return Space(max(free + counted, 0), max(volume.reserve_bytes, for_messages), reusable_bytes - counted)
 
 
 class SpaceUser(Protocol):
@@ -115,6 +125,7 @@ class DiskWatch:
 
     Each measurement sets it to the available space minus an eighth of the reserve, and each accepted append reduces it.
     """
+    spare_bytes: int = 0
     timer: RepeatingTimer = field(init=False)
 
     def __post_init__(self) -> None:
@@ -128,6 +139,7 @@ class DiskWatch:
         """Measure the free space, report any change, and schedule the next measurement sooner if little is left."""
         space, before = self.measure(), self.level
         self.unclaimed_bytes = space.available_bytes - space.reserve_bytes // 8
+        self.spare_bytes = space.spare_bytes
         now = (space.level(before), headroom_mib(space.available_bytes - space.reserve_bytes), space.is_tight)
         if now != (before, self.headroom_mib, self.is_tight):
             self.level, self.headroom_mib, self.is_tight = now
@@ -203,6 +215,16 @@ class StorageSpace:
         """Return one directory for each monitored volume whose level is `level_min` or worse."""
         return [directory for directory, watch in self._watches.items() if directory and watch.level >= level_min]
 
+    def spare_bytes(self, *, is_fresh: bool = False) -> int:
+        """Return how much maintenance may add to the store. A separate journal needs room only for the next step."""
+        spare = {key: (watch.measure() if is_fresh else watch).spare_bytes for key, watch in self._watches.items()}
+        return min(spare[None], spare[self._store_directory]) if all(spare.values()) else 0
+
+    def spare_bytes_in(self, directory: Path) -> int | None:
+        """Return how much maintenance may write to `directory`, or None if the node does not use that volume."""
+        same = (own for own in self.directories() if device_of(own) == device_of(directory))
+        return next((self._watches[own].measure().spare_bytes for own in same), None)
+
     def claim(self, size: int) -> bool:
         """Return whether a follower has the disk space to append `size` bytes of log entries, and if so reserve it.
 
@@ -240,7 +262,7 @@ class StorageSpace:
     def resume_bytes(self) -> int:
         """Return the free space that the store's volume needs before publishes are accepted again, in bytes."""
         directory = self._store_directory
-        return (RESERVE_MAX_BYTES if directory is None else read_volume(directory).reserve_bytes) * 5 // 4
+        return service_bytes(SIZELESS if directory is None else read_volume(directory))
 
     def start(self) -> None:
         for watch in self._watches.values():

@@ -26,8 +26,9 @@ from typing import BinaryIO, Final, Self
 from store.archive.slices import ArchiveSlice
 from store.entries.message import timestamp_ns
 from store.files.fence import NO_FENCE, Fence
+from store.files.room import ARCHIVE_PART_SHARE, ARCHIVE_SHARE, require_room, room_in
 from store.files.system import sync_directory, sync_file
-from store.files.volume import check_free_space, read_volume
+from store.files.volume import read_volume
 
 DIRECTORY: Final = "archive"
 
@@ -46,12 +47,6 @@ SYNCS_MAX: Final = 16
 
 PART_MAX_BYTES: Final = 4 * 1024 * 1024
 """Maximum total size of the parts that are written before waiting for the archive script to process them."""
-
-PART_RESERVE_SHARE: Final = 0.25
-"""Fraction of the disk reserve that must stay free when a part is written.
-
-Whole slices leave half of it free. Publishes can fill the disk that far, so parts must be allowed to use more.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,10 +104,8 @@ class SliceWriter:
         marker = self._due / f"{archive_slice.channel_id}-{archive_slice.first_seq}-{archive_slice.last_seq}"
         if marker.is_symlink():
             return 0
-        if archive_slice.is_part:
-            check_free_space(self._directory, part_bytes(self._directory), reserve_share=PART_RESERVE_SHARE)
-        else:
-            check_free_space(self._directory)
+        size, share = (part_bytes(self._directory), ARCHIVE_PART_SHARE) if archive_slice.is_part else (0, ARCHIVE_SHARE)
+        require_room(self._directory, size, "archiving", "remove archived files, or enlarge the volume", share=share)
         subdirectory = self._directory / DIRECTORY / archive_slice.channel
         for needed in (self._due.parent, self._due, subdirectory):
             if not needed.exists():
@@ -176,10 +169,9 @@ class SliceWriter:
 
 def fits(directory: Path, size: int) -> bool:
     try:
-        check_free_space(directory, size)
+        return size <= room_in(directory, ARCHIVE_SHARE)
     except OSError:
         return False
-    return True
 
 
 def part_bytes(directory: Path) -> int:

@@ -71,15 +71,6 @@ def read_volume(directory: Path) -> Volume:
     return Volume(total, max(free, 0))  # negative if root has used some of the blocks that are reserved for it
 
 
-def check_free_space(directory: Path, size: int = 0, *, reserve_share: float = 0.5) -> None:
-    """Raise OSError (ENOSPC) unless writing `size` bytes leaves the fraction `reserve_share` of the reserve free."""
-    volume = read_volume(directory)
-    needed = size + int(volume.reserve_bytes * reserve_share)
-    if volume.free_bytes < needed:
-        text = f"{os.strerror(errno.ENOSPC)} ({needed} bytes are needed, {volume.free_bytes} are free)"
-        raise OSError(errno.ENOSPC, text, str(directory))
-
-
 def wait_until_thawed(path: str) -> None:
     """Block, without the GIL, while the volume of `path` is frozen or is being frozen.
 

@@ -29,6 +29,7 @@ from store.constants import BLOCK_MAX_BYTES
 from store.errors import StoreError
 from store.files.directory import private_directory
 from store.files.regions import WholePass
+from store.files.room import shortage
 from store.files.system import allocated_bytes, is_only_user, open_file, sync_data
 from store.files.volume import wait_until_thawed
 from store.lmdb import layout
@@ -180,9 +181,9 @@ class Compaction:
         return True
 
     def _check_space(self, wanted_bytes: int) -> None:
-        needed, free = wanted_bytes + self._reserve_bytes, self._source.disk_free_bytes()
-        if free < needed:
-            raise StoreError(f"copying {self._source.data_path} needs {needed} bytes of free disk space, found {free}")
+        place, free_bytes = f'for "{self._source.data_path}"', self._source.disk_free_bytes()
+        if text := shortage(place, "the copy", wanted_bytes, free_bytes, self._reserve_bytes):
+            raise StoreError(text)
 
     def _create_target(self) -> Environment:
         with ExitStack() as unlink, ExitStack() as undo:

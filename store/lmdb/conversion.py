@@ -80,40 +80,60 @@ def _step(
     return None, passed_bytes
 
 
-def compact(directory: Path, *, is_synced: bool) -> None:
+def copy_bytes(directory: Path) -> int:
+    """Estimate the size of the file that `compact` writes. Its leaf pages are full, so half as many may suffice."""
+    with translate_errors(str(directory / DATA_FILE)), open_handle(directory, is_read_only=True) as handle:
+        databases = [handle.open_db(name, create=False) for name in layout.DATABASES]
+        with handle.begin() as transaction:
+            found = map(transaction.stat, databases)
+            return sum((stat["overflow_pages"] + stat["leaf_pages"] // 2) * stat["psize"] for stat in found)
+
+
+def compact(directory: Path, *, is_synced: bool, check_room: Callable[[int], None] = lambda _size: None) -> None:
     """Replace the data file in `directory` with a copy that has only its records. The file must not be open.
 
     LMDB's own compacting copy takes pages whole, and the unused end of a page can still hold an earlier value.
+
+    `check_room` receives the size of the copy, and then that of each step before it is written.
 
     Raises StoreError or OSError, in which case the file is unchanged.
     """
     path, compacted = directory / DATA_FILE, directory / COMPACT_FILE
     try:
         remove_compact_files(directory)
+        check_room(copy_bytes(directory))
         with (
             translate_errors(str(path)),
             open_handle(directory, is_read_only=True) as source,
             open_handle(compacted, is_synced=is_synced) as target,
         ):
             for name in layout.DATABASES:
-                _copy_records(source, target, name)
+                _copy_records(source, target, name, check_room)
         compacted.replace(path)
     finally:
         remove_compact_files(directory)
     sync_directory(directory)
 
 
-def _copy_records(source: "lmdb.Environment", target: "lmdb.Environment", name: bytes) -> None:
+def _copy_records(
+    source: "lmdb.Environment", target: "lmdb.Environment", name: bytes, check_room: Callable[[int], None]
+) -> None:
     database = target.open_db(name)
     with source.begin(db=source.open_db(name, create=False)) as reading:
         cursor = reading.cursor()
         found = cursor.first()
         while found:
             with target.begin(db=database, write=True) as writing:
-                size = 0
+                size, before = 0, _used_bytes(writing, database)
                 while found and size < STEP_BYTES:
                     key, value = cursor.item()
                     if not writing.put(key, value, append=True):
                         raise CorruptionError(f"database {name.decode()}", "keys in ascending order", key.hex())
                     size += len(key) + len(value)
                     found = cursor.next()
+                check_room(_used_bytes(writing, database) - before)
+
+
+def _used_bytes(transaction: "lmdb.Transaction[bytes]", database: "lmdb._Database") -> int:
+    stat = transaction.stat(database)
+    return (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]) * stat["psize"]

@@ -23,10 +23,11 @@ from store.constants import NEW_STORE_INDEX
 from store.encryption.keyring import Keyring, open_keyring
 from store.errors import CorruptionError, EncryptionKeyError, IdentityError, StoreError, WriteError
 from store.files.fence import NO_FENCE, Fence
+from store.files.room import require_room
 from store.files.system import MOVES_OPEN_FILES, open_file, sync_directory
 from store.lmdb import layout, records, stored
 from store.lmdb.check import check_blocks
-from store.lmdb.conversion import compact, convert, data_key_ids
+from store.lmdb.conversion import compact, convert, copy_bytes, data_key_ids
 from store.lmdb.environment import (
     DATA_FILE,
     LOCK_FILE,
@@ -258,6 +259,7 @@ def _reading_ahead(environment: Environment, output: int) -> Iterator[None]:
 def _change_engine(directory: Path, *, is_synced: bool) -> None:
     """Rewrite a copy in the format of new files. If the disk has no room for that, the copy is still usable."""
     try:
+        require_room(directory, copy_bytes(directory), "the conversion", "enlarge the volume")
         compact(directory, is_synced=is_synced)
     except (StoreError, OSError) as error:
         logger.warning("cannot convert a copy of the store to the format of LMDB 0.9: %s", error)

@@ -25,7 +25,7 @@ from store.entries import block, message
 from store.entries.operations import CloseClient, Limits
 from store.errors import CorruptionError, EncryptionKeyError, FormatVersionError, StoreError
 from store.files.fence import NO_FENCE, Fence
-from store.files.volume import read_volume
+from store.files.room import NoRoomError, require_room
 from store.lmdb import layout, placement, records
 from store.lmdb.batch import REMOVED, collect
 from store.lmdb.environment import (
@@ -150,12 +150,11 @@ def _replacing(directory: Path, fence: Fence) -> Iterator["lmdb.Environment"]:
 
 def _check_space(survey: Survey, directory: Path) -> None:
     needed = survey.page_count * survey.file.page_bytes * 11 // 10 + SPARE_BYTES
-    free = read_volume(directory).free_bytes
-    if free < needed:
-        raise NoSpaceError(
-            f"repairing {survey.file.path} needs {needed} bytes of free disk space, found {free}: enlarge the volume,"
-            " or write a backup to another one with stan-admin backup --survivor"
-        )
+    advice = "enlarge the volume, or write a backup to another one with stan-admin backup --survivor"
+    try:
+        require_room(directory, needed, "the repair", advice, is_serving=False)
+    except NoRoomError as error:
+        raise NoSpaceError(str(error)) from error
 
 
 def _repair(

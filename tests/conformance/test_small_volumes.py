@@ -14,7 +14,7 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from store.archive.files import INDEX
 from tests.conformance.steps import Clients, until
-from tests.support.admin_process import in_process
+from tests.support.admin_process import in_process, stan_admin
 from tests.support.archives import SCRIPT, archived
 from tests.support.jetstream import ask
 from tests.support.pages import fetch
@@ -366,3 +366,15 @@ async def test_follower_with_a_full_disk_keeps_running_when_the_quorum_needs_it(
             small.wait_for_log("replication to this node is paused", since=mark)
             await wait_accepted(client)  # the leader may hear from b later than c does, and refuses until then
             assert small in nodes.running
+
+
+async def test_copy_that_does_not_fit_on_one_follower_is_refused() -> None:
+    """O616, O617."""
+    with cluster({"a": 256, "b": 256, "c": 64}) as nodes:
+        async with await RawClient.connect(nodes.url, "me", cluster_id=CLUSTER_ID) as client:
+            for _ in range(100):
+                assert (await client.publish(CHANNEL, BODY)).error == ""
+        words = ("messages", "copy", CHANNEL, "copy", "--server", nodes.url, "--cluster", CLUSTER_ID)
+        for options in (("--dry-run",), ()):
+            done = await asyncio.to_thread(stan_admin, *words, *options)
+            assert 'not enough disk space on node "c": the copy needs 48 MiB' in done.err

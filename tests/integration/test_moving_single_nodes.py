@@ -58,19 +58,21 @@ def test_channels_move_to_a_new_and_empty_cluster_group(tmp_path: Path, names: s
 
 
 @pytest.mark.asyncio
-async def test_move_pauses_while_the_recipients_disk_is_nearly_full(tmp_path: Path) -> None:
-    """O605."""
+async def test_move_is_refused_until_the_recipient_has_room(tmp_path: Path) -> None:
+    """O616."""
     with ExitStack() as running:
         disk = running.enter_context(volume(tmp_path / "two", 32))
         one, two = single_nodes(running, tmp_path, one='">": {}', two="")
         async with await RawClient.connect(one.url, "publisher", cluster_id=CLUSTER_ID) as publisher:
             for _ in range(100):
                 assert (await publisher.publish("large", bytes(400_000))).error == ""
-            moved = asyncio.create_task(asyncio.to_thread(command, one.url, "large", to="two", run=stan_admin))
-            await asyncio.to_thread(two.wait_for_log, "yet: stan: publish refused, disk space is low")
+            for options in (("--dry-run",), ()):
+                refused = await asyncio.to_thread(command, one.url, "large", *options, to="two", run=stan_admin)
+                assert 'not enough disk space on node "a": the move needs 39 MiB' in refused.err
             assert (await publisher.publish("large", b"x")).error == ""
             remount(disk, "size=128m")
-            assert (await moved).status == 0
+            assert (await asyncio.to_thread(command, one.url, "large", to="two", run=stan_admin)).status == 0
+            assert "publishes are refused" not in two.log
             last = await publisher.subscribe("large", start=pb.LastReceived)
             assert [message.sequence for message in await last.take(1)] == [101]
 

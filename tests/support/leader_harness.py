@@ -39,6 +39,7 @@ from tests.support.exact_delivery import exact_statistics
 from tests.support.moved_loop import NS, MovedLoop
 from tests.support.nats_wire import Frame, encode_message, parse_frames, wildcard
 from tests.support.probe_answers import answer_probes
+from tests.support.volumes import FakeDisk
 
 CLUSTER_ID = "test-cluster"
 EPOCH_NS = 1_700_000_000 * NS
@@ -339,6 +340,7 @@ class Leader:
         self.fatal: list[BaseException] = []
         self.wall_offset_ns = EPOCH_NS
         self.refusal = ""
+        self.disk = FakeDisk()
         self.is_clustered = False
         self.is_confirmed = True
         self.are_limits_confirmed = True
@@ -375,6 +377,7 @@ class Leader:
         self.leadership = Leadership(
             NodeServices(
                 start_scrub=lambda done: done({"": ""}),
+                disk=self.disk,
                 options=self.options,
                 parser=self.parser,
                 store=self.store,

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from store.files.room import shortage
 from tests.support.failed_starts import exit_status
 
 LOW_SPACE = "stan: publish refused, disk space is low"
@@ -56,3 +57,14 @@ def du(*directories: Path | str) -> int:
     """Return the total that `du` shows for the directories, which it rounds up to KiB."""
     done = subprocess.run(["du", "-skc", *directories], capture_output=True, check=False)  # files may vanish
     return int(done.stdout.splitlines()[-1].split()[0]) * 1024
+
+
+class FakeDisk:
+    """A volume on which maintenance may write `spare_bytes`."""
+
+    spare_bytes = 1 << 60
+
+    def store_shortage(self, task: str, size: int) -> str:
+        return shortage("here", task, size, self.spare_bytes)
+
+    stream_shortage = store_shortage

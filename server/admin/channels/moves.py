@@ -28,7 +28,7 @@ from server.config.units import SECOND_NS, format_duration, quote
 from server.errors import ServerError
 from server.protocol.data_api import UnknownRequestError
 from server.protocol.data_requests import MoveChannel, MoveStatus
-from server.protocol.group_requests import CheckMoveOffer, ReadGroup, ReadMoveOffer
+from server.protocol.group_requests import CheckMoveOffer, MoveCheck, ReadGroup, ReadMoveOffer
 from server.protocol.names import NAME_MAX_BYTES
 from server.protocol.republishing_requests import DeadLetterSettings, ReadDeadLetterSettings
 from server.protocol.subjects import OUTBOX_PREFIX
@@ -177,17 +177,18 @@ async def move(data: DataLink, name: str, group: str, on_progress: Callable[[Mov
 # ---- checks and warnings
 
 
-async def refusal_of(data: DataLink, name: str, group: str) -> str:
-    """Return the error with which the donor or the recipient `group` would refuse a move, or ""."""
+async def check_move(data: DataLink, name: str, group: str, earlier_bytes: int = 0) -> MoveCheck:
+    """Ask the donor and the recipient `group` whether they would refuse a move, after moves of `earlier_bytes`."""
     found = await data.request(ReadMoveOffer(channel=name, to=group))
     if not found.refusal:
-        found = await data.request_named(CheckMoveOffer(server=group, offer=found.offer), REPLY_TIMEOUT_S)
-    return found.refusal
+        request = CheckMoveOffer(server=group, offer=found.offer, earlier_bytes=earlier_bytes)
+        found = await data.request_named(request, REPLY_TIMEOUT_S)
+    return found
 
 
 async def check_plan(data: DataLink, planned: Iterable[dict[str, Any]], group: str) -> None:
     """Raise ServerError with all reasons for which moves would be refused. Warn of the cost of wildcards (O875)."""
-    refusals = []
+    refusals, earlier_bytes = [], 0
     for name, source in ((one["name"], one["from"]) for one in planned if one["from"] not in (None, group)):
         try:
             donor, recipient = [
@@ -197,9 +198,11 @@ async def check_plan(data: DataLink, planned: Iterable[dict[str, Any]], group: s
                 warn(f"warning: channel {quote(name)} is already moving: see `stan-admin groups ls`")
             elif not (donor.checks_moves and recipient.checks_moves):
                 warn(f"warning: a leader is too old to check the move of channel {quote(name)}")
-            elif refusal := await refusal_of(data, name, group):
-                refusals.append(refusal)
+            elif (found := await check_move(data, name, group, earlier_bytes)).refusal:
+                refusals.append(found.refusal)
                 continue
+            else:
+                earlier_bytes += found.needed_bytes
         except ServerError as error:
             warn(f"warning: the move of channel {quote(name)} was not checked: {error}")
             continue

@@ -14,7 +14,7 @@ from rich.console import Console, RenderableType
 from rich.console import Group as Lines
 from rich.text import Text
 
-from server.admin.channels.moves import UnansweredMoveError, move, move_progress, refusal_of, warn_of_plan
+from server.admin.channels.moves import UnansweredMoveError, check_move, move, move_progress, warn_of_plan
 from server.admin.cluster import Cluster
 from server.admin.columns import Column, Columns, rate, short
 from server.admin.connection import ClusterAddress, Groups, run_connected, with_connection_options
@@ -206,7 +206,7 @@ async def propose_checked(
         balancing = propose(groups, traffic, moves_max, {step: text for step, text in refusals.items() if text})
         for step in balancing.plan.moves:
             if step not in refusals and {step.channel.group, step.recipient} <= checking:
-                refusals[step] = await refusal_of(data, step.channel.name, step.recipient)
+                refusals[step] = (await check_move(data, step.channel.name, step.recipient)).refusal
         if not any(map(refusals.get, balancing.plan.moves)):
             return balancing
 

@@ -20,6 +20,7 @@ from server.protocol import names, responses
 from server.protocol.data_api import InvalidValueError, format_value
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.republishing_requests import (
+    CheckCopy,
     CopyMessages,
     DeadLetterSettings,
     ProbeTarget,
@@ -30,6 +31,7 @@ from server.protocol.republishing_requests import (
 from server.protocol.stan_pb2 import MsgProto
 from server.runtime.time_slices import TIME_SLICE_NS
 from store.errors import CorruptionError, Load, NotLoadedError, UnreadableError
+from store.files.room import STEP_BYTES
 from store.machine.state import Channel, Refusal, Result
 
 REQUEST_BUDGET_NS: Final = 1_000_000_000
@@ -65,6 +67,8 @@ def handlers(port: BrokerPort) -> Handlers:
         channel = port.admin.channel(request.channel)
         _check_name(port, request.target)
         port.destinations.resolve(request.target, "", b"")
+        if text := _copy_shortage(port, request):
+            raise RequestError(text, field="target", value=request.target)
         first, last = max(request.first, port.first_unexpired(channel)), _last(channel, request.last)
         Republisher(port, running, channel, first, last, request.target, done).start()
 
@@ -103,6 +107,7 @@ def handlers(port: BrokerPort) -> Handlers:
     port.shell.at_end(end)
     return {
         CopyMessages: copy,
+        CheckCopy: lambda request, done: done(_copy_shortage(port, request)),
         ReplayDeadLetters: replay,
         ProbeTarget: partial(_probe, port),
         ReadDeadLetterSettings: settings,
@@ -111,6 +116,23 @@ def handlers(port: BrokerPort) -> Handlers:
 
 def _last(channel: Channel, wanted: int | None) -> int:
     return channel.deliverable_seq if wanted is None else min(wanted, channel.deliverable_seq)
+
+
+def _copy_shortage(port: BrokerPort, request: CopyMessages | CheckCopy) -> str:
+    """Describe the disk space that a copy lacks, or return "". Its messages are assumed to have the average size."""
+    source, limits = port.admin.channel(request.channel), port.configured_limits(request.target)
+    if limits.remove_acked or not port.serves(request.target):  # workers or an outbox remove the copies meanwhile
+        return ""
+    count = _last(source, request.last) + 1 - max(request.first, port.first_unexpired(source))
+    target = port.state.channels.get(request.target)
+    held_count, held_bytes = (0, 0) if target is None else (target.count, target.counted_bytes)
+    if limits.max_msgs:
+        count = min(count, limits.max_msgs - held_count)
+    size = count * source.total_bytes // max(source.count, 1)
+    if limits.max_bytes:
+        size = min(size, (limits.max_bytes - held_bytes) * source.total_bytes // max(source.counted_bytes, 1))
+    text = port.disk.store_shortage("the copy", size) if size > STEP_BYTES else ""
+    return text and f"{text}: enlarge the volume, or copy fewer messages"
 
 
 def _probe(port: BrokerPort, request: ProbeTarget, done: Respond[str]) -> None:
@@ -137,6 +159,7 @@ class Republisher:
     _position: int = 0
     _chunks_in_flight: int = 0
     _count: int = 0
+    _added_bytes: int = 0
     _damage: list[tuple[int, int, str]] = field(default_factory=list)
     _reason: str = ""
     """The error that stopped republishing early, or "" if there is none."""
@@ -176,7 +199,7 @@ class Republisher:
         is_over = self._reason or is_budget_spent or begin > self.last_seq or not self.port.serves(self.source.name)
         self._must_wait = not is_over and self.port.is_frozen(self.source.name)
         try:
-            count = 0 if is_over or self._must_wait else self._add_chunk()
+            count = 0 if is_over or self._must_wait or self._lacks_room() else self._add_chunk()
         except NotLoadedError as missing:
             self._advance_after(missing.load)
             return
@@ -227,6 +250,17 @@ class Republisher:
             return ""  # after a move, the caller continues with the channel's new owner
         return f"channel {format_value(name)} is being deleted"
 
+    def _lacks_room(self) -> bool:
+        """Return whether a copy must wait or stop for disk space (O617). A replay removes as much as it adds."""
+        if self.is_replay or self._added_bytes < STEP_BYTES:
+            return False
+        text = self.port.disk.store_shortage("the next step of the copy", CHUNK_MAX_BYTES)
+        if text and self._chunks_in_flight:  # they count twice until they are applied
+            self._must_wait = True
+        else:
+            self._reason = text
+        return bool(text)
+
     def _refused(self, text: str, next_position: int) -> None:
         """Record that the chunk which ends before `next_position` was refused, or that its outcome is unknown."""
         if text == responses.OUTCOME_UNKNOWN:
@@ -257,6 +291,7 @@ class Republisher:
                     self._reason = f"message {self._position}: {error.wire_text}"
                 break
             self._position += 1
+            self._added_bytes += len(message)
             count += 1
             if port.shell.monotonic_ns() >= pause_ns:
                 break

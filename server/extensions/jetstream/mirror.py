@@ -39,6 +39,7 @@ from server.nats.reader import Received
 from server.protocol.copy_status import CopyStatus
 from store.entries.message import timestamp_ns
 from store.entries.operations import SetExtensionState
+from store.files.room import SHORTAGE
 from store.machine.state import Channel
 
 logger = logging.getLogger(__name__)
@@ -55,6 +56,9 @@ MESSAGES_PER_SLOT_MAX: Final = 65536
 
 RECORD_OVERHEAD_BYTES: Final = 34
 """What JetStream counts for a stored message in addition to its subject, headers and payload, in bytes."""
+
+HEADERS_MIN_BYTES: Final = 50
+"""The least by which a message is larger with the mirror's headers than in its channel."""
 
 FLOORS_MAX: Final = 32
 _REMOVED: Final = "the channel no longer has them, because of its limits, a deletion or corruption"
@@ -85,6 +89,8 @@ class Mirror(Runner):
         """The number of bytes that may still be written before the stream needs the channel's `max_bytes` limit."""
         self._incoming_bytes = 0
         """The size of the frames that are held back until the stream's size limit has been checked."""
+        self._backlog_bytes = 0
+        """The disk space that the stream still needs for the messages that it lacked at the last check."""
         self._holes = 0
         """The number of messages missing between the stream's first and last sequence at the last check."""
         self._sid = 0
@@ -260,6 +266,10 @@ class Mirror(Runner):
         info = await self._apply_limits(info, limits)
         if not (info["state"]["messages"] or info["config"].get("deny_purge")):
             await self._skip_removed()
+        channel = self.channel
+        lag = min(channel.last_seq + self.offset - self._window.acked, channel.count)
+        record_bytes = channel.total_bytes // max(channel.count, 1) + RECORD_OVERHEAD_BYTES + HEADERS_MIN_BYTES
+        self._backlog_bytes = streams.growth_of(info, limits, lag, record_bytes)
         self._attach(info)
         self.save_checkpoint()
         return Event.CHECKED
@@ -438,6 +448,7 @@ class Mirror(Runner):
     async def _send(self) -> None:
         """Send the next chunk of frames, unless the stream's size must be checked first."""
         assert self._framer is not None
+        self._require_disk_space()
         outgoing = await until_loaded(self._port.shell, partial(self._next_frames, self._framer))
         size = sum(map(len, outgoing))  # a frame is larger than the record that JetStream stores for it
         if size > self._room:
@@ -446,7 +457,16 @@ class Mirror(Runner):
         if not self._jetstream.link.write(outgoing):
             raise JetStreamError(NOT_CONNECTED)
         self._room -= size
+        self._backlog_bytes -= size
         self._window.add(len(outgoing), size)
+
+    def _require_disk_space(self) -> None:
+        """Raise JetStreamError if the rest of the backlog would take the disk space that publishes need (O618)."""
+        size, earlier = self._backlog_bytes, self.state.error
+        if size > READ_MAX_BYTES and (text := self._port.disk.stream_shortage("the backlog", size)):
+            # New numbers would be logged as a new error at each attempt.
+            advice = "enlarge the volume, or lower the channel's limits"
+            raise JetStreamError(earlier if earlier.startswith(SHORTAGE) else f"{text}: {advice}")
 
     async def _next_frames(self, framer: Framer) -> list[bytes]:
         """Return the next frames, limited to READ_MAX_BYTES so that the event loop is not blocked."""

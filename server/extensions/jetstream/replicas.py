@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Final, Self
 
 from server.config.model import Options
-from server.config.nats_jetstream import Identity, NatsJetStream
+from server.config.nats_jetstream import Identity, mirrors_to_embedded
 from server.extensions.jetstream.api import JetStream, JetStreamError
 
 logger = logging.getLogger(__name__)
@@ -40,9 +40,10 @@ class Replicas:
 
     @classmethod
     def of(cls, options: Options) -> Self:
-        ours, nats, identity = options.jetstream, NatsJetStream.of(options), Identity.of(options)
-        is_embedded = nats.is_enabled and not ours.url and ours.domain in ("", nats.domain)
-        default = CLUSTER_DEFAULT if is_embedded and identity is not None and identity.cluster_name else 1
+        ours, identity = options.jetstream, Identity.of(options)
+        default = (
+            CLUSTER_DEFAULT if mirrors_to_embedded(options) and identity is not None and identity.cluster_name else 1
+        )
         return cls(ours.replicas or default, is_explicit=ours.replicas is not None)
 
     async def place(self, send: Callable[..., Awaitable[Any]], config: dict[str, Any], minimum: int = 1) -> Any:

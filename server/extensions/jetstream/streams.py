@@ -243,6 +243,21 @@ def room_of(info: Info, limits: EffectiveLimits) -> float:
     return int(limits.max_bytes - info["state"]["bytes"])
 
 
+def growth_of(info: Info, limits: EffectiveLimits, count: int, record_bytes: int) -> int:
+    """Estimate the bytes by which `count` more records enlarge a stream's files. It is 0 if they may not grow."""
+    config, state = info["config"], info["state"]
+    if (config.get("storage"), config.get("retention"), config.get("compression", "none")) != (
+        "file",
+        "limits",
+        "none",
+    ):
+        return 0
+    if config["max_msgs"] > 0:
+        count = min(count, config["max_msgs"] - state["messages"])
+    most = config["max_bytes"] - state["bytes"] if config["max_bytes"] > 0 else room_of(info, limits)
+    return int(max(min(count * record_bytes, most), 0))
+
+
 def limit_changes(info: Info, limits: EffectiveLimits, incoming_bytes: int) -> dict[str, int]:
     """Return the limits of a stream that must change, if `incoming_bytes` are about to be written to it."""
     config, wanted = info["config"], _wanted(limits)

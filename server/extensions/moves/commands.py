@@ -10,7 +10,7 @@ from server.errors import RequestError
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.donor import Donor
 from server.extensions.moves.protocol import Event, MoveId, Stage, record_of
-from server.extensions.moves.recipient import Recipient
+from server.extensions.moves.recipient import Recipient, needed_bytes
 from server.extensions.moves.service import Moves
 from server.extensions.moves.side import RESTART_S
 from server.extensions.port import Handlers, Respond
@@ -60,7 +60,9 @@ def _check_offer(moves: Moves, request: CheckMoveOffer, done: Respond[MoveCheck]
         raise InvalidValueError("offer", request.offer, f"the offer from {ReadMoveOffer.verb}") from None
 
     async def check() -> None:
-        done(MoveCheck(refusal=await Recipient(moves.port, moves.transfer, MoveId.of(offer.move)).refusal_of(offer)))
+        recipient = Recipient(moves.port, moves.transfer, MoveId.of(offer.move))
+        refusal = await recipient.refusal_of(offer, request.earlier_bytes)
+        done(MoveCheck(refusal=refusal, needed_bytes=0 if refusal else needed_bytes(offer)))
 
     moves.port.shell.start(check, "Planning a move", retry_s=RESTART_S)
 

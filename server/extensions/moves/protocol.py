@@ -92,7 +92,7 @@ TABLE: Final[dict[tuple[Stage, Event], str]] = {
     (Stage.OCCUPIED, Event.OFFER): "send_occupied",  # REFUSED, or PROGRESS if that channel is about to go
     (Stage.COPYING, Event.OFFER): "send_progress",
     (Stage.COPYING, Event.TIMER): "send_request",  # FETCH, or RELEASE once the copy has caught up
-    (Stage.COPYING, Event.MESSAGES): "log_messages",
+    (Stage.COPYING, Event.MESSAGES): "log_messages",  # or it sends REFUSED, if disk space stays short
     (Stage.COPYING, Event.HANDOVER): "log_adoption",  # to ADOPTED
     (Stage.COPYING, Event.GONE): "log_discard",  # to NO_COPY
     (Stage.ADOPTED, Event.OFFER): "send_adopted",

@@ -26,8 +26,10 @@ from server.extensions.moves.limits import limit_error
 from server.extensions.moves.protocol import Event, Stage
 from server.extensions.moves.side import RETRY_S, Side
 from server.protocol.stan_pb2 import Ack
+from store.entries.block import LENGTH_BYTES
 from store.entries.message import lost, timestamp_ns
 from store.entries.operations import Expire, Progress, SetDelays, SetExtensionState
+from store.files.room import STEP_BYTES
 from store.machine import channel_moves
 from store.machine.channel_moves import MOVE_KEY
 from store.machine.state import Channel, Group, Subscription
@@ -47,6 +49,19 @@ does not know of the subscription yet.
 LOST_MAX: Final = 10_000
 """Maximum number of placeholders for lost messages that are added in one log entry."""
 
+PAUSE_MAX_NS: Final = 15_000_000_000
+"""The longest pause for disk space, in which the store catches up and the journal shrinks.
+
+The move is then cancelled, because its incomplete copy occupies the space that this cluster group's channels need.
+"""
+
+SPACE_ADVICE: Final = "enlarge the volume, or remove messages first"
+
+
+def needed_bytes(offer: pb.Envelope) -> int:
+    """Return the least disk space that the offered messages take. It is 0 for a move that is committed."""
+    return offer.stored.size + LENGTH_BYTES * offer.stored.count
+
 
 @dataclass(slots=True)
 class Recipient(Side):
@@ -57,6 +72,8 @@ class Recipient(Side):
     _part: pb.Part = field(default_factory=pb.Part)
     """Identifies the next piece to request of a large answer from the donor, by checksum, total size and offset."""
     _received: list[bytes] = field(default_factory=list)
+    _paused_ns: int | None = None
+    """The monotonic time since which the copy has been waiting for disk space."""
     _fenced: Container[int] = range(2**64)
     """The registration numbers of the clients whose requests may still have to come through the donor (see `cut`)."""
     _durables: dict[bytes, Subscription] = field(default_factory=dict)
@@ -93,20 +110,23 @@ class Recipient(Side):
             self.post(Event.OFFER, offer)
             self.post(Event.TIMER)
 
-    async def _check(self, offer: pb.Envelope) -> None:
+    async def _check(self, offer: pb.Envelope, earlier_bytes: int = 0) -> None:
         """Raise RequestError if this cluster group's settings or its store do not suit the offered channel."""
         if mismatch := await self.port.copier.mismatch(self.move.channel, offer.settings, offer.identity):
             raise self.error(f'group "{self.move.recipient}" {mismatch}')
         if excess := limit_error(self.move, offer.stored, self._limits(offer.sequence)):
             raise self.error(excess)
         self._refuse_if(self.port.store.owners_refusal(self.move.channel))
+        size, task = needed_bytes(offer), "the move, with those before it," if earlier_bytes else "the move"
+        if size > STEP_BYTES and (text := self.port.disk.store_shortage(task, earlier_bytes + size)):
+            self._refuse_if(f"{text}: {SPACE_ADVICE}")
 
-    async def refusal_of(self, offer: pb.Envelope) -> str:
+    async def refusal_of(self, offer: pb.Envelope, earlier_bytes: int) -> str:
         """Return the error with which the offer would be refused, or "". The feature level is not checked."""
         if self.stage is Stage.OCCUPIED:
             return self._occupation()[1]
         try:
-            await self._check(offer)
+            await self._check(offer, earlier_bytes)
         except RequestError as error:
             return error.wire_text
         return self.transfer.creation_refusal(self.move.channel)
@@ -124,7 +144,10 @@ class Recipient(Side):
 
     def _refuse_if(self, refusal: str) -> None:
         if refusal:
-            raise self.error(f'group "{self.move.recipient}" cannot receive "{self.move.channel}": {refusal}')
+            raise self.error(self._refusal(refusal))
+
+    def _refusal(self, reason: str) -> str:
+        return f'group "{self.move.recipient}" cannot receive "{self.move.channel}": {reason}'
 
     def _occupation(self) -> tuple[Event, str]:
         """Return the event and the error that answer an offer if another copy or owner of the channel is in the way."""
@@ -177,10 +200,11 @@ class Recipient(Side):
     async def log_messages(self, message: pb.Envelope) -> None:
         if (content := await self._assemble(message.part)) is None:
             return
-        if not (content.is_released or content.is_caught_up) and self.transfer.refusal:
+        if not (content.is_released or content.is_caught_up):
             # The move can pause while the donor still serves the channel. After the release neither cluster group
             # serves it, so the rest is copied even while publishes are refused (O605).
-            raise self.error(self.transfer.refusal)
+            self._require_room()
+        self._paused_ns = None
         self.trouble, messages, barrier = "", list(content.messages), Expire(self.channel.channel_id, 0)
         time_ns = timestamp_ns(messages[0]) if messages else content.last_timestamp_ns or self.channel.last_timestamp_ns
         # Placeholders for missing messages keep the sequences equal. A block cannot mix them with real messages.
@@ -197,6 +221,16 @@ class Recipient(Side):
             self._divert()
         await self.send_request()
         await self.commit(barrier)
+
+    def _require_room(self) -> None:
+        """Raise RequestError if the copy must pause for disk space. After a long pause, ask the donor to cancel."""
+        if text := self.port.disk.store_shortage("the next step of the move", STEP_BYTES) or self.transfer.refusal:
+            now_ns = self.port.shell.monotonic_ns()
+            if self._paused_ns is None:
+                self._paused_ns = now_ns
+            elif now_ns - self._paused_ns >= PAUSE_MAX_NS:
+                self.send(Event.REFUSED, error=self._refusal(f"{text}: {SPACE_ADVICE}"))
+            raise self.error(text)
 
     async def _remove_before(self, first: int) -> None:
         for end in first_seq_steps(self.channel, first) if first > self.channel.first_seq else ():

@@ -46,7 +46,7 @@ from server.cluster.partitioning.missed_connects import MissedConnects
 from server.cluster.partitioning.ownership import Ownership
 from server.cluster.subjects import PREFIX
 from server.config.model import Options, StoreLimits
-from server.extensions.port import BrokerPort, BuildExtensions, StartScrub
+from server.extensions.port import BrokerPort, BuildExtensions, DiskRoom, StartScrub
 from server.nats import reserved
 from server.nats.connection import NatsConnection
 from server.nats.lobby import Lobby
@@ -85,6 +85,7 @@ class NodeServices:
     extensions: BuildExtensions
     feature_level: FeatureLevel
     start_scrub: StartScrub
+    disk: DiskRoom
     refusal: str = ""
     """The error with which a new leader refuses publishes because storage is nearly full, or "" to accept them."""
     missed: MissedConnects | None = None
@@ -330,6 +331,7 @@ class Components:
             transfer=None if self.partition is None else ChannelTransfer(self.partition, self.subscriptions, listener),
             destinations=self.destinations,
             start_scrub=services.start_scrub,
+            disk=services.disk,
             _batches=self.batches,
             _channels=self.channels,
             _publish_gate=self.publish_gate,

@@ -10,6 +10,7 @@ The rules for databases are in `store/sql/conversion.py`. For data directories:
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from raft.journal.alignment import align_journal
@@ -20,7 +21,7 @@ from raft.snapshot.files import SnapshotFiles
 from server.config.sql import SqlOptions
 from server.errors import DataError
 from server.storage.database import open_locked
-from server.storage.location import find_data_paths
+from server.storage.location import DataPaths, find_data_paths
 from server.storage.release import newer_release_text, read_newer_release, record_release
 from server.storage.streams.encryption import check_streams, reencrypt_streams
 from server.storage.streams.layout import SUBDIRECTORY
@@ -28,9 +29,12 @@ from store.encryption.key_file import read_key_file, write_key_file
 from store.encryption.keyring import Keyring, open_keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import SNAPSHOT_DIRECTORY, DataDirectory
+from store.files.room import device_of, is_served, require_room
+from store.files.system import allocated_bytes
 from store.lmdb import layout
-from store.lmdb.conversion import compact, convert
+from store.lmdb.conversion import STEP_BYTES, compact, convert, copy_bytes
 from store.lmdb.environment import (
+    COMPACT_FILE,
     DATA_FILE,
     Environment,
     StoreIdentity,
@@ -70,7 +74,7 @@ def reencrypt(
     """Encrypt all data in `directory` with a new data key, or decrypt it if `operator_key.must_encrypt` is false.
 
     `on_progress` is called with the bytes processed and the total. `store_dir` is the directory of the embedded
-    JetStream, if it is not in `directory`. A dry run only checks that the data exists and the key fits. Blocks.
+    JetStream, if it is not in `directory`. A dry run only checks the data, the key and the disk space. Blocks.
 
     Raises EncryptionKeyError before anything is modified. Also raises DataError, StoreError, RaftError, OSError.
     """
@@ -94,12 +98,17 @@ def reencrypt(
         read_journal(paths.journal, stored_keyring(read_key_file(paths.journal), operator_key))
         if store_dir is None and (directory / SUBDIRECTORY).is_dir():
             store_dir = directory / SUBDIRECTORY
-        result = _plan(str(directory), operator_key, store_dir)
+        task, advice = "rewriting the store", "enlarge the volume, and run the command again"
+        check_room = partial(require_room, paths.store, task=task, advice=advice, is_serving=is_served(paths.store))
+        needed, freed = _estimate(paths)
+        check_room(needed)
+        is_shared = store_dir is not None and device_of(store_dir) == device_of(paths.store)
+        result = _plan(str(directory), operator_key, store_dir, freed if is_shared else 0)
         if dry_run:
             return result
         record_release(paths.journal)
         _reencrypt_journal(paths.journal, operator_key, index, term)
-        _reencrypt_store(paths.store, identity, operator_key, on_progress)
+        _reencrypt_store(paths.store, identity, operator_key, on_progress, check_room)
         if (directory / SNAPSHOT_DIRECTORY).exists():
             SnapshotFiles(directory / SNAPSHOT_DIRECTORY)  # deletes snapshots left by a killed server
         if store_dir is not None:
@@ -144,16 +153,30 @@ def reencrypt_database(
         locked.close()
 
 
-def _plan(path: str, operator_key: OperatorKey, store_dir: Path | None) -> Reencrypted:
+def _estimate(paths: DataPaths) -> tuple[int, int]:
+    """Return the disk space that rewriting the journal and the store needs, and the space that it frees in the end."""
+    copied = copy_bytes(paths.store)
+    free_pages = max(allocated_bytes(paths.store / DATA_FILE) - copied, 0)
+    journal = paths.journal.iterdir() if device_of(paths.journal) == device_of(paths.store) else ()
+    deleted = sum(allocated_bytes(file) for file in (*journal, paths.store / COMPACT_FILE) if file.is_file())
+    growth = max(min(copied, 2 * STEP_BYTES) - free_pages, 0)  # a step's old pages are reused two commits later
+    return max(copied + growth - deleted, 0), free_pages + deleted
+
+
+def _plan(path: str, operator_key: OperatorKey, store_dir: Path | None, freed_bytes: int = 0) -> Reencrypted:
     """Return the report for re-encrypting `path`. Raises DataError if JetStream's `store_dir` cannot be converted."""
     if store_dir is not None:
-        check_streams(store_dir, operator_key)
+        check_streams(store_dir, operator_key, freed_bytes)
     cipher = None if operator_key.must_encrypt is False else operator_key.cipher.name
     return Reencrypted(path=path, cipher=cipher, jetstream_directory=None if store_dir is None else str(store_dir))
 
 
 def _reencrypt_store(
-    directory: Path, identity: StoreIdentity, operator_key: OperatorKey, on_progress: Callable[[int, int], None]
+    directory: Path,
+    identity: StoreIdentity,
+    operator_key: OperatorKey,
+    on_progress: Callable[[int, int], None],
+    check_room: Callable[[int], None],
 ) -> None:
     """Rewrite every block with the new key or as plaintext, then compact the file to erase the old pages."""
     environment = open_environment(directory, identity, is_synced=True, operator_key=operator_key)
@@ -163,6 +186,7 @@ def _reencrypt_store(
         def add_progress(size: int) -> None:
             nonlocal done
             done += size
+            check_room(size)
             on_progress(min(done, total), total)
 
         keyring = environment.keyring
@@ -177,7 +201,7 @@ def _reencrypt_store(
         _store_keys(environment, keyring)
     finally:
         environment.close()
-    compact(directory, is_synced=True)
+    compact(directory, is_synced=True, check_room=check_room)
     if keyring is not None:
         environment = open_environment(directory, identity, is_synced=True, operator_key=operator_key)
         _store_keys(environment, keyring.reduced())

@@ -8,6 +8,7 @@ import os
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count, groupby
 from operator import itemgetter
 from pathlib import Path
@@ -26,13 +27,16 @@ from server.storage.migrate.stages import Event
 from server.storage.original_lock import CLIENTS_FILE, RAFT_FILE, SUBSCRIPTIONS_FILE
 from server.storage.phases import Advance, BeginPhase, copy_file, no_phases
 from server.storage.streams.layout import location_of, streams
+from store.constants import FILE_MESSAGE_OVERHEAD
 from store.encryption.operator_key import OperatorKey
 from store.encryption.payloads import PayloadCipher
 from store.entries.message import timestamp_ns
 from store.entries.operations import CloseClient
 from store.files.directory import FOREIGN_FILE
+from store.files.room import is_served, require_room, step_check
 from store.files.system import sync_directory, sync_file
 from store.files.temporary import TemporaryDirectory
+from store.lmdb.environment import DATA_FILE
 from store.machine import clients
 from store.machine.state import Channel, Client, ClientSubjects, State
 from store.original import export
@@ -42,6 +46,8 @@ from store.store import Store
 
 SLICE_BYTES: Final = 64 * 1024 * 1024
 """The size at which a new message file begins. The original frees disk space only in whole files."""
+
+SPACE_ADVICE: Final = "the export needs room for a copy of each source directory, and for the data of each node"
 
 RUN_MESSAGES: Final = 4096
 RUN_BYTES: Final = 1024 * 1024
@@ -92,6 +98,9 @@ def export_data(
             SharedDirectory(directory, log_path).check(Event.EXPORTED)
     sources = [find_data_paths(*node) for node in nodes]
     _check_target(target, sources)
+    check_room = partial(require_room, target.parent, advice=SPACE_ADVICE, is_serving=is_served(target))
+    check_room(sum((paths.store / DATA_FILE).stat().st_size for paths in sources), "copying the stores")
+    begin = _checking_room(begin, target.parent)
     target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with ExitStack() as stack:
         copies, unreadable = [], []
@@ -120,6 +129,8 @@ def export_data(
         )
         if streams(jetstream := location_of(newest.source)):
             report.changes.append(Change(str(jetstream), "left out: the streams of the embedded JetStream"))
+        size = sum(one.total_bytes + FILE_MESSAGE_OVERHEAD * one.count for one in _served(store.state))
+        check_room(size * max(len(options.node_ids), 1), "writing the messages")
         temporary = stack.enter_context(TemporaryDirectory(".stan-export-", target.parent))
         result = _write(store, temporary, options, report, begin)
         _sync_tree(result, begin)
@@ -127,6 +138,21 @@ def export_data(
         sync_directory(target.parent)
         begin("Removing the temporary copies", None)
     return report
+
+
+def _checking_room(begin: BeginPhase, directory: Path) -> BeginPhase:
+    """Return `begin`, with phases that stop before they take the space of a server that runs on the same volume."""
+    check = step_check(directory, "the export", SPACE_ADVICE)
+
+    def advance(report: Advance, size: int) -> None:
+        check(size)
+        report(size)
+
+    return lambda description, total: partial(advance, begin(description, total))
+
+
+def _served(state: State) -> list[Channel]:
+    return [one for name, one in state.channels.items() if name not in state.arriving and name not in state.stale]
 
 
 def _check_target(target: Path, sources: Sequence[DataPaths]) -> None:
@@ -150,8 +176,7 @@ def _write(store: Store, temporary: Path, options: ExportOptions, report: Export
     state, files, cipher = store.state, temporary / "store", None
     if report.is_encrypted and options.operator_key is not None:
         cipher = PayloadCipher(options.operator_key.payload_keys()[0], is_text=False)
-    unserved = state.arriving.keys() | state.stale.keys()
-    served = [channel for name, channel in state.channels.items() if name not in unserved]
+    served = _served(state)
     for name, channel in state.channels.items():
         report.changes += (Change(f"channel {quote(name)}", text) for text in _differences(state, channel))
     info = _server_info(state, options)
@@ -209,14 +234,14 @@ def _server_info(state: State, options: ExportOptions) -> ServerInfo:
 def _unserved_clients(state: State, info: ServerInfo) -> Iterator[tuple[Client, str]]:
     """Yield the clients that could not work with the original although their pings would succeed, and the reasons."""
 
-    def is_served(subjects: Subjects | ClientSubjects) -> bool:
+    def is_offered(subjects: Subjects | ClientSubjects) -> bool:
         requests = (subjects.subscribe, subjects.unsubscribe, subjects.close_subscription, subjects.close)
         return subjects.publish_prefix == info.publish and requests == (
             (info.subscribe, info.unsubscribe, info.close_subscription, info.close)
         )
 
-    serves_own = is_served(Subjects(state.cluster_id))
-    serves_former = state.former_subjects is None or is_served(state.former_subjects)
+    serves_own = is_offered(Subjects(state.cluster_id))
+    serves_former = state.former_subjects is None or is_offered(state.former_subjects)
     for client in state.clients.values():
         if client.number < state.restored_clients:
             yield client, "it comes from a backup, which may lack its subscriptions"

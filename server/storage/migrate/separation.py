@@ -23,6 +23,7 @@ from server.storage.new_directory import LOST_AND_FOUND
 from server.storage.original_lock import CLIENTS_FILE, RAFT_FILE, all_original_files, locked, unused
 from store.errors import DirectoryInUseError
 from store.files.directory import FOREIGN_FILE, LOCK_FILE, STORE_DIRECTORY, hold_shared_lock
+from store.files.room import device_of, is_served, require_room
 from store.files.system import sync_directory, sync_file
 from store.files.temporary import TemporaryDirectory
 from store.lmdb.environment import read_store_identity
@@ -32,6 +33,8 @@ LOG: Final = "log"
 """The subdirectories of the target for a cluster node's -dir and -cluster_log_path. Otherwise it is the -dir."""
 
 REMOVING_SUFFIX: Final = ".removing"
+
+SPACE_ADVICE: Final = "enlarge that volume, or choose another one with --to"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,13 +153,16 @@ def _check_log_is_mounted(shared: SharedDirectory) -> None:
 
 
 def _describe(shared: SharedDirectory, places: dict[Path, Path], target: Path | None) -> Separated:
-    """Return the result of removing the files in `places`. Raises DataError if `target` is not a valid destination."""
+    """Return the result of removing the files in `places`. Raises DataError or NoRoomError for a bad `target`."""
     if target is not None:
         if os.path.lexists(target):
             raise DataError(f"--to {quote(str(target))} already exists: choose a directory that can be created")
         for source in filter(None, (shared.path, shared.raft_directory)):
             if target.resolve().is_relative_to(source.resolve()):
                 raise DataError(f"--to {quote(str(target))} must be outside {quote(str(source))}")
+        device = device_of(target)
+        if size := sum(file.stat().st_size for file in places if device_of(file.parent) != device):
+            require_room(target, size, "moving the files", SPACE_ADVICE, is_serving=is_served(target))
     store = _store_place(shared)
     has_log = store != Path() and any(place.parts[0] == LOG for place in places.values())
     return Separated(
@@ -184,12 +190,14 @@ def _creating(target: Path) -> Iterator[Path]:
 
 def _copy(places: dict[Path, Path], target: Path) -> None:
     """Link or copy each file to its place in `target`."""
+    is_serving = is_served(target)
     for file, place in places.items():
         copy = target / place
         copy.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
             copy.hardlink_to(file)
         except OSError:  # another file system, or one without links
+            require_room(target, file.stat().st_size, f"moving {quote(str(file))}", SPACE_ADVICE, is_serving=is_serving)
             shutil.copy2(file, copy)
         with copy.open("ab") as output:
             sync_file(output.fileno())

@@ -27,6 +27,7 @@ from store.encryption.keyring import Keyring, open_keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError, EncryptionKeyError
 from store.files.directory import DirectoryLock
+from store.files.room import require_room
 from store.files.system import sync_directory
 
 from .file_format import copy_store, is_encrypted_with
@@ -77,14 +78,30 @@ def open_streams(
         return wanted if is_ours else ""
 
 
-def check_streams(directory: Path, operator_key: OperatorKey) -> None:
-    """Raise DataError if `directory` is missing, has an unknown format, or needs another key than `operator_key`."""
+def check_streams(directory: Path, operator_key: OperatorKey, freed_bytes: int = 0) -> None:
+    """Raise DataError if `directory` is missing, has an unknown format, or needs another key than `operator_key`.
+
+    Raise NoRoomError if the copy of a stream will not fit, even once the caller has freed `freed_bytes`.
+    """
     if not directory.is_dir():
         raise DataError(f"JetStream directory {quote(str(directory))} does not exist")
     if has_key(directory) or operator_key.must_encrypt is not False:  # otherwise there is nothing to convert
         check_version(directory)
     with _explained(directory):
-        stored_keyring(read_key_file(directory / KEY_DIRECTORY), operator_key)
+        keys = _nats_keys(stored_keyring(read_key_file(directory / KEY_DIRECTORY), operator_key))
+    freed_bytes += _size(directory / CONVERSION_DIRECTORY)
+    for store, key in current_keys(directory, keys).items():
+        if key or (key is not None and operator_key.must_encrypt is not False):
+            _require_room(directory, store, freed_bytes)
+
+
+def _require_room(directory: Path, store: Path, freed_bytes: int = 0) -> None:
+    task, advice = f"rewriting stream {quote(store.name)}", "enlarge the volume, or purge the stream"
+    require_room(directory, _size(store) - freed_bytes, task, advice, is_serving=False)
+
+
+def _size(directory: Path) -> int:
+    return sum(file.stat().st_size for file in directory.rglob("*") if file.is_file())
 
 
 def reencrypt_streams(directory: Path, operator_key: OperatorKey) -> None:
@@ -172,6 +189,7 @@ def convert(directory: Path, store: Path, old_key: str, new_key: str) -> None:
     work = directory / CONVERSION_DIRECTORY
     old, new = work / "old" / store.relative_to(directory), work / "new"
     try:
+        _require_room(directory, store)
         before = _modification_times(store)
         copy_store(store, new, old_key, new_key)
         if _modification_times(store) != before:  # nats-server takes no lock, so this is the only sign of it

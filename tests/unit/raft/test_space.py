@@ -9,6 +9,8 @@ from raft.space import (
     headroom_mib,
     members_blocking_publishes,
     quorum_headroom_mib,
+    reported_room_bytes,
+    room_mib,
 )
 from tests.unit.raft.replicas import configuration, member
 
@@ -71,3 +73,14 @@ def test_free_disk_space_is_reported_as_at_least_1_mib_or_as_0_if_it_is_ample(mi
 def test_cluster_headroom_is_that_of_the_best_reachable_quorum(known, mib):
     """O603."""
     assert quorum_headroom_mib(configuration("abc"), known) == mib
+
+
+@pytest.mark.parametrize("mib", [0, 1, 127, 1001, 100_001])
+def test_reported_room_is_close_to_the_real_one_at_any_size(mib):
+    """O616."""
+    assert 0.98 * (mib << 20) <= reported_room_bytes(room_mib(mib << 20), 0) <= mib << 20
+
+
+def test_member_of_an_earlier_release_lacks_room_only_when_its_headroom_runs_out():
+    """O616."""
+    assert [reported_room_bytes(0, headroom) for headroom in (0, 100, 8)] == [None, None, 0]

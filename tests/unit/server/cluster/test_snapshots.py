@@ -129,9 +129,9 @@ async def test_snapshot_that_would_fill_the_disk_is_refused_by_sender_and_receiv
     data, size = opened(tmp_path, "a"), read_volume(tmp_path).total_bytes
     monkeypatch.setattr(type(data.store), "copy_bytes", lambda _store: size)
     snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop())
-    with pytest.raises(OSError, match="bytes are needed"):
+    with pytest.raises(OSError, match="the snapshot needs"):
         await ended(snapshots.create)
-    with pytest.raises(OSError, match="bytes are needed"):
+    with pytest.raises(OSError, match="the snapshot needs"):
         snapshots.open_sink(size)
     assert list((tmp_path / "a" / SNAPSHOT_DIRECTORY).glob("*/*")) == []
     snapshots.close()
@@ -142,11 +142,11 @@ async def test_snapshot_that_would_fill_the_disk_is_refused_by_sender_and_receiv
 async def test_snapshot_never_uses_reserved_disk_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """O608: the server keeps a minimum of disk space free, and refuses publishes below that minimum."""
     data, volume = opened(tmp_path, "a"), Volume(400 << 20, 170 << 20)
-    monkeypatch.setattr("store.files.volume.read_volume", lambda _directory: volume)
+    monkeypatch.setattr("store.files.room.read_volume", lambda _directory: volume)
     size = volume.free_bytes - volume.reserve_bytes + 1
     monkeypatch.setattr(type(data.store), "copy_bytes", lambda _store: size)
     snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop())
-    with pytest.raises(OSError, match="bytes are needed"):
+    with pytest.raises(OSError, match="the snapshot needs"):
         await ended(snapshots.create)
     snapshots.close()
     data.close()

@@ -249,8 +249,8 @@ def test_repair_without_disk_space_changes_nothing_and_can_be_repeated(node, cap
     node.overwrite(node.pages()[0][layout.MESSAGES])
     before = node.file.read_bytes()
     with monkeypatch.context() as patch:
-        patch.setattr(store_repair, "read_volume", lambda _: SimpleNamespace(free_bytes=1000))
-        with pytest.raises(store_repair.NoSpaceError, match="found 1000: enlarge the volume"):
+        patch.setattr("store.files.room.read_volume", lambda _: SimpleNamespace(free_bytes=1000))
+        with pytest.raises(store_repair.NoSpaceError, match=r"missing\): enlarge the volume"):
             node.repair(caplog)
     assert node.file.read_bytes() == before
     node.file.with_name("compact.mdb").write_bytes(b"left by a crash")

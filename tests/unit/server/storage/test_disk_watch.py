@@ -219,3 +219,10 @@ def test_follower_accepts_the_largest_entry_that_its_headroom_lets_the_leader_se
     room, _ = watched(UNUSED, tmp_path, tmp_path)
     room.stop()
     assert room.claim((150 - 32) * MIB // 2)
+
+
+@pytest.mark.parametrize(("free", "pages", "spare"), [(200, 0, 120), (100, 500, 520), (40, 500, 0), (81, 0, 0)])
+def test_maintenance_may_fill_all_free_pages_while_its_next_step_fits(free, pages, spare):
+    """O615."""
+    space = space_on(Volume(GIB, free * MIB), promised_bytes=0, reusable_bytes=pages * MIB, message_max_bytes=MIB)
+    assert space.spare_bytes == spare * MIB

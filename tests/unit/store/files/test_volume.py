@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from store.files import volume
-from store.files.volume import SIZELESS, Volume, check_free_space, mount_of, read_volume
+from store.files.volume import SIZELESS, Volume, mount_of, read_volume
 
 MIB = 1024 * 1024
 
@@ -63,15 +63,7 @@ def test_file_system_without_statvfs_is_assumed_to_have_space(tmp_path, monkeypa
         raise OSError(errno.ENOSYS, "not implemented")
 
     monkeypatch.setattr(os, "statvfs", statvfs)
-    check_free_space(tmp_path, 2**50)
-
-
-def test_file_that_does_not_fit_is_refused(tmp_path):
-    """O604."""
-    check_free_space(tmp_path, 1)
-    with pytest.raises(OSError, match=r"\d+ bytes are needed, \d+ are free") as raised:
-        check_free_space(tmp_path, read_volume(tmp_path).total_bytes)
-    assert (raised.value.errno, raised.value.filename) == (errno.ENOSPC, str(tmp_path))
+    assert read_volume(tmp_path) == SIZELESS
 
 
 @pytest.mark.parametrize(

@@ -205,7 +205,7 @@ def test_messages_stay_in_the_store_while_the_disk_is_full(archived, monkeypatch
     archived.apply()
     archived.store.flush()
     assert [seq for unit in archived.units for seq in content(unit)] == list(range(1, 31))
-    assert caplog.text.count("No space left on device") == 1
+    assert caplog.text.count("not enough disk space") == 1
 
 
 def test_drain_archives_only_removed_messages_and_survives_a_restart(tmp_path):

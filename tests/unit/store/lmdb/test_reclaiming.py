@@ -136,7 +136,7 @@ def test_holes_are_punched_if_a_compacted_copy_does_not_fit(tmp_path, monkeypatc
         store.compact(4 * MB)
         finish(store, host)
         assert (used() < 3 * MB) is can_punch
-        assert ("bytes of free disk space, found" in caplog.text) is not can_punch
+        assert ("not enough disk space" in caplog.text) is not can_punch
         assert digest(store) == expected
     assert file_names(tmp_path) == ["data.mdb", "lock.mdb"]
 

@@ -232,3 +232,32 @@ def test_copying_an_empty_channel_does_not_create_the_target(leader: Leader):
     leader.client("you").subscribe("empty", "in")
     assert ask(leader, COPY, channel="empty", target="bar", first=1) == done(0, 1, 0)
     assert "bar" not in leader.store.state.channels
+
+
+@pytest.mark.parametrize(
+    ("limits", "last", "is_refused"),
+    [({}, 4000, True), ({}, 1500, False), ({"max_msgs": 1500}, 4000, False), ({"max_bytes": 1 << 21}, 4000, False)],
+)
+def test_copy_is_refused_only_if_the_growth_of_its_target_does_not_fit_on_disk(limits, last, is_refused):
+    """O617."""
+    with leading(allow_data_requests=True, limits=StoreLimits(channels={"bar": ChannelLimits(**limits)})) as leader:
+        leader.client().publish("foo", 4000, data=bytes(1000))
+        leader.disk.spare_bytes = 2 << 20
+        fields = {"channel": "foo", "target": "bar", "last": last}
+        text = ask(leader, "read.messages.copy", **fields)
+        assert ("the copy needs 4 MiB" in text) is is_refused
+        if is_refused:
+            assert refusal(leader, COPY, **fields) == text
+        else:
+            assert ask(leader, COPY, **fields)["count"] == last
+
+
+def test_copy_stops_at_a_known_position_when_disk_space_runs_out(leader: Leader):
+    """O617."""
+    leader.client("bulk").publish("foo", 4000, data=bytes(1000))
+    leader.disk.store_shortage = lambda task, _size: "no room" if "step" in task else ""
+    send(leader, COPY, channel="foo", target="bar")
+    leader.loop.move(0.1)
+    (result,) = (answer["result"] for answer in answers(leader))
+    assert result["stopped"] == "no room"
+    assert result["next"] - 1 == leader.channel("bar").count < 4000

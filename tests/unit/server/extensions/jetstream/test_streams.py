@@ -7,7 +7,7 @@ import pytest
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream.api import JetStreamError
 from server.extensions.jetstream.replicas import Replicas
-from server.extensions.jetstream.streams import Destination, Info, limit_changes
+from server.extensions.jetstream.streams import Destination, Info, growth_of, limit_changes
 
 LIMITS = EffectiveLimits(0, 10, 1000, 1, 0)
 CREATED = {"stan.channel": "a.b", "stan.max_msgs": "10", "stan.max_bytes": "-1", "stan.max_age": "100000000"}
@@ -48,3 +48,19 @@ def test_a_stream_belongs_to_the_channel_whose_subject_it_has() -> None:
     for edited, bound in (({"metadata": CREATED}, ""), ({}, "a-b")):  # as after a change of the prefix
         with pytest.raises(JetStreamError, match=r'do not include "js\.a\.b"'):
             ours.owns(config | edited | {"subjects": ["a.b"]}, bound)
+
+
+@pytest.mark.parametrize(
+    ("changes", "growth"),
+    [
+        ({}, 1000),
+        ({"max_msgs": 7}, 200),
+        ({"max_bytes": 400}, 0),
+        ({"storage": "memory"}, 0),
+        ({"compression": "s2"}, 0),
+    ],
+)
+def test_backlog_needs_disk_space_only_up_to_the_limits_of_its_stream(changes, growth):
+    """O618."""
+    config = {"storage": "file", "retention": "limits", "max_msgs": -1, "max_bytes": 10_000} | changes
+    assert growth_of({"config": config, "state": {"messages": 5, "bytes": 500}}, None, 10, 100) == growth

@@ -14,6 +14,7 @@ from server.config.model import StoreLimits
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.commands import handlers
 from server.extensions.moves.protocol import Event
+from server.extensions.moves.recipient import PAUSE_MAX_NS
 from server.extensions.moves.service import SILENT_NS, Moves
 from server.extensions.moves.side import RETRY_S
 from server.node.leader.shell import LeaderShell
@@ -314,3 +315,44 @@ def test_recipient_refuses_a_move_if_its_limits_would_remove_messages(
 def test_a_second_move_names_the_one_in_progress(groups: Groups) -> None:
     groups.command()
     assert 'a move to group "eu" is in progress: to cancel it, move the channel to "us"' in str(groups.command("asia"))
+
+
+def enlarge(groups: Groups) -> None:
+    """Give the channel about 2 MB."""
+    client = groups.us.client("bulk")
+    for _ in range(20):
+        client.publish("foo", 100, data=bytes(1000))
+
+
+def test_dry_run_adds_the_disk_space_of_the_moves_before_it(groups: Groups) -> None:
+    """O616."""
+    enlarge(groups)
+    groups.eu.disk.spare_bytes = 3 << 20
+    offer = ask(groups.us, ReadMoveOffer(channel="foo", to="eu")).offer
+    first = ask(groups.eu, CheckMoveOffer(server="eu", offer=offer))
+    second = ask(groups.eu, CheckMoveOffer(server="eu", offer=offer, earlier_bytes=first.needed_bytes))
+    assert not first.refusal
+    assert "needs 4 MiB, but 3 MiB are free" in second.refusal
+
+
+def test_small_channel_moves_without_spare_disk_space(groups: Groups) -> None:
+    """O616."""
+    groups.eu.disk.spare_bytes = 0
+    groups.command()
+    groups.run(16)
+    assert groups.stored() == (False, True)
+
+
+@pytest.mark.parametrize("is_lasting", [False, True])
+def test_move_pauses_for_disk_space_and_gives_it_back_if_the_shortage_lasts(groups: Groups, is_lasting: bool) -> None:
+    """O605."""
+    enlarge(groups)
+    groups.command()
+    groups.run(1, lambda event: event is not Event.MESSAGES)
+    groups.eu.disk.spare_bytes = 0
+    groups.run(8)
+    assert (groups.stored(), groups.eu.channel("foo").count) == ((True, True), 0)
+    if not is_lasting:
+        groups.eu.disk.spare_bytes = 1 << 30
+    groups.run(int(PAUSE_MAX_NS / 1e9 / RETRY_S) + 16)
+    assert groups.stored() == (is_lasting, not is_lasting)

@@ -20,6 +20,8 @@ from server.storage.migrate.stages import TABLE, Event, Stage
 from server.storage.migrate.takeover import Takeover, import_ahead
 from store.errors import StoreError
 from store.files.directory import STOP_FILE, own_directory
+from store.files.room import NoRoomError
+from store.files.volume import Volume
 from tests.support.imported_data import QUIET, imported
 from tests.support.original_store import VERSION, OriginalStore
 
@@ -263,3 +265,16 @@ def test_refused_start_restores_the_stop_file(tmp_path):
         serve(directory)
     with pytest.raises(DataError, match="stop file"):
         start_original(directory)
+
+
+@pytest.mark.parametrize("separate", [separation.undo, separation.finish])
+def test_files_need_room_only_if_they_move_to_another_volume(tmp_path, monkeypatch, separate):
+    """O619."""
+    directory, other = tmp_path / "data", tmp_path / "other"
+    start_original(directory)
+    serve(directory)
+    monkeypatch.setattr("store.files.room.read_volume", lambda _: Volume(1 << 30, 0))
+    monkeypatch.setattr(separation, "device_of", lambda path: path == other)
+    with pytest.raises(NoRoomError, match="moving the files needs"):
+        separate(directory, None, other, dry_run=True)
+    assert separate(directory, None, tmp_path / "same").files

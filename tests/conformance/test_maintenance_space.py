@@ -1,0 +1,77 @@
+"""Maintenance on well-filled volumes stops before publishes are refused, and works once there is room (O615)."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from server.storage.backup.reencryption import reencrypt
+from server.storage.backup.salvage import back_up_survivor
+from server.storage.migrate.exporting import ExportOptions, export_data
+from store.encryption.ciphers import Cipher
+from store.encryption.operator_key import OperatorKey
+from store.files.room import NoRoomError
+from tests.support.raw_client import RawClient
+from tests.support.server_process import REPOSITORY, ServerProcess
+from tests.support.volumes import remount, volume
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
+
+
+async def publish(server: ServerProcess, megabytes: int) -> None:
+    async with await RawClient.connect(server.url, "publisher") as client:
+        for _ in range(10 * megabytes):
+            assert (await client.publish("logs", b"x" * 100_000)).error == ""
+
+
+def list_into(file: Path, url: str) -> str:
+    """Redirect a listing to `file`, and return the command's errors."""
+    with file.open("wb") as output:
+        command = [sys.executable, "-m", "server.admin", "messages", "ls", "logs", "--count", "999", "--server", url]
+        return subprocess.run(
+            command, cwd=REPOSITORY, stdout=output, stderr=subprocess.PIPE, text=True, check=False
+        ).stderr
+
+
+async def test_mirror_and_listing_leave_the_space_of_a_running_server(tmp_path: Path) -> None:
+    """O618, O619."""
+    with volume(tmp_path / "disk", 72) as disk, ServerProcess(directory=disk / "data") as server:
+        await publish(server, 30)
+        server.stop()
+        (tmp_path / "stan.conf").write_text('jetstream { max_file: 8GB }, streaming { jetstream { mirror: ["logs"] } }')
+        server.options = ("-c", str(tmp_path / "stan.conf"), "-allow_data_requests")
+        server.start()
+        server.wait_for_log("the backlog needs 29 MiB")
+        assert "the next step of the listing" in list_into(disk / "listing", server.url)
+        await publish(server, 1)
+        remount(disk, "size=160m")
+        server.wait_for_log("Resumed mirroring")
+        assert "publishes are refused" not in server.log
+
+
+async def test_commands_on_stopped_data_are_refused_before_they_write(tmp_path: Path) -> None:
+    """O619: without a server, they may use the reserve."""
+
+    def key() -> OperatorKey:
+        return OperatorKey(b"secret", cipher=Cipher.AES)
+
+    with volume(tmp_path / "disk", 128) as disk:
+        data = disk / "data"
+        with ServerProcess(directory=data) as server:
+            await publish(server, 30)
+            server.stop()
+        remount(disk, "size=52m")
+        before = {file: file.stat().st_mtime_ns for file in data.glob("*/*")}
+        for dry_run in (True, False):
+            with pytest.raises(NoRoomError, match="rewriting the store needs"):
+                reencrypt(data, key(), dry_run=dry_run)
+        with pytest.raises(NoRoomError, match="copying the stores needs"):
+            export_data([(data, None)], disk / "export", ExportOptions())
+        with pytest.raises(NoRoomError, match="a temporary copy of the store needs"):
+            back_up_survivor(data, disk / "backup")
+        assert {file: file.stat().st_mtime_ns for file in data.glob("*/*")} == before
+        remount(disk, "size=112m")
+        with pytest.raises(NoRoomError, match="writing the messages needs 86 MiB"):
+            export_data([(data, None)], disk / "export", ExportOptions(node_ids="abc"))
+        assert reencrypt(data, key()).cipher == "AES"
