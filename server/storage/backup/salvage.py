@@ -162,9 +162,7 @@ def recovered_copy(
         log = _read_journal(paths.journal, copy, salvage, operator_key)
         with open_copy(temporary, identity, operator_key) as store:
             applied = applied_entries(store.configuration(), *position)
-            entries, rescued = salvage.unapplied(log), []
-            if _is_foreign([*log.entries, *salvage.stranded], store):  # a restart would ignore the journal too
-                entries, salvage.stranded = [], []
+            entries, rescued = unapplied_entries(log, store, salvage), []
             if store.state.is_incomplete:
                 losses.append(incomplete.LOSS)
             elif salvage.stranded:
@@ -192,9 +190,17 @@ def recovered_copy(
         )
 
 
-def _is_foreign(entries: Sequence[LogEntry], store: Store) -> bool:
+def unapplied_entries(log: ReplayedLog, store: Store, salvage: Salvage) -> list[LogEntry]:
+    """Return the entries that a restarted node would apply to `store`, if they were all committed.
+
+    A journal of another history has none, and its stranded entries are removed from `salvage`.
+    """
+    entries = salvage.unapplied(log)
     # A store that has lost its cluster record has no history to compare.
-    return bool(store.configuration()) and has_other_history(entries, store)
+    if store.configuration() and has_other_history([*log.entries, *salvage.stranded], store):
+        salvage.stranded.clear()
+        return []
+    return entries
 
 
 def open_copy(directory: Path, identity: StoreIdentity, operator_key: OperatorKey | None) -> closing[Store]:
