@@ -53,14 +53,14 @@ class BoltFile:
             raise damage(name, 0, f"a BoltDB file of version {VERSION}", "something else")
         _, self._page_size, self._root = max(valid)
 
-    def items(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys and values of `bucket` in key order, or nothing if the bucket does not exist."""
+    def items(self, bucket: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys from `start` on, in order, with their values. A bucket that does not exist is empty."""
         for key, value, flags in self._walk(self._data, self._root * self._page_size, 0):
             if key == bucket and flags & IS_BUCKET:
                 root, _ = BUCKET.unpack_from(value)
                 inline = root == 0
                 data, position = (value, BUCKET.size) if inline else (self._data, root * self._page_size)
-                yield from ((key, value) for key, value, _ in self._walk(data, position, 0))
+                yield from ((key, value) for key, value, _ in self._walk(data, position, 0, start))
 
     def _meta(self, position: int) -> tuple[int, int, int] | None:
         """Return the transaction ID, page size and root page of the meta page at `position`, or None if invalid."""
@@ -75,8 +75,8 @@ class BoltFile:
             return None
         return transaction, page_size, root
 
-    def _walk(self, data: Buffer, position: int, depth: int) -> Iterator[tuple[bytes, bytes, int]]:
-        """Yield the key, value and flags of every leaf element in the subtree whose root is at byte `position`."""
+    def _walk(self, data: Buffer, position: int, depth: int, start: bytes = b"") -> Iterator[tuple[bytes, bytes, int]]:
+        """Yield the key, value and flags of the elements from key `start` on, in the subtree at byte `position`."""
         try:
             _, flags, count, _ = PAGE.unpack_from(data, position)
             if depth > DEPTH_MAX or not flags & (IS_BRANCH | IS_LEAF):
@@ -84,7 +84,10 @@ class BoltFile:
             for number in range(count):
                 if flags & IS_BRANCH:
                     _, _, page = BRANCH.unpack_from(data, position + PAGE.size + number * BRANCH.size)
-                    yield from self._walk(data, page * self._page_size, depth + 1)
+                    # Two later keys must agree, so that one damaged key cannot hide entries.
+                    later = (_branch_key(data, position, number + step) for step in (1, 2))
+                    if number + 2 >= count or max(later) >= start:
+                        yield from self._walk(data, page * self._page_size, depth + 1, start)
                     continue
                 at = position + PAGE.size + number * LEAF.size
                 element_flags, offset, key_size, value_size = LEAF.unpack_from(data, at)
@@ -92,12 +95,20 @@ class BoltFile:
                 value = data[value_at : value_at + value_size]
                 if len(value) != value_size:
                     raise self._damaged(position, f"{len(value)} bytes of {value_size}")
-                yield data[at + offset : value_at], value, element_flags
+                if (key := data[at + offset : value_at]) >= start:
+                    yield key, value, element_flags
         except struct.error as error:
             raise self._damaged(position, str(error)) from error
 
     def _damaged(self, position: int, found: str) -> CorruptionError:
         return damage(self._name, position, "a B-tree page", found)
+
+
+def _branch_key(data: Buffer, position: int, number: int) -> bytes:
+    """Return the first key of a branch page's child."""
+    at = position + PAGE.size + number * BRANCH.size
+    offset, key_size, _ = BRANCH.unpack_from(data, at)
+    return data[at + offset : at + offset + key_size]
 
 
 def bolt_file(buckets: Mapping[bytes, Mapping[bytes, bytes]]) -> bytes:

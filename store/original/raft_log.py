@@ -4,8 +4,9 @@ The log may end with entries that were never committed. They are imported too, b
 committed entries, and acknowledged messages must not be lost.
 """
 
+from collections import deque
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from hashlib import sha256
 from typing import Final, cast
 
@@ -55,22 +56,6 @@ class LogEnd:
         return None if 2 * len(others) < len(self.voters) else others
 
 
-def read_end(data: Buffer, name: str, snapshot: LogEnd) -> LogEnd:
-    """Return the term, index and voters at the log's last entry, or `snapshot` if it has no entry after that point.
-
-    `data` is the content of the log file `name`. Raises CorruptionError.
-    """
-    end = snapshot
-    for index, value in _entries(data, name, snapshot.index):
-        try:
-            entry = cast("dict[bytes, object]", decode(value))
-            voters = _voters(cast("bytes", entry[b"Data"])) if entry[b"Type"] == CONFIGURATION else end.voters
-            end = LogEnd(cast("int", entry[b"Term"]), index, voters)
-        except (KeyError, TypeError, ValueError) as error:
-            raise _damaged(name, index, error) from error
-    return end
-
-
 def _voters(configuration: bytes) -> tuple[str, ...]:
     """Return the node IDs of the voters in an encoded configuration. Raises KeyError, TypeError or ValueError."""
     servers = cast("dict[bytes, list[dict[bytes, object]]]", decode(configuration))[b"Servers"]
@@ -97,26 +82,52 @@ def log_opener(key_text: bytes) -> Opener:
     return opened
 
 
-def read_log(data: Buffer, name: str, after_index: int, opener: Opener) -> Iterator[RaftOperation]:
-    """Yield the server operations after `after_index`, in order. Raises CorruptionError or EncryptedSourceError."""
-    has_opened = False
-    for index, value in _entries(data, name, after_index):
-        try:
-            content = _command(decode(value))
-            if content is None:
-                continue
-            opened = opener(content)
-            if _is_sealed(opened):
-                raise EncryptedSourceError(name, index)
-            has_opened |= opened is not content
-            operation = RaftOperation.FromString(opened)
-        except DecryptionError as error:
-            if not has_opened:
-                raise EncryptedSourceError(name, index, has_key=True) from error
-            raise _damaged(name, index, error) from error
-        except (ValueError, DecodeError) as error:
-            raise _damaged(name, index, error) from error
-        yield operation
+class LogReader:
+    """Reads the entries of the log file `name` that follow `snapshot`. The methods raise CorruptionError."""
+
+    def __init__(self, name: str, snapshot: LogEnd) -> None:
+        self.name = name
+        self.snapshot = snapshot
+        self.end = snapshot
+        """The last entry, once the log has been read to its end."""
+
+    def read_end(self, data: Buffer) -> LogEnd:
+        """Return the log's end. This needs no encryption key."""
+        deque(self._commands(data), maxlen=0)
+        return self.end
+
+    def operations(self, data: Buffer, opener: Opener) -> Iterator[RaftOperation]:
+        """Yield the server operations in order. Raises EncryptedSourceError."""
+        name, has_opened = self.name, False
+        for index, content in self._commands(data):
+            try:
+                opened = opener(content)
+                if _is_sealed(opened):
+                    raise EncryptedSourceError(name, index)
+                has_opened |= opened is not content
+                operation = RaftOperation.FromString(opened)
+            except DecryptionError as error:
+                if not has_opened:
+                    raise EncryptedSourceError(name, index, has_key=True) from error
+                raise _damaged(name, index, error) from error
+            except (ValueError, DecodeError) as error:
+                raise _damaged(name, index, error) from error
+            yield operation
+
+    def _commands(self, data: Buffer) -> Iterator[tuple[int, bytes]]:
+        term, index, voters = astuple(self.snapshot)
+        for key, value in BoltFile(data, self.name).items(LOGS, (index + 1).to_bytes(8)):
+            index = int.from_bytes(key)
+            try:
+                entry = cast("dict[bytes, object]", decode(value))
+                content, term = _command(entry), cast("int", entry[b"Term"])
+                if entry[b"Type"] == CONFIGURATION:
+                    voters = _voters(cast("bytes", entry[b"Data"]))
+            except (KeyError, TypeError, ValueError) as error:
+                raise _damaged(self.name, index, error) from error
+            if content is not None:
+                yield index, content
+        self.end = LogEnd(term, index, voters)
 
 
 def decode(data: bytes) -> object:
@@ -138,13 +149,6 @@ def decode(data: bytes) -> object:
         raise ValueError("MessagePack value is nested too deeply") from error
     except (TypeError, ValueError) as error:
         raise ValueError(f"invalid MessagePack value: {error}") from error
-
-
-def _entries(data: Buffer, name: str, after_index: int) -> Iterator[tuple[int, bytes]]:
-    for key, value in BoltFile(data, name).items(LOGS):
-        index = int.from_bytes(key)
-        if index > after_index:
-            yield index, value
 
 
 def _damaged(name: str, index: int, error: Exception) -> CorruptionError:

@@ -12,6 +12,7 @@ decisions, so the result is what a restart of the original would recover. Three 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cache
 from itertools import cycle
 from typing import Final
 
@@ -93,7 +94,7 @@ class Replay:
     deletions: dict[str, int] = field(default_factory=dict)
     """The channels that the log deletes, each with the position of the operation that last deleted it."""
     _position: int = 0
-    _outcomes: dict[str, bool | None] = field(default_factory=dict)
+    _outcomes: Callable[[], dict[str, bool | None]] = dict
     _created: dict[str, set[int]] = field(default_factory=dict)
     """IDs of the subscriptions that the log has created, by channel. The original counts only these towards a limit."""
     _reassignments: dict[str, dict[str, _Reassignment]] = field(default_factory=dict)
@@ -110,11 +111,11 @@ class Replay:
     """
 
     def run(self, log: Callable[[], Iterable[RaftOperation]]) -> None:
-        """Apply the operations that `log` returns. It is called twice.
+        """Apply the operations that `log` returns. It is called twice if they create a subscription.
 
         Raises CorruptionError, in which case the operations before the damage remain applied.
         """
-        self._outcomes = _outcomes(log())
+        self._outcomes = cache(lambda: _outcomes(log()))
         try:
             for operation in log():
                 self._apply(operation)
@@ -210,7 +211,7 @@ class Replay:
         The configured limit may not be the one that applied, and a wrong refusal leaves a subscriber without messages.
         It therefore decides only if the log does not, and only if the channel is exactly at that limit.
         """
-        if (outcome := self._outcomes.get(operation.ack_inbox, True)) is not None:
+        if (outcome := self._outcomes().get(operation.ack_inbox, True)) is not None:
             return outcome
         name = operation.request.channel
         count = len(self._created.get(name, set()) & {stored.state.id for stored in channel.subscriptions.values()})

@@ -212,7 +212,8 @@ def _database_runs(source: OriginalData, reader: MessageReader) -> Iterator[Run]
 
 def _copy_logged(source: OriginalData, readers: dict[str, MessageReader], target: Target) -> None:
     """Copy the messages that are only in a clustered node's Raft log so far, and may have been acknowledged."""
-    if all(source.channels[name].last_seq < max(reader.next_seq, 1) for name, reader in readers.items()):
+    log = source.raft_log
+    if log is None or all(source.channels[name].last_seq < max(reader.next_seq, 1) for name, reader in readers.items()):
         return
     published: set[str] = set()
     for position, operation in enumerate(source.log()):
@@ -227,7 +228,7 @@ def _copy_logged(source: OriginalData, readers: dict[str, MessageReader], target
             if last.sequence >= reader.next_seq:
                 if name in published:  # a gap before the log's first batch may be messages that this node lacks
                     batch = chain(_skipped(reader.next_seq, operation.publish.messages[0]), batch)
-                for run in packed(run for encoded in batch for run in reader.take(encoded, str(source.raft_log))):
+                for run in packed(run for encoded in batch for run in reader.take(encoded, log.name)):
                     _append(target, name, run)
             published.add(name)
 

@@ -32,7 +32,7 @@ from store.errors import CorruptionError
 from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY
 from store.original.messages import Loss
 from store.original.original_pb2 import ClientInfo, RaftOperation, ServerInfo
-from store.original.raft_log import VOTER, LogEnd, log_opener, read_end, read_log
+from store.original.raft_log import VOTER, LogEnd, LogReader, log_opener
 from store.original.record import IEEE, Buffer, Checksum, checksum, read_records
 from store.original.recovery import Change
 from store.original.replay import Replay
@@ -140,10 +140,8 @@ class OriginalData:
     may_be_in_use: bool = True
     """Whether the import could not rule out that an idle server still uses the data. If so, the user is warned."""
 
-    raft_log: Path | None = None
-    """The path of the original server's Raft log, or None if it was not clustered."""
-    snapshot_index: int = 0
-    """The index of the last Raft log entry that is included in the original server's snapshot."""
+    raft_log: LogReader | None = None
+    """The original server's Raft log, or None if it was not clustered."""
     log_end: LogEnd | None = None
     """The last term and index of the original server's Raft log. None if it was not clustered or is unreadable."""
     compared: dict[str, str] = field(default_factory=dict)
@@ -154,8 +152,8 @@ class OriginalData:
     def log(self) -> Iterator[RaftOperation]:
         """Yield the operations in a clustered server's Raft log after its last snapshot. Raises CorruptionError."""
         if self.raft_log is not None:
-            with content(self.raft_log) as data:
-                yield from read_log(data, str(self.raft_log), self.snapshot_index, log_opener(self.reading.key))
+            with content(Path(self.raft_log.name)) as data:
+                yield from self.raft_log.operations(data, log_opener(self.reading.key))
 
 
 @contextmanager
@@ -220,7 +218,8 @@ def read_data(directory: Path, info: ServerInfo, reading: ReadOptions) -> Origin
     else:
         _drop_non_utf8_channels(source)
         _read_standalone(source, directory)
-    source.fingerprint = fingerprint(reading, file_stamps(directory), source.snapshot_index)
+    snapshot_index = 0 if source.raft_log is None else source.raft_log.snapshot.index
+    source.fingerprint = fingerprint(reading, file_stamps(directory), snapshot_index)
     return source
 
 
@@ -260,14 +259,14 @@ def read_cluster(source: OriginalData) -> None:
     raft_files = find_raft_files(source.place, source.info, source.reading.log_path)
     with locked(raft_files.log, raft_files.log.parent):
         pass  # only checks that no node is using the log
-    source.raft_log, source.snapshot_index = raft_files.log, raft_files.snapshot_end.index
+    source.raft_log = LogReader(str(raft_files.log), raft_files.snapshot_end)
     source.compared = {source.info.node_id: source.place}
     snapshot = raft_files.snapshot
     clients, channels = ({}, {}) if snapshot is None else read_snapshot(snapshot.read_bytes(), str(snapshot))
     replay = Replay(clients, channels, source.reading.max_subs)
     with _salvaging(source):
         replay.run(source.log)
-        source.log_end = log_end(raft_files)
+        source.log_end = source.raft_log.end
     source.clients, source.deletions = replay.clients, replay.deletions
     source.changes += replay.changes
     source.channels = {
@@ -298,7 +297,7 @@ def _drop_non_utf8_channels(source: OriginalData) -> None:
 def log_end(raft_files: RaftFiles) -> LogEnd:
     """Return the term and index at which a node's Raft log ends. Raises CorruptionError."""
     with content(raft_files.log) as data:
-        return read_end(data, str(raft_files.log), raft_files.snapshot_end)
+        return LogReader(str(raft_files.log), raft_files.snapshot_end).read_end(data)
 
 
 @contextmanager

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from store.errors import CorruptionError, EncryptedSourceError
 from store.original.bolt import BoltFile
-from store.original.raft_log import decode, log_opener, read_log
+from store.original.raft_log import LogEnd, LogReader, decode, log_opener
 from tests.support.original_cluster import DISCONNECT, OriginalLog, operation
 from tests.support.original_store import protobuf
 
@@ -90,11 +90,22 @@ def test_encrypted_entries_need_the_right_key(tmp_path):
     nonce = bytes(12)
     sealed = b"\1" + nonce + AESGCM(hashlib.sha256(b"key").digest()).encrypt(nonce, plain, None)
     data = written(tmp_path, sealed)
-    (found,) = read_log(data, "raft.log", 0, log_opener(b"key"))
+    (found,) = LogReader("raft.log", LogEnd()).operations(data, log_opener(b"key"))
     assert found.disconnect.client_id == "me"
     with pytest.raises(EncryptedSourceError, match=r"^raft.log: message 1 was encrypted with a different key"):
-        list(read_log(data, "raft.log", 0, log_opener(b"other")))
+        list(LogReader("raft.log", LogEnd()).operations(data, log_opener(b"other")))
     with pytest.raises(CorruptionError, match=r"^raft.log, entry 2 is damaged"):
-        list(read_log(written(tmp_path / "more", sealed, sealed[:-1]), "raft.log", 0, log_opener(b"key")))
+        list(
+            LogReader("raft.log", LogEnd()).operations(
+                written(tmp_path / "more", sealed, sealed[:-1]), log_opener(b"key")
+            )
+        )
     with pytest.raises(EncryptedSourceError, match=r"^raft.log: message 1 looks encrypted, and no key was given"):
-        list(read_log(data, "raft.log", 0, log_opener(b"")))
+        list(LogReader("raft.log", LogEnd()).operations(data, log_opener(b"")))
+
+
+def test_entries_before_the_snapshot_are_not_read(tmp_path):
+    data = written(tmp_path, *(bytes(300) for _ in range(100)))
+    file = BoltFile(data[:20480] + bytes(4096) + data[24576:], "raft.log")  # its first leaf is damaged
+    for start in range(18, 103):
+        assert [int.from_bytes(key) for key, _ in file.items(b"logs", start.to_bytes(8))] == list(range(start, 101))
