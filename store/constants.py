@@ -12,6 +12,9 @@ STORE_FORMAT_VERSION: Final = 1
 INCOMPLETE_FORMAT_VERSION: Final = 1001
 """The version of a store of format 1 while it copies messages from the leader. Releases up to 0.9.0 refuse it."""
 
+UNVERIFIED_FORMAT_VERSION: Final = 1002
+"""The version of an incomplete store whose imported messages have not been compared with the leader's yet."""
+
 NEW_STORE_INDEX: Final = 2
 """The lowest Raft log index that a store created with initial data, as by an import, may record as applied.
 

@@ -38,6 +38,7 @@ from store.files.fence import NO_FENCE, Fence
 from store.lmdb.backend import BAD_PAGE_ERRORS, LmdbBackend
 from store.lmdb.compaction import STEP_BYTES
 from store.lmdb.completion import PreparedRecords, open_beside
+from store.lmdb.digest_file import DigestFile
 from store.lmdb.environment import Environment
 from store.lmdb.scrub import ScrubPosition, Step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME
@@ -348,6 +349,11 @@ class Store(Sizes):
         """Return a reader of one commit of a file store, for a cluster member that copies its messages."""
         assert isinstance(self._backend, LmdbBackend)
         return self._backend.supply()
+
+    def digest_file(self, token: str) -> DigestFile:
+        """Return the file with the digests of a file store's imported messages, for a cluster with that token."""
+        assert isinstance(self._backend, LmdbBackend)
+        return DigestFile(Path(self._backend.place).parent, self._backend.view.environment.keyring, token)
 
     @property
     def needs_replacement(self) -> bool:

@@ -3,12 +3,14 @@
 import json
 import subprocess
 import sys
+from pathlib import Path
 
 from server.config.model import Evaluation, Options
 from server.config.units import quote
 from server.errors import ChildError, ConfigError
 from server.node.component_options import jetstream_security, security
 from server.runtime.interpreters import interpreter_error
+from store.files.directory import awaits_takeover
 
 from . import effective_config
 from .nats_check import nats_config_error
@@ -32,6 +34,7 @@ def run(evaluation: Evaluation, *, as_json: bool) -> int:
         print(f"{PROGRAM}: {nats_error}", file=sys.stderr)
         return 1
     _check_own_files(options)
+    _check_takeover(options)
     effective = effective_config.document(options)
     print_output(f"{json.dumps(effective, indent=2)}\n" if as_json else effective_config.text(effective))
     print(f"{PROGRAM}: configuration is valid", file=sys.stderr)
@@ -53,3 +56,14 @@ def _check_own_files(options: Options) -> None:
             jetstream_security(options)
     except ConfigError as error:
         print(f"{PROGRAM}: warning: the server would not start on this machine: {error}", file=sys.stderr)
+
+
+def _check_takeover(options: Options) -> None:
+    """Print a warning if an import of the original's data does not fit on its volume (O811)."""
+    if options.store == "FILE" and awaits_takeover(Path(options.dir)):
+        from server.storage.migrate.ahead import check_room  # noqa: PLC0415  slow to import, and seldom needed
+
+        try:
+            check_room(Path(options.dir))
+        except OSError as error:
+            print(f"{PROGRAM}: warning: the server would not start on this machine: {error}", file=sys.stderr)

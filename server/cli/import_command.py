@@ -306,7 +306,9 @@ def _print_report(report: ImportReport) -> None:
     ]
     if report.may_be_in_use:
         lines.append(f"make sure that no server is using {report.source}: the import cannot always detect one")
-    if report.path is not None:
+    if report.path is None:
+        lines.append(f"the import needs about {-(-report.store_bytes >> 20):,} MiB of disk space")
+    else:
         cluster = f" -clustered -cluster_log_path {report.log_path}" if report.log_path is not None else ""
         options = "".join(f" {option}" for option in report.start_options)
         lines.append(

@@ -90,10 +90,10 @@ class Bootstrap:
         """
         node = self._node
         was_joining = node.configuration is None and not node.is_new  # it has copied a part of the leader's store
-        if was_joining or (node.is_new and was_rebuilt):
-            await self._request_join()
-        elif node.is_new and is_taken_over:
+        if node.configuration is None and is_taken_over and not was_rebuilt:
             self._loop.call_later(TAKEOVER_REPORT_S, self._report_stalled_takeover)
+        elif was_joining or (node.is_new and was_rebuilt):
+            await self._request_join()
         elif node.is_new and peers:
             await self._form_with_peers(peers)
         elif node.is_new and bootstrap:
@@ -123,7 +123,7 @@ class Bootstrap:
         return configuration is not None and self._node.member in configuration.members
 
     def _report_stalled_takeover(self) -> None:
-        if self._node.is_new and self._node.leader is None:
+        if self._node.configuration is None and self._node.leader is None:
             logger.warning(
                 "the imported cluster has no leader: start the nodes that took part in the import. If the original has"
                 " served since then, stop all nodes, and run stan-admin migrate undo on each to import again"

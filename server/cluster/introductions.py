@@ -59,6 +59,10 @@ class Introduction:
     """The term and index up to which that import covered the original's Raft log, or None if that is unknown."""
     is_log_trimmed: bool = False
     """Whether a new member would need a snapshot from this node. Releases up to 0.8.0 do not report it."""
+    can_compare: bool = False
+    """Whether the import has recorded digests, so that a new member can keep what it has imported ahead (O810)."""
+    knows_leader: bool = False
+    """Whether the cluster has elected a leader, which may still be waiting for a quorum to catch up."""
 
     @property
     def is_leader(self) -> bool:
@@ -154,6 +158,8 @@ class Introductions:
             is_imported=state.former_subjects is not None,
             origin=None if state.origin is None else (state.origin.term, state.origin.index),
             is_log_trimmed=self._node.is_log_trimmed,
+            can_compare=state.origin is not None and state.origin.skipped_ids > 0,
+            knows_leader=self._node.leader is not None,
         )
 
     def _on_poll(self, payload: bytes, reply: bytes) -> None:

@@ -79,8 +79,13 @@ def may_join(log_end: LogEnd, cluster: Introduction) -> bool:
         return False
     if cluster.origin is None or (log_end.term, log_end.index) <= cluster.origin:
         return True
-    has_quorum = cluster.is_leader and 2 * len({*cluster.members} & {*log_end.voters}) > len(log_end.voters)
-    return has_quorum and log_end.term == cluster.origin[0]
+    return cluster.is_leader and is_forming(log_end, cluster)
+
+
+def is_forming(log_end: LogEnd, cluster: Introduction) -> bool:
+    """Return whether a node that may not join `cluster` yet lacks only the proof that a serving leader will give."""
+    has_quorum = 2 * len({*cluster.members} & {*log_end.voters}) > len(log_end.voters)
+    return cluster.is_imported and has_quorum and cluster.origin is not None and log_end.term == cluster.origin[0]
 
 
 def other_members(winner: Ballot, others: Collection[Ballot]) -> list[Member]:

@@ -111,6 +111,8 @@ class NodeStatus:
     """The progress of the snapshot that this node needs, or what prevents its transfer; empty if it needs none."""
     copy: CopyProgress | None = None
     """None unless the node is copying messages from the leader."""
+    takeover_obstacle: str = ""
+    """Why this node may be unable to import the original's data (O811); empty if nothing is known to prevent that."""
     store_error: str = ""
     """The error that blocks writes to the store while they are being retried (O565); empty if writes succeed."""
     unreadable: Mapping[str, int] = field(default_factory=dict)

@@ -42,7 +42,7 @@ from server.storage.lock import StoreLock
 from server.storage.opening import Data, auto_sync, is_synced, open_data
 from server.storage.streams.layout import record_location
 from store.errors import StoreError
-from store.files.directory import FOREIGN_FILE
+from store.files.directory import FOREIGN_FILE, awaits_takeover
 
 if TYPE_CHECKING:
     from server.cluster.ft.group import FtGroup
@@ -84,6 +84,8 @@ class Server:
         """
         self._stops.callback(self._source.stop)
         self._source.start(self._early.started_ns)
+        if self._reloader.options.store == "FILE" and awaits_takeover(Path(self._reloader.options.dir)):
+            self._source.takeover_obstacle = "checking the disk space for an import of the original's data"
         accepting = asyncio.Event()
         self._start_monitoring(accepting)
         self._stops.callback(self._loop.call_later(HOLD_MAX_S, accepting.set).cancel)
@@ -95,6 +97,10 @@ class Server:
     async def _start_components(self, options: Options, nats: NatsAccess) -> None:
         check_relative_paths(options)
         check_shared_storage(options)
+        if self._source.takeover_obstacle:
+            from server.node.takeover import check_takeover  # noqa: PLC0415  slow to import, and seldom needed
+
+            await check_takeover(options, self._source)
         reserved.reserve_discovery(Subjects(options.cluster_id, options.discover_prefix).connect)
         self._source.router = router = ClientRouter(
             nats.dialling(),

@@ -80,6 +80,7 @@ class NodeMonitoringSource:
 
     Such a node is ready, like an FT standby, because a rolling update would otherwise never replace the next one.
     """
+    takeover_obstacle: str = ""
     rebuild: "Rebuild | None" = None
     data: Data | None = None
     streams: Path | None = None
@@ -193,6 +194,7 @@ class NodeMonitoringSource:
             is_nats_unresponsive=self.router is not None and self.router.connection.is_unresponsive,
             are_queue_groups_blocked=leadership is not None and leadership.are_queue_groups_blocked(),
             is_standby=self._is_standby(),
+            takeover_obstacle=self.takeover_obstacle,
             is_member=not needs_raft or (raft is not None and raft.is_member),
             is_in_sync=not needs_raft or (raft is not None and raft.is_in_sync),
             is_diverged=raft is not None and raft.is_diverged,

@@ -11,13 +11,14 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import Final, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
 from server.cluster.introductions import POLL_ALL, TAKEN_OVER, Introduction, parse_introduction
 from server.cluster.subjects import RaftSubjects, signed, verified
-from server.cluster.takeover_vote import Ballot, has_won, may_join, next_ballot, other_members
+from server.cluster.takeover_vote import Ballot, has_won, is_forming, may_join, next_ballot, other_members
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.config.units import quote
@@ -27,8 +28,11 @@ from server.node.monitoring_source import NodeMonitoringSource
 from server.node.nats_access import NatsAccess
 from server.runtime.background import start_in_thread
 from server.storage.file_access import explain_access_errors
+from server.storage.migrate.ahead import check_room
 from server.storage.migrate.takeover import Takeover
 from store.errors import CorruptionError, EncryptedSourceError, StoreError
+from store.files.room import NoRoomError
+from store.original.raft_log import LogEnd
 
 logger = logging.getLogger(__name__)
 
@@ -40,6 +44,9 @@ PATIENCE_POLLS: Final = 30
 Such a node stays if it votes for another in that time, or finds a cluster that has the data.
 """
 
+LEADERLESS_POLLS: Final = 600
+"""The number of polls for which an imported cluster may lack a leader before a waiting node suggests a remedy."""
+
 PROGRESS_INTERVAL_S: Final = 2.0
 
 _BALLOT: Final = TypeAdapter(Ballot)
@@ -50,6 +57,21 @@ class _StoppedError(Exception):
     """A shutdown has interrupted the takeover. The next start continues it."""
 
 
+async def check_takeover(options: Options, status: NodeMonitoringSource) -> None:
+    """Let the probe of a rolling update succeed only if the import fits on the volume (O811). Raises NoRoomError.
+
+    A cluster node continues without room, because it needs less if another node has already imported the data.
+    """
+    try:
+        await _in_thread(partial(check_room, Path(options.dir)))
+    except NoRoomError as error:
+        status.takeover_obstacle = str(error)
+        if options.cluster is None:
+            raise
+    else:
+        status.takeover_obstacle = ""
+
+
 async def take_over(options: Options, nats: NatsAccess, status: NodeMonitoringSource) -> bool:
     """Run the takeover until this server's store can be opened, or a shutdown has been requested.
 
@@ -57,6 +79,7 @@ async def take_over(options: Options, nats: NatsAccess, status: NodeMonitoringSo
     """
     with closing(Takeover(options)) as files, suppress(_StoppedError):
         if not await _in_thread(files.begin):
+            status.takeover_obstacle = ""
             return False
         logger.info("Taking over the data of the original server in %s, whose files stay unchanged", quote(options.dir))
         if options.cluster is None:
@@ -119,7 +142,7 @@ class _Election:
         """The latest ballot of each other node, with the number of polls that had been sent when it arrived."""
         self._clusters: dict[str, tuple[Introduction, int]] = {}
         """The latest introduction of each node that already has data, with its poll number."""
-        self._polls = 0
+        self._polls = self._leaderless_polls = 0
         self._is_taken_over = False
         """Whether a node of release 0.6.0 has data. It does not report more."""
         self._reported = ""
@@ -132,14 +155,13 @@ class _Election:
     async def run(self) -> None:
         failure: Exception | None = None
         last_poll = math.inf
-        log_end = await _in_thread(self._files.log_end)
         await self._poll()
         while not self._is_taken_over:
-            clusters = self._recent(self._clusters)
-            if any(may_join(log_end, cluster) for cluster in clusters):
-                break
-            if clusters:
-                self._report_cluster(clusters[0])
+            if clusters := self._recent(self._clusters):
+                log_end = await _in_thread(self._files.log_end)
+                if any(may_join(log_end, cluster) for cluster in clusters):
+                    break
+                self._report_cluster(log_end, clusters[0])
                 await self._poll()
                 continue
             if failure is not None and self._polls > last_poll and self._files.record.vote is None:
@@ -151,10 +173,13 @@ class _Election:
                 if failure is not None or self._files.record.is_committed:
                     raise
                 logger.warning("This node cannot import its data: %s", error)
+                self._status.takeover_obstacle = str(error)
                 failure, last_poll = error, self._polls + PATIENCE_POLLS
             await self._poll()
         logger.info("Another node has imported the cluster's data: joining it")
-        await _in_thread(self._files.join)
+        self._status.takeover_obstacle = ""
+        can_compare = any(cluster.can_compare for cluster in self._recent(self._clusters))
+        await _in_thread(partial(self._files.join, can_compare=can_compare))
 
     async def _step(self, *, can_import: bool) -> bool:
         """Act on the answers so far. Return True if this node has won the vote and imported its data."""
@@ -164,6 +189,7 @@ class _Election:
             if can_import:
                 end = (await _in_thread(self._files.read)).log_end
                 assert end is not None
+                self._status.takeover_obstacle = ""
                 await _in_thread(self._files.save)  # the winner may make this incarnation a member
                 self._me = Ballot(
                     node_id=record.node_id,
@@ -193,9 +219,12 @@ class _Election:
     def _recent(self, answers: dict[str, tuple[_T, int]]) -> list[_T]:
         return [answer for answer, poll in answers.values() if self._polls - poll < PATIENCE_POLLS]
 
-    def _report_cluster(self, cluster: Introduction) -> None:
+    def _report_cluster(self, log_end: LogEnd, cluster: Introduction) -> None:
         self._status.takeover = None
-        if self._reported != cluster.genesis:
+        self._leaderless_polls = 0 if cluster.knows_leader else self._leaderless_polls + 1
+        if is_forming(log_end, cluster) and self._leaderless_polls < LEADERLESS_POLLS:
+            self._report_once("Waiting until the imported cluster serves, because this node's log has later entries")
+        elif self._reported != cluster.genesis:
             self._reported = cluster.genesis
             advice = "stop that cluster, and run stan-admin migrate undo on its nodes to import these files"
             if not cluster.is_imported:
@@ -216,6 +245,9 @@ class _Election:
             missing = sorted({*me.voters} - {me.node_id, *(other.node_id for other in others)})
             text = f"Waiting until a quorum of the original's nodes is replaced; missing: {', '.join(missing)}"
             self._status.takeover = self._link.connection
+        self._report_once(text)
+
+    def _report_once(self, text: str) -> None:
         if text and text != self._reported:
             self._reported = text
             logger.info("%s", text)

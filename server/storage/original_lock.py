@@ -26,6 +26,7 @@ CLIENTS_FILE: Final = "clients.dat"
 SUBSCRIPTIONS_FILE: Final = "subs.dat"
 RAFT_FILE: Final = "raft.log"
 TRUNCATE_FILE: Final = ".truncate.lck"
+MESSAGE_FILES: Final = "*/msgs.[0-9]*.dat"
 
 PROCESSES: Final = Path("/proc")
 CHANGED_DETAIL: Final = ", which modified it during the import"
@@ -84,7 +85,7 @@ def locked(path: Path, directory: Path) -> Iterator[None]:
 
 def original_files(directory: Path) -> list[Path]:
     """Return the files with the original's clients, subscriptions and messages."""
-    patterns = (FOREIGN_FILE, CLIENTS_FILE, f"*/{SUBSCRIPTIONS_FILE}", "*/msgs.[0-9]*.dat")
+    patterns = (FOREIGN_FILE, CLIENTS_FILE, f"*/{SUBSCRIPTIONS_FILE}", MESSAGE_FILES)
     return sorted(path for pattern in patterns for path in directory.glob(pattern) if path.parent.name != OWN_DIRECTORY)
 
 

@@ -76,6 +76,13 @@ def own_directory(directory: Path) -> Path:
     return directory
 
 
+def awaits_takeover(directory: Path) -> bool:
+    """Return whether `directory` has the original's data, and no store of this server yet."""
+    with suppress(OSError):  # reported with advice when the directory is opened
+        return (directory / FOREIGN_FILE).is_file() and not (own_directory(directory) / STORE_DIRECTORY).exists()
+    return False
+
+
 def stop_original(directory: Path) -> None:
     """Durably put the stop file into this server's data `directory`, and into its store if that exists.
 

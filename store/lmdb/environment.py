@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 import lmdb
 
-from store.constants import INCOMPLETE_FORMAT_VERSION, LMDB_MAP_MIN_BYTES, STORE_FORMAT_VERSION
+from store.constants import LMDB_MAP_MIN_BYTES, STORE_FORMAT_VERSION
 from store.encryption.keyring import Keyring, must_store, open_keyring
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import FEATURE_LEVEL
@@ -442,8 +442,9 @@ def _open_databases(handle: lmdb.Environment, identity: StoreIdentity, data_path
 
 def checked_identity(transaction: "lmdb.Transaction[bytes]", meta: "_Database", data_path: str) -> StoreIdentity:
     """Return the stored identity. Raises FormatVersionError if the format is newer, or CorruptionError."""
-    version, level = records.decode_version(meta_content(transaction, meta, layout.FORMAT_KEY, data_path))
-    if version > STORE_FORMAT_VERSION and version != INCOMPLETE_FORMAT_VERSION:
+    content = meta_content(transaction, meta, layout.FORMAT_KEY, data_path)
+    version, level = records.decode_version(content)
+    if version > STORE_FORMAT_VERSION and not records.is_incomplete(content):
         raise FormatVersionError(f"store {data_path}", version, STORE_FORMAT_VERSION)
     if level > FEATURE_LEVEL:
         raise FormatVersionError(f"the feature set of store {data_path}", level, FEATURE_LEVEL)

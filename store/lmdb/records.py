@@ -12,7 +12,7 @@ import google_crc32c
 from google.protobuf.message import DecodeError
 
 from store.codec import codec_of
-from store.constants import INCOMPLETE_FORMAT_VERSION, STORE_FORMAT_VERSION
+from store.constants import INCOMPLETE_FORMAT_VERSION, STORE_FORMAT_VERSION, UNVERIFIED_FORMAT_VERSION
 from store.entries.operations import LeaderLimits, Limits
 from store.errors import CorruptionError
 from store.lmdb import records_pb2 as pb
@@ -60,11 +60,13 @@ def decode_version(content: bytes) -> tuple[int, int]:
 
 
 def encode_format(state: State) -> bytes:
+    if state.is_unverified:
+        return encode_version(UNVERIFIED_FORMAT_VERSION)
     return encode_version(INCOMPLETE_FORMAT_VERSION if state.is_incomplete else STORE_FORMAT_VERSION, state.used_level)
 
 
 def is_incomplete(format_content: bytes) -> bool:
-    return decode_version(format_content)[0] == INCOMPLETE_FORMAT_VERSION
+    return decode_version(format_content)[0] in (INCOMPLETE_FORMAT_VERSION, UNVERIFIED_FORMAT_VERSION)
 
 
 def encode_identity(cluster_id: str, node_id: str, incarnation: str) -> bytes:

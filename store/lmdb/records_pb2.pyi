@@ -106,12 +106,14 @@ class Cluster(_message.Message):
     def __init__(self, cluster_id: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., next_channel_id: _Optional[int] = ..., next_subscription_id: _Optional[int] = ..., next_client_number: _Optional[int] = ..., progress_is_exact: _Optional[bool] = ..., configuration: _Optional[bytes] = ..., former_subjects: _Optional[_Union[ClientSubjects, _Mapping]] = ..., homes: _Optional[_Mapping[str, str]] = ..., arriving: _Optional[_Mapping[str, str]] = ..., offered: _Optional[_Mapping[str, str]] = ..., used_level: _Optional[int] = ..., epochs: _Optional[_Mapping[str, int]] = ..., stale: _Optional[_Mapping[str, bool]] = ..., is_restored: _Optional[bool] = ..., restored_ns: _Optional[int] = ..., reopened_ns: _Optional[int] = ..., restored_clients: _Optional[int] = ..., group_tokens: _Optional[_Mapping[str, str]] = ..., origin: _Optional[_Union[Origin, _Mapping]] = ..., imported_clients: _Optional[int] = ...) -> None: ...
 
 class Origin(_message.Message):
-    __slots__ = ("term", "index")
+    __slots__ = ("term", "index", "skipped_ids")
     TERM_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_IDS_FIELD_NUMBER: _ClassVar[int]
     term: int
     index: int
-    def __init__(self, term: _Optional[int] = ..., index: _Optional[int] = ...) -> None: ...
+    skipped_ids: int
+    def __init__(self, term: _Optional[int] = ..., index: _Optional[int] = ..., skipped_ids: _Optional[int] = ...) -> None: ...
 
 class ClientSubjects(_message.Message):
     __slots__ = ("connect", "publish_prefix", "subscribe", "unsubscribe", "close_subscription", "close")

@@ -7,7 +7,9 @@ at the last applied entry, until the leader's records replace them.
 A *catalog* is a `State` with only the leader's channels and cluster-wide fields.
 """
 
+from collections.abc import Sequence
 from enum import IntEnum
+from itertools import pairwise
 from typing import NamedTuple
 
 from store.entries import block, message
@@ -67,10 +69,37 @@ def make_room(state: State, own: Channel, catalog: State) -> None:
     if theirs is None or theirs.name != own.name or own.first_seq > theirs.last_seq + 1:
         delete(state, own)
         return
-    if own.last_seq > theirs.last_seq:
-        state.changes.splices.append(Splice(own.channel_id, range(theirs.last_seq + 1, own.last_seq + 1)))
-        _shrink(state, own, own.first_seq, theirs.last_seq)
+    _remove_after(state, own, theirs.last_seq)
     _remove_before(state, own, theirs.first_seq)
+
+
+def keep_equal(state: State, own: Channel, equal: Sequence[range]) -> list[Want]:
+    """Cut an unverified channel to the ascending spans that are `equal` on the leader, and return the gaps between."""
+    kept = [seqs for one in equal if (seqs := range(max(one.start, own.first_seq), min(one.stop, own.last_seq + 1)))]
+    if not kept:
+        delete(state, own)
+        return []
+    _remove_after(state, own, kept[-1][-1])
+    _remove_before(state, own, kept[0].start)
+    return [Want(own.channel_id, range(before.stop, after.start)) for before, after in pairwise(kept)]
+
+
+def replace(state: State, want: Want, part: Part) -> None:
+    """Put the next part of `want`, which must not be damaged, in place of stored messages. Raises CorruptionError."""
+    own, seqs = state.channels_by_id[want.channel_id], want.nearest(part.length)
+    if part.kind is Kind.REMOVED:
+        _remove_before(state, own, seqs.stop)
+        return
+    _verified_bytes(part.data, seqs, own.name)
+    state.changes.splices += Splice(own.channel_id, seqs), Splice(own.channel_id, seqs, part.data)
+    state.changes.block_bytes += len(part.data)
+    state.changes.is_copy_changed = True
+
+
+def confirm(state: State, catalog: State) -> None:
+    """Record that the store has only messages of the catalog's cluster. A backup needs these fields too."""
+    state.cluster_id, state.ack_inbox_token = catalog.cluster_id, catalog.ack_inbox_token
+    state.changes.is_cluster_changed = state.changes.is_copy_changed = True
 
 
 def delete(state: State, own: Channel) -> None:
@@ -101,8 +130,7 @@ def create(state: State, theirs: Channel, catalog: State) -> None:
     """Add an empty channel that begins where the leader's does."""
     first_seq = theirs.first_seq
     channels.add(state, Channel(theirs.channel_id, theirs.name, theirs.limits, first_seq, first_seq - 1))
-    state.cluster_id, state.ack_inbox_token = catalog.cluster_id, catalog.ack_inbox_token  # a backup needs them
-    state.changes.is_copy_changed = True
+    confirm(state, catalog)
 
 
 def wants(own: Channel, theirs: Channel) -> list[Want]:
@@ -157,6 +185,12 @@ def _remove_before(state: State, own: Channel, first_seq: int) -> None:
     if first_seq > own.first_seq:
         _shrink(state, own, first_seq, max(own.last_seq, first_seq - 1))
         state.changes.trimmed.add(own.channel_id)
+
+
+def _remove_after(state: State, own: Channel, last_seq: int) -> None:
+    if last_seq < own.last_seq:
+        state.changes.splices.append(Splice(own.channel_id, range(last_seq + 1, own.last_seq + 1)))
+        _shrink(state, own, own.first_seq, last_seq)
 
 
 def _shrink(state: State, own: Channel, first_seq: int, last_seq: int) -> None:

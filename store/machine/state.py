@@ -258,10 +258,12 @@ def group_key(member: Subscription | Subscribe) -> GroupKey:
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The last entry of the original's Raft log that an import has covered. Both numbers are 0 if it had no log."""
+    """The last entry of the original's Raft log that an import has covered. All numbers are 0 if it had no log."""
 
     term: int = 0
     index: int = 0
+    skipped_ids: int = 0
+    """The number of channel IDs that the import left unused, because it derived the IDs from the names (O810)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -433,6 +435,11 @@ class State:
     groups_by_key: dict[GroupKey, Group] = field(default_factory=dict)
     tail: Tail = field(default_factory=Tail)
     changes: Changes = field(default_factory=Changes)
+
+    @property
+    def is_unverified(self) -> bool:
+        """Whether the messages are those of this node's own unfinished import, and may differ from the cluster's."""
+        return self.is_incomplete and bool(self.channels) and not self.cluster_id
 
     def consumers_of(self, channel: Channel) -> list[Subscription | Group]:
         """Return the channel's queue groups, and its subscriptions that are not in one."""

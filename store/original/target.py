@@ -3,23 +3,33 @@
 Channels and messages are written first, in several transactions, and all other state in the last one. A store without a
 cluster ID is therefore an unfinished import, and its channels show how far the import got. A background thread writes
 each transaction while the next one is being filled.
+
+The nodes of a cluster import *comparably*: they derive a channel's ID from its name, because they can find the channels
+in different orders, and they record digests of its messages. Each can then keep its copy (O810).
 """
 
+import zlib
 from collections.abc import Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import astuple
+from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
 from stan_common.memory_budget import scaled
-from store.constants import ENTRY_FORMAT_VERSION, NEW_STORE_INDEX
+from store.constants import ENTRY_FORMAT_VERSION, NEW_STORE_INDEX, UNVERIFIED_FORMAT_VERSION
 from store.encryption.operator_key import OperatorKey
 from store.entries import block
 from store.entries.entry import Entry
 from store.entries.message import timestamp_ns
-from store.entries.operations import NO_LIMITS, Append, CreateChannel, DeleteChannel, Operation
+from store.entries.operations import NO_LIMITS, Append, DeleteChannel, Operation
 from store.errors import InvariantError, WriteError
+from store.files.room import require_room
+from store.lmdb import layout, records
 from store.lmdb.backend import LmdbBackend
-from store.lmdb.environment import StoreIdentity, open_environment
+from store.lmdb.digest_file import DigestFile, DigestRecorder
+from store.lmdb.environment import DATA_FILE, StoreIdentity, open_environment, open_handle, translate_errors
+from store.machine import channels
 from store.machine.apply import apply_entry
 from store.machine.reading import BlockReader
 from store.machine.state import Channel, Refusal, State
@@ -30,6 +40,12 @@ TRANSACTION_BYTES: Final = scaled(32 * 1024 * 1024, at_least=1024 * 1024)
 
 TERM: Final = 1
 
+SPACE_FACTOR: Final = 1.15
+"""A bound on the size of a store relative to that of its messages. Up to an eighth of a block's pages is padding."""
+
+NAMED_IDS: Final = 1 << 24
+"""The number of channel IDs that names map to. Most IDs that an SQL store allows remain for later channels."""
+
 
 class TargetStore:
     """The store that an import writes to. `state` is its current content.
@@ -37,17 +53,31 @@ class TargetStore:
     `directory` must exist, and be either empty or left by an interrupted import.
     """
 
-    def __init__(self, directory: Path, identity: StoreIdentity, operator_key: OperatorKey | None = None) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        identity: StoreIdentity,
+        operator_key: OperatorKey | None = None,
+        *,
+        is_comparable: bool = False,
+    ) -> None:
         """Open or create the store in `directory`. Raises StoreError."""
         environment = open_environment(directory, identity, is_synced=True, operator_key=operator_key)
         self._backend = LmdbBackend(environment, directory)
         self.state, index, _ = self._backend.load()
         self.index = max(index, NEW_STORE_INDEX)
+        self._digest_file = partial(DigestFile, directory, environment.keyring)
+        self._recorder = DigestRecorder(self._digest_file(), self.index) if is_comparable else None
+        self._directory = directory
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="import-writer")
         self._writing: Future[None] | None = None
 
+    @property
+    def is_comparable(self) -> bool:
+        return self._recorder is not None
+
     def channel(self, name: str, first_seq: int) -> Channel:
-        return find_or_create(self.state, name, first_seq, self._backend)
+        return find_or_create(self.state, name, first_seq, is_named=self.is_comparable)
 
     def append(self, channel: Channel, run: Run) -> None:
         data = block.encode(run.messages)
@@ -55,22 +85,44 @@ class TargetStore:
         apply_all(self.state, (append,), (data,), self.index + 1, self._backend)
         # The original's timestamps can decrease at a restart. New messages follow the last one, not the highest.
         channel.last_timestamp_ns = append.last_timestamp_ns
+        if self._recorder is not None:
+            self._recorder.add(channel.channel_id, run.first_seq, run.messages)
         if self.state.changes.block_bytes >= TRANSACTION_BYTES:
+            self._wait()
+            advice = "enlarge the volume, and start the import again"
+            require_room(self._directory, self.state.changes.block_bytes, "the import's next step", advice)
             self.commit()
 
-    def remove(self, channel: Channel) -> None:
-        apply_all(self.state, (DeleteChannel(channel.channel_id),), (), self.index + 1, self._backend)
+    def remove(self, outdated: Sequence[Channel]) -> None:
+        """Delete channels in a transaction of their own, because their IDs can be used again."""
+        for channel in outdated:
+            apply_all(self.state, (DeleteChannel(channel.channel_id),), (), self.index + 1, self._backend)
+            if self._recorder is not None:
+                self._recorder.remove(channel.channel_id)
+        if outdated:
+            self.commit()
 
     def finish(self, operations: Sequence[Operation]) -> None:
         """Apply the final `operations`, and wait until everything is durable. Raises WriteError."""
         apply_all(self.state, operations, (), self.index + 1, self._backend)
         self.commit()
         self._wait()
+        if self._recorder is not None and self.state.cluster_id:
+            self.end_digests()
+            self._recorder.file.path.unlink()
+
+    def end_digests(self) -> None:
+        """Write the digests in the form that a running node reads. All messages must have been committed."""
+        assert self._recorder is not None
+        self._digest_file(self.state.ack_inbox_token).write(self._recorder.digests)
+        self._recorder.record(self.index)  # after a crash before the takeover's commit, the import can continue
 
     def commit(self) -> None:
         """Wait for the previous transaction, then start writing all unwritten data in a thread. Raises WriteError."""
         self._wait()
         self.index += 1
+        if self._recorder is not None:
+            self._recorder.record(self.index)
         transaction = self._backend.collect(self.state, self.index, TERM)
         self._writing = self._writer.submit(transaction.commit)
         self.state.tail.evict(self.index)
@@ -96,7 +148,7 @@ class Survey:
         self.state = State()
 
     def channel(self, name: str, first_seq: int) -> Channel:
-        return find_or_create(self.state, name, first_seq, NoBlocks())
+        return find_or_create(self.state, name, first_seq)
 
     def append(self, channel: Channel, run: Run) -> None:
         channel.last_seq += len(run.messages)
@@ -106,14 +158,33 @@ class Survey:
         apply_all(self.state, list(operations), (), 1, NoBlocks())
 
 
-def find_or_create(state: State, name: str, first_seq: int, reader: BlockReader) -> Channel:
+def find_or_create(state: State, name: str, first_seq: int, *, is_named: bool = False) -> Channel:
     """Return the channel `name`. If it does not exist, create it so that its first message gets `first_seq`."""
     channel = state.channels.get(name)
     if channel is None:
-        apply_all(state, [CreateChannel(state.next_channel_id, name, NO_LIMITS)], (), 1, reader)
-        channel = state.channels[name]
-        channel.first_seq, channel.last_seq = first_seq, first_seq - 1
+        channel_id = zlib.crc32(name.encode()) % NAMED_IDS + 1 if is_named else state.next_channel_id
+        while channel_id in state.channels_by_id:  # if another node chooses otherwise, it fetches the channel whole
+            channel_id += 1
+        channel = Channel(channel_id, name, NO_LIMITS, first_seq, first_seq - 1)
+        channels.add(state, channel)
     return channel
+
+
+def mark_unverified(directory: Path, identity: StoreIdentity) -> None:
+    """Turn an unfinished import into the incomplete store of a new member. Raises StoreError."""
+    contents = {
+        layout.FORMAT_KEY: records.encode_version(UNVERIFIED_FORMAT_VERSION),
+        layout.IDENTITY_KEY: records.encode_identity(*astuple(identity)),
+        layout.APPLIED_KEY: records.encode_applied(0, 0),
+    }
+    with (
+        translate_errors(str(directory / DATA_FILE)),
+        open_handle(directory) as handle,
+        handle.begin(write=True) as transaction,
+    ):
+        meta = handle.open_db(layout.META, txn=transaction, create=False)
+        for key, content in contents.items():
+            transaction.put(key, records.seal(key, content), db=meta)
 
 
 def apply_all(

@@ -2,9 +2,13 @@
 
 import asyncio
 import fcntl
+import http.client
 import json
+import os
+import re
 import shutil
 import urllib.request
+from contextlib import suppress
 
 import pytest
 
@@ -16,6 +20,7 @@ from store.files.directory import STOP_FILE
 from tests.support.migration_commands import export
 from tests.support.original_cluster import OriginalLog, publish, snapshot
 from tests.support.original_store import OriginalStore
+from tests.support.pages import fetch
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
@@ -128,6 +133,69 @@ async def test_cluster_of_the_original_is_replaced_node_by_node(cluster):
     second.stop()
     cluster.wait_leader()
     assert await stored_before(cluster.url, b"y") == [b"data"] * 3 + [b"x"]
+
+
+async def test_nodes_keep_what_they_have_imported_ahead(cluster):
+    """O810: the data of node "b" is imported. The others differ in the middle, and "a" has found fewer channels.
+
+    Node "c" has a longer log, and is replaced while the new cluster has no leader. That is no reason to undo anything.
+    """
+    payload, nodes = bytes(20_000), {name: original_node(cluster, name, seq) for seq, name in enumerate("abc", 2)}
+    for name, node in nodes.items():
+        store = OriginalStore(node.directory, node_id=name)
+        large = store.channel("large").slice(1, seqs=range(1, 150), data=payload)
+        large.slice(1, seqs=[150], data=payload if name == "b" else b"other")
+        large.slice(2, seqs=range(151, 301), data=payload)
+        if name != "a":
+            store.channel("added").slice(1, seqs=[1])
+        assert run("server", ["import", "stan-file", str(node.directory), "--ahead"]).returncode == 0
+    nodes["a"].spawn()
+    nodes["b"].spawn()
+    assert int(re.findall(r"kept (\d+)", nodes["a"].wait_for_log("imported ahead"))[0]) > 250
+    assert 'differ from the imported ones in channel "large"' in nodes["a"].log
+    cluster.wait_leader()
+    assert await stored_before(cluster.url, b"x") == [b"data"] * 3
+    for name in "ab":
+        nodes[name].stop()
+    nodes["a"].spawn()
+    nodes["c"].spawn()
+    nodes["c"].wait_for_log("Waiting until the imported cluster serves")
+    nodes["b"].spawn()
+    nodes["c"].wait_for_log("differ from the imported ones")
+    nodes["c"].wait_for_log("done restoring")
+    assert not any("migrate undo" in node.log for node in nodes.values())
+    assert migrate("finish", nodes["a"], "--yes").returncode == 0
+    assert not list(nodes["a"].directory.rglob("digests.*"))
+    nodes["b"].stop()
+    cluster.wait_leader()
+    async with await RawClient.connect(cluster.url, "reader") as client:
+        subscription = await client.subscribe("large", start=pb.First)
+        assert all(message.data == payload for message in await subscription.take(300))
+
+
+@pytest.mark.parametrize("mode", [(), ("-ft_group", "g"), ("-clustered",)])
+async def test_node_without_room_never_passes_the_former_charts_probe(cluster, mode):
+    """O811."""
+    node, port = original_node(cluster, "a", 1), free_port()
+    sparse = node.directory / "journal/msgs.1.dat"
+    os.truncate(sparse, shutil.disk_usage(sparse).total)
+    options = (*mode, "-m", str(port), *(("-cluster_log_path", str(node.log_path)) if "-clustered" in mode else ()))
+    tested = run("server", ["-t", "-st", "FILE", "-dir", str(node.directory), *options])
+    ahead = run("server", ["import", "stan-file", str(node.directory), "--ahead"])
+    server = ServerProcess(directory=node.directory, options=options)
+    server.spawn()
+    try:
+        server.expect_end()
+        while server.is_running:
+            with suppress(OSError, http.client.HTTPException):
+                assert fetch(f"http://127.0.0.1:{port}/streaming/serverz").status == 503
+            await asyncio.sleep(0.02)
+        assert (tested.returncode, ahead.returncode, server.wait_end()) == (0, 1, 1)
+        for text in (tested.stderr, ahead.stderr, server.lines[-1]):
+            assert "MiB are missing): enlarge the volume" in text
+    finally:
+        server.kill()
+    assert not (node.directory / "stan..data").exists()
 
 
 async def test_node_with_damaged_data_yields_to_a_node_with_an_equal_log(cluster):

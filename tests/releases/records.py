@@ -30,8 +30,8 @@ from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from server.storage import location, scrubbing
 from server.storage.backup import file as backup
-from server.storage.migrate import importing
-from server.storage.migrate.shared_directory import SharedDirectory, TakeoverRecord
+from server.storage.migrate import ahead, importing
+from server.storage.migrate.shared_directory import FileStamp, SharedDirectory, TakeoverRecord
 from server.storage.streams import identity as stream_identity
 from server.storage.streams import layout as stream_layout
 from store.archive.files import SliceWriter, unfinished_slices
@@ -47,9 +47,11 @@ from store.entries.ranges import Ranges
 from store.entries.tallies import Delays, Pages, Tallies
 from store.files.fence import NO_FENCE
 from store.lmdb import layout, records, stored
+from store.lmdb.digest_file import DigestFile, DigestRecorder
 from store.lmdb.scrub import Damage, ScrubPosition
 from store.machine import closed_connections, subscribers
 from store.machine.state import Channel, Group, State
+from store.original.target import find_or_create
 from store.sql import pending, rows, rows_pb2
 from store.sql.sealing import RowCipher
 from tests.support.backup_files import read_backup, seal
@@ -96,6 +98,12 @@ def files(value: object, write: Callable[[Path, Any], object], read: Callable[[P
             return read(Path(directory))
 
     return Sample(value, encode, None if read is None else decode)
+
+
+def write_digests(directory: Path, messages: list[bytes]) -> None:
+    recorder = DigestRecorder(DigestFile(directory, None, "token"), 2)
+    recorder.add(find_or_create(State(), "foo", 1, is_named=True).channel_id, 1, [*messages, bytes(500_000)])
+    recorder.record(3)
 
 
 def varying(sample: Sample) -> Sample:
@@ -300,6 +308,15 @@ SAMPLES = {
         value=True,
         encode=lambda it: records.encode_format(State(is_incomplete=it, used_level=6)),
         decode=records.is_incomplete,
+    ),
+    "unverified format": single(
+        value=True,
+        encode=lambda it: records.encode_format(State(is_incomplete=it, channels={CHANNEL.name: CHANNEL})),
+        decode=records.is_incomplete,
+    ),
+    "range digests": files(MESSAGES, write_digests),
+    "ahead.json": files(
+        {"'a/msgs.1.dat'": FileStamp(1, 2, 3, 4)}, ahead.write_note, lambda path: ahead.read_note(path).files
     ),
     "key names": single((layout.LIMITS_KEY, layout.EXTENSION_KEY, layout.CLOSED_KEY, layout.RECOUNT_KEY), b" ".join),
     "applied": single((9, 2), lambda it: records.encode_applied(*it), records.decode_applied),

@@ -28,6 +28,15 @@ RECORDED = {
 
 UNRELEASED: dict[str, Parts] = {
     "incomplete format": {"": bytes.fromhex("e9030000 06000000")},
+    "unverified format": {"": bytes.fromhex("ea030000")},
+    "range digests": {
+        "digests.717f937c": bytes.fromhex(
+            "0c000000 0728eedb 02000000 00000000 54000000 5849f8e4 03000000 00000000 22657300 00000000 00000000"
+            "00000000 30000000 00000000 01000000 00000000 03000000 00000000 9c65bed2 aa9c6ba7 03000000 00000000"
+            "04000000 00000000 b1079c38 e390dd89"
+        )
+    },
+    "ahead.json": {"ahead.json": b'{"files":{"\'a/msgs.1.dat\'":[1,2,3,4]},"store_bytes":0}'},
     "queue.departures": {
         "": bytes.fromhex("01 01 aaaaaaaaaaaa 0000000000000005 00000006 bbbbbbbbbbbb 0000000000000007")
     },

@@ -54,7 +54,7 @@ COPY_LIMITS: Final = {
     "rounds.SMALL_BYTES": (0, 2000),
     "supplier.WANTS_MAX": (0, 3),
     "calls.TOGETHER_MAX": (1, 2),
-    "rounds.CHANNELS_PER_ITERATION": (1,),
+    "calls.CHANNELS_PER_ITERATION": (1,),
     "target.UNWRITTEN_MAX_BYTES": (2000, 20_000),
 }
 """Values for the constants in `server.cluster.copying` with which a few messages need many calls and rounds."""

@@ -22,7 +22,7 @@ from store.lmdb import layout, stored
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.environment import open_environment, read_store_identity
 from store.machine.state import Channel
-from store.original.target import NoBlocks, find_or_create
+from store.original.target import find_or_create
 from tests.support.server_process import ServerProcess
 
 PREFIX: Final = "old"
@@ -89,7 +89,7 @@ def add_messages(directory: Path, contents: Contents, period: Period) -> None:
     environment = open_environment(path, identity, is_synced=False, operator_key=operator_key)
     with closing(LmdbBackend(environment, path)) as backend:
         state, index, term = backend.load()
-        channels = [find_or_create(state, name, 1, NoBlocks()) for name in contents.names]
+        channels = [find_or_create(state, name, 1) for name in contents.names]
         for blocks in _transactions(contents, channels):
             with environment.handle.begin(environment.databases[layout.MESSAGES], write=True) as transaction:
                 for channel, seqs in blocks:

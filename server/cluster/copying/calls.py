@@ -11,9 +11,9 @@ import asyncio
 import math
 import secrets
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, TypeVar
 
 from raft.membership import Member
 from raft.messages import CopyReply, CopyRequest
@@ -22,6 +22,9 @@ from server.cluster.copying import copying_pb2 as pb
 from store.lmdb.load import Tables
 from store.lmdb.supply import Found
 from store.machine.copying import Kind, Part, Want
+from store.machine.range_digests import Digests
+
+T = TypeVar("T")
 
 WINDOW: Final = 3
 QUEUE_S: Final = 0.2
@@ -31,6 +34,19 @@ POLL_S: Final = 0.5
 
 TOGETHER_MAX: Final = 256
 """The number of channels that are read together. Each costs memory, and adds a page to the member's transactions."""
+
+CHANNELS_PER_ITERATION: Final = 500
+
+DIGESTS_TABLE: Final = b"digests"
+"""Each row has a big-endian channel ID, and the next piece of that channel's digests."""
+
+
+async def gradually(items: Iterable[T]) -> AsyncIterator[T]:
+    """Yield a snapshot of `items`, and let the event loop run in between."""
+    for count, item in enumerate(list(items), 1):
+        yield item
+        if not count % CHANNELS_PER_ITERATION:
+            await asyncio.sleep(0)
 
 
 class ObstacleError(Exception):
@@ -58,6 +74,13 @@ class Caller:
 
     async def catalog(self) -> Tables:
         return await self._tables(pb.Call(topic=pb.Call.CATALOG))
+
+    async def catalog_with_digests(self) -> tuple[Tables, Digests]:
+        tables = await self._tables(pb.Call(topic=pb.Call.CATALOG, wants_digests=True))
+        digests: Digests = {}
+        async for key, piece in gradually(tables.pop(DIGESTS_TABLE, ())):
+            digests.setdefault(int.from_bytes(key), bytearray()).extend(piece)
+        return tables, digests
 
     async def records(self) -> Tables:
         return await self._tables(pb.Call(topic=pb.Call.RECORDS))

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$server/cluster/copying/copying.proto\x12\x0bnss.copying\"\x9d\x01\n\x04\x43\x61ll\x12&\n\x05topic\x18\x01 \x01(\x0e\x32\x17.nss.copying.Call.Topic\x12\x10\n\x08is_final\x18\x02 \x01(\x08\x12 \n\x05wants\x18\x03 \x03(\x0b\x32\x11.nss.copying.Want\"9\n\x05Topic\x12\x0b\n\x07UNKNOWN\x10\x00\x12\x0b\n\x07\x43\x41TALOG\x10\x01\x12\t\n\x05PARTS\x10\x02\x12\x0b\n\x07RECORDS\x10\x03\"L\n\x04Want\x12\x12\n\nchannel_id\x18\x01 \x01(\x04\x12\r\n\x05start\x18\x02 \x01(\x04\x12\x0c\n\x04stop\x18\x03 \x01(\x04\x12\x13\n\x0bis_backward\x18\x04 \x01(\x08\"\x83\x01\n\x06\x41nswer\x12\x0f\n\x07refusal\x18\x01 \x01(\t\x12\"\n\x06tables\x18\x02 \x03(\x0b\x32\x12.nss.copying.Table\x12 \n\x05parts\x18\x03 \x03(\x0b\x32\x11.nss.copying.Part\x12\x0f\n\x07is_last\x18\x04 \x01(\x08\x12\x11\n\twants_max\x18\x05 \x01(\r\"4\n\x05Table\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\x0c\n\x04keys\x18\x02 \x03(\x0c\x12\x0f\n\x07records\x18\x03 \x03(\x0c\"@\n\x04Part\x12\x0c\n\x04kind\x18\x01 \x01(\r\x12\x0e\n\x06length\x18\x02 \x01(\x04\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12\x0c\n\x04want\x18\x04 \x01(\rb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$server/cluster/copying/copying.proto\x12\x0bnss.copying\"\xb4\x01\n\x04\x43\x61ll\x12&\n\x05topic\x18\x01 \x01(\x0e\x32\x17.nss.copying.Call.Topic\x12\x10\n\x08is_final\x18\x02 \x01(\x08\x12 \n\x05wants\x18\x03 \x03(\x0b\x32\x11.nss.copying.Want\x12\x15\n\rwants_digests\x18\x04 \x01(\x08\"9\n\x05Topic\x12\x0b\n\x07UNKNOWN\x10\x00\x12\x0b\n\x07\x43\x41TALOG\x10\x01\x12\t\n\x05PARTS\x10\x02\x12\x0b\n\x07RECORDS\x10\x03\"L\n\x04Want\x12\x12\n\nchannel_id\x18\x01 \x01(\x04\x12\r\n\x05start\x18\x02 \x01(\x04\x12\x0c\n\x04stop\x18\x03 \x01(\x04\x12\x13\n\x0bis_backward\x18\x04 \x01(\x08\"\x83\x01\n\x06\x41nswer\x12\x0f\n\x07refusal\x18\x01 \x01(\t\x12\"\n\x06tables\x18\x02 \x03(\x0b\x32\x12.nss.copying.Table\x12 \n\x05parts\x18\x03 \x03(\x0b\x32\x11.nss.copying.Part\x12\x0f\n\x07is_last\x18\x04 \x01(\x08\x12\x11\n\twants_max\x18\x05 \x01(\r\"4\n\x05Table\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\x0c\n\x04keys\x18\x02 \x03(\x0c\x12\x0f\n\x07records\x18\x03 \x03(\x0c\"@\n\x04Part\x12\x0c\n\x04kind\x18\x01 \x01(\r\x12\x0e\n\x06length\x18\x02 \x01(\x04\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12\x0c\n\x04want\x18\x04 \x01(\rb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,15 +32,15 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'server.cluster.copying.copy
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_CALL']._serialized_start=54
-  _globals['_CALL']._serialized_end=211
-  _globals['_CALL_TOPIC']._serialized_start=154
-  _globals['_CALL_TOPIC']._serialized_end=211
-  _globals['_WANT']._serialized_start=213
-  _globals['_WANT']._serialized_end=289
-  _globals['_ANSWER']._serialized_start=292
-  _globals['_ANSWER']._serialized_end=423
-  _globals['_TABLE']._serialized_start=425
-  _globals['_TABLE']._serialized_end=477
-  _globals['_PART']._serialized_start=479
-  _globals['_PART']._serialized_end=543
+  _globals['_CALL']._serialized_end=234
+  _globals['_CALL_TOPIC']._serialized_start=177
+  _globals['_CALL_TOPIC']._serialized_end=234
+  _globals['_WANT']._serialized_start=236
+  _globals['_WANT']._serialized_end=312
+  _globals['_ANSWER']._serialized_start=315
+  _globals['_ANSWER']._serialized_end=446
+  _globals['_TABLE']._serialized_start=448
+  _globals['_TABLE']._serialized_end=500
+  _globals['_PART']._serialized_start=502
+  _globals['_PART']._serialized_end=566
 # @@protoc_insertion_point(module_scope)

@@ -9,7 +9,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Call(_message.Message):
-    __slots__ = ("topic", "is_final", "wants")
+    __slots__ = ("topic", "is_final", "wants", "wants_digests")
     class Topic(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         UNKNOWN: _ClassVar[Call.Topic]
@@ -23,10 +23,12 @@ class Call(_message.Message):
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     IS_FINAL_FIELD_NUMBER: _ClassVar[int]
     WANTS_FIELD_NUMBER: _ClassVar[int]
+    WANTS_DIGESTS_FIELD_NUMBER: _ClassVar[int]
     topic: Call.Topic
     is_final: bool
     wants: _containers.RepeatedCompositeFieldContainer[Want]
-    def __init__(self, topic: _Optional[_Union[Call.Topic, str]] = ..., is_final: _Optional[bool] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ...) -> None: ...
+    wants_digests: bool
+    def __init__(self, topic: _Optional[_Union[Call.Topic, str]] = ..., is_final: _Optional[bool] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., wants_digests: _Optional[bool] = ...) -> None: ...
 
 class Want(_message.Message):
     __slots__ = ("channel_id", "start", "stop", "is_backward")

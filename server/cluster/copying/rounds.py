@@ -8,17 +8,18 @@ import asyncio
 import hashlib
 import logging
 import math
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import Callable
 from concurrent.futures import Executor
 from contextlib import closing
 from functools import partial
 from typing import Final, TypeVar
 
 from raft.journal.trailing import SNAPSHOT_HOLD_BYTES
-from server.cluster.copying.calls import TOGETHER_MAX, Caller, ObstacleError
+from server.cluster.copying.calls import TOGETHER_MAX, Caller, ObstacleError, gradually
 from server.cluster.copying.progress import Meter
 from server.cluster.copying.supplier import read_parts
 from server.cluster.copying.target import Target
+from server.cluster.copying.verification import verify_import
 from server.config.units import quote
 from store.constants import READ_AHEAD_BYTES
 from store.lmdb.completion import PreparedRecords
@@ -43,8 +44,6 @@ SMALL_BYTES: Final = SNAPSHOT_HOLD_BYTES // 8
 
 DAMAGE_ATTEMPTS: Final = 4
 """How often a member gives up at damaged messages before it may skip them. The leader may be repairing them."""
-
-CHANNELS_PER_ITERATION: Final = 500
 
 
 def is_little(missing_bytes: int, earlier_bytes: float, *, is_finished: bool) -> bool:
@@ -77,6 +76,9 @@ class Rounds:
         """Return the leader's records, once the store has written exactly the messages that belong to them."""
         caller, earlier_bytes = self._caller, math.inf
         caller.is_final = False
+        if self._state.is_unverified:
+            await verify_import(caller, self._target, self._thread)
+            self._compared.update(self._state.channels_by_id)
         while True:
             missing_bytes, is_finished = await self._round()
             if caller.is_final and is_finished:
@@ -109,7 +111,7 @@ class Rounds:
     async def _flag(self, catalog: State) -> None:
         """Flag the store, unless the copy cannot fit whatever it removes. The store then remains usable as it is."""
         missing_bytes = total_bytes = 0
-        async for theirs in _gradually(catalog.channels.values()):
+        async for theirs in gradually(catalog.channels.values()):
             own = self._state.channels_by_id.get(theirs.channel_id)
             count = theirs.count if own is None else min(max(theirs.last_seq - own.last_seq, 0), theirs.count)
             missing_bytes += theirs.total_bytes * count // max(theirs.count, 1)
@@ -126,7 +128,7 @@ class Rounds:
     async def _make_room(self, catalog: State) -> list[Channel]:
         """Remove what the leader has removed, and return the channels that must be compared."""
         doubtful = []
-        async for own in _gradually(self._state.channels.values()):
+        async for own in gradually(self._state.channels.values()):
             if copying.is_ahead(own, catalog) and not self._caller.is_final:
                 continue  # a new leader usually reaches these messages before the final round
             copying.make_room(self._state, own, catalog)
@@ -152,7 +154,7 @@ class Rounds:
         """Create the missing channels, and return what to fetch, largest first: limits soon replace a small channel."""
         await self._target.flush()
         state, wants = self._state, []
-        async for theirs in _gradually(catalog.channels.values()):
+        async for theirs in gradually(catalog.channels.values()):
             if theirs.name not in state.channels and theirs.channel_id not in state.channels_by_id:
                 copying.create(state, theirs, catalog)
             own = state.channels_by_id.get(theirs.channel_id)
@@ -169,7 +171,7 @@ class Rounds:
         """Make one call, and return what is left of `wants`."""
         async for parts in self._caller.parts(wants, end_s):
             await self._target.admit(sum(len(part.data) for _, part in parts))
-            async for number, part in _gradually(parts):
+            async for number, part in gradually(parts):
                 wants[number] = self._add(wants[number], part, catalog)
             self._target.store.resume_work()
             self._meter.obstacle = ""
@@ -202,10 +204,3 @@ def _digests(supply: Supply, wants: list[Want]) -> dict[int, Part]:
 
 def _digested(part: Part) -> Part:
     return part._replace(data=hashlib.sha256(part.data).digest())
-
-
-async def _gradually(items: Iterable[T]) -> AsyncIterator[T]:
-    for count, item in enumerate(list(items), 1):
-        yield item
-        if not count % CHANNELS_PER_ITERATION:
-            await asyncio.sleep(0)

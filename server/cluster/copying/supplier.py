@@ -21,6 +21,7 @@ from server.cluster.copying import copying_pb2 as pb
 from server.cluster.copying.calls import WINDOW, ObstacleError
 from server.config.units import quote
 from store.errors import CorruptionError, StoreError
+from store.lmdb.digest_file import DigestFile
 from store.lmdb.load import Tables
 from store.lmdb.supply import Found, Supply, batches
 from store.machine.copying import Want
@@ -101,7 +102,8 @@ class Supplier:
         body = pb.Call.FromString(request.body)
         supply = self._supply_for(session, body, request.index)
         self._end_call(session, kept=supply)
-        session.call = _Call(request.number, supply, _answers(supply, body))
+        digests = self._store.digest_file(self._store.state.ack_inbox_token) if body.wants_digests else None
+        session.call = _Call(request.number, supply, _answers(supply, body, digests))
 
     def _supply_for(self, session: _Session, call: pb.Call, required_index: int) -> Supply:
         if self._raft.role is not Role.LEADER:
@@ -150,13 +152,19 @@ def _refusal(error: BaseException) -> bytes:
     return pb.Answer(refusal=(str(error) or repr(error)).encode(errors="replace").decode()).SerializeToString()
 
 
-def _answers(supply: Supply, call: pb.Call) -> Generator[bytes, None, None]:
+def _answers(supply: Supply, call: pb.Call, digests: DigestFile | None) -> Generator[bytes, None, None]:
     if call.topic == pb.Call.PARTS:
         yield from _parts(supply, call)
     elif call.topic in (pb.Call.CATALOG, pb.Call.RECORDS):
         tables = supply.catalog() if call.topic == pb.Call.CATALOG else supply.records()
         if call.topic == pb.Call.RECORDS or not call.is_final:
             supply.close()
+        if digests is not None:
+            tables[calls.DIGESTS_TABLE] = [
+                (channel_id.to_bytes(8), bytes(ranges[start : start + REPLY_BYTES]))
+                for channel_id, ranges in digests.read().items()
+                for start in range(0, len(ranges), REPLY_BYTES)
+            ]
         yield from _tables(tables)
     else:
         raise ObstacleError(f"it does not know calls of topic {call.topic}")

@@ -41,7 +41,8 @@ class Shared:
 
     @property
     def has_deleted_channels(self) -> bool:
-        return len(self.port.state.channels) < self.port.state.next_channel_id - 1
+        state = self.port.state
+        return len(state.channels) + (state.origin.skipped_ids if state.origin else 0) < state.next_channel_id - 1
 
     def serves(self, channel: Channel) -> bool:
         """Return whether `channel` exists and is served here. It is not while it moves in, or once it has moved out."""

@@ -137,6 +137,7 @@ class StreamingEndpoints:
         state = self.source.state() or State()
         match endpoint:
             case JsonEndpoint.SERVER:
+                self._check_takeover()
                 return server_fragments(self.source, state, self.descriptors(), self.zone)
             case JsonEndpoint.STORE:
                 return store_fragments(self.source, state, self.zone)
@@ -159,6 +160,11 @@ class StreamingEndpoints:
                 return self._console_fragments(endpoint)
             case _:
                 assert_never(endpoint)
+
+    def _check_takeover(self) -> None:
+        """Fail the former chart's readiness probe, so that a rollout stops at a node that cannot import (O811)."""
+        if self.source.state() is None and (obstacle := self.source.status().takeover_obstacle):
+            raise QueryError(HTTPStatus.SERVICE_UNAVAILABLE, obstacle)
 
     def _console_fragments(self, endpoint: JsonEndpoint) -> Fragments:
         if endpoint is JsonEndpoint.STATUS:

@@ -123,14 +123,16 @@ def skip_copied(source: OriginalData, target: TargetStore) -> None:
 
     The original may have run since. A channel whose last copied message it no longer has is copied again.
     """
-    for name, channel in list(target.state.channels.items()):
+    outdated = []
+    for name, channel in target.state.channels.items():
         paths = source.slices.get(name, [])
         for number, path in reversed(list(enumerate(paths))):
             if (offset := _offset_of_last(source, path, channel)) is not None:
                 source.slices[name], source.resumed[path] = paths[number:], (channel.last_seq, offset)
                 break
         else:
-            target.remove(channel)
+            outdated.append(channel)
+    target.remove(outdated)
 
 
 def _offset_of_last(source: OriginalData, path: Path, channel: Channel) -> int | None:

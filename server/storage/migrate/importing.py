@@ -20,11 +20,12 @@ from server.storage.migrate.source import OriginalData
 from server.storage.new_directory import Clustered, NewDirectory, NewNode, create_journal
 from store.entries.operations import CleanStop, ConnectClient, InitCluster, Operation
 from store.files.directory import STORE_DIRECTORY
+from store.files.room import require_room
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import Origin, State
 from store.original.recovery import Change, Recovery
 from store.original.stored import subjects
-from store.original.target import TERM, Survey, TargetStore
+from store.original.target import SPACE_FACTOR, TERM, Survey, TargetStore
 
 STAGING_SUFFIX: Final = ".importing"
 
@@ -109,6 +110,9 @@ def _populate_store(
     member = node.member
     target = TargetStore(directory, StoreIdentity(node.cluster_id, member.node_id, member.incarnation))
     try:
+        copied_bytes = sum(channel.total_bytes for channel in target.state.channels.values())
+        advice = "free some space, and run the same command again"
+        require_room(directory, max(source.total_bytes - copied_bytes, 0), "the import", advice)
         copy_messages(source, target, progress)
         return finish_store(source, target, node.configuration()), target.state, target.index
     finally:
@@ -122,7 +126,8 @@ def finish_store(source: OriginalData, target: TargetStore, configuration: bytes
     if not state.cluster_id:
         state.former_subjects = subjects(source.info)
         state.imported_clients = state.next_client_number + sum(isinstance(one, ConnectClient) for one in operations)
-        state.origin = Origin() if source.log_end is None else Origin(source.log_end.term, source.log_end.index)
+        skipped_ids = state.next_channel_id - 1 - len(state.channels) if target.is_comparable else 0
+        state.origin = Origin() if (end := source.log_end) is None else Origin(end.term, end.index, skipped_ids)
         state.configuration = configuration
         target.finish(operations)
     return changes
@@ -164,6 +169,7 @@ def _report(
         clients=len(state.clients),
         messages=sum(channel.messages for channel in channels),
         message_bytes=sum(channel.message_bytes for channel in channels),
+        store_bytes=int(source.total_bytes * SPACE_FACTOR),
         channels=channels,
         changes=changes,
         losses=source.losses,

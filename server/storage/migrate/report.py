@@ -63,6 +63,8 @@ class ImportReport:
     clients: int
     messages: int
     message_bytes: int
+    store_bytes: int
+    """An estimate of the disk space that the new store needs."""
     channels: list[ChannelReport]
     changes: list[Change]
     """The items that the import dropped or changed, each with the reason."""

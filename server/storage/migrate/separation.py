@@ -26,6 +26,7 @@ from store.files.directory import FOREIGN_FILE, LOCK_FILE, STORE_DIRECTORY, hold
 from store.files.room import device_of, is_served, require_room
 from store.files.system import sync_directory, sync_file
 from store.files.temporary import TemporaryDirectory
+from store.lmdb.digest_file import digest_files
 from store.lmdb.environment import read_store_identity
 
 STORE: Final = "store"
@@ -73,7 +74,7 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
         if places and target is not None:
             with _creating(target) as draft:
                 _copy(places, draft)
-        for file in places:
+        for file in (*places, *digest_files(shared.own / STORE_DIRECTORY)):
             file.unlink(missing_ok=True)
         if shared.own != path:  # in a directory that was not taken over, the subdirectories may be this server's
             _remove_if_empty({file.parent for file in found} - {path, path / LOST_AND_FOUND})

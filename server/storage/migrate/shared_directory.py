@@ -3,9 +3,10 @@
 import os
 import secrets
 import zlib
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from pydantic import BaseModel, Field, ValidationError
 
@@ -34,6 +35,15 @@ HEAD_BYTES: Final = 12
 
 FORMER_STOP_FILE: Final = "msgs.taken-over--export-or-move-this-directory-first.dat"
 """The stop file that release 0.6.0 created in some directories."""
+
+
+class FileStamp(NamedTuple):
+    """What a takeover record needs to know about one of the original's files, and when that was last modified."""
+
+    modified_ns: int
+    size: int
+    checksum: int
+    head: int
 
 
 class TakeoverRecord(BaseModel):
@@ -101,14 +111,25 @@ class SharedDirectory:
         )
         return stages.stage_of(facts)
 
-    def new_record(self, node_id: str) -> TakeoverRecord:
+    def new_record(self, node_id: str, known: Mapping[str, FileStamp]) -> TakeoverRecord:
         """Return a record of the original's files as they are now."""
-        files = self._files()
+        files = self.stamps(known)
         return TakeoverRecord(
-            stamps={name: _stamp(path) for name, path in files.items()},
-            heads={name: _head(path) for name, path in files.items()},
+            stamps={name: (file.size, file.checksum) for name, file in files.items()},
+            heads={name: file.head for name, file in files.items()},
             node_id=node_id,
         )
+
+    def stamps(self, known: Mapping[str, FileStamp]) -> dict[str, FileStamp]:
+        """Describe the original's files. Those that are `known` with their present time and size are not read."""
+        stamps = {}
+        for name, path in self._files().items():
+            with suppress(FileNotFoundError):  # a running original has deleted it
+                status, stamp = path.stat(), known.get(name)
+                if stamp is None or (stamp.modified_ns, stamp.size) != (status.st_mtime_ns, status.st_size):
+                    stamp = FileStamp(status.st_mtime_ns, *_stamp(path), _head(path))
+                stamps[name] = stamp
+        return stamps
 
     def read_record(self) -> TakeoverRecord | None:
         file = self.own / RECORD_FILE
@@ -129,7 +150,7 @@ class SharedDirectory:
         sync_directory(self.path)
 
     def _files(self) -> dict[str, Path]:
-        files = {ascii(path.relative_to(self.path).as_posix()): path for path in original_files(self.path)}
+        files = {file_key(self.path, path): path for path in original_files(self.path)}
         if self.raft_directory is not None and (log := self.raft_directory / RAFT_FILE).exists():
             files[ascii(RAFT_FILE)] = log
         return files
@@ -149,6 +170,10 @@ class SharedDirectory:
         if name in record.heads:
             return _head(path) != record.heads[name]
         return not (self.own / FORMER_STOP_FILE).exists()
+
+
+def file_key(directory: Path, path: Path) -> str:
+    return ascii(path.relative_to(directory).as_posix())
 
 
 def _has_records(path: Path) -> bool:

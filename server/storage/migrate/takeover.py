@@ -7,7 +7,8 @@ This server's data goes into its *own directory*, a subdirectory of the original
 3. The journal is created, and the staging store is renamed to become the store. A restart repeats this step.
 
 `server.storage.migrate.stages` lists what else can happen to the directory.
-In a cluster only one node imports, and the others commit with an empty store (`server.cluster.takeover_vote`).
+In a cluster only one node finishes its import (`server.cluster.takeover_vote`). The others commit with the messages
+that they have copied ahead, as an incomplete store (`server.cluster.copying.verification`).
 """
 
 import logging
@@ -18,7 +19,6 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from typing import Final
 
 from raft.membership import GENESIS_BYTES, Configuration, Member
 from server.config.model import Options
@@ -33,6 +33,7 @@ from server.storage.location import (
     write_record,
 )
 from server.storage.migrate import stages
+from server.storage.migrate.ahead import NOTE_FILE, STAGING_DIRECTORY, check_room, read_note, write_note
 from server.storage.migrate.copying import Progress, copy_ahead, copy_messages, skip_copied
 from server.storage.migrate.importing import finish_store
 from server.storage.migrate.shared_directory import SharedDirectory, TakeoverRecord
@@ -59,20 +60,16 @@ from store.files.directory import (
     own_directory,
     stop_original,
 )
-from store.files.room import require_room
 from store.files.system import sync_directory
 from store.lmdb import layout
+from store.lmdb.digest_file import digest_files
 from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
+from store.original.original_pb2 import ServerInfo
 from store.original.raft_log import LogEnd
-from store.original.target import TERM, TargetStore
+from store.original.target import TERM, TargetStore, mark_unverified
 from store.original.texts import NOT_UTF8_REASON
 
 logger = logging.getLogger(__name__)
-
-STAGING_DIRECTORY: Final = "importing"
-
-SPACE_FACTOR: Final = 1.25
-"""The estimated size of this server's store, relative to the size of the original's message files."""
 
 
 class Takeover:
@@ -88,6 +85,7 @@ class Takeover:
         self._own = own_directory(self._directory)
         self._staging = self._own / STAGING_DIRECTORY
         self._locks = ExitStack()
+        self._log_end: LogEnd | None = None
 
     def begin(self) -> bool:
         """Lock the directory, and return whether its data still has to be imported."""
@@ -105,7 +103,7 @@ class Takeover:
         stages.check(stage, Event.SERVER_STARTED, self._directory)
         if stage is Stage.RESTORED and not (known and known.is_committed):
             logger.info("Serving the restored data, and not the original's files in %s", quote(options.dir))
-            self.record = shared.new_record("" if node is None else node.node_id)
+            self.record = shared.new_record("" if node is None else node.node_id, {})
             self.record.is_committed = self.record.is_restored = True
             self.save()
         elif stage is Stage.COMMITTED and known is not None:
@@ -127,7 +125,7 @@ class Takeover:
         shared.raft_directory = raft = self._raft_directory(node_id)
         if raft is not None:
             self._locks.enter_context(locked(raft / RAFT_FILE, raft))
-        self.record = shared.new_record(node_id)
+        self.record = shared.new_record(node_id, read_note(self._staging).files)
         if self._journal.exists():
             raise DataError(
                 f"{quote(str(self._journal))} is the Raft log of an earlier takeover, and may have messages that exist"
@@ -140,12 +138,15 @@ class Takeover:
 
     def log_end(self) -> LogEnd:
         """Return the end of the original's Raft log. A damaged log counts as empty: only another node can help then."""
-        with suppress(DataError, StoreError):
-            return log_end(find_raft_files(str(self._directory), self._info, self._log_path))
-        return LogEnd()
+        if self._log_end is None:
+            self._log_end = LogEnd()
+            with suppress(DataError, StoreError):
+                self._log_end = log_end(find_raft_files(str(self._directory), self._info, self._log_path))
+        return self._log_end
 
     def read(self) -> OriginalData:
         """Read everything but the messages, and check that nothing would be lost and that the disk has room."""
+        check_room(self._directory)
         encryption = self._options.encryption
         reading = ReadOptions(
             polynomial=self._options.file.crc_poly,
@@ -155,18 +156,16 @@ class Takeover:
             limits=self._options.limits.rules(),
         )
         self._source = source = read_data(self._directory, self._info, reading)
-        source.confirm = self._confirm
+        source.confirm, self._log_end = self._confirm, source.log_end
         _check_lossless(source)
-        _check_space(source, self._staging)
         if not self._is_surely_unused:
             logger.warning("cannot check whether the original server is still using %s", quote(source.place))
         return source
 
     def import_data(self, progress: Progress, others: Callable[[], Iterable[Member]] = tuple) -> None:
         """Import the data and commit. `others` is called after the copy, and returns the cluster's other members."""
-        source, encryption = self._source, self._options.encryption
-        key = encryption.operator_key() if encryption.is_on else None
-        with _staged(self._staging, source, key) as (target, identity):
+        source = self._source
+        with _staged(self._staging, source, self._operator_key()) as (target, identity):
             copy_messages(source, target, progress)
             me = Member(identity.node_id, identity.incarnation)
             configuration = Configuration.of(secrets.token_bytes(GENESIS_BYTES), [me, *others()])
@@ -180,9 +179,19 @@ class Takeover:
         self.record.node_id, self.record.incarnation, self.record.index = *me, target.index
         self._commit()
 
-    def join(self) -> None:
-        """Commit with an empty store, because another node of the cluster has imported the data."""
-        _clear(self._staging)
+    def join(self, *, can_compare: bool) -> None:
+        """Commit without an import, because another node of the cluster has imported the data.
+
+        The messages that were copied ahead are kept if that cluster `can_compare` them with its own.
+        """
+        with _forgotten(self._operator_key()) as key:
+            is_useful = can_compare and digest_files(self._staging)
+            found = _reopened(self._staging, self._info, key) if is_useful else None
+        if found is None:
+            _clear(self._staging)
+        else:
+            with closing(found[0]) as target:
+                target.end_digests()
         self._commit()
 
     def save(self) -> None:
@@ -191,6 +200,10 @@ class Takeover:
 
     def close(self) -> None:
         self._locks.close()
+
+    def _operator_key(self) -> OperatorKey | None:
+        encryption = self._options.encryption
+        return encryption.operator_key() if encryption.is_on else None
 
     @property
     def _log_path(self) -> Path | None:
@@ -217,6 +230,9 @@ class Takeover:
         if not self._staging.exists():
             return
         member = Member(record.node_id, record.incarnation)
+        if not record.index and (self._staging / DATA_FILE).exists():
+            mark_unverified(self._staging, StoreIdentity(options.cluster_id, *member))
+        (self._staging / NOTE_FILE).unlink(missing_ok=True)
         node = NewNode(cluster_id=options.cluster_id, member=member, journal=self._journal, log_path=self._log_path)
         create_journal(node.journal, node, record.index, TERM)
         sync_directory(node.journal.parent)
@@ -231,14 +247,20 @@ class Takeover:
 
 def import_ahead(directory: Path, reading: ReadOptions, key: OperatorKey | None, progress: Progress) -> int:
     """Copy the messages of a running original into the staging store, and return how many that now holds."""
-    own = own_directory(directory)
-    source = list_messages(directory, read_info(directory, reading), reading)
+    own, info = own_directory(directory), read_info(directory, reading)
+    staging = own / STAGING_DIRECTORY
     with _own_lock(own), _owned_like(directory / FOREIGN_FILE, own):
-        SharedDirectory(directory).check(Event.COPIED_AHEAD)
-        _check_space(source, own / STAGING_DIRECTORY)
-        with _staged(own / STAGING_DIRECTORY, source, key) as (target, _):
+        shared = SharedDirectory(directory)
+        shared.check(Event.COPIED_AHEAD)
+        check_room(directory)
+        if info.node_id and not digest_files(staging):  # an earlier release has copied without digests
+            shutil.rmtree(staging, ignore_errors=True)
+        files = shared.stamps(read_note(staging).files)
+        source = list_messages(directory, info, reading)
+        with _staged(staging, source, key) as (target, _):
             copy_ahead(source, target, progress)
             target.finish(())
+            write_note(staging, files)
             return sum(channel.count for channel in target.state.channels.values())
 
 
@@ -277,35 +299,43 @@ def _staged(
     staging: Path, source: OriginalData, key: OperatorKey | None
 ) -> Iterator[tuple[TargetStore, StoreIdentity]]:
     """Open the staging store with the messages that are still valid. A new one is removed if the import is refused."""
-    found = _reopened(staging, source, key)
+    info = source.info
+    with _forgotten(key):
+        found = _reopened(staging, info, key)
+        try:
+            if found is None:
+                _clear(staging)
+            identity = StoreIdentity(info.cluster_id, info.node_id or random_node_id(), secrets.token_hex(16))
+            is_clustered = bool(info.node_id)
+            target, identity = found or (TargetStore(staging, identity, key, is_comparable=is_clustered), identity)
+            with closing(target):
+                skip_copied(source, target)
+                yield target, identity
+            sync_directory(staging)
+        except (DataError, StoreError, OSError):
+            if found is None:
+                shutil.rmtree(staging, ignore_errors=True)
+            raise
+
+
+@contextmanager
+def _forgotten(key: OperatorKey | None) -> Iterator[OperatorKey | None]:
     try:
-        if found is None:
-            _clear(staging)
-        info = source.info
-        identity = StoreIdentity(info.cluster_id, info.node_id or random_node_id(), secrets.token_hex(16))
-        target, identity = found or (TargetStore(staging, identity, key), identity)
-        with closing(target):
-            skip_copied(source, target)
-            yield target, identity
-        sync_directory(staging)
-    except (DataError, StoreError, OSError):
-        if found is None:
-            shutil.rmtree(staging, ignore_errors=True)
-        raise
+        yield key
     finally:
         if key is not None:
             key.forget()
 
 
-def _reopened(staging: Path, source: OriginalData, key: OperatorKey | None) -> tuple[TargetStore, StoreIdentity] | None:
+def _reopened(staging: Path, info: ServerInfo, key: OperatorKey | None) -> tuple[TargetStore, StoreIdentity] | None:
     """Return the existing staging store, if it holds only messages, and has the same node ID and encryption key."""
     with suppress(StoreError):
         identity = read_store_identity(staging)
         if identity is None:
             return None
-        is_same_node = identity.cluster_id == source.info.cluster_id and source.info.node_id in ("", identity.node_id)
+        is_same_node = identity.cluster_id == info.cluster_id and info.node_id in ("", identity.node_id)
         if is_same_node and bool(read_meta(staging, layout.KEYS_KEY)) == (key is not None):
-            target = TargetStore(staging, identity, key)
+            target = TargetStore(staging, identity, key, is_comparable=bool(digest_files(staging)))
             if not target.state.cluster_id:
                 return target, identity
             target.close()
@@ -327,11 +357,3 @@ def _check_lossless(source: OriginalData) -> None:
             f"taking over the original's data would lose some of it: {lost[0]}. To accept that, import it into a new"
             " directory with nats-streaming-server import stan-file"
         )
-
-
-def _check_space(source: OriginalData, staging: Path) -> None:
-    """Raise NoRoomError unless the volume has room for the store."""
-    copied = staging / DATA_FILE
-    needed = int(source.total_bytes * SPACE_FACTOR) - (copied.stat().st_size if copied.exists() else 0)
-    advice = "enlarge the volume, or import into another with nats-streaming-server import stan-file"
-    require_room(Path(source.place), needed, "taking over the original's data", advice)

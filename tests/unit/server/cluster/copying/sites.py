@@ -10,11 +10,15 @@ from server.cluster.snapshots import Snapshots
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import DataDirectory
+from store.lmdb.check import check_file
 from store.lmdb.environment import StoreIdentity
 from store.lmdb.scrub import ACCOUNTING, ScrubPosition
 from store.opening import open_store
 from store.store import Callbacks
+from tests.support.store_digest import digest
 from tests.unit.store.builders import DEADLINE_S, log_entry
+
+SIZE = 10_000
 
 
 class Site:
@@ -112,3 +116,11 @@ class Site:
 
     def fail(self, error):
         self.done.set_exception(error)
+
+
+def assert_equal(member, leader):
+    assert digest(member.store) == digest(leader.store)
+    member.close()
+    assert not check_file(member.directory / "store/data.mdb").state.is_incomplete
+    member.open()
+    assert (member.store.last_applied(), digest(member.store)) == (leader.store.last_applied(), digest(leader.store))

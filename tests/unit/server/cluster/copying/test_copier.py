@@ -5,7 +5,6 @@ from itertools import count
 from random import Random
 
 import pytest
-import pytest_asyncio
 
 from server.cluster.copying.copying_pb2 import Call
 from server.protocol.stan_pb2 import MsgProto
@@ -17,53 +16,16 @@ from store.errors import CorruptionError, InvariantError, StoreError
 from store.files.volume import Volume
 from store.lmdb import layout
 from store.lmdb.archiver import Archiver
-from store.lmdb.check import check_file
 from store.lmdb.completion import PreparedRecords
 from store.lmdb.tree import Tree
 from store.machine import copying
 from store.machine.copying import Kind, Part, Want
 from tests.support.store_digest import digest
-from tests.unit.server.cluster.copying.sites import Site
+from tests.unit.server.cluster.copying.sites import SIZE, assert_equal
 from tests.unit.store.builders import DEADLINE_S, SETUP, UNLIMITED, append, fill, log_entry, messages
 from tests.unit.store.random_log import RandomLog
 
 pytestmark = pytest.mark.asyncio
-
-SIZE = 10_000
-
-
-@pytest_asyncio.fixture
-async def site(tmp_path, monkeypatch):
-    """Provide a function that opens a store with that many messages. A reply has one block."""
-    for name, value in {
-        "supplier.REPLY_BYTES": 4000,
-        "calls.WINDOW": 1,
-        "calls.POLL_S": 0.02,
-        "copier.RETRY_S": 0.005,
-        "copier.RETRY_MAX_S": 0.02,
-    }.items():
-        monkeypatch.setattr(f"server.cluster.copying.{name}", value)
-    monkeypatch.setattr("store.persistence.writer.WRITE_PAUSE_S", 0)
-    sites = {}
-
-    def make(message_count=0, *, size=SIZE, **options):
-        made = Site(tmp_path / f"n{len(sites)}", sites, **options)
-        if message_count:
-            made.apply(*SETUP)
-            fill(made.store, message_count, per_block=5, size=size)
-        return made
-
-    yield make
-    for made in sites.values():
-        made.close()
-
-
-def assert_equal(member, leader):
-    assert digest(member.store) == digest(leader.store)
-    member.close()
-    assert not check_file(member.directory / "store/data.mdb").state.is_incomplete
-    member.open()
-    assert (member.store.last_applied(), digest(member.store)) == (leader.store.last_applied(), digest(leader.store))
 
 
 async def until(condition):

@@ -10,6 +10,8 @@ import pytest
 from server.config.model import Options
 from server.errors import DataError
 from server.storage.location import find_data_paths
+from server.storage.migrate import shared_directory
+from server.storage.migrate.ahead import check_room
 from server.storage.migrate.source import ReadOptions
 from server.storage.migrate.takeover import Takeover, import_ahead
 from store.errors import StoreError
@@ -124,3 +126,30 @@ def test_takeover_after_an_import_ahead_copies_only_the_changes(old):
     file.write_bytes(file.read_bytes().replace(b"data", b"DATA", 1))  # reading this message again would fail
     assert start(old.directory) == {"store": [1, 2, 3, 4, 5], "trimmed": [7, 8], "recreated": [1, 2, 3]}
     assert list(imported(old.directory / "stan..data")[1]["recreated"].values()) == again
+
+
+def test_checks_after_an_import_ahead_cover_only_the_changes(old, monkeypatch):
+    """O811."""
+    channel = old.channel("large").slice(1, seqs=range(1, 101), data=bytes(100_000))
+    import_ahead(old.directory, ReadOptions(), None, QUIET)
+    volume = Volume(1 << 30, 81 << 20)
+    monkeypatch.setattr(room, "read_volume", lambda _: volume)
+    check_room(old.directory)
+    channel.slice(2, seqs=range(101, 121), data=bytes(100_000))
+    with pytest.raises(room.NoRoomError, match=r"needs 3 MiB .*2 MiB are missing"):
+        import_ahead(old.directory, ReadOptions(), None, QUIET)
+    volume, stamp, read = Volume(1 << 30, 84 << 20), shared_directory._stamp, []
+    monkeypatch.setattr(shared_directory, "_stamp", lambda path: read.append(path.name) or stamp(path))
+    assert len(start(old.directory)["large"]) == 120
+    assert read == ["msgs.2.dat"]
+    assert len(start(old.directory)["large"]) == 120
+
+
+def test_import_ahead_stops_before_it_fills_the_volume_of_the_running_original(old, monkeypatch):
+    """O615."""
+    before, free = contents(old.directory), iter([1 << 29, 1 << 20])
+    monkeypatch.setattr(room, "read_volume", lambda _: Volume(1 << 30, next(free)))
+    monkeypatch.setattr("store.original.target.TRANSACTION_BYTES", 1)
+    with pytest.raises(room.NoRoomError, match="the import's next step"):
+        import_ahead(old.directory, ReadOptions(), None, QUIET)
+    assert contents(old.directory) == before

@@ -1,0 +1,54 @@
+"""Notes what an import ahead has seen, so that the takeover's checks cost only what has changed since (O810, O811)."""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from pydantic import BaseModel, ValidationError
+
+from server.storage.migrate.shared_directory import FileStamp, file_key
+from server.storage.original_lock import MESSAGE_FILES
+from store.files.directory import OWN_DIRECTORY
+from store.files.room import require_room
+from store.lmdb.environment import DATA_FILE
+from store.original.target import SPACE_FACTOR
+
+STAGING_DIRECTORY: Final = "importing"
+NOTE_FILE: Final = "ahead.json"
+
+
+class AheadNote(BaseModel):
+    """The original's files when the last complete import ahead began, and the size of the store when it ended."""
+
+    files: dict[str, FileStamp] = {}
+    store_bytes: int = 0
+
+
+def read_note(staging: Path) -> AheadNote:
+    """Return the note, or an empty one if it is unreadable. That only makes the checks slower and stricter."""
+    with suppress(OSError, ValidationError):
+        return AheadNote.model_validate_json((staging / NOTE_FILE).read_bytes())
+    return AheadNote()
+
+
+def write_note(staging: Path, files: dict[str, FileStamp]) -> None:
+    note = AheadNote(files=files, store_bytes=_size(staging / DATA_FILE))
+    (staging / NOTE_FILE).write_text(note.model_dump_json(), encoding="utf-8")
+
+
+def check_room(directory: Path) -> None:
+    """Raise NoRoomError unless the rest of the original's messages fits. Either server may be running."""
+    staging = directory / OWN_DIRECTORY / STAGING_DIRECTORY
+    note, new_bytes = read_note(staging), 0
+    for path in directory.glob(MESSAGE_FILES):
+        known, size = note.files.get(file_key(directory, path)), _size(path)
+        new_bytes += size if known is None or known.size > size else size - known.size
+    needed = max(int(new_bytes * SPACE_FACTOR) - (_size(staging / DATA_FILE) - note.store_bytes), 0)
+    advice = "enlarge the volume, or import into another with nats-streaming-server import stan-file"
+    require_room(directory, needed, "taking over the original's data", advice)
+
+
+def _size(path: Path) -> int:
+    with suppress(FileNotFoundError):
+        return path.stat().st_size
+    return 0

@@ -1,0 +1,61 @@
+"""Digests of sequence ranges, with which nodes compare what each has imported from its own replica (O810). Pure.
+
+The original's replicas can begin, end and differ anywhere. Whether a message begins a range therefore depends only on
+its own sequence and size, so that a difference affects only the ranges around it.
+
+A digest is a pair of CRCs with different polynomials. Unlike a hash, it can be continued by a later run of the import.
+"""
+
+import struct
+import zlib
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import Final
+
+import google_crc32c
+
+RANGE: Final = struct.Struct("<QQII")
+"""The first sequence, the sequence after the last, and the CRC-32 and CRC-32C of the encoded messages."""
+
+RANGE_BYTES: Final = 512 * 1024
+"""The mean size of a range. A member fetches about half of that again for each channel that has grown."""
+
+_SCATTER: Final = 324_027
+"""RANGE_BYTES divided by the golden ratio. Its multiples spread evenly, so the ranges have similar sizes."""
+
+Digests = dict[int, bytearray]
+"""The ranges of each channel in ascending order, by channel ID."""
+
+
+def extend(ranges: bytearray, first_seq: int, messages: Sequence[bytes]) -> None:
+    """Add consecutive messages. This changes only the last of the earlier ranges."""
+    starts = [seq for seq, one in enumerate(messages, first_seq) if seq * _SCATTER % RANGE_BYTES < len(one)]
+    for start, stop in pairwise(sorted({first_seq, *starts, first_seq + len(messages)})):
+        data = b"".join(messages[start - first_seq : stop - first_seq])
+        begin, crc, crc32c = start, 0, 0
+        if ranges and start not in starts and (last := RANGE.unpack(ranges[-RANGE.size :]))[1] == start:
+            begin, _, crc, crc32c = last
+            del ranges[-RANGE.size :]
+        ranges += RANGE.pack(begin, stop, zlib.crc32(data, crc), google_crc32c.extend(crc32c, data))
+
+
+def common(ours: Digests, theirs: Digests) -> Digests:
+    """Return the ranges that are equal on both nodes."""
+    shared: Digests = {}
+    for channel_id in ours.keys() & theirs.keys():
+        others = RANGE.iter_unpack(theirs[channel_id])
+        other = next(others, None)
+        for own in RANGE.iter_unpack(ours[channel_id]):
+            while other is not None and other < own:
+                other = next(others, None)
+            if other == own:
+                shared.setdefault(channel_id, bytearray()).extend(RANGE.pack(*own))
+    return shared
+
+
+def spans(ranges: bytearray) -> list[range]:
+    """Return the sequences that `ranges` cover, with adjacent ranges joined."""
+    joined: list[range] = []
+    for start, stop, *_ in RANGE.iter_unpack(ranges):
+        joined.append(range(joined.pop().start if joined and joined[-1].stop == start else start, stop))
+    return joined
