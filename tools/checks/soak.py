@@ -33,6 +33,7 @@ CAMPAIGNS: Final = {
     "environment": "python -m tests.support.campaigns.environment",
     "jetstream": "python -m tests.support.campaigns.jetstream",
     "kills": "python -m tests.support.campaigns.kills",
+    "large": "python -m tests.support.campaigns.large",
     "nfs": "python -m tests.support.campaigns.nfs",
     "original": "python -m tests.support.campaigns.original",
     "rejoin": "python benchmarks/rejoin.py",
@@ -72,13 +73,14 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "podman": lambda _: "tools/checks/containers -k rolling_upgrade_of_the_manual",
     "arm64": lambda _: "tools/checks/arm64",
     "cold": lambda _: CAMPAIGNS["cold"],
+    "large": lambda _: CAMPAIGNS["large"],
     "rejoin": lambda _: CAMPAIGNS["rejoin"],
     "upgrade": lambda _: CAMPAIGNS["upgrade"],
     "volume": lambda _: CAMPAIGNS["volume"],
 }
 """The command for a round's seed. The first nine kinds need nothing but Python."""
 
-ON_REQUEST: Final = ("releases", "docker", "podman", "arm64", "cold", "rejoin", "upgrade", "volume")
+ON_REQUEST: Final = ("releases", "docker", "podman", "arm64", "cold", "large", "rejoin", "upgrade", "volume")
 """The kinds that run only if --only names them. They use no seed, so they have a single round."""
 
 ENDURANCE: Final = "endurance"
