@@ -46,7 +46,8 @@ def damage(world: Rot, node_id: str, number: int, part: str) -> None:
 def aborts_with_damaged_messages(world: Rot) -> None:
     """Every node has another damaged block, and checks its store at the next start."""
     world.begin()
-    publish(world, 4)
+    while min(len(files.intact_blocks(host)) for host in world.hosts.values()) < len(world.hosts):
+        publish(world, 1)  # the store joins some of the blocks
     for number, host in enumerate(world.hosts.values()):
         damage(world, host.node_id, number, "payload")
         world.abort(host, BUS_ERROR)
