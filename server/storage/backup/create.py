@@ -42,7 +42,7 @@ from stan_common.tls import system_context
 from store.constants import POSTPONED_MAX_S
 from store.errors import CorruptionError as StoreCorruptionError
 from store.files.directory import is_in_use
-from store.files.room import NoRoomError, require_room
+from store.files.room import NoRoomError, is_served, require_room
 from store.files.temporary import TemporaryDirectory, default_parent
 from store.lmdb.check import CheckedFile, check_file
 from store.lmdb.environment import DATA_FILE
@@ -150,7 +150,7 @@ def write_backup(
                 if checked.state.is_incomplete:
                     raise DataError(INCOMPLETE_TEXT)
                 if not checked.state.cluster_id:
-                    raise DataError(f'"{store.parent}" contains no data yet: its server has never been ready')
+                    raise DataError(f'"{source.path}" contains no data yet: its server has never been ready')
                 writer = BackupWriter(write, target, source, size, begin("Writing the backup", size))
                 write_to(writer.add)
             manifest = Manifest(
@@ -185,7 +185,13 @@ def _open_copy(store: Path, target: Target) -> Iterator[tuple[CheckedFile, int, 
             yield copy.content, copy.size, copy.write_to
         return
     with TemporaryDirectory(DIRECTORY_PREFIX, temporary_parent(target)) as temporary:
-        require_room(temporary.parent, used_bytes(store), "a temporary copy of the store", TEMPORARY_ADVICE)
+        require_room(
+            temporary.parent,
+            used_bytes(store),
+            "a temporary copy of the store",
+            TEMPORARY_ADVICE,
+            is_serving=is_served(temporary),
+        )
         file = temporary / DATA_FILE
         copy_live(store, temporary)
         try:

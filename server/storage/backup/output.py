@@ -21,7 +21,7 @@ from server.storage.backup.file import CHUNK_BYTES, Manifest, encode_end
 from server.storage.location import DataPaths
 from server.storage.phases import Advance
 from store.files.directory import is_in_use
-from store.files.room import require_room
+from store.files.room import SERVICE_SHARE, require_room, room_in
 from store.files.system import open_file, sync_data, sync_directory, sync_file
 from store.files.temporary import TemporaryDirectory
 from store.files.volume import Volume, read_volume
@@ -40,10 +40,10 @@ Write = Callable[[bytes], None]
 
 
 def free_bytes_floor(volume: Volume, own_bytes: int) -> int:
-    """Return the free space below which a backup ends, given the volume at its start and what it writes there. Pure.
+    """Return the free space below which a backup ends. `own_bytes` is what it will itself write to `volume`. Pure.
 
-    The server counts the pages that a backup holds as available, so they cost a publish only at half of the reserve.
-    A nearly full volume can be backed up too, as long as it keeps half of its distance from that point, or from zero.
+    This is normally twice the reserve. So that a fuller volume can be backed up too, it is at most halfway between the
+    free space at the start and half of the reserve, where the pages that a backup holds begin to cost publishes.
     """
     free, refusing = volume.free_bytes - own_bytes, volume.reserve_bytes // 2
     return min(2 * volume.reserve_bytes, (free + (refusing if free > refusing else 0)) // 2)
@@ -55,7 +55,8 @@ def require_backup_room(target: Target, source: DataPaths, size: int) -> None:
     directory = target.parent if isinstance(target, Path) else shared
     if directory is not None:
         advice = "write it to another volume, or to a pipe with `-`"
-        require_room(directory, size, "the backup", advice, is_serving=shared is not None)
+        uses_reserve = shared is not None and room_in(directory, SERVICE_SHARE) < size
+        require_room(directory, size, "the backup", advice, is_serving=uses_reserve and is_in_use(source.path))
 
 
 def _is_on_volume_of(target: Target, path: Path) -> bool:

@@ -15,7 +15,7 @@ from server.storage.phases import Advance, BeginPhase, no_phases
 from store.encryption.keyring import open_keyring
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import STORE_DIRECTORY
-from store.files.room import require_room
+from store.files.room import is_served, require_room
 from store.lmdb.check import check_file
 from store.lmdb.environment import DATA_FILE, StoreIdentity
 from store.lmdb.snapshot import prepare_copy
@@ -66,7 +66,9 @@ def restore(
     """
     target = NewDirectory.at(directory, STAGING_SUFFIX)
     advice = "enlarge the volume, or restore to another one"
-    require = partial(require_room, target.directory, task="the restore", advice=advice)
+    require = partial(
+        require_room, target.directory, task="the restore", advice=advice, is_serving=is_served(directory)
+    )
     with open_backup(source) as reader, ExitStack() as undo:
         if dry_run:
             leftover = sum(file.stat().st_size for file in target.staging.rglob(DATA_FILE))

@@ -9,7 +9,7 @@ from typing import BinaryIO, Final
 from server.storage.backup.file import BackupReader, Manifest
 from server.storage.backup.output import create_file
 from server.storage.phases import BeginPhase
-from store.files.room import require_room
+from store.files.room import is_served, require_room
 from store.files.temporary import TemporaryDirectory
 
 TEMPORARY_PREFIX: Final = "stan-backup-"
@@ -51,5 +51,11 @@ def data_file(source: Source, reader: BackupReader, begin: BeginPhase) -> Iterat
         return
     with TemporaryDirectory(TEMPORARY_PREFIX) as temporary:
         advice = "pass the name of a file, or set TMPDIR to a larger volume"
-        require = partial(require_room, temporary, task="a temporary copy of the backup", advice=advice)
+        require = partial(
+            require_room,
+            temporary,
+            task="a temporary copy of the backup",
+            advice=advice,
+            is_serving=is_served(temporary),
+        )
         yield temporary / "backup", extract(reader, temporary / "backup", require, begin)

@@ -128,9 +128,11 @@ def test_floor_leaves_a_margin_for_both_the_server_and_the_backup(free, own, flo
     assert free_bytes_floor(Volume(512 * MIB, free * MIB), own * MIB) == floor * MIB
 
 
-def test_backup_leaves_the_reserve_only_on_the_servers_volume(data, tmp_path, monkeypatch):
+def test_backup_leaves_the_reserve_only_on_the_volume_of_a_running_server(data, tmp_path, monkeypatch):
     """O666."""
     set_free(monkeypatch, 42)
+    make_backup(data, tmp_path / "new", wait_s=0)
+    monkeypatch.setattr(output, "is_in_use", lambda _: True)
     with io.FileIO(tmp_path / "redirected", "w") as redirected:
         for target in (tmp_path / "new", redirected):
             with pytest.raises(NoRoomError, match=r"the backup needs [34] MiB and must leave 40 MiB"):
@@ -147,6 +149,9 @@ def test_backup_leaves_the_reserve_only_on_the_servers_volume(data, tmp_path, mo
 def test_restore_knows_its_need_from_the_start_of_a_stream(data, tmp_path, monkeypatch, dry_run):
     """O666."""
     set_free(monkeypatch, 42)
+    monkeypatch.setattr("server.storage.backup.restore.is_served", lambda _: False)
+    restore(tmp_path / "backup", data.with_name("alone"), dry_run=dry_run)
+    monkeypatch.setattr("server.storage.backup.restore.is_served", lambda _: True)
     stream = Pipe((tmp_path / "backup").read_bytes())
     with pytest.raises(NoRoomError, match=r"the restore needs [34] MiB"):
         restore(stream, data.with_name("new"), dry_run=dry_run)
