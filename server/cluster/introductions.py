@@ -158,7 +158,7 @@ class Introductions:
             is_imported=state.former_subjects is not None,
             origin=None if state.origin is None else (state.origin.term, state.origin.index),
             is_log_trimmed=self._node.is_log_trimmed,
-            can_compare=state.origin is not None and state.origin.skipped_ids > 0,
+            can_compare=state.origin is not None and state.origin.skipped_ids > 0,  # only such an import skips IDs
             knows_leader=self._node.leader is not None,
         )
 

@@ -83,7 +83,7 @@ def may_join(log_end: LogEnd, cluster: Introduction) -> bool:
 
 
 def is_forming(log_end: LogEnd, cluster: Introduction) -> bool:
-    """Return whether a node that may not join `cluster` yet lacks only the proof that a serving leader will give."""
+    """Return whether a node whose log continues after the imported one may join `cluster` once that has a leader."""
     has_quorum = 2 * len({*cluster.members} & {*log_end.voters}) > len(log_end.voters)
     return cluster.is_imported and has_quorum and cluster.origin is not None and log_end.term == cluster.origin[0]
 

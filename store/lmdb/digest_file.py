@@ -1,6 +1,6 @@
 """Keeps the digests of imported ranges in a file beside the store (O810).
 
-The file must never describe a message that the store lacks. Missing digests only cause messages to be fetched again.
+The file must never describe a stored message wrongly. Missing digests only cause messages to be fetched again.
 
 The name depends on the cluster's ack inbox token, which is empty until the import is finished. Digests of a node's own
 replica, or of an earlier cluster, are therefore never taken for those of the cluster's data.

@@ -80,7 +80,7 @@ def keep_equal(state: State, own: Channel, equal: Sequence[range]) -> list[Want]
         delete(state, own)
         return []
     _remove_after(state, own, kept[-1][-1])
-    _remove_before(state, own, kept[0].start)
+    _discard_before(state, own, kept[0].start)
     return [Want(own.channel_id, range(before.stop, after.start)) for before, after in pairwise(kept)]
 
 
@@ -88,7 +88,7 @@ def replace(state: State, want: Want, part: Part) -> None:
     """Put the next part of `want`, which must not be damaged, in place of stored messages. Raises CorruptionError."""
     own, seqs = state.channels_by_id[want.channel_id], want.nearest(part.length)
     if part.kind is Kind.REMOVED:
-        _remove_before(state, own, seqs.stop)
+        _discard_before(state, own, seqs.stop)
         return
     _verified_bytes(part.data, seqs, own.name)
     state.changes.splices += Splice(own.channel_id, seqs), Splice(own.channel_id, seqs, part.data)
@@ -185,6 +185,13 @@ def _remove_before(state: State, own: Channel, first_seq: int) -> None:
     if first_seq > own.first_seq:
         _shrink(state, own, first_seq, max(own.last_seq, first_seq - 1))
         state.changes.trimmed.add(own.channel_id)
+
+
+def _discard_before(state: State, own: Channel, first_seq: int) -> None:
+    """Remove unverified messages at once, so that they are not archived like those that limits remove."""
+    if first_seq > own.first_seq:
+        state.changes.splices.append(Splice(own.channel_id, range(own.first_seq, first_seq)))
+        _shrink(state, own, first_seq, own.last_seq)
 
 
 def _remove_after(state: State, own: Channel, last_seq: int) -> None:

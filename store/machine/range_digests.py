@@ -18,7 +18,7 @@ RANGE: Final = struct.Struct("<QQII")
 """The first sequence, the sequence after the last, and the CRC-32 and CRC-32C of the encoded messages."""
 
 RANGE_BYTES: Final = 512 * 1024
-"""The mean size of a range. A member fetches about half of that again for each channel that has grown."""
+"""The mean size of a range. A member fetches that much for each difference, including a different first message."""
 
 _SCATTER: Final = 324_027
 """RANGE_BYTES divided by the golden ratio. Its multiples spread evenly, so the ranges have similar sizes."""
@@ -37,6 +37,17 @@ def extend(ranges: bytearray, first_seq: int, messages: Sequence[bytes]) -> None
             begin, _, crc, crc32c = last
             del ranges[-RANGE.size :]
         ranges += RANGE.pack(begin, stop, zlib.crc32(data, crc), google_crc32c.extend(crc32c, data))
+
+
+def unfinished(ours: Digests, theirs: Digests) -> dict[int, range]:
+    """Return, by channel ID, the sequences by which the other node has extended this node's last range."""
+    rests = {}
+    for channel_id in ours.keys() & theirs.keys():
+        for start, stop, *_ in RANGE.iter_unpack(ours[channel_id][-RANGE.size :]):
+            for their_start, their_stop, *_ in RANGE.iter_unpack(theirs[channel_id]):
+                if their_start == start and their_stop > stop:
+                    rests[channel_id] = range(stop, their_stop)
+    return rests
 
 
 def common(ours: Digests, theirs: Digests) -> Digests:

@@ -4,8 +4,8 @@ Channels and messages are written first, in several transactions, and all other 
 cluster ID is therefore an unfinished import, and its channels show how far the import got. A background thread writes
 each transaction while the next one is being filled.
 
-The nodes of a cluster import *comparably*: they derive a channel's ID from its name, because they can find the channels
-in different orders, and they record digests of its messages. Each can then keep its copy (O810).
+A cluster node records digests of its messages, so that it can keep its copy if another node's is chosen (O810). It also
+derives each channel's ID from its name, because the nodes can find the channels in different orders.
 """
 
 import zlib
@@ -59,25 +59,28 @@ class TargetStore:
         identity: StoreIdentity,
         operator_key: OperatorKey | None = None,
         *,
-        is_comparable: bool = False,
+        records_digests: bool = False,
+        is_serving: bool = True,
     ) -> None:
-        """Open or create the store in `directory`. Raises StoreError."""
+        """Open or create the store in `directory`. See `require_room` for `is_serving`. Raises StoreError."""
         environment = open_environment(directory, identity, is_synced=True, operator_key=operator_key)
         self._backend = LmdbBackend(environment, directory)
         self.state, index, _ = self._backend.load()
         self.index = max(index, NEW_STORE_INDEX)
         self._digest_file = partial(DigestFile, directory, environment.keyring)
-        self._recorder = DigestRecorder(self._digest_file(), self.index) if is_comparable else None
-        self._directory = directory
+        self._recorder = DigestRecorder(self._digest_file(), self.index) if records_digests else None
+        self._require_room = partial(
+            require_room, directory, task="the import's next step", advice="enlarge the volume", is_serving=is_serving
+        )
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="import-writer")
         self._writing: Future[None] | None = None
 
     @property
-    def is_comparable(self) -> bool:
+    def records_digests(self) -> bool:
         return self._recorder is not None
 
     def channel(self, name: str, first_seq: int) -> Channel:
-        return find_or_create(self.state, name, first_seq, is_named=self.is_comparable)
+        return find_or_create(self.state, name, first_seq, is_named=self.records_digests)
 
     def append(self, channel: Channel, run: Run) -> None:
         data = block.encode(run.messages)
@@ -89,8 +92,7 @@ class TargetStore:
             self._recorder.add(channel.channel_id, run.first_seq, run.messages)
         if self.state.changes.block_bytes >= TRANSACTION_BYTES:
             self._wait()
-            advice = "enlarge the volume, and start the import again"
-            require_room(self._directory, self.state.changes.block_bytes, "the import's next step", advice)
+            self._require_room(self.state.changes.block_bytes)
             self.commit()
 
     def remove(self, outdated: Sequence[Channel]) -> None:

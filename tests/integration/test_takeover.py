@@ -152,7 +152,7 @@ async def test_nodes_keep_what_they_have_imported_ahead(cluster):
     nodes["a"].spawn()
     nodes["b"].spawn()
     assert int(re.findall(r"kept (\d+)", nodes["a"].wait_for_log("imported ahead"))[0]) > 250
-    assert 'differ from the imported ones in channel "large"' in nodes["a"].log
+    assert 'differs from the imported one in channel "large"' in nodes["a"].log
     cluster.wait_leader()
     assert await stored_before(cluster.url, b"x") == [b"data"] * 3
     for name in "ab":
@@ -161,7 +161,7 @@ async def test_nodes_keep_what_they_have_imported_ahead(cluster):
     nodes["c"].spawn()
     nodes["c"].wait_for_log("Waiting until the imported cluster serves")
     nodes["b"].spawn()
-    nodes["c"].wait_for_log("differ from the imported ones")
+    nodes["c"].wait_for_log("differs from the imported one")
     nodes["c"].wait_for_log("done restoring")
     assert not any("migrate undo" in node.log for node in nodes.values())
     assert migrate("finish", nodes["a"], "--yes").returncode == 0

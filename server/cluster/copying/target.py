@@ -15,16 +15,13 @@ from server.cluster.copying.progress import NO_SPACE
 from stan_common.memory_budget import MIB
 from store.constants import PENDING_MAX_BYTES
 from store.errors import StoreError
-from store.files.volume import read_volume
+from store.files.room import CATCH_UP_SHARE, room_in
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.completion import PreparedRecords
 from store.lmdb.snapshot import PreparedCopy
 from store.store import Callbacks, Store
 
 UNWRITTEN_MAX_BYTES: Final = min(32 * MIB, PENDING_MAX_BYTES)
-
-RESERVE_SHARE: Final = 0.125
-"""The share of the volume's reserve that a copy leaves free. The leader may have used much of its own."""
 
 
 class Target:
@@ -70,8 +67,7 @@ class Target:
         """Do nothing: the node's own store keeps what it has copied."""
 
     def _room_bytes(self) -> int:
-        volume = read_volume(self._directory)
-        return min(volume.free_bytes - int(volume.reserve_bytes * RESERVE_SHARE), self.store.free_bytes())
+        return min(room_in(self._directory, CATCH_UP_SHARE), self.store.free_bytes())
 
     async def _write_until(self, is_done: Callable[[], bool]) -> None:
         self.store.resume_work()

@@ -6,33 +6,42 @@ ordinary incomplete store. An interruption at any step leaves the store unverifi
 
 import asyncio
 import logging
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor
-from functools import partial
+from typing import TypeVar
 
 from server.cluster.copying.calls import Caller, ObstacleError, gradually
 from server.cluster.copying.target import Target
 from server.config.units import quote
+from store.entries import block
 from store.lmdb.completion import PreparedRecords
 from store.lmdb.digest_file import DigestFile
 from store.machine import copying, range_digests
-from store.machine.copying import Kind, Want
+from store.machine.copying import Kind, Part, Want
 from store.machine.range_digests import Digests
 
 logger = logging.getLogger(__name__)
 
+T = TypeVar("T")
+
 
 async def verify_import(caller: Caller, target: Target, thread: Executor) -> None:
-    """Raises ObstacleError, StoreError or OSError."""
-    in_thread = partial(asyncio.get_running_loop().run_in_executor, thread)
+    """Return once the store durably has only the leader's messages. Raises ObstacleError, StoreError or OSError."""
+
+    def in_thread(work: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
+        return asyncio.wrap_future(thread.submit(work, *arguments))
+
     state, own_file = target.store.state, target.store.digest_file("")
     tables, theirs = await caller.catalog_with_digests()
     catalog = (await in_thread(PreparedRecords.of, tables)).state
-    equal = await in_thread(_equal_spans, own_file, theirs)
+    ours = await in_thread(own_file.read)
+    await _finish_last_ranges(caller, ours, await in_thread(range_digests.unfinished, ours, theirs))
+    equal = await in_thread(_equal_spans, own_file, ours, theirs)
     wants: list[Want] = []
     async for own in gradually(state.channels.values()):
         if differing := copying.keep_equal(state, own, equal.get(own.channel_id, [])):
             logger.warning(
-                "this node's files of the original differ from the imported ones in channel %s, between messages %d and"
+                "this node's replica differs from the imported one in channel %s, between messages %d and"
                 " %d: the cluster serves the imported messages",
                 quote(own.name),
                 differing[0].seqs[0],
@@ -40,8 +49,7 @@ async def verify_import(caller: Caller, target: Target, thread: Executor) -> Non
             )
             wants += differing
     kept_count = sum(own.count for own in state.channels.values()) - sum(len(want.seqs) for want in wants)
-    while wants:
-        wants[: caller.wants_max] = await _replace(caller, target, wants[: caller.wants_max])
+    await _replace(caller, target, wants)
     await in_thread(target.store.digest_file(catalog.ack_inbox_token).write, theirs)  # this node may become the leader
     copying.confirm(state, catalog)
     await target.flush()
@@ -49,21 +57,36 @@ async def verify_import(caller: Caller, target: Target, thread: Executor) -> Non
     logger.info("kept %d messages that this node has imported ahead", kept_count)
 
 
-def _equal_spans(own_file: DigestFile, theirs: Digests) -> dict[int, list[range]]:
-    equal = range_digests.common(own_file.read(), theirs)
+async def _finish_last_ranges(caller: Caller, ours: Digests, rests: dict[int, range]) -> None:
+    """Add the leader's newer messages to each channel's last digest, so that its range need not be fetched whole."""
+    async for parts in _all_parts(caller, [Want(*rest) for rest in rests.items()]):
+        async for want, part in gradually(parts):
+            if part.kind is Kind.BLOCK:
+                range_digests.extend(ours[want.channel_id], want.seqs.start, block.split(part.data))
+
+
+def _equal_spans(own_file: DigestFile, ours: Digests, theirs: Digests) -> dict[int, list[range]]:
+    equal = range_digests.common(ours, theirs)
     own_file.write(equal)  # the other messages are about to change
     return {channel_id: range_digests.spans(ranges) for channel_id, ranges in equal.items()}
 
 
-async def _replace(caller: Caller, target: Target, wants: list[Want]) -> list[Want]:
-    """Make one call, and return what is left of `wants`."""
-    async for parts in caller.parts(wants):
+async def _replace(caller: Caller, target: Target, wants: list[Want]) -> None:
+    async for parts in _all_parts(caller, wants):
         await target.admit(sum(len(part.data) for _, part in parts))
-        async for number, part in gradually(parts):
-            want = wants[number]
-            if part.kind is Kind.DAMAGED:
+        async for want, part in gradually(parts):
+            if part.kind is Kind.DAMAGED:  # like any new member, this one waits for a repair
                 name = target.store.state.channels_by_id[want.channel_id].name
                 raise ObstacleError(f"the leader's message {want.seqs[0]} of channel {quote(name)} is damaged")
             copying.replace(target.store.state, want, part)
-            wants[number] = want.after(part.length)
-    return [want for want in wants if want.seqs]
+
+
+async def _all_parts(caller: Caller, wants: list[Want]) -> AsyncIterator[list[tuple[Want, Part]]]:
+    """Yield the parts of each reply, each with what was left of its want before it."""
+    while wants := [want for want in wants if want.seqs]:
+        async for parts in caller.parts(wants[: caller.wants_max]):
+            pairs = []
+            for number, part in parts:
+                pairs.append((wants[number], part))
+                wants[number] = wants[number].after(part.length)
+            yield pairs

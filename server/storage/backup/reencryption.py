@@ -33,6 +33,7 @@ from store.files.room import device_of, is_served, require_room
 from store.files.system import allocated_bytes
 from store.lmdb import layout
 from store.lmdb.conversion import STEP_BYTES, compact, convert, copy_bytes
+from store.lmdb.digest_file import digest_files
 from store.lmdb.environment import (
     COMPACT_FILE,
     DATA_FILE,
@@ -107,6 +108,8 @@ def reencrypt(
         if dry_run:
             return result
         record_release(paths.journal)
+        for file in digest_files(paths.store):  # they reveal something about short messages
+            file.unlink()
         _reencrypt_journal(paths.journal, operator_key, index, term)
         _reencrypt_store(paths.store, identity, operator_key, on_progress, check_room)
         if (directory / SNAPSHOT_DIRECTORY).exists():

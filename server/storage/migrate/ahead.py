@@ -39,13 +39,22 @@ def write_note(staging: Path, files: dict[str, FileStamp]) -> None:
 def check_room(directory: Path) -> None:
     """Raise NoRoomError unless the rest of the original's messages fits. Either server may be running."""
     staging = directory / OWN_DIRECTORY / STAGING_DIRECTORY
-    note, new_bytes = read_note(staging), 0
-    for path in directory.glob(MESSAGE_FILES):
-        known, size = note.files.get(file_key(directory, path)), _size(path)
-        new_bytes += size if known is None or known.size > size else size - known.size
+    note = read_note(staging)
+    sizes = {file_key(directory, path): _size(path) for path in directory.glob(MESSAGE_FILES)}
+    new_bytes = _growth(sizes, {key: file.size for key, file in note.files.items() if "/msgs." in key})
     needed = max(int(new_bytes * SPACE_FACTOR) - (_size(staging / DATA_FILE) - note.store_bytes), 0)
     advice = "enlarge the volume, or import into another with nats-streaming-server import stan-file"
     require_room(directory, needed, "taking over the original's data", advice)
+
+
+def _growth(sizes: dict[str, int], copied: dict[str, int]) -> int:
+    """Return the bytes that the import adds, given the sizes of the message files now and when they were copied.
+
+    If none of a channel's copied files remains, the import deletes its messages, and reuses their space.
+    """
+    continued = {key.rpartition("/")[0] for key in sizes.keys() & copied.keys()}
+    credited = (size for key, size in copied.items() if key in sizes or key.rpartition("/")[0] not in continued)
+    return sum(sizes.values()) - sum(credited)
 
 
 def _size(path: Path) -> int:

@@ -20,7 +20,7 @@ from server.storage.migrate.source import OriginalData
 from server.storage.new_directory import Clustered, NewDirectory, NewNode, create_journal
 from store.entries.operations import CleanStop, ConnectClient, InitCluster, Operation
 from store.files.directory import STORE_DIRECTORY
-from store.files.room import require_room
+from store.files.room import is_served, require_room
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import Origin, State
 from store.original.recovery import Change, Recovery
@@ -107,12 +107,12 @@ def _populate_store(
 
     Returns the items that the import had to drop or alter, the resulting state, and the index of the last log entry.
     """
-    member = node.member
-    target = TargetStore(directory, StoreIdentity(node.cluster_id, member.node_id, member.incarnation))
+    is_serving = is_served(directory)
+    target = TargetStore(directory, StoreIdentity(node.cluster_id, *node.member), is_serving=is_serving)
     try:
         copied_bytes = sum(channel.total_bytes for channel in target.state.channels.values())
         advice = "free some space, and run the same command again"
-        require_room(directory, max(source.total_bytes - copied_bytes, 0), "the import", advice)
+        require_room(directory, max(source.total_bytes - copied_bytes, 0), "the import", advice, is_serving=is_serving)
         copy_messages(source, target, progress)
         return finish_store(source, target, node.configuration()), target.state, target.index
     finally:
@@ -126,7 +126,7 @@ def finish_store(source: OriginalData, target: TargetStore, configuration: bytes
     if not state.cluster_id:
         state.former_subjects = subjects(source.info)
         state.imported_clients = state.next_client_number + sum(isinstance(one, ConnectClient) for one in operations)
-        skipped_ids = state.next_channel_id - 1 - len(state.channels) if target.is_comparable else 0
+        skipped_ids = state.next_channel_id - 1 - len(state.channels) if target.records_digests else 0
         state.origin = Origin() if (end := source.log_end) is None else Origin(end.term, end.index, skipped_ids)
         state.configuration = configuration
         target.finish(operations)

@@ -307,7 +307,7 @@ def _staged(
                 _clear(staging)
             identity = StoreIdentity(info.cluster_id, info.node_id or random_node_id(), secrets.token_hex(16))
             is_clustered = bool(info.node_id)
-            target, identity = found or (TargetStore(staging, identity, key, is_comparable=is_clustered), identity)
+            target, identity = found or (TargetStore(staging, identity, key, records_digests=is_clustered), identity)
             with closing(target):
                 skip_copied(source, target)
                 yield target, identity
@@ -335,7 +335,7 @@ def _reopened(staging: Path, info: ServerInfo, key: OperatorKey | None) -> tuple
             return None
         is_same_node = identity.cluster_id == info.cluster_id and info.node_id in ("", identity.node_id)
         if is_same_node and bool(read_meta(staging, layout.KEYS_KEY)) == (key is not None):
-            target = TargetStore(staging, identity, key, is_comparable=bool(digest_files(staging)))
+            target = TargetStore(staging, identity, key, records_digests=bool(digest_files(staging)))
             if not target.state.cluster_id:
                 return target, identity
             target.close()

@@ -197,7 +197,7 @@ async def test_member_without_space_keeps_its_store_intact_and_waits(site, monke
     leader.apply(DeleteChannel(1), CreateChannel(2, "bar", UNLIMITED))
     fill(leader.store, 150, size=SIZE, channel_id=2)
     with monkeypatch.context() as full:
-        full.setattr("server.cluster.copying.target.read_volume", lambda _path: Volume(2**28, 2**22))
+        full.setattr("store.files.room.read_volume", lambda _path: Volume(2**28, 2**22))
         member.begin_copy(leader)
         await until(lambda: member.copier.progress().obstacle)
         assert member.copier.progress().describe().endswith("no room for them: at least 2 MiB more are needed")
@@ -217,7 +217,7 @@ async def test_member_on_a_full_volume_makes_room_if_the_copy_can_then_fit(site,
     leader.apply(DeleteChannel(1), CreateChannel(2, "bar", UNLIMITED))
     fill(leader.store, 100, size=SIZE, channel_id=2)
     monkeypatch.setattr(
-        "server.cluster.copying.target.read_volume",
+        "store.files.room.read_volume",
         lambda _path: Volume(2**28, 2**22 + (0 if "foo" in member.store.state.channels else 150 * SIZE)),
     )
     await member.copy_from(leader)

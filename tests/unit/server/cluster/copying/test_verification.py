@@ -8,9 +8,11 @@ from random import Random
 import pytest
 
 from server.cluster.copying.supplier import read_parts
+from store.archive.slices import SliceBounds
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import DeleteChannel, Expire, InitCluster
+from store.lmdb.archiver import Archiver
 from store.lmdb.digest_file import digest_files
 from store.lmdb.environment import StoreIdentity
 from store.machine.copying import Kind, Part
@@ -31,14 +33,14 @@ def imported(site, monkeypatch):
     monkeypatch.setattr("store.machine.range_digests.RANGE_BYTES", 4096)
     monkeypatch.setattr("store.machine.range_digests._SCATTER", 2531)
 
-    def make(replica, *, is_leader=False, key=b"", per_block=7):
-        node = site(key=key)
+    def make(replica, *, is_leader=False, key=b"", per_block=7, archiver=None):
+        node = site(key=key, archiver=archiver)
         node.close()
         directory, identity = node.directory / "store", StoreIdentity("test-cluster", *node.member)
         shutil.rmtree(directory)
         directory.mkdir()
         operator_key = OperatorKey(key, cipher=Cipher.AES) if key else None
-        with closing(TargetStore(directory, identity, operator_key, is_comparable=True)) as target:
+        with closing(TargetStore(directory, identity, operator_key, records_digests=True)) as target:
             for name, payloads in replica.items():
                 seqs = list(payloads)
                 for start in range(0, len(seqs), per_block):
@@ -66,13 +68,34 @@ async def test_only_the_range_with_a_difference_is_fetched(imported, caplog, key
     member = imported({"b": channel(differing=[150]), "a": channel()}, key=keys[1], per_block=5)
     await member.copy_from(leader)
     assert leader.sent_bytes < 20 * SIZE
-    assert 'differ from the imported ones in channel "b"' in caplog.text
+    assert 'differs from the imported one in channel "b"' in caplog.text
     assert_equal(member, leader)
 
     late = imported({"a": channel(), "b": channel(differing=[150])})
     await late.copy_from(member)
     assert member.sent_bytes < 20 * SIZE
     assert_equal(late, leader)
+
+
+async def test_last_range_of_a_channel_that_has_grown_is_kept_unless_it_differs(imported, monkeypatch):
+    """O810: each channel is a single range."""
+    monkeypatch.setattr("store.machine.range_digests.RANGE_BYTES", 1 << 30)
+    leader = imported({"a": channel(), "b": channel(1, 10)}, is_leader=True)
+    member = imported({"a": channel(1, 299), "b": channel(1, 9, [5])})
+    await member.copy_from(leader)
+    assert leader.sent_bytes < 20 * SIZE
+    assert_equal(member, leader)
+
+
+async def test_only_the_clusters_messages_are_archived(imported, tmp_path):
+    """O810."""
+    (archive := tmp_path / "archive").mkdir()
+    archiver = Archiver(archive, lambda _name: SliceBounds(max_msgs=20), lambda _slice: None)
+    leader = imported({"a": channel()}, is_leader=True)
+    member = imported({"a": channel(differing=range(60))}, archiver=archiver)
+    await member.copy_from(leader)
+    member.apply(Expire(member.store.state.channels["a"].channel_id, 22))
+    assert [path.read_bytes().count(b"x" * SIZE) for path in archive.rglob("*.dat.bak")] == [20]
 
 
 @pytest.mark.parametrize("loser", [0, 1])

@@ -153,3 +153,12 @@ def test_import_ahead_stops_before_it_fills_the_volume_of_the_running_original(o
     with pytest.raises(room.NoRoomError, match="the import's next step"):
         import_ahead(old.directory, ReadOptions(), None, QUIET)
     assert contents(old.directory) == before
+
+
+def test_space_of_a_channel_that_limits_have_replaced_is_counted_as_reusable(old, monkeypatch):
+    """O811."""
+    channel = old.channel("large").slice(1, seqs=range(1, 31), data=bytes(100_000))
+    import_ahead(old.directory, ReadOptions(), None, QUIET)
+    monkeypatch.setattr(room, "read_volume", lambda _: Volume(1 << 30, 81 << 20))
+    (channel.slice(2, seqs=range(31, 61), data=bytes(100_000)).directory / "msgs.1.dat").unlink()
+    assert start(old.directory)["large"] == list(range(31, 61))
