@@ -9,9 +9,11 @@ import secrets
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from raft.journal.log import Log, MemoryLog
+from server.config.channel_limits import LimitRules
 from server.config.model import Options
 from server.config.sql import SqlOptions
 from server.errors import DataError
@@ -90,10 +92,16 @@ def open_standalone(
         locked.close()
         raise
     backend = SqlBackend(
-        locked.database, identity, locked.keeper, is_caching=not options.sql.no_caching, operator_key=operator_key
+        locked.database,
+        identity,
+        locked.keeper,
+        is_caching=not options.sql.no_caching,
+        operator_key=operator_key,
+        max_bytes_of=partial(_enforced_max_bytes, options.limits.rules()),
     )
     store = open_store(None, identity, callbacks, database=backend, is_commit_point=True)
     store.read_in_background(backend.reader)
+    backend.on_work = store.resume_work
     return SqlData(identity, found is None, _log_after(*store.last_applied()), store)
 
 
@@ -198,6 +206,12 @@ def _identity(found: StoredInfo | None, cluster_id: str) -> StoreIdentity:
         raise IdentityError("cluster ID", cluster_id, found.info.cluster_id)
     known = None if found is None else found.identity
     return StoreIdentity(cluster_id, random_node_id(), secrets.token_hex(16)) if known is None else known
+
+
+def _enforced_max_bytes(rules: LimitRules, name: str) -> int:
+    """Return the size above which the channel removes messages, or 0 if there is none."""
+    limits = rules.limits_of(name)
+    return 0 if limits.refuse_when_full else limits.max_bytes
 
 
 def _log_after(index: int, term: int) -> Log:

@@ -1,8 +1,10 @@
 """The store's SQL backend. `store.persistence.backend.Backend` documents the methods."""
 
+import logging
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -31,14 +33,14 @@ from store.sql.sizes import Sizes
 from store.sql.transfer import export, load_tables, replace_all
 from store.sql.write import REPLACE_INFO, write, write_at_once
 
+logger = logging.getLogger(__name__)
+
 
 class SqlBackend:
     """Persists the state of node `identity` in `database`, whose schema the caller has already checked.
 
     The backend closes `database`. If the tables belong to no node yet, it records this node as their owner.
     """
-
-    has_background_work = False  # long-running work, such as purging deleted channels, has its own thread
 
     def __init__(
         self,
@@ -49,11 +51,13 @@ class SqlBackend:
         is_caching: bool = True,
         is_clustered: bool = False,
         operator_key: OperatorKey | None = None,
+        max_bytes_of: Callable[[str], int] = lambda _name: 0,
     ) -> None:
         """Create the backend. `keeper` must already hold the database's lock.
 
         With `is_caching`, pending messages are written as arrays instead of one row each (O567). `is_clustered` means
-        that the node has a journal on disk. `load` uses `operator_key` for encryption at rest.
+        that the node has a journal on disk. `load` uses `operator_key` for encryption at rest. `max_bytes_of` returns
+        the configured size limit of the named channel, or 0.
         """
         self._database = database
         self.place = database.place
@@ -62,6 +66,9 @@ class SqlBackend:
         self._is_caching = is_caching
         self._is_clustered = is_clustered
         self._operator_key = operator_key
+        self._max_bytes_of = max_bytes_of
+        self.on_work: Callable[[], None] = lambda: None
+        """Called on another thread when `has_background_work` has become true."""
         self._encryption: Encryption | None = None
         self._stopping = threading.Event()
         self._write_outage = Outage(database.place, self._stopping)
@@ -81,6 +88,12 @@ class SqlBackend:
         """The reason why the database is not writable, even if no write is in progress, or "" if it is writable."""
         return self._write_outage.reason or self._keeper.last_error
 
+    @property
+    def has_background_work(self) -> bool:
+        assert self._tables is not None
+        assert self._sizes is not None
+        return bool(self._tables.removals.leftovers or self._sizes.miscounted)
+
     def load(self) -> tuple[State, int, int]:
         """Load the state, and return it with the index and term of the last entry that it contains.
 
@@ -95,7 +108,6 @@ class SqlBackend:
             self._check_identity(found)
             if found.identity is None:
                 opening.refuse_original(connection, self._database)
-                opening.fill_gaps(connection)
             found = self._open_encryption(connection, found)
         with self._database.transaction(is_snapshot=True) as connection:
             driver = self._database.driver
@@ -103,20 +115,37 @@ class SqlBackend:
             self.message_max_bytes = row_max_bytes - ROW_OVERHEAD_BYTES  # for any node
             self.cluster_record_max_bytes = opening.value_max_bytes(connection, driver, "serverinfo", "proto")
             self._takes_unicode = opening.takes_unicode(connection, driver)
-            state, self._tables = load_tables(
-                connection, self.place, found, is_caching=self._is_caching, takes_unicode=self._takes_unicode
+            rows = opening.read_rows(
+                connection, self.place, found, takes_unicode=self._takes_unicode, must_count=self._must_count
             )
             self._activity_markers = activity_markers(connection) if found.identity is None else None
+        if found.identity is None:
+            with self._database.transaction() as connection:
+                rows = opening.fill_gaps(connection, rows)
+        state, self._tables = load_tables(rows, is_caching=self._is_caching)
         self._claim(found.info)
         self._purge.recover()
-        self._start_from(state)
+        self._start_from(state, rows.uncounted)
         position = found.info.position
         return state, position.applied_index, position.applied_term
 
-    def _start_from(self, state: State) -> None:
+    def _must_count(self, name: str, stored_max_bytes: int) -> bool:
+        """Return whether rows that are missing from the middle of a channel must be noticed before it is served.
+
+        A cluster node must not start without them, and a lowered limit would remove other messages in their place.
+        """
+        return self._is_clustered or 0 < self._max_bytes_of(name) < (stored_max_bytes or sys.maxsize)
+
+    def _start_from(self, state: State, uncounted: frozenset[int] = frozenset()) -> None:
         if self._sizes is not None:
             self._sizes.close()
-        self._sizes = Sizes(self._database, state.channels.values(), is_clustered=self._is_clustered)
+        self._sizes = Sizes(
+            self._database,
+            state.channels.values(),
+            is_clustered=self._is_clustered,
+            uncounted=uncounted,
+            on_miscount=lambda: self.on_work(),  # noqa: PLW0108  it is set later
+        )
         self.reader.start_from(state)
 
     def _initialize(self, connection: Connection) -> opening.StoredInfo:
@@ -129,13 +158,14 @@ class SqlBackend:
 
     def _open_encryption(self, connection: Connection, found: opening.StoredInfo) -> opening.StoredInfo:
         """Unwrap the database's encryption keys, and store any change before use. Return the current ServerInfo row."""
-        self._encryption = open_encryption(found.info, self._operator_key, opening.original_messages(connection))
+        samples = opening.original_messages(connection, self.place, found)
+        self._encryption = open_encryption(found.info, self._operator_key, samples)
         self.reader.cipher = self._row_cipher
         info_bytes = found.info.SerializeToString()
         if self._encryption is None or info_bytes == found.info_bytes:
             return found
         connection.execute(REPLACE_INFO, (info_bytes, found.info_bytes))
-        return opening.StoredInfo(found.info, info_bytes)
+        return replace(found, info_bytes=info_bytes)
 
     @property
     def _row_cipher(self) -> RowCipher | None:
@@ -161,6 +191,7 @@ class SqlBackend:
     def collect(self, state: State, index: int, term: int) -> Transaction:
         assert self._tables is not None
         assert self._sizes is not None
+        self._sizes.correct(state)
         batch = self._tables.collect(state, index, term)
         self._sizes.record(batch)
         return Transaction(index, batch.block_bytes, partial(self._commit, batch))
@@ -182,9 +213,9 @@ class SqlBackend:
         self._activity_markers = None
         self._keeper.last_error = ""
         self.reader.newest.update(batch.last_timestamps)
-        for channel_id in batch.deleted_channels:
+        for channel_id, first_seq in batch.deleted_channels.items():
             self.reader.newest.pop(channel_id, None)
-            self._purge.add(channel_id)
+            self._purge.add(channel_id, first_seq)
 
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
         """Return `seq` and a block that starts with that message. Raises CorruptionError and GapError."""
@@ -238,6 +269,8 @@ class SqlBackend:
     def install(self, prepared: Prepared) -> "SqlBackend":
         """Replace all rows with the contents of the prepared snapshot, in one transaction. Raises WriteError."""
         assert isinstance(prepared, PreparedCopy)
+        assert self._tables is not None
+        first_seqs = self._tables.removals.first_seqs
 
         def attempt() -> Tables:
             with self._database.transaction() as connection:
@@ -247,7 +280,7 @@ class SqlBackend:
                 tables = Tables(
                     found.info, found.info_bytes, is_caching=self._is_caching, takes_unicode=self._takes_unicode
                 )
-                replace_all(connection, prepared, tables, self.place, self._row_cipher)
+                replace_all(connection, prepared, tables, self.place, self._row_cipher, first_seqs=first_seqs)
                 self._keeper.lock_row.confirm(connection)
                 return tables
 
@@ -264,6 +297,8 @@ class SqlBackend:
 
     def close(self) -> None:
         self._stopping.set()
+        if self._tables is not None and self._tables.removals.leftovers:
+            logger.info("%s still has rows of removed messages: the next start deletes them", self.place)
         self._purge.close()
         if self._sizes is not None:
             self._sizes.close()

@@ -4,13 +4,13 @@ Every transaction rewrites the ServerInfo row, so the bounds of recently changed
 additional statement. When there are too many, they all move to one SubsPending row per channel.
 
 Releases up to 0.7.0 keep these records without updating them. They are therefore valid only if they were written with
-the last applied entry.
+the last applied entry. Their totals and leftovers are checked against the rows instead (`store.sql.survey`).
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Final
 
-from store.machine.state import State
+from store.machine.state import Channel, State
 from store.sql import rows_pb2 as pb
 from store.sql.pending import PendingChanges, PendingRow
 
@@ -18,20 +18,35 @@ BOUNDS_SUBID: Final = 1 << 59
 """Offset added to a channel's ID to form the `subid` of the row in SubsPending that stores its bounds."""
 
 RECENT_MAX: Final = 32
-"""The most channels whose bounds are in the ServerInfo row. Each takes about 25 bytes."""
+"""The most channels whose bounds are in the ServerInfo row. Each takes about 50 bytes."""
 
 
-def collect(position: pb.Position, state: State, channel_ids: Iterable[int], index: int, rows: PendingChanges) -> None:
-    """Record the bounds of these changed or deleted channels, as of entry `index`, in `position` or in `rows`."""
+def of(channel: Channel, leftover: pb.Leftover | None, position: pb.Position) -> pb.Bounds:
+    """Return the record of `channel`. A cluster node needs no totals, because it counts its rows at every start."""
+    first_seq, last_seq, last_ns = channel.first_seq, channel.last_seq, channel.last_timestamp_ns
+    bounds = pb.Bounds(first_seq=first_seq, last_seq=last_seq, last_timestamp_ns=last_ns, leftover=leftover)
+    if first_seq <= last_seq and not position.is_clustered:
+        totals = bounds.totals
+        totals.first_seq, totals.last_seq, totals.last_timestamp_ns = first_seq, last_seq, last_ns
+        totals.size = channel.total_bytes
+    return bounds
+
+
+def collect(
+    position: pb.Position, state: State, changed: Mapping[int, pb.Leftover | None], index: int, rows: PendingChanges
+) -> None:
+    """Record bounds as of entry `index`, in `position` or in `rows`.
+
+    `changed` has the IDs of the changed or deleted channels, each with its leftover.
+    """
     position.bounds_index, recent = index, position.bounds
-    for number in channel_ids:
+    for number, leftover in changed.items():
         bounds, channel = recent[number], state.channels_by_id.get(number)
         if channel is None:
             del recent[number]
             rows.removed.add(BOUNDS_SUBID + number)
         else:
-            bounds.first_seq, bounds.last_seq = channel.first_seq, channel.last_seq
-            bounds.last_timestamp_ns = channel.last_timestamp_ns
+            bounds.CopyFrom(of(channel, leftover, position))
     if len(recent) > RECENT_MAX:
         for number, bounds in recent.items():
             rows.removed.add(BOUNDS_SUBID + number)
@@ -39,13 +54,18 @@ def collect(position: pb.Position, state: State, channel_ids: Iterable[int], ind
         recent.clear()
 
 
-def recover(position: pb.Position, state: State, rows: Mapping[int, Sequence[PendingRow]]) -> dict[int, pb.Bounds]:
-    """Return the valid bounds by channel ID, and have the next transaction replace any others. `rows` is by `subid`."""
-    found = {
-        subid - BOUNDS_SUBID: pb.Bounds.FromString(bytes(stored[0][4] or b""))
-        for subid, stored in rows.items()
+def decode(position: pb.Position, rows: Iterable[PendingRow]) -> dict[int, pb.Bounds]:
+    """Return all records by channel ID, including outdated ones."""
+    return {
+        subid - BOUNDS_SUBID: pb.Bounds.FromString(bytes(record or b""))
+        for subid, _, _, _, record, _ in rows
         if BOUNDS_SUBID <= subid < 2 * BOUNDS_SUBID
     } | dict(position.bounds)
+
+
+def recover(position: pb.Position, state: State, rows: Iterable[PendingRow]) -> dict[int, pb.Bounds]:
+    """Return the valid bounds by channel ID, and have the next transaction replace any others."""
+    found = decode(position, rows)
     if 0 < position.bounds_index == position.applied_index:
         return found
     state.changes.channels.update(found)

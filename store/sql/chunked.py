@@ -1,76 +1,64 @@
-"""Counts and deletes message rows in chunks of bounded size.
+"""Queries and deletes message rows in chunks of bounded size.
 
 The duration of a statement must not grow with the number of messages. The data source may set a timeout (O563), and a
-statement that exceeds it once would exceed it on every retry.
+statement that exceeds it once would exceed it on every retry. Every statement has a lower bound, because deleted rows
+stay in the index until a vacuum, and would be scanned too.
 """
 
-from collections.abc import Iterable, Iterator
-from typing import Final, cast
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
+from typing import Final
 
 from store.sql.database import Connection
-from store.sql.load import MessageFigures
+from store.sql.dialect import Row
 
 CHUNK_ROWS: Final = 10_000
 
-RANGES: Final = (
-    "SELECT id, (SELECT seq FROM Messages WHERE Messages.id=Channels.id ORDER BY seq LIMIT 1),"
-    " (SELECT seq FROM Messages WHERE Messages.id=Channels.id ORDER BY seq DESC LIMIT 1) FROM Channels ORDER BY id"
-)
-"""Query for each channel's first and last sequence, with two index lookups. MIN and MAX would scan the whole index."""
+UNION_MAX: Final = 32
+"""The most queries in one statement. Each can need a few disk reads."""
 
-MESSAGE_STATS: Final = "SELECT id, COUNT(seq), MIN(seq), MAX(seq), SUM(size), MAX(timestamp) FROM Messages WHERE "
+Span = tuple[int, int, int]
+"""A channel ID, a first sequence and an exclusive end sequence."""
+
+IN_SPAN: Final = "FROM Messages WHERE id=%s AND seq>=%s AND seq<%s"
 
 
-def message_stats(connection: Connection) -> dict[int, MessageFigures]:
-    """Return the message statistics of every channel that has messages, by channel ID."""
-    found: dict[int, MessageFigures] = {}
-    for condition, values in conditions(ranges(connection)):
-        for row in connection.rows(f"{MESSAGE_STATS}{condition} GROUP BY id", values):
-            channel_id, *numbers = (int(cast("int", value)) for value in row)
-            chunk, before = MessageFigures(*numbers), found.get(channel_id)
-            found[channel_id] = chunk if before is None else before.followed_by(chunk)
-    return found
+def unions(query: str, parameters: Sequence[Sequence[int]]) -> Iterator[tuple[str, list[int]]]:
+    """Yield few statements, with their parameters, that run `query` for each item of `parameters`.
+
+    A join would be shorter, but MySQL uses an index for a range only if its bounds are constants.
+    """
+    for start in range(0, len(parameters), UNION_MAX):
+        some = parameters[start : start + UNION_MAX]
+        yield " UNION ALL ".join([f"({query})"] * len(some)), list(chain(*some))
+
+
+def query_each(connection: Connection, query: str, parameters: Sequence[Sequence[int]]) -> list[Row]:
+    """Run `query` for each item of `parameters`, and return all rows in any order."""
+    return [row for statement, values in unions(query, parameters) for row in connection.rows(statement, values)]
+
+
+def split(channel_id: int, first_seq: int, end_seq: int) -> Iterator[Span]:
+    """Divide a span into spans of at most CHUNK_ROWS sequences."""
+    for start in range(first_seq, end_seq, CHUNK_ROWS):
+        yield channel_id, start, min(start + CHUNK_ROWS, end_seq)
+
+
+def chunks(spans: Iterable[Span]) -> Iterator[list[Span]]:
+    """Split and combine `spans` into lists that cover at most CHUNK_ROWS sequences each."""
+    chunk: list[Span] = []
+    count = 0
+    for channel_id, first_seq, end_seq in chain.from_iterable(split(*span) for span in spans):
+        if count + end_seq - first_seq > CHUNK_ROWS or len(chunk) == UNION_MAX:
+            yield chunk
+            chunk, count = [], 0
+        chunk.append((channel_id, first_seq, end_seq))
+        count += end_seq - first_seq
+    if chunk:
+        yield chunk
 
 
 def remove(connection: Connection, channel_id: int, first_seq: int, end_seq: int) -> None:
-    """Delete the channel's messages from `first_seq` up to, but not including, `end_seq`.
-
-    The lower bound matters too: deleted rows stay in the index for a while, and every statement would scan them.
-    """
-    for start in range(first_seq, end_seq, CHUNK_ROWS):
-        connection.execute(
-            "DELETE FROM Messages WHERE id=%s AND seq>=%s AND seq<%s",
-            (channel_id, start, min(start + CHUNK_ROWS, end_seq)),
-        )
-
-
-def remove_all(connection: Connection) -> None:
-    for condition, values in conditions(ranges(connection)):
-        connection.execute(f"DELETE FROM Messages WHERE {condition}", values)  # noqa: S608  not from input
-
-
-def ranges(connection: Connection) -> list[tuple[int, int, int]]:
-    """Return the ID, first sequence and last sequence of every channel that has messages, ordered by ID."""
-    rows = cast("list[tuple[int, int | None, int]]", connection.rows(RANGES))
-    return [(channel_id, first, last) for channel_id, first, last in rows if first is not None]
-
-
-def conditions(ranges: Iterable[tuple[int, int, int]]) -> Iterator[tuple[str, tuple[int, ...]]]:
-    """Yield WHERE conditions, with their parameters, that together cover all messages in `ranges`.
-
-    Each condition matches at most CHUNK_ROWS messages: either several small channels or one chunk of a large channel.
-    Only the oldest chunk of a channel can be smaller than CHUNK_ROWS.
-    """
-    begin = end = count = 0
-    for channel_id, first, last in ranges:
-        size = last - first + 1
-        if count and count + size > CHUNK_ROWS:
-            yield "id>=%s AND id<=%s", (begin, end)
-            count = 0
-        if size > CHUNK_ROWS:
-            for end_seq in range(last + 1 - (size - 1) // CHUNK_ROWS * CHUNK_ROWS, last + 2, CHUNK_ROWS):
-                yield "id=%s AND seq>=%s AND seq<%s", (channel_id, max(first, end_seq - CHUNK_ROWS), end_seq)
-            continue
-        begin, end, count = begin if count else channel_id, channel_id, count + size
-    if count:
-        yield "id>=%s AND id<=%s", (begin, end)
+    """Delete the channel's messages from `first_seq` up to, but not including, `end_seq`."""
+    for span in split(channel_id, first_seq, end_seq):
+        connection.execute(f"DELETE {IN_SPAN}", span)

@@ -14,6 +14,7 @@ from store.machine.state import Changes, Group, State, Subscription
 from store.sql import bounds
 from store.sql import rows_pb2 as pb
 from store.sql.pending import CountRows, PendingChanges, PendingTable
+from store.sql.removal import Removals
 from store.sql.rows import (
     CLOSED_SUBID,
     EXTENSION_SUBID,
@@ -53,7 +54,8 @@ class RowBatch:
     block_bytes: int
     info_before: bytes
     info: bytes
-    deleted_channels: list[int] = field(default_factory=list)
+    deleted_channels: dict[int, int] = field(default_factory=dict)
+    """The lowest sequence that can have a row, by the ID of each deleted channel."""
     changed_channels: list[tuple[int, ChannelRow]] = field(default_factory=list)
     new_channels: list[tuple[int, ChannelRow]] = field(default_factory=list)
     trimmed: list[tuple[int, int, int]] = field(default_factory=list)
@@ -96,8 +98,7 @@ class Tables:
         self._info = info
         self._info_bytes = info_bytes
         self.channels: dict[int, ChannelRow] = {}
-        self.first_seqs: dict[int, int] = {}
-        """The lowest sequence that can still have a row in Messages, by channel ID."""
+        self.removals = Removals()
         self.client_keys: dict[int, str] = {}
         """The key of each client's row (the id column of Clients), by the client's serial number."""
         self._folded_keys: set[str] = set()
@@ -128,7 +129,9 @@ class Tables:
         self._collect_clients(batch, changes)
         self._collect_subscriptions(batch, state, changes)
         batch.pending = self.pending.take()
-        bounds.collect(self._info.position, state, changes.channels, index, batch.pending)
+        changes.channels.update(number for number, _, _ in batch.trimmed)
+        changed = {number: self.removals.leftovers.get(number) for number in changes.channels}
+        bounds.collect(self._info.position, state, changed, index, batch.pending)
         batch.info = self._info_bytes = encode_info(self._info, state, index, term)
         self.counts.collect(state, changes.counts | changes.subscriptions | changes.groups, batch.pending)
         for number in changes.extension_state:
@@ -150,8 +153,7 @@ class Tables:
             channel, written = state.channels_by_id.get(channel_id), self.channels.get(channel_id)
             if channel is None:
                 if self.channels.pop(channel_id, None) is not None:
-                    batch.deleted_channels.append(channel_id)
-                    del self.first_seqs[channel_id]
+                    batch.deleted_channels[channel_id] = self.removals.first_seqs[channel_id]
                 continue
             max_seq = 0 if written is None else written.max_seq
             row = channel_row(channel, max_seq, takes_unicode=self._takes_unicode)
@@ -159,7 +161,6 @@ class Tables:
                 continue
             self.channels[channel_id] = row
             (batch.new_channels if written is None else batch.changed_channels).append((channel_id, row))
-            self.first_seqs.setdefault(channel_id, channel.first_seq)
             if written is not None and written.rest and written.rest != row.rest:
                 batch.removed_subscriptions.setdefault(channel_id, []).append(REST_ID)
             if row.rest and (written is None or written.rest != row.rest):
@@ -167,15 +168,16 @@ class Tables:
 
     def _collect_messages(self, batch: RowBatch, state: State, changes: Changes) -> None:
         channels = state.channels_by_id
-        for number in changes.trimmed & channels.keys():
-            before, self.first_seqs[number] = self.first_seqs[number], channels[number].first_seq
-            batch.trimmed.append((number, before, channels[number].first_seq))
+        batch.trimmed = self.removals.step(channels, changes)
         for number in changes.blocks:
             channel = channels.get(number)
             if channel is None:
                 continue
-            for first_seq, data in changes.retained_blocks(channel):
-                batch.messages.append(MessageRun(number, first_seq, max(first_seq, channel.first_seq), data))
+            # After a leftover, even removed messages get rows: an earlier release would take a gap for damage.
+            blocks = changes.blocks[number] if number in self.removals.leftovers else changes.retained_blocks(channel)
+            lowest_seq = self.removals.first_seqs[number]
+            for first_seq, data in blocks:
+                batch.messages.append(MessageRun(number, first_seq, max(first_seq, lowest_seq), data))
                 batch.last_timestamps[number] = (channel.last_seq, channel.last_timestamp_ns)
 
     def _collect_clients(self, batch: RowBatch, changes: Changes) -> None:

@@ -10,12 +10,12 @@ from typing import Final, TypeVar, cast
 from store.encryption.operator_key import OperatorKey
 from store.sql import opening
 from store.sql import rows_pb2 as pb
-from store.sql.chunked import message_stats
 from store.sql.database import Connection, Database
 from store.sql.keys import drop_old_keys, open_encryption
 from store.sql.lock_row import LockRow
 from store.sql.reader import fitting_count
 from store.sql.sealing import RowCipher
+from store.sql.survey import count_all
 from store.sql.write import REPLACE_INFO
 
 CHUNK_ROWS: Final = 512
@@ -41,7 +41,7 @@ def convert(
     if encryption is None:
         return
     with database.transaction() as connection:
-        channels = message_stats(connection)
+        channels = count_all(connection)
     done, total = 0, sum(channel.total_bytes for channel in channels.values())
     for channel_id, channel in channels.items():
         position: int | None = channel.first_seq

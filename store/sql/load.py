@@ -7,7 +7,7 @@ takeover). Until that commits, every start repeats the takeover with the same re
 import logging
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from stan_common.go_text import quote
 from store.entries.holders import Holders
@@ -76,11 +76,15 @@ class StoredRows:
     message_stats: Mapping[int, MessageFigures]
     subscriptions: Iterable[tuple[int, int, int, bytes, bool]]
     """The rows of Subscriptions, with the columns id, subid, lastsent, proto and deleted."""
-    pending: Iterable[PendingRow]
+    pending: Sequence[PendingRow]
     max_channel_id: int
     """The highest channel ID, including deleted channels, whose rows may not have been purged yet."""
     takes_unicode: bool = True
     """Whether the database can store any character in a channel name."""
+    leftovers: Mapping[int, pb.Leftover] = field(default_factory=dict)
+    """The rows of removed messages, by channel ID. `message_stats` excludes them."""
+    uncounted: frozenset[int] = frozenset()
+    """The IDs of the channels whose statistics come from stored totals, which do not show gaps."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,9 +113,10 @@ def load(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
     for loaded in stored:
         number = loaded.channel.channel_id
         seen[number] = max(seen[number], loaded.last_sent, loaded.record.maybe_sent_to)
-    recorded = bounds.recover(rows.info.position, state, pending_rows)
+    recorded = bounds.recover(rows.info.position, state, rows.pending)
     for number, channel in state.channels_by_id.items():
         _load_messages(state, channel, rows, recorded.get(number, pb.Bounds()), seen[number])
+        tables.removals.track(channel, rows.leftovers.get(number))
     if is_ours:
         _load_groups(state, stored, rows.place)
         for loaded in stored:
@@ -125,7 +130,6 @@ def load(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
     _load_extension_state(state, pending_rows)
     for subid in sorted(subid for subid in pending_rows if CLOSED_SUBID <= subid < 2 * CLOSED_SUBID):
         state.closed.load(subid - CLOSED_SUBID, bytes(pending_rows[subid][0][4] or b""))
-    tables.first_seqs = {channel_id: channel.first_seq for channel_id, channel in state.channels_by_id.items()}
     return state, tables
 
 
@@ -149,10 +153,12 @@ def _load_messages(state: State, channel: Channel, rows: StoredRows, recorded: p
     they raise CorruptionError instead, because its state would differ from that of the other nodes.
     """
     found = rows.message_stats.get(channel.channel_id, MessageFigures(0, 0, 0, 0, 0))
-    if found.last_seq > recorded.last_seq:  # the original has published, so its limits may have removed rows too
-        recorded = pb.Bounds()
-    first_seq = recorded.first_seq or found.first_seq or channel.first_seq
-    channel.last_seq = max(channel.last_seq, found.last_seq, recorded.last_seq, seen_seq)
+    if found.last_seq > recorded.last_seq or found.last_timestamp_ns > recorded.last_timestamp_ns:
+        recorded = pb.Bounds()  # the original has published, so it may also have removed rows or recreated the channel
+    leftover = rows.leftovers.get(channel.channel_id)
+    kept_seq = 1 if leftover is None else leftover.end_seq
+    first_seq = max(recorded.first_seq or found.first_seq or channel.first_seq, kept_seq)
+    channel.last_seq = max(channel.last_seq, found.last_seq, recorded.last_seq, seen_seq, kept_seq - 1)
     channel.first_seq = found.first_seq or channel.last_seq + 1
     channel.total_bytes = found.total_bytes
     channel.last_timestamp_ns = max(channel.last_timestamp_ns, found.last_timestamp_ns, recorded.last_timestamp_ns)
@@ -161,12 +167,16 @@ def _load_messages(state: State, channel: Channel, rows: StoredRows, recorded: p
         expected = f"all messages from {first_seq} to {channel.last_seq}"
         raise CorruptionError(f"{rows.place}, channel {channel.name}", expected, f"{found.count} of them")
     if missing:
-        logger.warning(
-            "the database lacks %d of the messages %d to %d of channel %s: subscriptions skip them",
-            missing, first_seq, channel.last_seq, quote(channel.name),
-        )  # fmt: skip
-    if (channel.first_seq, channel.last_seq) != (recorded.first_seq, recorded.last_seq):
+        log_missing(channel.name, missing, first_seq, channel.last_seq)
+    if recorded != bounds.of(channel, leftover, rows.info.position):
         state.changes.channels.add(channel.channel_id)
+
+
+def log_missing(channel_name: str, count: int, first_seq: int, last_seq: int) -> None:
+    logger.warning(
+        "the database lacks %d of the messages %d to %d of channel %s: subscriptions skip them",
+        count, first_seq, last_seq, quote(channel_name),
+    )  # fmt: skip
 
 
 def _load_extension_state(state: State, pending_rows: Mapping[int, Sequence[PendingRow]]) -> None:

@@ -5,8 +5,9 @@ rejected with the same error messages that the original uses (O562).
 """
 
 import logging
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Iterator
+from copy import deepcopy
+from dataclasses import dataclass, field, replace
 from typing import Final, cast
 
 from google.protobuf.message import DecodeError
@@ -16,16 +17,18 @@ from store.entries.message import lost
 from store.errors import CorruptionError, DatabaseError, DatabaseLostError, OriginalRunningError, StoreError
 from store.lmdb.environment import StoreIdentity
 from store.original.messages import FILL_MAX
+from store.sql import bounds
 from store.sql import rows_pb2 as pb
-from store.sql.chunked import CHUNK_ROWS, message_stats
+from store.sql.chunked import CHUNK_ROWS, unions
 from store.sql.database import Connection, Database
 from store.sql.dialect import Row
-from store.sql.load import StoredRows
+from store.sql.load import MessageFigures, StoredRows
 from store.sql.outage import repeat_if_lost
 from store.sql.pending import PendingRow
 from store.sql.rows import VERSION, node_id_of
 from store.sql.sessions import activity_markers, detect_original
 from store.sql.source import Driver
+from store.sql.survey import Survey
 from store.sql.write import MESSAGE_COLUMNS
 
 logger = logging.getLogger(__name__)
@@ -38,11 +41,10 @@ PENDING: Final = 'SELECT subid, "row", seq, lastsent, pending, acks FROM SubsPen
 MESSAGES: Final = "SELECT id, seq, timestamp, size, data FROM Messages WHERE id=0 AND seq=0"
 LOCK: Final = "SELECT id, tick FROM StoreLock"
 
-OLDEST_AND_NEWEST: Final = tuple(
-    f"SELECT data FROM Messages m JOIN (SELECT id, {end}(seq) AS seq FROM Messages GROUP BY id) e"  # noqa: S608
-    " ON m.id=e.id AND m.seq=e.seq"
-    for end in ("MIN", "MAX")
-)
+ChannelColumns = tuple[int, str, int, int, int]
+
+MustCount = Callable[[str, int], bool]
+"""Decides from a channel's name and stored `max_bytes` whether to count its rows even if it has valid totals."""
 
 UNICODE_ENCODINGS: Final = ("UTF8", "SQL_ASCII", "utf8mb4")
 """Database encodings that can store any character. SQL_ASCII stores bytes without interpreting them."""
@@ -76,6 +78,8 @@ class StoredInfo:
     info_bytes: bytes
     blind_spot: str = ""
     """Why this server cannot check whether the original is still using the database, or empty if it can."""
+    last_position: pb.Position = field(default_factory=pb.Position)
+    """The position that this server last stored. It is removed from `info` if the original has written since."""
 
     @property
     def identity(self) -> StoreIdentity | None:
@@ -143,11 +147,14 @@ def read_info(connection: Connection, place: str) -> StoredInfo | None:
         raise StoreError(
             f"sql: id {quote(str(cluster_id))} in column does not match cluster ID in data {quote(info.cluster_id)}"
         )
+    last_position = deepcopy(info.position)
     if info.HasField("position") and _original_has_written(connection, info.position):
         info.ClearField("position")
+        if not last_position.is_clustered:  # in the original's database, a node ID means that it is clustered
+            info.ClearField("node_id")
         if info.HasField("encryption"):
             info.encryption.has_original_rows = True
-    return StoredInfo(info, info_bytes)
+    return StoredInfo(info, info_bytes, last_position=last_position)
 
 
 def _original_has_written(connection: Connection, position: pb.Position) -> bool:
@@ -165,27 +172,52 @@ def _original_has_written(connection: Connection, position: pb.Position) -> bool
     )
 
 
-def read_rows(connection: Connection, place: str, found: StoredInfo, *, takes_unicode: bool = True) -> StoredRows:
-    """Read the rows of all tables, with only per-channel statistics for Messages."""
+def read_rows(
+    connection: Connection,
+    place: str,
+    found: StoredInfo,
+    *,
+    takes_unicode: bool = True,
+    must_count: MustCount = lambda _name, _max_bytes: True,
+) -> StoredRows:
+    """Read the rows of all tables, with only per-channel statistics for Messages. Raises CorruptionError."""
+    channels, pending, survey = _survey(connection, place, found)
+    totals = survey.confirmed_totals({number for number, name, _, _, limit in channels if not must_count(name, limit)})
     (max_channel_id,) = connection.rows("SELECT COALESCE(MAX(id), 0) FROM Channels")[0]
     return StoredRows(
         place=place,
         info=found.info,
         info_bytes=found.info_bytes,
         clients=cast("Iterable[tuple[str, str, bytes | None]]", connection.rows(CLIENTS)),
-        channels=cast("Iterable[tuple[int, str, int, int, int]]", connection.rows(CHANNELS)),
-        message_stats=message_stats(connection),
+        channels=channels,
+        message_stats=survey.figures(totals),
         subscriptions=cast("Iterable[tuple[int, int, int, bytes, bool]]", connection.rows(SUBSCRIPTIONS)),
-        pending=cast("Iterable[PendingRow]", connection.rows(PENDING)),
+        pending=pending,
         max_channel_id=int(cast("int", max_channel_id)),
         takes_unicode=takes_unicode,
+        leftovers=survey.leftovers,
+        uncounted=frozenset(totals),
     )
 
 
-def original_messages(connection: Connection) -> Iterator[bytes]:
+def _survey(
+    connection: Connection, place: str, found: StoredInfo
+) -> tuple[list[ChannelColumns], list[PendingRow], Survey]:
+    channels = cast("list[ChannelColumns]", connection.rows(CHANNELS))
+    pending = cast("list[PendingRow]", connection.rows(PENDING))
+    try:
+        records = bounds.decode(found.last_position, pending)
+    except DecodeError as error:
+        raise CorruptionError(place, "valid protobuf records", str(error)) from error
+    return channels, pending, Survey(connection, {number: max_seq for number, _, max_seq, _, _ in channels}, records)
+
+
+def original_messages(connection: Connection, place: str, found: StoredInfo) -> Iterator[bytes]:
     """Yield the first and last stored message of each channel, as samples for checking the original's encryption."""
-    for statement in OLDEST_AND_NEWEST:
-        for (data,) in connection.stream(statement):
+    _, _, survey = _survey(connection, place, found)
+    keys = [(number, row.seq) for rows in (survey.oldest, survey.newest) for number, row in rows.items()]
+    for statement, values in unions("SELECT data FROM Messages WHERE id=%s AND seq=%s", keys):
+        for (data,) in connection.stream(statement, values):
             yield _bytes(data)
 
 
@@ -244,20 +276,21 @@ def _bytes(value: object) -> bytes:
     return bytes(cast("bytes", value)) if value else b""
 
 
-def fill_gaps(connection: Connection) -> None:
+def fill_gaps(connection: Connection, rows: StoredRows) -> StoredRows:
     """Insert a placeholder message for each sequence that is missing within a channel, and log the gaps.
 
     If the database fails while the original is writing, the affected messages are never acknowledged, and later
     messages get the sequences after them. Releases up to 0.7.0 refuse a database with gaps. Placeholders are never
-    delivered. Gaps of more than FILL_MAX messages are not filled. Raises DatabaseError.
+    delivered. Gaps of more than FILL_MAX messages are not filled. Returns `rows` with updated statistics. Raises
+    DatabaseError.
     """
-    channels = connection.rows("SELECT id, name, maxmsgs FROM Channels WHERE deleted=FALSE")
-    named = {cast("int", channel_id): (str(name), cast("int", limit)) for channel_id, name, limit in channels}
-    for channel_id, found in message_stats(connection).items():
+    named = {channel_id: (name, limit) for channel_id, name, _, limit, _ in rows.channels}
+    stats = dict(rows.message_stats)
+    for channel_id, found in rows.message_stats.items():
         count = found.last_seq + 1 - found.first_seq
-        if channel_id in named and found.count < count:
+        if found.count < count:
             name, limit = named[channel_id]
-            _fill_channel(connection, channel_id, name, found.first_seq)
+            stats[channel_id] = _fill_channel(connection, channel_id, name, found)
             if 0 < limit < count:
                 logger.warning(
                     "channel %s counts %d messages including the missing ones, above its max_msgs of %d:"
@@ -266,10 +299,11 @@ def fill_gaps(connection: Connection) -> None:
                     count,
                     limit,
                 )
+    return replace(rows, message_stats=stats)
 
 
-def _fill_channel(connection: Connection, channel_id: int, name: str, seq: int) -> None:
-    time_ns = 0
+def _fill_channel(connection: Connection, channel_id: int, name: str, figures: MessageFigures) -> MessageFigures:
+    seq, time_ns, count, size = figures.first_seq, 0, figures.count, figures.total_bytes
     while rows := cast("list[tuple[int, int]]", connection.rows(NEXT_MESSAGES, (channel_id, seq, CHUNK_ROWS))):
         for found, found_ns in rows:
             if seq < found <= seq + FILL_MAX:
@@ -280,6 +314,7 @@ def _fill_channel(connection: Connection, channel_id: int, name: str, seq: int) 
                     quote(name),
                 )
                 data = lost(time_ns)
+                count, size = count + found - seq, size + (found - seq) * len(data)
                 for begin in range(seq, found, CHUNK_ROWS):
                     missing = range(begin, min(begin + CHUNK_ROWS, found))
                     connection.insert(
@@ -288,3 +323,5 @@ def _fill_channel(connection: Connection, channel_id: int, name: str, seq: int) 
                         [(channel_id, lost_seq, time_ns, len(data), data) for lost_seq in missing],
                     )
             seq, time_ns = found + 1, found_ns
+    count = min(count, figures.last_seq + 1 - figures.first_seq)  # stored totals count their gaps already
+    return replace(figures, count=count, total_bytes=size)

@@ -13,12 +13,15 @@ from typing import Final, cast
 
 from stan_common.go_text import quote
 from store.errors import DatabaseConflictError, DatabaseError
+from store.sql.chunked import IN_SPAN
 from store.sql.database import Database
+from store.sql.reader import fitting_count
+from store.sql.removal import ROW_BYTES, STEP_ROWS
 from store.sql.rows import REST_ID
 
 logger = logging.getLogger(__name__)
 
-CHUNK_ROWS: Final = 10_000
+CHUNK_ROWS: Final = STEP_ROWS
 
 RETRY_S: Final = 10.0
 
@@ -30,6 +33,8 @@ class Purge:
         self._database = database
         self._channels: SimpleQueue[int | None] = SimpleQueue()
         self._stopped = threading.Event()
+        self._first_seqs: dict[int, int] = {}
+        """The sequence below which a channel's rows are deleted, by ID. Queries must not scan those again."""
         self._thread: threading.Thread | None = None
 
     def recover(self) -> None:
@@ -38,8 +43,9 @@ class Purge:
             for (channel_id,) in connection.rows("SELECT id FROM Channels WHERE deleted=TRUE"):
                 self.add(cast("int", channel_id))
 
-    def add(self, channel_id: int) -> None:
-        """Queue a channel for purging. Its row must already be marked as deleted."""
+    def add(self, channel_id: int, first_seq: int = 0) -> None:
+        """Queue a channel for purging. It must be marked as deleted, and have no rows below `first_seq`."""
+        self._first_seqs[channel_id] = first_seq
         self._channels.put(channel_id)
         if self._thread is None:
             self._thread = threading.Thread(target=self._run, name="sql-purge", daemon=True)
@@ -69,14 +75,22 @@ class Purge:
 
     def _remove_chunk(self, channel_id: int) -> bool:
         """Delete the next chunk of the channel's rows, and return True if none are left."""
+        first_seq = self._first_seqs.get(channel_id, 0)
         with self._database.transaction() as connection:
-            rows = connection.rows(
-                "SELECT seq FROM Messages WHERE id=%s ORDER BY seq LIMIT 1 OFFSET %s", (channel_id, CHUNK_ROWS)
+            found = connection.rows(
+                "SELECT seq, size FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq LIMIT %s",
+                (channel_id, max(first_seq - 1, 0), CHUNK_ROWS),
             )
-            if rows:
-                connection.execute("DELETE FROM Messages WHERE id=%s AND seq<%s", (channel_id, rows[0][0]))
-                return False
-            connection.execute("DELETE FROM Messages WHERE id=%s", (channel_id,))
+        rows = cast("list[tuple[int, int]]", found)
+        if rows and rows[0][0] < first_seq:  # a failover to a lagging standby has brought rows back
+            self._first_seqs[channel_id] = 0
+            return False
+        if rows:
+            end_seq = rows[fitting_count([size for _, size in rows], CHUNK_ROWS * ROW_BYTES) - 1][0] + 1
+            self._delete(f"DELETE {IN_SPAN}", channel_id, rows[0][0], end_seq)
+            self._first_seqs[channel_id] = end_seq
+            return False
+        with self._database.transaction() as connection:
             subscriptions = connection.rows("SELECT subid FROM Subscriptions WHERE id=%s", (channel_id,))
         for (subscription_id,) in subscriptions:
             if subscription_id != REST_ID:
@@ -85,6 +99,7 @@ class Purge:
             if self._stopped.is_set():
                 return False
         self._delete("DELETE FROM Channels WHERE id=%s", channel_id)
+        self._first_seqs.pop(channel_id, None)
         return True
 
     def _delete(self, statement: str, *key: object) -> None:

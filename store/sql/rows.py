@@ -35,7 +35,7 @@ CLOSED_SUBID: Final = 1 << 60
 
 _POSITION: Final = codec_of(
     State, pb.Position, "applied_index", "applied_term", "node_id", "incarnation", "is_clustered",
-    "bounds", "bounds_index",
+    "bounds", "bounds_index", "background_steps",
 )  # fmt: skip
 _LIMITS: Final = codec_of(Limits, pb.ChannelRest, "max_msgs", "max_bytes", "last_timestamp_ns", "name")
 _CLIENT: Final = codec_of(Client, pb.ClientInfo)
@@ -73,6 +73,7 @@ def new_info(cluster_id: str, node_id: str) -> pb.ServerInfo:
 def encode_info(info: pb.ServerInfo, state: State, index: int, term: int) -> bytes:
     """Write the cluster-wide fields of `state`, as of entry `index`, to `info.position`. Return `info` encoded."""
     position = info.position
+    position.background_steps = position.background_steps + 1 if index == position.applied_index else 0
     position.applied_index, position.applied_term, node_id = index, term, node_id_of(position)
     _POSITION.write(position, state)
     set_node_id(position, node_id)

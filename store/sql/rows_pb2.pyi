@@ -43,7 +43,7 @@ class Encryption(_message.Message):
     def __init__(self, keys: _Optional[bytes] = ..., has_original_rows: _Optional[bool] = ...) -> None: ...
 
 class Position(_message.Message):
-    __slots__ = ("applied_index", "applied_term", "node_id", "incarnation", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "progress_is_exact", "configuration", "cluster_id", "is_clustered", "former_subjects", "homes", "arriving", "offered", "used_level", "epochs", "stale", "is_restored", "restored_ns", "reopened_ns", "restored_clients", "group_tokens", "bounds", "bounds_index")
+    __slots__ = ("applied_index", "applied_term", "node_id", "incarnation", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "progress_is_exact", "configuration", "cluster_id", "is_clustered", "former_subjects", "homes", "arriving", "offered", "used_level", "epochs", "stale", "is_restored", "restored_ns", "reopened_ns", "restored_clients", "group_tokens", "bounds", "bounds_index", "background_steps")
     class HomesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -119,6 +119,7 @@ class Position(_message.Message):
     GROUP_TOKENS_FIELD_NUMBER: _ClassVar[int]
     BOUNDS_FIELD_NUMBER: _ClassVar[int]
     BOUNDS_INDEX_FIELD_NUMBER: _ClassVar[int]
+    BACKGROUND_STEPS_FIELD_NUMBER: _ClassVar[int]
     applied_index: int
     applied_term: int
     node_id: str
@@ -145,17 +146,46 @@ class Position(_message.Message):
     group_tokens: _containers.ScalarMap[str, str]
     bounds: _containers.MessageMap[int, Bounds]
     bounds_index: int
-    def __init__(self, applied_index: _Optional[int] = ..., applied_term: _Optional[int] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., next_channel_id: _Optional[int] = ..., next_subscription_id: _Optional[int] = ..., next_client_number: _Optional[int] = ..., progress_is_exact: _Optional[bool] = ..., configuration: _Optional[bytes] = ..., cluster_id: _Optional[str] = ..., is_clustered: _Optional[bool] = ..., former_subjects: _Optional[_Union[FormerSubjects, _Mapping]] = ..., homes: _Optional[_Mapping[str, str]] = ..., arriving: _Optional[_Mapping[str, str]] = ..., offered: _Optional[_Mapping[str, str]] = ..., used_level: _Optional[int] = ..., epochs: _Optional[_Mapping[str, int]] = ..., stale: _Optional[_Mapping[str, bool]] = ..., is_restored: _Optional[bool] = ..., restored_ns: _Optional[int] = ..., reopened_ns: _Optional[int] = ..., restored_clients: _Optional[int] = ..., group_tokens: _Optional[_Mapping[str, str]] = ..., bounds: _Optional[_Mapping[int, Bounds]] = ..., bounds_index: _Optional[int] = ...) -> None: ...
+    background_steps: int
+    def __init__(self, applied_index: _Optional[int] = ..., applied_term: _Optional[int] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., next_channel_id: _Optional[int] = ..., next_subscription_id: _Optional[int] = ..., next_client_number: _Optional[int] = ..., progress_is_exact: _Optional[bool] = ..., configuration: _Optional[bytes] = ..., cluster_id: _Optional[str] = ..., is_clustered: _Optional[bool] = ..., former_subjects: _Optional[_Union[FormerSubjects, _Mapping]] = ..., homes: _Optional[_Mapping[str, str]] = ..., arriving: _Optional[_Mapping[str, str]] = ..., offered: _Optional[_Mapping[str, str]] = ..., used_level: _Optional[int] = ..., epochs: _Optional[_Mapping[str, int]] = ..., stale: _Optional[_Mapping[str, bool]] = ..., is_restored: _Optional[bool] = ..., restored_ns: _Optional[int] = ..., reopened_ns: _Optional[int] = ..., restored_clients: _Optional[int] = ..., group_tokens: _Optional[_Mapping[str, str]] = ..., bounds: _Optional[_Mapping[int, Bounds]] = ..., bounds_index: _Optional[int] = ..., background_steps: _Optional[int] = ...) -> None: ...
 
 class Bounds(_message.Message):
-    __slots__ = ("first_seq", "last_seq", "last_timestamp_ns")
+    __slots__ = ("first_seq", "last_seq", "last_timestamp_ns", "totals", "leftover")
     FIRST_SEQ_FIELD_NUMBER: _ClassVar[int]
     LAST_SEQ_FIELD_NUMBER: _ClassVar[int]
     LAST_TIMESTAMP_NS_FIELD_NUMBER: _ClassVar[int]
+    TOTALS_FIELD_NUMBER: _ClassVar[int]
+    LEFTOVER_FIELD_NUMBER: _ClassVar[int]
     first_seq: int
     last_seq: int
     last_timestamp_ns: int
-    def __init__(self, first_seq: _Optional[int] = ..., last_seq: _Optional[int] = ..., last_timestamp_ns: _Optional[int] = ...) -> None: ...
+    totals: Totals
+    leftover: Leftover
+    def __init__(self, first_seq: _Optional[int] = ..., last_seq: _Optional[int] = ..., last_timestamp_ns: _Optional[int] = ..., totals: _Optional[_Union[Totals, _Mapping]] = ..., leftover: _Optional[_Union[Leftover, _Mapping]] = ...) -> None: ...
+
+class Totals(_message.Message):
+    __slots__ = ("first_seq", "last_seq", "last_timestamp_ns", "size")
+    FIRST_SEQ_FIELD_NUMBER: _ClassVar[int]
+    LAST_SEQ_FIELD_NUMBER: _ClassVar[int]
+    LAST_TIMESTAMP_NS_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    first_seq: int
+    last_seq: int
+    last_timestamp_ns: int
+    size: int
+    def __init__(self, first_seq: _Optional[int] = ..., last_seq: _Optional[int] = ..., last_timestamp_ns: _Optional[int] = ..., size: _Optional[int] = ...) -> None: ...
+
+class Leftover(_message.Message):
+    __slots__ = ("first_seq", "end_seq", "last_timestamp_ns", "average_bytes")
+    FIRST_SEQ_FIELD_NUMBER: _ClassVar[int]
+    END_SEQ_FIELD_NUMBER: _ClassVar[int]
+    LAST_TIMESTAMP_NS_FIELD_NUMBER: _ClassVar[int]
+    AVERAGE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    first_seq: int
+    end_seq: int
+    last_timestamp_ns: int
+    average_bytes: int
+    def __init__(self, first_seq: _Optional[int] = ..., end_seq: _Optional[int] = ..., last_timestamp_ns: _Optional[int] = ..., average_bytes: _Optional[int] = ...) -> None: ...
 
 class FormerSubjects(_message.Message):
     __slots__ = ("connect", "publish_prefix", "subscribe", "unsubscribe", "close_subscription", "close")

@@ -5,11 +5,13 @@ may be hidden from this user, the result says so instead of reporting the databa
 """
 
 import re
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
+from store.sql.chunked import query_each
 from store.sql.database import Connection
 from store.sql.dialect import SESSION_LOCK, Row
 from store.sql.source import Driver
+from store.sql.survey import NEWEST
 
 POSTGRES_SESSIONS: Final = (
     "SELECT pid, usename, COALESCE(host(client_addr), 'a socket'), state, query FROM pg_stat_activity"
@@ -41,10 +43,6 @@ STATEMENTS_MIN: Final = 40
 """The original prepares at least this many statements at start-up. If MySQL counts fewer, it is not running."""
 
 ACTIVITY_QUERIES: Final = (
-    (
-        "SELECT id, (SELECT seq FROM Messages WHERE Messages.id=Channels.id ORDER BY seq DESC LIMIT 1) FROM Channels"
-        " WHERE deleted=FALSE ORDER BY id"
-    ),
     "SELECT id FROM Clients ORDER BY id",
     "SELECT MAX(subid) FROM Subscriptions JOIN Channels ON Channels.id=Subscriptions.id WHERE Channels.deleted=FALSE",
 )
@@ -65,7 +63,9 @@ def activity_markers(connection: Connection) -> list[list[Row]]:
 
     Comparing two results shows whether another server is using the database. Raises DatabaseError.
     """
-    return [connection.rows(statement) for statement in ACTIVITY_QUERIES]
+    channels = connection.rows("SELECT id FROM Channels WHERE deleted=FALSE ORDER BY id")
+    newest = sorted(query_each(connection, NEWEST, [(cast("int", number), 0) for (number,) in channels]))
+    return [channels, newest, *map(connection.rows, ACTIVITY_QUERIES)]
 
 
 def detect_original(connection: Connection, driver: Driver) -> Detection:

@@ -4,6 +4,8 @@ The database may be unreachable, and a full channel removes a message for each n
 recorded as they are written. Sizes of messages that existed at start-up are read in the background, or on demand if
 they are needed sooner. Sizes are kept compressed, and take about one byte per message (measured), and far less if all
 sizes are equal. A message whose row is missing has size 0, except on a cluster node, where that is damage (O632).
+
+The background scan also verifies the totals that the start took from a record, and corrects them (O862).
 """
 
 import struct
@@ -11,16 +13,17 @@ import threading
 import zlib
 from array import array
 from collections import defaultdict, deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, cast
 
 from store.entries import block
 from store.errors import CorruptionError, DatabaseError
-from store.machine.state import Channel
+from store.machine.state import Channel, State
 from store.sql import chunked
 from store.sql.collect import RowBatch
 from store.sql.database import Database
+from store.sql.load import log_missing
 
 SIZE_BYTES: Final = 4
 SIZE_CODE: Final = "I"
@@ -32,6 +35,9 @@ THREAD_NAME: Final = "sql-sizes"
 
 RETRY_S: Final = 1.0
 
+SCAN_DELAY_S: Final = 3.0
+"""How long the scan pauses after each channel's oldest sizes, to leave the database to the start and redeliveries."""
+
 
 @dataclass(slots=True)
 class _ChannelSizes:
@@ -42,13 +48,34 @@ class _ChannelSizes:
     total_bytes: int = 0
     """The channel's size at start-up."""
     run_bytes: dict[int, int] = field(default_factory=dict)
-    """The total size of each negative run that has been looked up, by run number."""
+    """The total size of each negative run that has been read, by run number."""
+    run_rows: dict[int, int] = field(default_factory=dict)
+    """The number of rows that each of those runs had."""
     runs: "dict[int, array[int] | bytes]" = field(default_factory=dict)
     """The message sizes in arrays ("runs") of `chunked.CHUNK_ROWS` consecutive messages, by run number.
 
     Run 0 starts with the first message published since start-up, so older messages are in negative runs. All runs but
     the newest are compressed.
     """
+
+    @property
+    def initial_runs(self) -> range:
+        """The numbers of the negative runs."""
+        return range((self.first_seq - self.end_seq) // chunked.CHUNK_ROWS, 0)
+
+    @property
+    def missing_rows(self) -> int:
+        return self.end_seq - self.first_seq - sum(self.run_rows.values())
+
+    @property
+    def missing_bytes(self) -> int:
+        return self.total_bytes - sum(self.run_bytes.values())
+
+    def put(self, number: int, sizes: "array[int]") -> None:
+        """Keep the `sizes` of the negative run `number`, unless another thread has read them first."""
+        if number not in self.run_bytes:
+            self.run_bytes[number], self.run_rows[number] = sum(sizes), len(sizes) - sizes.count(0)
+            self.runs[number] = zlib.compress(sizes, 1)
 
     def initial_seqs(self, number: int) -> range:
         """Return the sequences of the negative run `number`."""
@@ -61,10 +88,9 @@ class _ChannelSizes:
         Rows can be deleted after start-up has counted them and before their sizes are read. Their bytes are attributed
         to the last message from start-up, or they would count towards `max_bytes` until the next restart.
         """
-        self.run_bytes[number] = sum(sizes)
-        if number != -1 or len(self.run_bytes) * chunked.CHUNK_ROWS < self.end_seq - self.first_seq:
+        if number != -1 or len(self.run_bytes) < len(self.initial_runs):
             return sizes
-        return [*sizes[:-1], sizes[-1] + self.total_bytes - sum(self.run_bytes.values())]
+        return [*sizes[:-1], sizes[-1] + self.missing_bytes]
 
     def add(self, first_seq: int, sizes: Sequence[int]) -> None:
         length = chunked.CHUNK_ROWS
@@ -82,8 +108,24 @@ class _ChannelSizes:
 class Sizes:
     """Message sizes in bytes, by channel and sequence. Call its methods only on the store's thread."""
 
-    def __init__(self, database: Database, channels: Iterable[Channel], *, is_clustered: bool = False) -> None:
-        """Start reading the sizes of the messages in `channels`, the stored channels, in a background thread."""
+    def __init__(
+        self,
+        database: Database,
+        channels: Collection[Channel],
+        *,
+        is_clustered: bool = False,
+        uncounted: Container[int] = (),
+        on_miscount: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Start reading the sizes of the messages in `channels`, the stored channels, in a background thread.
+
+        That thread calls `on_miscount` if the rows of a channel whose ID is in `uncounted` do not match its totals.
+        """
+        self._uncounted, self._on_miscount = uncounted, on_miscount
+        self.miscounted: deque[int] = deque()
+        """The IDs of the channels that `correct` has yet to handle."""
+        self._lock = threading.Lock()
+        """Held during `_ChannelSizes.put`."""
         self._database = database
         self._is_clustered = is_clustered
         self._channels = defaultdict(
@@ -91,7 +133,22 @@ class Sizes:
             {each.channel_id: _ChannelSizes(each.first_seq, each.last_seq + 1, each.total_bytes) for each in channels},
         )
         self._stopped = threading.Event()
-        threading.Thread(target=self._run, name=THREAD_NAME, daemon=True).start()
+        stored = [(each, self._channels[each.channel_id]) for each in channels]
+        threading.Thread(target=self._run, args=[stored], name=THREAD_NAME, daemon=True).start()
+
+    def correct(self, state: State) -> None:
+        """Log the missing rows that the scan has found, and subtract them from the sizes of their channels."""
+        while self.miscounted:
+            channel = state.channels_by_id.get(self.miscounted.popleft())
+            if channel is None or channel.first_seq >= self._channels[channel.channel_id].end_seq:
+                continue  # nothing of the size from start-up remains
+            known = self._channels[channel.channel_id]
+            if known.missing_rows:
+                log_missing(channel.name, known.missing_rows, known.first_seq, known.end_seq - 1)
+            channel.total_bytes -= known.missing_bytes
+            known.total_bytes -= known.missing_bytes
+            channel.head = None  # it may have cached a balanced size
+            state.changes.channels.add(channel.channel_id)
 
     def record(self, batch: RowBatch) -> None:
         """Update the in-memory message sizes with the additions and removals in `batch`, the next database write."""
@@ -114,7 +171,7 @@ class Sizes:
         known, length = self._channels[channel_id], chunked.CHUNK_ROWS
         number, offset = divmod(seq - known.end_seq, length)
         if number < 0 and number not in known.runs:
-            known.runs[number] = self._read_run(channel_id, known.initial_seqs(number))
+            self._put(known, number, self._read_run(channel_id, known.initial_seqs(number)))
         run = known.runs.get(number, b"")
         sizes = run if isinstance(run, array) else array(SIZE_CODE, zlib.decompress(run) if run else b"")
         # A negative run may lack its start, so it is indexed from the end.
@@ -127,34 +184,43 @@ class Sizes:
         """Stop the background thread after its current statement, without waiting for it."""
         self._stopped.set()
 
-    def _run(self) -> None:
-        remaining: deque[tuple[str, tuple[int, ...]]] | None = None
-        while not self._stopped.is_set() and (remaining is None or remaining):
+    def _run(self, channels: Sequence[tuple[Channel, _ChannelSizes]]) -> None:
+        """Read the sizes that limits need first, and then the others. The oldest run may have just one message."""
+        self._scan(span for channel, known in channels for span in self._unread(channel, known, known.initial_runs[:2]))
+        delay_s = SCAN_DELAY_S
+        for channel, known in sorted(channels, key=lambda pair: len(pair[1].initial_runs)):
+            if later := known.initial_runs[2:]:
+                self._stopped.wait(delay_s)
+                delay_s = 0
+                self._scan(self._unread(channel, known, later))
+            is_read = len(known.run_rows) == len(known.initial_runs)
+            if is_read and channel.channel_id in self._uncounted and (known.missing_rows or known.missing_bytes):
+                self.miscounted.append(channel.channel_id)
+                self._on_miscount()
+
+    def _unread(self, channel: Channel, known: _ChannelSizes, numbers: range) -> Iterator[chunked.Span]:
+        """Yield the spans of the runs `numbers`, except those that are read or removed meanwhile."""
+        for number in numbers:
+            seqs = known.initial_seqs(number)
+            if number not in known.run_bytes and channel.first_seq < seqs.stop and channel.channel_id in self._channels:
+                yield channel.channel_id, seqs.start, seqs.stop
+
+    def _scan(self, spans: Iterable[chunked.Span]) -> None:
+        chunks = chunked.chunks(spans)
+        chunk = next(chunks, None)
+        while chunk and not self._stopped.is_set():
             try:
-                if remaining is None:
-                    with self._database.transaction() as connection:
-                        ranges = chunked.ranges(connection)
-                    remaining = deque(chunked.conditions(self._initial_ranges(ranges)))
-                else:
-                    self._read(*remaining[0])
-                    remaining.popleft()
+                self._read(chunk)
+                chunk = next(chunks, None)
             except DatabaseError:
                 self._stopped.wait(RETRY_S)
 
-    def _initial_ranges(self, ranges: Iterable[tuple[int, int, int]]) -> Iterator[tuple[int, int, int]]:
-        """Fit the (channel ID, first, last) sequence `ranges` to the messages that existed when the server started.
+    def _put(self, known: _ChannelSizes, number: int, sizes: "array[int]") -> None:
+        with self._lock:
+            known.put(number, sizes)
 
-        Ranges of deleted channels are not removed: their rows still exist, so they count towards the limit on the rows
-        that one query reads.
-        """
-        for channel_id, first_seq, last_seq in ranges:
-            known = self._channels.get(channel_id)
-            initial_last_seq = last_seq if known is None else known.end_seq - 1
-            if first_seq <= initial_last_seq:
-                yield channel_id, first_seq, initial_last_seq
-
-    def _read_run(self, channel_id: int, seqs: range) -> bytes:
-        """Return the compressed sizes of `seqs`, some of whose rows may be missing."""
+    def _read_run(self, channel_id: int, seqs: range) -> "array[int]":
+        """Return the sizes of `seqs`, some of whose rows may be missing."""
         with self._database.transaction() as connection:
             rows = connection.rows(
                 "SELECT seq, size FROM Messages WHERE id=%s AND seq>=%s AND seq<%s", (channel_id, seqs.start, seqs.stop)
@@ -165,25 +231,19 @@ class Sizes:
         sizes = array(SIZE_CODE, bytes(SIZE_BYTES * len(seqs)))
         for seq, size in cast("list[tuple[int, int]]", rows):
             sizes[seq - seqs.start] = size
-        return zlib.compress(sizes, 1)
+        return sizes
 
-    def _read(self, condition: str, values: tuple[int, ...]) -> None:
-        """Load into memory the sizes of the messages that match the SQL `condition` and existed at start-up.
-
-        `condition` must match at most one of the fixed sequence ranges of CHUNK_ROWS messages in each channel. Runs
-        with missing rows are left to `_read_run`.
-        """
+    def _read(self, runs: Sequence[chunked.Span]) -> None:
+        """Load the sizes of `runs`. One with missing rows needs a slower query, which runs only to verify totals."""
         with self._database.transaction() as connection:
-            columns = f"id, MIN(seq), MAX(seq), {connection.packed_sizes}"
-            found = connection.rows(
-                f"SELECT {columns} FROM Messages WHERE {condition} GROUP BY id",  # noqa: S608  not from input
-                values,
-            )
-        for channel_id, first_seq, last_seq, packed in cast("list[tuple[int, int, int, bytes]]", found):
-            known = self._channels.get(channel_id)
-            if known is not None and len(packed) == SIZE_BYTES * (last_seq + 1 - first_seq):
-                sizes = array(SIZE_CODE, struct.unpack(f">{last_seq + 1 - first_seq}I", packed))
-                del sizes[max(known.end_seq - first_seq, 0) :]
-                number = (first_seq - known.end_seq) // chunked.CHUNK_ROWS
-                if range(first_seq, first_seq + len(sizes)) == known.initial_seqs(number):
-                    known.runs.setdefault(number, zlib.compress(sizes, 1))
+            query = f"SELECT MIN(id), MIN(seq), {connection.packed_sizes} {chunked.IN_SPAN}"
+            found = {(number, seq): packed for number, seq, packed in chunked.query_each(connection, query, runs)}
+        for channel_id, first_seq, end_seq in runs:
+            known, packed = self._channels.get(channel_id), cast("bytes", found.get((channel_id, first_seq), b""))
+            if known is None:
+                continue
+            number = (first_seq - known.end_seq) // chunked.CHUNK_ROWS
+            if len(packed) == SIZE_BYTES * (end_seq - first_seq):
+                self._put(known, number, array(SIZE_CODE, struct.unpack(f">{end_seq - first_seq}I", packed)))
+            elif channel_id in self._uncounted:
+                self._put(known, number, self._read_run(channel_id, range(first_seq, end_seq)))

@@ -3,7 +3,7 @@
 In both directions, only the state and a few blocks are held in memory.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import groupby
 from operator import itemgetter
@@ -22,11 +22,11 @@ from store.lmdb.snapshot import PreparedCopy
 from store.lmdb.transaction import write as write_lmdb
 from store.machine.channel_parts import note_all_changed
 from store.machine.state import Channel, State
-from store.sql import chunked, opening
+from store.sql import chunked, opening, survey
 from store.sql.collect import MessageRun, RowBatch, Tables
 from store.sql.database import Connection, Database
 from store.sql.keys import Encryption
-from store.sql.load import load
+from store.sql.load import StoredRows, load
 from store.sql.sealing import RowCipher
 from store.sql.write import add, advance_info
 
@@ -37,14 +37,12 @@ TABLES: Final = ("SubsPending", "Subscriptions", "Channels", "Clients")
 """The SQL tables that hold clients, channels and subscriptions: all data tables but Messages and ServerInfo."""
 
 
-def load_tables(
-    connection: Connection, place: str, found: opening.StoredInfo, *, is_caching: bool, takes_unicode: bool = True
-) -> tuple[State, Tables]:
-    """Return the stored state, and the `Tables` that tracks stored rows. Raises CorruptionError and DatabaseError."""
+def load_tables(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
+    """Return the stored state, and the `Tables` that tracks stored rows. Raises CorruptionError."""
     try:
-        return load(opening.read_rows(connection, place, found, takes_unicode=takes_unicode), is_caching=is_caching)
+        return load(rows, is_caching=is_caching)
     except DECODE_ERRORS as error:
-        raise CorruptionError(place, "valid protobuf records", str(error)) from error
+        raise CorruptionError(rows.place, "valid protobuf records", str(error)) from error
 
 
 def export(
@@ -78,10 +76,9 @@ def _export(
     found = opening.read_info(connection, place)
     if found is None:
         raise StoreError(f"{place} holds no data")
-    state, _ = load_tables(connection, place, found, is_caching=True)
+    state, _ = load_tables(opening.read_rows(connection, place, found), is_caching=True)
     position = found.info.position
-    result = connection.stream("SELECT id, seq, timestamp, data FROM Messages ORDER BY id, seq")
-    live_rows = _without_gaps(cast("Iterator[tuple[int, int, int, bytes]]", result), state)
+    live_rows = _without_gaps(_live_rows(connection, state), state)
     blocks: dict[int, list[lmdb_batch.Stored]] = {}
     size = 0
     for channel_id, first_seq, data in _blocks(live_rows, None if encryption is None else encryption.rows):
@@ -96,11 +93,20 @@ def _export(
     return position.applied_index, position.applied_term
 
 
+def _live_rows(connection: Connection, state: State) -> Iterator[tuple[int, int, int, bytes]]:
+    """Yield the channel ID, sequence, timestamp and data of the rows whose messages have not been removed."""
+    query = "SELECT id, seq, timestamp, data FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq"
+    for number, channel in sorted(state.channels_by_id.items()):
+        if channel.count:
+            yield from cast(
+                "Iterator[tuple[int, int, int, bytes]]", connection.stream(query, (number, channel.first_seq))
+            )
+
+
 def _without_gaps(rows: Iterable[tuple[int, int, int, bytes]], state: State) -> Iterator[tuple[int, int, bytes]]:
     """Yield the channel ID, sequence and data of each message of `state`, with placeholders for the missing rows."""
     for channel_id, own_rows in groupby(rows, itemgetter(0)):
-        if (channel := state.channels_by_id.get(channel_id)) is None:
-            continue
+        channel = state.channels_by_id[channel_id]
         next_seq = channel.first_seq
         for _, seq, time_ns, data in own_rows:
             if next_seq < seq:
@@ -143,18 +149,26 @@ def _blocks(rows: Iterable[tuple[int, int, bytes]], cipher: RowCipher | None) ->
 
 
 def replace_all(
-    connection: Connection, copy: PreparedCopy, tables: Tables, place: str, cipher: RowCipher | None = None
+    connection: Connection,
+    copy: PreparedCopy,
+    tables: Tables,
+    place: str,
+    cipher: RowCipher | None,
+    *,
+    first_seqs: Mapping[int, int],
 ) -> None:
     """Replace the contents of the tables with the snapshot `copy`. Raises DatabaseError.
 
-    `tables` tracks which rows are already stored. It must be empty, so that every row is written.
+    `tables` tracks which rows are already stored. It must be empty, so that every row is written. `first_seqs` has the
+    lowest sequence that can have a row now, by channel ID.
     """
     state = copy.state
     note_all_changed(state)
     batch = tables.collect(state, copy.index, copy.term)
     if not advance_info(connection, batch, place):
         return
-    chunked.remove_all(connection)
+    for span in survey.spans(connection, first_seqs):
+        chunked.remove(connection, *span)
     for table in TABLES:
         connection.execute(f"DELETE FROM {table}")  # noqa: S608  schema names only
     add(connection, batch)

@@ -84,7 +84,8 @@ def advance_info(connection: Connection, batch: RowBatch, place: str) -> bool:
         return False
     known = pb.ServerInfo.FromString(batch.info_before).position
     found = _position(cast("bytes", rows[0][0])) if rows else pb.Position(incarnation=known.incarnation)
-    if found.incarnation == known.incarnation and found.applied_index < known.applied_index:
+    is_older = (found.applied_index, found.background_steps) < (known.applied_index, known.background_steps)
+    if found.incarnation == known.incarnation and is_older:
         raise LostCommitsError(place)
     raise OtherWriterError(place)
 

@@ -2,6 +2,7 @@
 
 import threading
 import traceback
+from contextlib import closing
 
 import pytest
 from pydantic import SecretStr
@@ -44,6 +45,15 @@ def test_database_of_a_clustered_original_is_refused(options):
             open_standalone(options, Callbacks(print, print, print), None, None)
         with pytest.raises(DataError, match=r'clustered node "old" of the original server, .* import stan-sql$'):
             open_clustered(options, print)
+
+
+def test_own_database_opens_after_a_standalone_original_has_used_it(options):
+    """O562: the node ID that this server has stored does not make the original a clustered one."""
+    open_standalone(options, Callbacks(print, print, print), None, None).store.close()
+    with closing(connect(options.sql)) as database, database.transaction() as connection:
+        connection.insert("Channels", ("id", "name"), [(1, "theirs")])
+    with closing(open_standalone(options, Callbacks(print, print, print), None, None).store) as store:
+        assert list(store.state.channels) == ["theirs"]
 
 
 def test_warning_if_a_running_original_cannot_be_ruled_out(options, caplog):

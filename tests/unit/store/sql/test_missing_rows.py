@@ -1,11 +1,10 @@
 """Rows that an operator deletes from Messages are a gap on a standalone server, and damage on a cluster node."""
 
-from contextlib import closing
 from dataclasses import replace
 
 import pytest
 
-from store.entries.operations import BeginLeadership, CreateChannel, DeleteChannel, Expire, Limits, SetLimits
+from store.entries.operations import BeginLeadership, DeleteChannel, Expire, Limits, SetLimits
 from store.errors import CorruptionError, NotLoadedError
 from store.lmdb.check import check_file
 from store.lmdb.environment import DATA_FILE
@@ -16,31 +15,18 @@ from tests.unit.store.builders import (
     IDENTITY,
     SETUP,
     START_NS,
-    UNLIMITED,
     Machine,
     fill,
-    log_entry,
     messages,
     opened,
     subscribe,
 )
 from tests.unit.store.places import Tables
+from tests.unit.store.sql.steps import CHANNELS, apply, execute, load_clustered
 from tests.unit.store.sql.table_rows import begin
 
 GAPS = {1: {1, 2}, 2: {4, 5, 7}, 3: {8, 9}, 4: set(range(1, 10))}
 """The deleted sequences of four channels with nine messages each, by channel ID."""
-
-CHANNELS = (*SETUP, *(CreateChannel(number, f"c{number}", UNLIMITED) for number in (2, 3, 4)))
-
-
-def execute(tables, *statements):
-    with closing(tables.connect()) as database, database.transaction() as connection:
-        for statement in statements:
-            connection.execute(statement)
-
-
-def apply(store, *operations):
-    store.apply([log_entry(store.last_applied()[0] + 1, operations)])
 
 
 def assert_rest_is_served(store, last_seq):
@@ -125,12 +111,6 @@ def written(*operations):
     return machine, rows, tables
 
 
-def load_clustered(rows):
-    stored = rows.stored()
-    stored.info.position.is_clustered = True
-    return load(stored, is_caching=True)
-
-
 @pytest.mark.parametrize("recent_max", [1, 32])
 @pytest.mark.parametrize("number", GAPS)
 def test_missing_rows_are_logged_at_startup_and_refused_in_a_cluster(number, recent_max, monkeypatch, caplog):
@@ -151,6 +131,14 @@ def test_rows_that_the_limits_of_the_original_removed_are_not_reported(caplog):
     rows.messages[1, 10] = rows.messages.pop((1, 1))
     state, _ = load(rows.stored(), is_caching=True)
     assert (state.channels["foo"].first_seq, state.channels["foo"].last_seq, caplog.messages) == (2, 10, [])
+
+
+def test_channel_that_the_original_has_recreated_under_the_same_id_has_no_gap(caplog):
+    """O861."""
+    _, rows, _ = written()
+    rows.messages = {key: row for key, row in rows.messages.items() if key[0] != 4} | {(4, 1): (START_NS + 99, b"x")}
+    state, _ = load(rows.stored(), is_caching=True)
+    assert (state.channels["c4"].last_seq, caplog.messages) == (1, [])
 
 
 @pytest.mark.parametrize("queue_group", ["", "workers"])

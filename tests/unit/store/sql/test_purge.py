@@ -1,6 +1,6 @@
 """Covers store/sql/purge.py: a deleted channel disappears at once, and its rows are purged soon after (O525)."""
 
-import threading
+from contextlib import closing
 
 import pytest
 
@@ -9,10 +9,10 @@ from store.sql import purge
 from tests.support.databases import DRIVERS, created
 from tests.unit.store.builders import SETUP, UNLIMITED, fill, log_entry, opened, subscribe
 from tests.unit.store.places import Tables
+from tests.unit.store.sql.steps import apply, wait_for
 
 pytestmark = pytest.mark.slow
 
-DEADLINE_S = 10.0
 TABLES = ("Channels", "Messages", "Subscriptions", "SubsPending")
 
 
@@ -35,16 +35,6 @@ def rows(tables):
     return counts
 
 
-def wait_for(look, expected):
-    """Poll `look` until it returns `expected`, and fail at the deadline."""
-    pause = threading.Event()
-    for _ in range(int(DEADLINE_S / 0.05)):
-        if look() == expected:
-            return
-        pause.wait(0.05)
-    assert look() == expected
-
-
 def test_deleted_channels_name_is_free_at_once_and_its_rows_are_purged(tables):
     """O525."""
     with opened(tables) as (store, _):
@@ -60,7 +50,7 @@ def test_deleted_channels_name_is_free_at_once_and_its_rows_are_purged(tables):
 def test_interrupted_purge_resumes_after_a_restart(tables, monkeypatch):
     """O525."""
     with monkeypatch.context() as context:
-        context.setattr(purge.Purge, "add", lambda _self, _channel_id: None)
+        context.setattr(purge.Purge, "add", lambda *_: None)
         with opened(tables) as (store, _):
             store.apply([log_entry(1, SETUP)])
             fill(store, 50)
@@ -69,4 +59,13 @@ def test_interrupted_purge_resumes_after_a_restart(tables, monkeypatch):
     assert rows(tables) == [1, 50, 0, 0]
     with opened(tables) as (store, _):
         assert store.state.channels == {}
+        wait_for(lambda: rows(tables), [0, 0, 0, 0])
+
+
+def test_purge_starts_again_if_the_database_has_lost_some_of_its_steps(tables):
+    with opened(tables) as (store, _):
+        apply(store, *SETUP)
+        fill(store, 50)
+    with closing(tables.connect()) as database, closing(purge.Purge(database)) as purging:
+        purging.add(1, first_seq=30)
         wait_for(lambda: rows(tables), [0, 0, 0, 0])

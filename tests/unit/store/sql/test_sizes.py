@@ -1,25 +1,23 @@
 """Covers store/sql/sizes.py: messages are removed without querying their sizes (B326 to B328, O565)."""
 
-import threading
 from random import Random
-from time import monotonic
 
 import pytest
 
 from store.entries.operations import CreateChannel, Expire, Limits, SetLimits
 from store.errors import CorruptionError
 from store.sql import chunked
-from store.sql.sizes import THREAD_NAME, Sizes
+from store.sql.sizes import Sizes
 from tests.support.databases import DRIVERS, created
 from tests.support.store_digest import digest_state
 from tests.unit.store.builders import SETUP, UNLIMITED, Host, fill, log_entry, opened
 from tests.unit.store.places import Tables
+from tests.unit.store.sql.steps import wait_until_read
 
 pytestmark = pytest.mark.slow
 
 COUNT = 35
 ROUNDS = 60
-DEADLINE_S = 20.0
 
 drivers = pytest.mark.parametrize("driver", DRIVERS)
 
@@ -27,6 +25,7 @@ drivers = pytest.mark.parametrize("driver", DRIVERS)
 @pytest.fixture(autouse=True)
 def _small_chunks(monkeypatch):
     monkeypatch.setattr(chunked, "CHUNK_ROWS", 10)
+    monkeypatch.setattr("store.sql.sizes.SCAN_DELAY_S", 0)
 
 
 @pytest.fixture
@@ -40,14 +39,6 @@ def filled(driver):
         fill(store, 3, channel_id=3)
         _, found = store.reads.read_messages(store.state.channels["foo"], 1, COUNT, 1 << 20)
         return tables, store.state.channels.values(), [len(encoded) for encoded in found]
-
-
-def wait_until_read():
-    """Wait until the thread that loads message sizes has finished."""
-    end, pause = monotonic() + DEADLINE_S, threading.Event()
-    while any(thread.name == THREAD_NAME for thread in threading.enumerate()):
-        assert monotonic() < end
-        pause.wait(0.01)
 
 
 @drivers

@@ -1,0 +1,128 @@
+"""Finds each channel's messages and their total size, usually with two index lookups (O861, O862).
+
+The original, an earlier release or an operator may have changed the rows without updating a channel's record, and the
+original can reuse a channel's ID. So each part of the record is used only if the rows confirm it. All mappings are by
+channel ID.
+"""
+
+from collections.abc import Container, Iterable, Mapping
+from copy import deepcopy
+from typing import Final, NamedTuple, cast
+
+from store.sql import rows_pb2 as pb
+from store.sql.chunked import IN_SPAN, Span, chunks, query_each
+from store.sql.database import Connection
+from store.sql.load import MessageFigures
+
+OLDEST: Final = "SELECT id, seq, timestamp FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq LIMIT 1"
+NEWEST: Final = "SELECT id, seq, timestamp FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq DESC LIMIT 1"
+FIGURES: Final = f"SELECT MIN(id), COUNT(*), MIN(seq), MAX(seq), SUM(size), MAX(timestamp) {IN_SPAN}"
+
+
+class Stamp(NamedTuple):
+    """The columns that tell a message from those of an earlier or later channel with the same ID."""
+
+    seq: int
+    timestamp_ns: int
+
+
+class Survey:
+    """The oldest and newest message of the channels in `max_seqs`, which has their maxseq columns.
+
+    `records` may be outdated or incomplete. All methods can raise DatabaseError.
+    """
+
+    def __init__(self, connection: Connection, max_seqs: Mapping[int, int], records: Mapping[int, pb.Bounds]) -> None:
+        self._connection = connection
+        self._records = {number: records.get(number, pb.Bounds()) for number in max_seqs}
+        self.leftovers = self._find_leftovers()
+        self.oldest = self._find_oldest(max_seqs)
+        self.newest = _look_up(connection, NEWEST, {number: row.seq for number, row in self.oldest.items()})
+
+    def _find_leftovers(self) -> dict[int, pb.Leftover]:
+        recorded = {number: each.leftover for number, each in self._records.items() if each.HasField("leftover")}
+        rows = _look_up(self._connection, OLDEST, {number: each.first_seq for number, each in recorded.items()})
+        return {
+            number: deepcopy(recorded[number])
+            for number, row in rows.items()
+            if row.seq < recorded[number].end_seq and row.timestamp_ns <= recorded[number].last_timestamp_ns
+        }
+
+    def _find_oldest(self, max_seqs: Mapping[int, int]) -> dict[int, Stamp]:
+        starts = {number: max(each.first_seq - 1, 0) for number, each in self._records.items()}
+        starts |= {number: each.end_seq for number, each in self.leftovers.items()}
+        found = _look_up(self._connection, OLDEST, starts)
+        doubtful = [
+            number
+            for number, record in self._records.items()
+            if starts[number]
+            and number not in self.leftovers
+            and not _is_oldest(found.get(number), record, max_seqs[number])
+        ]
+        return found | _look_up(self._connection, OLDEST, dict.fromkeys(doubtful, 0))
+
+    def confirmed_totals(self, wanted: Container[int]) -> dict[int, pb.Totals]:
+        """Return the totals of the `wanted` channels that still begin with the messages that those totals describe."""
+        totals = {
+            number: self._records[number].totals
+            for number, row in self.oldest.items()
+            if number in wanted and row.seq == self._records[number].totals.first_seq
+        }
+        grown = {number: each.last_seq for number, each in totals.items() if each.last_seq < self.newest[number].seq}
+        last = self.newest | _look_up(self._connection, OLDEST, grown)
+        return {
+            number: each for number, each in totals.items() if last[number] == (each.last_seq, each.last_timestamp_ns)
+        }
+
+    def figures(self, totals: Mapping[int, pb.Totals]) -> dict[int, MessageFigures]:
+        """Return the statistics of every channel that has messages. Only the rows after its `totals` are read."""
+        found = {
+            number: MessageFigures(
+                each.last_seq + 1 - each.first_seq, each.first_seq, each.last_seq, each.size, each.last_timestamp_ns
+            )
+            for number, each in totals.items()
+        }
+        uncounted = [
+            (number, totals[number].last_seq + 1 if number in totals else self.oldest[number].seq, newest.seq + 1)
+            for number, newest in sorted(self.newest.items())
+        ]
+        return _count(self._connection, uncounted, found)
+
+
+def _is_oldest(row: Stamp | None, record: pb.Bounds, max_seq: int) -> bool:
+    """Return whether a channel has no rows before `row`, which is its first from sequence `record.first_seq - 1`."""
+    was_emptied = max_seq >= record.first_seq - 1
+    if row is None:
+        return was_emptied
+    return row.seq >= record.first_seq and (was_emptied or row.timestamp_ns <= record.last_timestamp_ns)
+
+
+def spans(connection: Connection, first_seqs: Mapping[int, int]) -> list[Span]:
+    """Return the span of each channel's rows, including removed ones. There are none below `first_seqs`."""
+    numbers = cast("list[tuple[int]]", connection.rows("SELECT id FROM Channels"))
+    oldest = _look_up(connection, OLDEST, {number: first_seqs.get(number, 0) for (number,) in numbers})
+    newest = _look_up(connection, NEWEST, {number: row.seq for number, row in oldest.items()})
+    return [(number, oldest[number].seq, row.seq + 1) for number, row in sorted(newest.items())]
+
+
+def count_all(connection: Connection) -> dict[int, MessageFigures]:
+    """Return the statistics of all rows, including those of removed messages and deleted channels."""
+    return _count(connection, spans(connection, {}), {})
+
+
+def _count(
+    connection: Connection, uncounted: Iterable[Span], earlier: Mapping[int, MessageFigures]
+) -> dict[int, MessageFigures]:
+    found = dict(earlier)
+    for chunk in chunks(uncounted):
+        for row in query_each(connection, FIGURES, chunk):
+            if row[0] is not None:
+                number, *values = (int(cast("int", value)) for value in row)
+                figures = MessageFigures(*values)
+                found[number] = found[number].followed_by(figures) if number in found else figures
+    return found
+
+
+def _look_up(connection: Connection, query: str, first_seqs: Mapping[int, int]) -> dict[int, Stamp]:
+    rows = cast("list[tuple[int, int, int]]", query_each(connection, query, list(first_seqs.items())))
+    return {number: Stamp(seq, timestamp_ns) for number, seq, timestamp_ns in rows}
