@@ -4,6 +4,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -161,7 +162,10 @@ class SqlBackend:
         samples = opening.original_messages(connection, self.place, found)
         self._encryption = open_encryption(found.info, self._operator_key, samples)
         self.reader.cipher = self._row_cipher
-        info_bytes = found.info.SerializeToString()
+        info = deepcopy(found.info)
+        if found.identity is None and found.last_position.ByteSize():  # it records the leftovers
+            info.position.CopyFrom(found.last_position)
+        info_bytes = info.SerializeToString()
         if self._encryption is None or info_bytes == found.info_bytes:
             return found
         connection.execute(REPLACE_INFO, (info_bytes, found.info_bytes))
@@ -270,7 +274,7 @@ class SqlBackend:
         """Replace all rows with the contents of the prepared snapshot, in one transaction. Raises WriteError."""
         assert isinstance(prepared, PreparedCopy)
         assert self._tables is not None
-        first_seqs = self._tables.removals.first_seqs
+        first_seqs = dict(self._tables.removals.first_seqs)
 
         def attempt() -> Tables:
             with self._database.transaction() as connection:
@@ -282,6 +286,7 @@ class SqlBackend:
                 )
                 replace_all(connection, prepared, tables, self.place, self._row_cipher, first_seqs=first_seqs)
                 self._keeper.lock_row.confirm(connection)
+                first_seqs.clear()  # if the commit's reply is lost, a retry finds the snapshot's rows
                 return tables
 
         try:

@@ -21,8 +21,6 @@ from store.sql.rows import REST_ID
 
 logger = logging.getLogger(__name__)
 
-CHUNK_ROWS: Final = STEP_ROWS
-
 RETRY_S: Final = 10.0
 
 
@@ -79,14 +77,14 @@ class Purge:
         with self._database.transaction() as connection:
             found = connection.rows(
                 "SELECT seq, size FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq LIMIT %s",
-                (channel_id, max(first_seq - 1, 0), CHUNK_ROWS),
+                (channel_id, max(first_seq - 1, 0), STEP_ROWS),
             )
         rows = cast("list[tuple[int, int]]", found)
         if rows and rows[0][0] < first_seq:  # a failover to a lagging standby has brought rows back
             self._first_seqs[channel_id] = 0
             return False
         if rows:
-            end_seq = rows[fitting_count([size for _, size in rows], CHUNK_ROWS * ROW_BYTES) - 1][0] + 1
+            end_seq = rows[fitting_count([size for _, size in rows], STEP_ROWS * ROW_BYTES) - 1][0] + 1
             self._delete(f"DELETE {IN_SPAN}", channel_id, rows[0][0], end_seq)
             self._first_seqs[channel_id] = end_seq
             return False

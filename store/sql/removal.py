@@ -49,6 +49,7 @@ class Removals:
                 for mapping in (self.first_seqs, self.leftovers, self._average_bytes):
                     mapping.pop(number, None)
         budget, ranges = STEP_ROWS, []
+        # Channels with new rows come first, because they need no budget. The newest removals follow.
         for number in dict.fromkeys(chain(changes.blocks.keys() & self.leftovers.keys(), reversed(self.leftovers))):
             leftover, next_seq = self.leftovers[number], channels[number].last_seq + 1
             unwritten_seq = changes.blocks[number][0][0] if number in changes.blocks else next_seq

@@ -7,11 +7,10 @@ may be hidden from this user, the result says so instead of reporting the databa
 import re
 from typing import Final, NamedTuple, cast
 
-from store.sql.chunked import query_each
 from store.sql.database import Connection
 from store.sql.dialect import SESSION_LOCK, Row
 from store.sql.source import Driver
-from store.sql.survey import NEWEST
+from store.sql.survey import find_newest
 
 POSTGRES_SESSIONS: Final = (
     "SELECT pid, usename, COALESCE(host(client_addr), 'a socket'), state, query FROM pg_stat_activity"
@@ -64,8 +63,8 @@ def activity_markers(connection: Connection) -> list[list[Row]]:
     Comparing two results shows whether another server is using the database. Raises DatabaseError.
     """
     channels = connection.rows("SELECT id FROM Channels WHERE deleted=FALSE ORDER BY id")
-    newest = sorted(query_each(connection, NEWEST, [(cast("int", number), 0) for (number,) in channels]))
-    return [channels, newest, *map(connection.rows, ACTIVITY_QUERIES)]
+    newest = find_newest(connection, (cast("int", number) for (number,) in channels))
+    return [channels, sorted(newest.items()), *map(connection.rows, ACTIVITY_QUERIES)]
 
 
 def detect_original(connection: Connection, driver: Driver) -> Detection:

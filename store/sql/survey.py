@@ -12,15 +12,18 @@ from typing import Final, NamedTuple, cast
 from store.sql import rows_pb2 as pb
 from store.sql.chunked import IN_SPAN, Span, chunks, query_each
 from store.sql.database import Connection
+from store.sql.dialect import Row
 from store.sql.load import MessageFigures
 
 OLDEST: Final = "SELECT id, seq, timestamp FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq LIMIT 1"
-NEWEST: Final = "SELECT id, seq, timestamp FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq DESC LIMIT 1"
 FIGURES: Final = f"SELECT MIN(id), COUNT(*), MIN(seq), MAX(seq), SUM(size), MAX(timestamp) {IN_SPAN}"
+
+ENDS_MAX: Final = 128
+"""The most channels whose first or last row one statement finds. Each can need a few disk reads."""
 
 
 class Stamp(NamedTuple):
-    """The columns that tell a message from those of an earlier or later channel with the same ID."""
+    """The columns that distinguish a message from those of an earlier or later channel with the same ID."""
 
     seq: int
     timestamp_ns: int
@@ -37,11 +40,11 @@ class Survey:
         self._records = {number: records.get(number, pb.Bounds()) for number in max_seqs}
         self.leftovers = self._find_leftovers()
         self.oldest = self._find_oldest(max_seqs)
-        self.newest = _look_up(connection, NEWEST, {number: row.seq for number, row in self.oldest.items()})
+        self.newest = find_newest(connection, self.oldest)
 
     def _find_leftovers(self) -> dict[int, pb.Leftover]:
         recorded = {number: each.leftover for number, each in self._records.items() if each.HasField("leftover")}
-        rows = _look_up(self._connection, OLDEST, {number: each.first_seq for number, each in recorded.items()})
+        rows = _look_up(self._connection, {number: each.first_seq for number, each in recorded.items()})
         return {
             number: deepcopy(recorded[number])
             for number, row in rows.items()
@@ -51,7 +54,7 @@ class Survey:
     def _find_oldest(self, max_seqs: Mapping[int, int]) -> dict[int, Stamp]:
         starts = {number: max(each.first_seq - 1, 0) for number, each in self._records.items()}
         starts |= {number: each.end_seq for number, each in self.leftovers.items()}
-        found = _look_up(self._connection, OLDEST, starts)
+        found = _look_up(self._connection, starts)
         doubtful = [
             number
             for number, record in self._records.items()
@@ -59,7 +62,7 @@ class Survey:
             and number not in self.leftovers
             and not _is_oldest(found.get(number), record, max_seqs[number])
         ]
-        return found | _look_up(self._connection, OLDEST, dict.fromkeys(doubtful, 0))
+        return found | _look_up(self._connection, dict.fromkeys(doubtful, 0))
 
     def confirmed_totals(self, wanted: Container[int]) -> dict[int, pb.Totals]:
         """Return the totals of the `wanted` channels that still begin with the messages that those totals describe."""
@@ -69,7 +72,7 @@ class Survey:
             if number in wanted and row.seq == self._records[number].totals.first_seq
         }
         grown = {number: each.last_seq for number, each in totals.items() if each.last_seq < self.newest[number].seq}
-        last = self.newest | _look_up(self._connection, OLDEST, grown)
+        last = self.newest | _look_up(self._connection, grown)
         return {
             number: each for number, each in totals.items() if last[number] == (each.last_seq, each.last_timestamp_ns)
         }
@@ -100,8 +103,8 @@ def _is_oldest(row: Stamp | None, record: pb.Bounds, max_seq: int) -> bool:
 def spans(connection: Connection, first_seqs: Mapping[int, int]) -> list[Span]:
     """Return the span of each channel's rows, including removed ones. There are none below `first_seqs`."""
     numbers = cast("list[tuple[int]]", connection.rows("SELECT id FROM Channels"))
-    oldest = _look_up(connection, OLDEST, {number: first_seqs.get(number, 0) for (number,) in numbers})
-    newest = _look_up(connection, NEWEST, {number: row.seq for number, row in oldest.items()})
+    oldest = _look_up(connection, {number: first_seqs.get(number, 0) for (number,) in numbers})
+    newest = find_newest(connection, oldest)
     return [(number, oldest[number].seq, row.seq + 1) for number, row in sorted(newest.items())]
 
 
@@ -123,6 +126,27 @@ def _count(
     return found
 
 
-def _look_up(connection: Connection, query: str, first_seqs: Mapping[int, int]) -> dict[int, Stamp]:
-    rows = cast("list[tuple[int, int, int]]", query_each(connection, query, list(first_seqs.items())))
-    return {number: Stamp(seq, timestamp_ns) for number, seq, timestamp_ns in rows}
+def find_newest(connection: Connection, numbers: Iterable[int]) -> dict[int, Stamp]:
+    return _find_ends(connection, list(numbers), "DESC")
+
+
+def _look_up(connection: Connection, first_seqs: Mapping[int, int]) -> dict[int, Stamp]:
+    """Return each channel's first row from the given sequence on."""
+    rows = query_each(connection, OLDEST, [(number, seq) for number, seq in first_seqs.items() if seq])
+    return _stamps(rows) | _find_ends(connection, [number for number, seq in first_seqs.items() if not seq], "ASC")
+
+
+def _find_ends(connection: Connection, numbers: list[int], order: str) -> dict[int, Stamp]:
+    """Return each channel's first row in that order. Unlike a union, this needs only one query plan."""
+    end = f"FROM Messages WHERE Messages.id=Channels.id ORDER BY seq {order} LIMIT 1"
+    query = f"SELECT id, (SELECT seq {end}), (SELECT timestamp {end}) FROM Channels WHERE id IN"  # noqa: S608  not from input
+    rows: list[Row] = []
+    for start in range(0, len(numbers), ENDS_MAX):
+        some = numbers[start : start + ENDS_MAX]
+        rows += connection.rows(f"{query} ({','.join(['%s'] * len(some))})", some)
+    return _stamps(rows)
+
+
+def _stamps(rows: list[Row]) -> dict[int, Stamp]:
+    columns = cast("list[tuple[int, int | None, int]]", rows)
+    return {number: Stamp(seq, timestamp_ns) for number, seq, timestamp_ns in columns if seq is not None}

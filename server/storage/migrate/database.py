@@ -25,7 +25,7 @@ from store.sql.opening import StoredInfo, find, read_rows
 from store.sql.pending import PendingRow, PendingTable
 from store.sql.sessions import activity_markers
 
-MESSAGES: Final = "SELECT data FROM Messages WHERE id=%s ORDER BY seq"
+MESSAGES: Final = "SELECT data FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq"
 
 
 @contextmanager
@@ -56,7 +56,8 @@ def _read(database: Database, connection: Connection, found: StoredInfo, reading
 
     def messages(channel: str) -> Iterator[bytes]:
         if channel in ids:
-            for (data,) in connection.stream(MESSAGES, (ids[channel],)):
+            leftover = rows.leftovers.get(ids[channel])
+            for (data,) in connection.stream(MESSAGES, (ids[channel], 0 if leftover is None else leftover.end_seq)):
                 yield bytes(cast("bytes", data))
 
     def confirm() -> None:
@@ -68,7 +69,7 @@ def _read(database: Database, connection: Connection, found: StoredInfo, reading
         place=place,
         reading=reading,
         checksum=checksum(reading.polynomial),
-        info=ServerInfo.FromString(found.info_bytes),
+        info=ServerInfo.FromString(found.info.SerializeToString()),
         slices={name: [] for name in sorted(ids)},
         rows=messages,
         confirm=confirm,

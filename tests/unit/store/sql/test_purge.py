@@ -23,7 +23,7 @@ def tables(request):
 
 @pytest.fixture(autouse=True)
 def _small_chunks(monkeypatch):
-    monkeypatch.setattr(purge, "CHUNK_ROWS", 7)
+    monkeypatch.setattr(purge, "STEP_ROWS", 7)
 
 
 def rows(tables):

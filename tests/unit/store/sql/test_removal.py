@@ -4,13 +4,19 @@ from contextlib import closing
 from random import Random
 
 import pytest
+from pydantic import SecretStr
 
+from server.config.sql import SqlOptions
+from server.storage.migrate.database import opened as opened_for_import
+from server.storage.migrate.source import ReadOptions
+from store.encryption.ciphers import Cipher
+from store.encryption.operator_key import OperatorKey
 from store.entries.operations import CreateChannel, DeleteChannel, Expire, Limits, SetLimits
 from store.errors import WriteError
 from store.sql import bounds, removal
 from tests.support.databases import DRIVERS, created
 from tests.support.store_digest import digest
-from tests.unit.store.builders import SETUP, UNLIMITED, Machine, fill, messages, opened
+from tests.unit.store.builders import IDENTITY, SETUP, UNLIMITED, Machine, fill, messages, opened
 from tests.unit.store.places import Tables
 from tests.unit.store.sql.steps import CHANNELS, apply, execute, load_clustered, wait_for
 from tests.unit.store.sql.table_rows import begin
@@ -136,3 +142,22 @@ def test_step_that_the_database_has_lost_is_noticed():
         fill(store, 1)
         with pytest.raises(WriteError, match="has lost committed transactions"):
             store.flush()
+
+
+@pytest.mark.slow
+def test_leftover_stays_hidden_if_a_start_on_encrypted_rows_of_the_original_is_interrupted():
+    """O860."""
+    tables = interrupted("postgres", 31, operator_key=OperatorKey(b"secret", cipher=Cipher.AES))
+    execute(tables, "INSERT INTO Channels VALUES (2, 'bar')")
+    for _ in range(2):
+        with closing(tables.backend(IDENTITY)) as backend:
+            assert backend.load()[0].channels["foo"].first_seq == 31
+
+
+@pytest.mark.slow
+def test_import_after_the_original_has_written_omits_the_leftover():
+    """O860."""
+    tables = interrupted("postgres", 31)
+    execute(tables, "INSERT INTO Channels VALUES (2, 'bar')")
+    with opened_for_import(SqlOptions(driver="postgres", source=SecretStr(tables.source)), ReadOptions()) as source:
+        assert list(source.rows("foo")) == messages(31, 10)
