@@ -218,7 +218,8 @@ class SpaceGuard:
         self.update()
         log = self._data.log
         self._idle_rounds = self._idle_rounds + 1 if log.lsn == self._last_lsn else 0
-        if self._storage_space.level is not SpaceLevel.OK or self._idle_rounds >= IDLE_ROUNDS:
+        own = self._storage_space
+        if own.level is not SpaceLevel.OK or not own.spare_bytes() or self._idle_rounds >= IDLE_ROUNDS:
             self._raft.write_trim()
             self._data.writer.shrink()
         self._last_lsn = log.lsn

@@ -34,15 +34,17 @@ def list_into(file: Path, url: str) -> str:
         ).stderr
 
 
-async def test_mirror_and_listing_leave_the_space_of_a_running_server(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("age", "text"), [("0", "the backlog needs 29 MiB"), ("1h", "the next step of the mirror")])
+async def test_mirror_and_listing_leave_the_space_of_a_running_server(tmp_path: Path, age: str, text: str) -> None:
     """O618, O619."""
-    with volume(tmp_path / "disk", 72) as disk, ServerProcess(directory=disk / "data") as server:
+    with volume(tmp_path / "disk", 160) as disk, ServerProcess(directory=disk / "data") as server:
         await publish(server, 30)
         server.stop()
+        remount(disk, "size=72m")
         (tmp_path / "stan.conf").write_text('jetstream { max_file: 8GB }, streaming { jetstream { mirror: ["logs"] } }')
-        server.options = ("-c", str(tmp_path / "stan.conf"), "-allow_data_requests")
+        server.options = ("-c", str(tmp_path / "stan.conf"), "-allow_data_requests", "-ma", age)
         server.start()
-        server.wait_for_log("the backlog needs 29 MiB")
+        server.wait_for_log(text)
         assert "the next step of the listing" in list_into(disk / "listing", server.url)
         await publish(server, 1)
         remount(disk, "size=160m")

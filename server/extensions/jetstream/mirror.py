@@ -58,7 +58,7 @@ RECORD_OVERHEAD_BYTES: Final = 34
 """What JetStream counts for a stored message in addition to its subject, headers and payload, in bytes."""
 
 HEADERS_MIN_BYTES: Final = 50
-"""The least by which a message is larger with the mirror's headers than in its channel."""
+"""The minimum number of bytes that the mirror's headers add to a message."""
 
 FLOORS_MAX: Final = 32
 _REMOVED: Final = "the channel no longer has them, because of its limits, a deletion or corruption"
@@ -462,8 +462,13 @@ class Mirror(Runner):
 
     def _require_disk_space(self) -> None:
         """Raise JetStreamError if the rest of the backlog would take the disk space that publishes need (O618)."""
-        size, earlier = self._backlog_bytes, self.state.error
-        if size > READ_MAX_BYTES and (text := self._port.disk.stream_shortage("the backlog", size)):
+        task, size, earlier = "the backlog", self._backlog_bytes, self.state.error
+        if size <= READ_MAX_BYTES:
+            return
+        limits = self._port.configured_limits(self.channel.name)
+        if limits.remove_acked or limits.max_age_ns:  # space is freed while the mirror advances
+            task, size = "the next step of the mirror", READ_MAX_BYTES
+        if text := self._port.disk.stream_shortage(task, size):
             # New numbers would be logged as a new error at each attempt.
             advice = "enlarge the volume, or lower the channel's limits"
             raise JetStreamError(earlier if earlier.startswith(SHORTAGE) else f"{text}: {advice}")

@@ -244,7 +244,7 @@ def room_of(info: Info, limits: EffectiveLimits) -> float:
 
 
 def growth_of(info: Info, limits: EffectiveLimits, count: int, record_bytes: int) -> int:
-    """Estimate the bytes by which `count` more records enlarge a stream's files. It is 0 if they may not grow."""
+    """Estimate the bytes by which `count` more records enlarge a stream's files. It is 0 if that is unknown."""
     config, state = info["config"], info["state"]
     if (config.get("storage"), config.get("retention"), config.get("compression", "none")) != (
         "file",

@@ -72,6 +72,8 @@ class Recipient(Side):
     _part: pb.Part = field(default_factory=pb.Part)
     """Identifies the next piece to request of a large answer from the donor, by checksum, total size and offset."""
     _received: list[bytes] = field(default_factory=list)
+    _offered_bytes: int = 0
+    """The channel's size at the start of the move, or 0 if an earlier leader has accepted it."""
     _paused_ns: int | None = None
     """The monotonic time since which the copy has been waiting for disk space."""
     _fenced: Container[int] = range(2**64)
@@ -99,6 +101,7 @@ class Recipient(Side):
         name, record = self.move.channel, self.move.message().SerializeToString()
         try:
             await self._check(offer)
+            self._offered_bytes = needed_bytes(offer)
             if self.transfer.exists(name) or self.stage is not Stage.NO_COPY:  # a creation may not be applied yet
                 return
             self._require_level(SetExtensionState.level)
@@ -225,6 +228,8 @@ class Recipient(Side):
     def _require_room(self) -> None:
         """Raise RequestError if the copy must pause for disk space. After a long pause, ask the donor to cancel."""
         if text := self.port.disk.store_shortage("the next step of the move", STEP_BYTES) or self.transfer.refusal:
+            rest = max(self._offered_bytes - self.channel.total_bytes, STEP_BYTES)
+            text = self.port.disk.store_shortage("the rest of the move", rest) or text
             now_ns = self.port.shell.monotonic_ns()
             if self._paused_ns is None:
                 self._paused_ns = now_ns
