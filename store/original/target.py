@@ -22,7 +22,7 @@ from store.encryption.operator_key import OperatorKey
 from store.entries import block
 from store.entries.entry import Entry
 from store.entries.message import timestamp_ns
-from store.entries.operations import NO_LIMITS, Append, DeleteChannel, Operation
+from store.entries.operations import NO_LIMITS, Append, DeleteChannel, Expire, Operation
 from store.errors import InvariantError, WriteError
 from store.files.room import require_room
 from store.lmdb import layout, records
@@ -103,6 +103,10 @@ class TargetStore:
                 self._recorder.remove(channel.channel_id)
         if outdated:
             self.commit()
+
+    def trim(self, channel: Channel, first_seq: int) -> None:
+        """Remove the messages before `first_seq`, which must have been written. Their digests remain valid."""
+        apply_all(self.state, (Expire(channel.channel_id, first_seq),), (), self.index + 1, self._backend)
 
     def finish(self, operations: Sequence[Operation]) -> None:
         """Apply the final `operations`, and wait until everything is durable. Raises WriteError."""

@@ -12,6 +12,7 @@ from typing import Protocol
 
 from server.storage.migrate.source import OriginalData, content
 from store.encryption.payloads import PayloadCipher
+from store.entries.message import seq as read_seq
 from store.entries.message import timestamp_ns
 from store.errors import CorruptionError, EncryptedSourceError
 from store.machine.state import Channel, State
@@ -133,6 +134,17 @@ def skip_copied(source: OriginalData, target: TargetStore) -> None:
         else:
             outdated.append(channel)
     target.remove(outdated)
+
+
+def trim_copied(source: OriginalData, target: TargetStore) -> None:
+    """Remove the copies of files that the original has deleted, so that repeated runs do not fill the volume."""
+    for name, channel in target.state.channels.items():
+        for path in source.slices.get(name, [])[:1]:
+            with suppress(CorruptionError, FileNotFoundError), content(path) as data:
+                first = read_record(data, VERSION_FIELD.size, str(path), source.checksum, is_typed=False)
+                if first is not None and channel.first_seq < read_seq(first.payload) <= channel.last_seq:
+                    target.trim(channel, read_seq(first.payload))
+    target.finish(())
 
 
 def _offset_of_last(source: OriginalData, path: Path, channel: Channel) -> int | None:

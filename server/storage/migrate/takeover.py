@@ -34,7 +34,7 @@ from server.storage.location import (
 )
 from server.storage.migrate import stages
 from server.storage.migrate.ahead import NOTE_FILE, STAGING_DIRECTORY, check_room, read_note, write_note
-from server.storage.migrate.copying import Progress, copy_ahead, copy_messages, skip_copied
+from server.storage.migrate.copying import Progress, copy_ahead, copy_messages, skip_copied, trim_copied
 from server.storage.migrate.importing import finish_store
 from server.storage.migrate.shared_directory import SharedDirectory, TakeoverRecord
 from server.storage.migrate.source import (
@@ -166,6 +166,7 @@ class Takeover:
         """Import the data and commit. `others` is called after the copy, and returns the cluster's other members."""
         source = self._source
         with _staged(self._staging, source, self._operator_key()) as (target, identity):
+            skip_copied(source, target)
             copy_messages(source, target, progress)
             me = Member(identity.node_id, identity.incarnation)
             configuration = Configuration.of(secrets.token_bytes(GENESIS_BYTES), [me, *others()])
@@ -258,6 +259,8 @@ def import_ahead(directory: Path, reading: ReadOptions, key: OperatorKey | None,
         files = shared.stamps(read_note(staging).files)
         source = list_messages(directory, info, reading)
         with _staged(staging, source, key) as (target, _):
+            trim_copied(source, target)  # a takeover leaves this to the limits, because it reads the removed blocks
+            skip_copied(source, target)
             copy_ahead(source, target, progress)
             target.finish(())
             write_note(staging, files)
@@ -298,7 +301,7 @@ def _own_lock(own: Path) -> Iterator[None]:
 def _staged(
     staging: Path, source: OriginalData, key: OperatorKey | None
 ) -> Iterator[tuple[TargetStore, StoreIdentity]]:
-    """Open the staging store with the messages that are still valid. A new one is removed if the import is refused."""
+    """Open or create the staging store. A new one is removed if the import is refused."""
     info = source.info
     with _forgotten(key):
         found = _reopened(staging, info, key)
@@ -309,7 +312,6 @@ def _staged(
             is_clustered = bool(info.node_id)
             target, identity = found or (TargetStore(staging, identity, key, records_digests=is_clustered), identity)
             with closing(target):
-                skip_copied(source, target)
                 yield target, identity
             sync_directory(staging)
         except (DataError, StoreError, OSError):

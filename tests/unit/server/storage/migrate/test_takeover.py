@@ -162,3 +162,14 @@ def test_space_of_a_channel_that_limits_have_replaced_is_counted_as_reusable(old
     monkeypatch.setattr(room, "read_volume", lambda _: Volume(1 << 30, 81 << 20))
     (channel.slice(2, seqs=range(31, 61), data=bytes(100_000)).directory / "msgs.1.dat").unlink()
     assert start(old.directory)["large"] == list(range(31, 61))
+
+
+def test_repeated_import_ahead_removes_what_the_original_has_removed(old):
+    """O531."""
+    channel = old.channel("limited").slice(1, seqs=range(1, 11), data=bytes(100_000))
+    for number in range(1, 12):
+        channel.slice(number + 1, seqs=range(number * 10 + 1, number * 10 + 11), data=bytes(100_000))
+        assert import_ahead(old.directory, ReadOptions(), None, QUIET) == 3 + 20
+        (channel.directory / f"msgs.{number}.dat").unlink()
+    assert next(old.directory.rglob("data.mdb")).stat().st_size < 4_000_000
+    assert start(old.directory)["limited"] == list(range(101, 121))
