@@ -106,7 +106,7 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
     if log_path is not None and not survivor:
         fail("--log-path requires --survivor: otherwise the location of the log is read from the data directory")
 
-    target: Target = getattr(sys.stdout.buffer, "raw", sys.stdout.buffer) if file == STANDARD_STREAM else file
+    target = _target_of(file)
 
     def write_backup() -> Report:
         if survivor:
@@ -142,6 +142,14 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
         if sys.stdout.isatty():
             fail("cannot write a backup to a terminal: redirect standard output, or pass a file name")
         write_backup()
+
+
+def _target_of(file: Path) -> Target:
+    if file == STANDARD_STREAM:
+        return getattr(sys.stdout.buffer, "raw", sys.stdout.buffer)
+    if os.path.exists(file) and not os.path.isfile(file):  # noqa: PTH110, PTH113  these raise no PermissionError
+        fail(f'"{file}" is not a regular file: to write to a pipe or a device, pass - and redirect standard output')
+    return file
 
 
 def _check_room(paths: DataPaths, target: Target, *, survivor: bool) -> None:

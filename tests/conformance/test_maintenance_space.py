@@ -73,6 +73,8 @@ async def test_commands_on_stopped_data_are_refused_before_they_write(tmp_path: 
         with pytest.raises(NoRoomError, match="a temporary copy of the store needs"):
             back_up_survivor(data, disk / "backup")
         assert {file: file.stat().st_mtime_ns for file in data.glob("*/*")} == before
+        remount(disk, "size=70m")
+        reencrypt(data, OperatorKey(b"secret", cipher=Cipher.AES, must_encrypt=False))
         remount(disk, "size=112m")
         with pytest.raises(NoRoomError, match="writing the messages needs 86 MiB"):
             export_data([(data, None)], disk / "export", ExportOptions(node_ids="abc"))

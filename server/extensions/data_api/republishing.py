@@ -34,6 +34,9 @@ from store.errors import CorruptionError, Load, NotLoadedError, UnreadableError
 from store.files.room import STEP_BYTES
 from store.machine.state import Channel, Refusal, Result
 
+NEWER_SHARE: Final = 0.01
+"""The share of a channel that may be published between the start of a command and its request to copy all of it."""
+
 REQUEST_BUDGET_NS: Final = 1_000_000_000
 """Time after which a request stops adding chunks, in nanoseconds."""
 
@@ -67,9 +70,11 @@ def handlers(port: BrokerPort) -> Handlers:
         channel = port.admin.channel(request.channel)
         _check_name(port, request.target)
         port.destinations.resolve(request.target, "", b"")
-        if text := _copy_shortage(port, request):
-            raise RequestError(text, field="target", value=request.target)
         first, last = max(request.first, port.first_unexpired(channel)), _last(channel, request.last)
+        # The channel's average size can be far too high for a part of it, so such a copy is checked while it runs.
+        is_whole = first == port.first_unexpired(channel) and channel.last_seq - last <= channel.count * NEWER_SHARE
+        if is_whole and (text := _copy_shortage(port, request)):
+            raise RequestError(text, field="target", value=request.target)
         Republisher(port, running, channel, first, last, request.target, done).start()
 
     def replay(request: ReplayDeadLetters, done: Respond[Republished]) -> None:

@@ -70,7 +70,9 @@ def read_trailer(trailer: bytes, *, path: str, file_bytes: int) -> tuple[int, in
     if len(trailer) < TRAILER_BYTES or trailer[-len(MAGIC) :] != MAGIC:
         found = f"{trailer[-len(MAGIC) :]!r}" if trailer else "an empty file"
         raise BackupError(
-            path, f"the end of a backup, {MAGIC!r}", f"{found}: the file is not a backup, or was truncated"
+            path,
+            f"the end of a backup, {MAGIC!r}",
+            f"{found}: the file is not a backup, or was truncated or compressed",
         )
     length, version = SIZES.unpack_from(trailer, len(trailer) - TRAILER_BYTES)
     if version != FORMAT_VERSION:

@@ -101,7 +101,7 @@ def reencrypt(
             store_dir = directory / SUBDIRECTORY
         task, advice = "rewriting the store", "enlarge the volume, and run the command again"
         check_room = partial(require_room, paths.store, task=task, advice=advice, is_serving=is_served(paths.store))
-        needed, freed = _estimate(paths)
+        needed, freed = _estimate(paths, operator_key)
         check_room(needed)
         is_shared = store_dir is not None and device_of(store_dir) == device_of(paths.store)
         result = _plan(str(directory), operator_key, store_dir, freed if is_shared else 0)
@@ -156,13 +156,15 @@ def reencrypt_database(
         locked.close()
 
 
-def _estimate(paths: DataPaths) -> tuple[int, int]:
+def _estimate(paths: DataPaths, operator_key: OperatorKey) -> tuple[int, int]:
     """Return the disk space that rewriting the journal and the store needs, and the space that it frees in the end."""
     copied = copy_bytes(paths.store)
     free_pages = max(allocated_bytes(paths.store / DATA_FILE) - copied, 0)
     journal = paths.journal.iterdir() if device_of(paths.journal) == device_of(paths.store) else ()
     deleted = sum(allocated_bytes(file) for file in (*journal, paths.store / COMPACT_FILE) if file.is_file())
     growth = max(min(copied, 2 * STEP_BYTES) - free_pages, 0)  # a step's old pages are reused two commits later
+    if operator_key.must_encrypt is False and read_meta(paths.store, layout.KEYS_KEY) is None:
+        growth = 0  # no block is converted
     return max(copied + growth - deleted, 0), free_pages + deleted
 
 

@@ -1,6 +1,7 @@
 """The backup, restore, verify and encrypt commands: prompts, pipes, JSON output and errors."""
 
 import json
+import os
 
 import pytest
 from typer.testing import CliRunner, Result
@@ -33,6 +34,13 @@ def test_existing_file_is_replaced_only_after_confirmation_or_with_yes(folder, t
     run("backup", "--dir", folder, file, given="y\n")
     run("backup", "--dir", folder, file, "--yes")
     assert json.loads(run("verify", file, "--json").stdout)["messages"] == 30
+
+
+@pytest.mark.linux
+def test_named_pipe_is_not_replaced_by_a_file(folder, tmp_path):
+    os.mkfifo(pipe := tmp_path / "pipe")
+    assert "pass - and redirect" in run("backup", "--dir", folder, pipe, "--yes", status=1).output
+    assert pipe.is_fifo()
 
 
 def test_verify_warns_of_entries_that_are_only_in_the_journal(folder):

@@ -252,6 +252,15 @@ def test_copy_is_refused_only_if_the_growth_of_its_target_does_not_fit_on_disk(l
             assert ask(leader, COPY, **fields)["count"] == last
 
 
+def test_range_of_small_messages_is_not_refused_for_the_size_of_the_others(leader: Leader):
+    """O617."""
+    client = leader.client("bulk")
+    client.publish("mixed", 40, data=bytes(100_000))
+    client.publish("mixed", 400)
+    leader.disk.spare_bytes = 2 << 20
+    assert ask(leader, COPY, channel="mixed", target="bar", first=41)["count"] == 400
+
+
 def test_copy_stops_at_a_known_position_when_disk_space_runs_out(leader: Leader):
     """O617."""
     leader.client("bulk").publish("foo", 4000, data=bytes(1000))
