@@ -1,3 +1,5 @@
+"""Provides nodes that copy messages from each other."""
+
 import pytest_asyncio
 
 from tests.unit.server.cluster.copying.sites import SIZE, Site
