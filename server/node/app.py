@@ -202,6 +202,7 @@ class Server:
             local.forwarding = Forwarding(cluster.link, role.raft, secret, local)
         if cluster is not None and options.store == "SQL":
             self._until_shutdown(database_watch(self._loop, data.store, role.step_down)).run_now()
+            data.store.resume_work()  # an interrupted deletion of rows must not wait for the next entry
         await role.start(self._early.listeners.lobby, self._watch)
 
     def _until_shutdown(self, timer: RepeatingTimer) -> RepeatingTimer:

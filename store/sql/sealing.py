@@ -130,7 +130,7 @@ class RowCipher:
             return with_data(message, partial(self._open, message))
         if marker == PLAIN:
             return row[:-MARKER_BYTES]
-        return with_data(row, partial(self._open_original, row)) if self._has_original_rows else row
+        return with_data(row, partial(self._open_original, row))
 
     def _open(self, message: bytes, payload: bytes) -> bytes:
         channel = subject(message)
@@ -148,11 +148,14 @@ class RowCipher:
         """Decrypt the payload of a row that the original wrote, or return it as is if it looks unencrypted.
 
         Unlike the original, this also reads an unencrypted payload that begins with a cipher's code, 1 or 2 (O575).
+        The original can also add rows unnoticed. Such a payload must both look encrypted and be authentic.
         """
+        if not (self._has_original_rows or looks_encrypted(payload, seq(message))):
+            return payload
         try:
             return self._open(message, payload)
         except CorruptionError:
-            if looks_encrypted(payload, seq(message)):
+            if self._has_original_rows and looks_encrypted(payload, seq(message)):
                 raise
             return payload
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import psycopg
@@ -12,6 +12,7 @@ from server.config.encryption import KEY_VARIABLE
 from server.protocol import stan_pb2 as pb
 from store.sql.database import Database
 from store.sql.source import parse_source
+from tests.support.admin_process import stan_admin
 from tests.support.client_builds import python_client
 from tests.support.client_worker import ClientWorker, data_of, publish_all
 from tests.support.databases import DRIVERS, created, new_pooler
@@ -20,6 +21,7 @@ from tests.support.nats_process import NatsProcess
 from tests.support.original_store import message as original_message
 from tests.support.original_tables import OriginalTables, fill_as_original
 from tests.support.pages import page
+from tests.support.raw_client import RawClient
 from tests.support.raw_nats import RawNats
 from tests.support.server_process import SIGTERM_STATUS, ServerProcess
 from tests.support.sql_servers import DEADLINE_S, FULL_COUNT, drivers, sql_options
@@ -240,3 +242,32 @@ def test_wiped_sql_nodes_recover_from_a_snapshot_in_a_mixed_cluster(names: str) 
         wanted = [*payloads, "without-a", "without-b", "last"]
         client.wait_until(lambda: set(data_of(client.messages("all"))) == set(wanted), "all messages")
         client.call("closed", "close")
+
+
+@pytest.mark.asyncio
+async def test_cluster_node_resumes_the_deletion_of_rows_without_a_new_entry() -> None:
+    """O860: a lock on the last row keeps the deletion from finishing before the node is killed."""
+    source, nodes = created("postgres"), ThreeNodes(options=("-allow_data_requests",))
+    nodes["a"].options += sql_options("postgres", source)
+
+    def count() -> int:
+        with database.transaction() as connection:
+            return connection.rows("SELECT COUNT(*) FROM Messages")[0][0]
+
+    with nodes, closing(Database.connect(parse_source("postgres", source))) as database:
+        async with await RawClient.connect(nodes.url, "me", cluster_id=nodes.cluster_id) as client:
+            for _ in range(12):
+                assert not (await client.publish("foo", bytes(500_000))).error
+        nodes.wait_until(lambda: count() == 12, "all rows")
+        with database.transaction() as locking:
+            locking.rows("SELECT seq FROM Messages WHERE seq=12 FOR UPDATE")
+            stan_admin("channels", "purge", "foo", "--yes", "--server", nodes.url, "--cluster", nodes.cluster_id)
+            nodes.wait_until(lambda: count() < 12, "the first step")
+            for node in nodes.nodes.values():
+                node.kill()
+            locking.rows(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
+                " WHERE pg_backend_pid() = ANY(pg_blocking_pids(pid))"
+            )
+        nodes["a"].spawn()
+        nodes.wait_until(lambda: not count(), "the other steps")

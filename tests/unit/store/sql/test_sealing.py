@@ -82,6 +82,12 @@ def test_originals_rows_are_read_whether_encrypted_or_plain():
         cipher.from_rows([original(7, b"text", "unknown")])
 
 
+def test_rows_that_the_original_has_added_unnoticed_are_decrypted():
+    """O580."""
+    foreign = original(8, b"text", "unknown")
+    assert rows(NEW, OLD).from_rows([original(7, b"text"), foreign]) == [message(7, data=b"text"), foreign]
+
+
 def test_row_decrypts_with_an_older_key_but_not_with_a_wrong_one():
     """O574, O576."""
     plain = message(1)
