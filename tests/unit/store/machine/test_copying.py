@@ -9,7 +9,7 @@ from store.entries.operations import CreateChannel, Expire
 from store.errors import CorruptionError
 from store.machine import copying
 from store.machine.copying import Kind, Part, Want
-from store.machine.state import Changes, State
+from store.machine.state import Changes, Splice, State
 from tests.unit.store.builders import SETUP, UNLIMITED, Machine, messages
 
 SPANS = [range(start, stop) for start, stop in combinations_with_replacement(range(1, 8), 2)]
@@ -93,3 +93,24 @@ def test_block_with_other_sequences_changes_nothing():
     with pytest.raises(CorruptionError, match="2 messages from 5"):
         copying.add(state, Want(1, range(4, 9)), part_of(range(5, 7)))
     assert (own.last_seq, state.changes) == (3, Changes())
+
+
+def test_unverified_channel_keeps_no_message_that_is_not_equal_or_replaced():
+    for own_seqs, (before, after) in product(SPANS, [(range(1, 3), range(5, 7)), (range(2, 4), range(5, 6))]):
+        state, own = holding(own_seqs)
+        for want in copying.keep_equal(state, own, [before, after]):
+            copying.replace(state, want, part_of(want.seqs))
+        equal = {*before, *after} & {*own_seqs}
+        if not equal:
+            assert not state.channels
+            continue
+        splices = state.changes.splices
+        assert (own.first_seq, own.last_seq) == (min(equal), max(equal))
+        assert {seq for one in splices if not one.data for seq in one.seqs} == {*own_seqs} - equal
+        assert {seq for one in splices if one.data for seq in one.seqs} == {*range(min(equal), max(equal))} - equal
+
+
+def test_unverified_messages_that_the_leader_has_removed_are_deleted_at_once():
+    state, own = holding(range(1, 8))
+    copying.replace(state, Want(1, range(3, 5)), Part(Kind.REMOVED, 2))
+    assert (own.first_seq, state.changes.splices) == (5, [Splice(1, range(1, 5))])

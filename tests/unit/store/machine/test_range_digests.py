@@ -2,7 +2,7 @@ from random import Random
 
 import pytest
 
-from store.machine.range_digests import RANGE, RANGE_BYTES, common, extend, spans
+from store.machine.range_digests import RANGE, RANGE_BYTES, common, extend, spans, unfinished
 
 
 def digests(messages, first_seq=1, step=100):
@@ -31,3 +31,13 @@ def test_differences_affect_only_the_ranges_around_them(other):
     before, after = spans(equal.pop(1))
     assert 101 <= before.start < 200 < 400 < before.stop <= 500 < after.start < 600 < 800 < after.stop <= 901
     assert not equal
+
+
+def test_last_range_is_completed_with_the_other_nodes_newer_messages():
+    """O810."""
+    messages = [bytes(10_000)] * 200
+    ours, theirs = {1: digests(messages[:100]), 2: digests(messages)}, {1: digests(messages), 2: digests(messages)}
+    ((channel_id, rest),) = unfinished(ours, theirs).items()
+    assert (channel_id, rest.start) == (1, 101)
+    extend(ours[1], rest.start, messages[: len(rest)])
+    assert common(ours, theirs) == ours
