@@ -442,9 +442,8 @@ def _open_databases(handle: lmdb.Environment, identity: StoreIdentity, data_path
 
 def checked_identity(transaction: "lmdb.Transaction[bytes]", meta: "_Database", data_path: str) -> StoreIdentity:
     """Return the stored identity. Raises FormatVersionError if the format is newer, or CorruptionError."""
-    content = meta_content(transaction, meta, layout.FORMAT_KEY, data_path)
-    version, level = records.decode_version(content)
-    if version > STORE_FORMAT_VERSION and not records.is_incomplete(content):
+    version, level = records.decode_version(meta_content(transaction, meta, layout.FORMAT_KEY, data_path))
+    if version > STORE_FORMAT_VERSION and version not in records.INCOMPLETE_VERSIONS:
         raise FormatVersionError(f"store {data_path}", version, STORE_FORMAT_VERSION)
     if level > FEATURE_LEVEL:
         raise FormatVersionError(f"the feature set of store {data_path}", level, FEATURE_LEVEL)

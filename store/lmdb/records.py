@@ -18,6 +18,8 @@ from store.errors import CorruptionError
 from store.lmdb import records_pb2 as pb
 from store.machine.state import Channel, State
 
+INCOMPLETE_VERSIONS: Final = (INCOMPLETE_FORMAT_VERSION, UNVERIFIED_FORMAT_VERSION)
+
 CHECKSUM: Final = struct.Struct("<I")
 APPLIED: Final = struct.Struct("<QQ")
 ARCHIVED: Final = struct.Struct(">Q")
@@ -66,7 +68,7 @@ def encode_format(state: State) -> bytes:
 
 
 def is_incomplete(format_content: bytes) -> bool:
-    return decode_version(format_content)[0] in (INCOMPLETE_FORMAT_VERSION, UNVERIFIED_FORMAT_VERSION)
+    return decode_version(format_content)[0] in INCOMPLETE_VERSIONS
 
 
 def encode_identity(cluster_id: str, node_id: str, incarnation: str) -> bytes:
