@@ -40,6 +40,10 @@ def test_cluster_keeps_every_guarantee_under_random_faults() -> None:
     counts = totals(range(8), "3")
     assert all(counts[name] for name in ("crashes", "snapshots", "compactions", "dead letters")), counts
     assert all(counts[f"{action} ok"] for action in ("in_progress", "nak", "term")), counts
+    for seed in range(8, 100):
+        if counts["stalled loads"]:  # few seeds have that fault
+            break
+        counts += totals(range(seed, seed + 1), "3")
     assert all(counts[name] for name in ("loads", "stalled loads", "paused applies")), counts
 
 
