@@ -1,14 +1,16 @@
 """Decides what a cluster does when members run out of disk space (O603). Pure.
 
 A follower with a full disk never stops a cluster that has a quorum without it. Publishes are refused before a quorum
-runs out of space, because deleting data also needs a quorum. Members that run an earlier release do not report their
-disk space, and are assumed to have enough.
+runs out of space, because deleting data also needs a quorum. A leader that is short of space transfers leadership if
+a quorum has room without it (O962). Members that run an earlier release do not report their disk space, and are assumed
+to have enough.
 
 The *reserve* is the disk space that is set aside for acks, close requests and deletes. *Headroom* is the free space
 above the reserve.
 """
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
@@ -18,7 +20,19 @@ PLENTY_MIB: Final = 4096
 """Headroom of this size or more is reported as 0, for "plenty". It far exceeds what a leader has yet to store."""
 
 SCARCE_MIB: Final = 8
-"""The headroom that maintenance leaves to a member of an earlier release."""
+"""Headroom that is too small to count: maintenance leaves it to a member of an earlier release, and a leader does not
+transfer leadership to members that have no more."""
+
+TRANSFER_CHECKS_MIN: Final = 3
+"""The number of checks in a row at which a leader must be short of space before it transfers leadership.
+
+Until then it may recover by deleting spare journal files, and the followers' reports may lack its last entries.
+"""
+
+TRANSFER_CHECKS_MAX: Final = 600
+
+SETTLED_CHECKS: Final = 30
+"""The number of checks in a row without a need to transfer leadership that ends the backoff. An election is shorter."""
 
 
 class SpaceLevel(IntEnum):
@@ -90,3 +104,43 @@ def can_commit_without_full_members(configuration: Configuration, levels: Mappin
     """
     able = sum(levels.get(member, SpaceLevel.FULL) is not SpaceLevel.FULL for member in configuration.members)
     return able >= configuration.majority
+
+
+def successors_with_room(configuration: Configuration, headrooms: Mapping[Member, int], unsent_bytes: int) -> list[str]:
+    """Return the IDs of the members that could accept publishes as the leader, or [] unless they form a quorum.
+
+    `headrooms` holds the value that each reachable member reports whose level is OK. Those members have yet to write
+    `unsent_bytes`. A leader that is short of space is never among them, so leadership cannot circle among full nodes.
+    """
+    needed_mib = SCARCE_MIB + (unsent_bytes >> 20)
+    reports = ((member, headrooms[member] or PLENTY_MIB) for member in configuration.members if member in headrooms)
+    roomy = sorted(member.node_id for member, mib in reports if mib > needed_mib)
+    return roomy if len(roomy) >= configuration.majority else []
+
+
+@dataclass(slots=True)
+class TransferBackoff:
+    """Decides at which of its periodic checks a leader that is short of space transfers leadership.
+
+    Every transfer interrupts deliveries, so the wait doubles with each attempt, in case the leadership keeps returning.
+    It is reset once a transfer has lasted, so that a node that wins a later election does not wait for long.
+    """
+
+    required_checks: int = TRANSFER_CHECKS_MIN
+    short_checks: int = 0
+    """The number of checks in a row at which a transfer was needed and possible."""
+    calm_checks: int = 0
+    """The number of checks since the last such one."""
+
+    def is_due(self, *, is_needed: bool) -> bool:
+        """Count a check, and return whether to transfer leadership now."""
+        if not is_needed:
+            self.short_checks, self.calm_checks = 0, self.calm_checks + 1
+            if self.calm_checks >= SETTLED_CHECKS:
+                self.required_checks = TRANSFER_CHECKS_MIN
+            return False
+        self.short_checks, self.calm_checks = self.short_checks + 1, 0
+        if self.short_checks < self.required_checks:
+            return False
+        self.short_checks, self.required_checks = 0, min(2 * self.required_checks, TRANSFER_CHECKS_MAX)
+        return True

@@ -1,11 +1,12 @@
 """Transfers leadership to another node while this node keeps running as a follower.
 
-A leader steps down when it cannot repair its store (O912) or use its database (B238), or at an operator's request.
+A leader steps down when it cannot repair its store (O912) or use its database (B238), when it alone is short of disk
+space (O962), or at an operator's request.
 """
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -83,8 +84,16 @@ class StepDown:
             return
         self._next_s = now + self._pause_s
         self._pause_s = min(2 * self._pause_s, PAUSE_MAX_S)
+        self.transfer_to(node_id, reason)
+
+    def transfer_to(self, node_id: str, reason: str) -> None:
+        """Step down without the backoff. The caller has just checked that `node_id` can take over."""
         logger.warning("transferring leadership because %s", reason)
         self._task = self._loop.create_task(self._run(node_id))
+
+    def current_member(self, node_ids: Container[str]) -> str:
+        """Return the most up-to-date one of `node_ids` if it can take over from this node now, and otherwise ""."""
+        return next((name for name in self.candidates() if name in node_ids and self._refusal(name) is None), "")
 
     def reset_backoff(self) -> None:
         """Allow an automatic step-down at once, because the fault that caused the earlier ones has been repaired."""

@@ -104,9 +104,9 @@ class RaftRole:
         if data.is_diverged:
             _log_diverged()
         self.level = FeatureLevel(lambda: data.store.state.used_level) if cluster is None else cluster.level
-        self._space = SpaceGuard(data, self.raft, router, loop, reloader)
         self._gate = CommitGate(self.raft, data.store)
         self.step_down = StepDown(self.raft, loop, end_leadership=self._end_leadership, on_fatal=shutdown.fail)
+        self._space = SpaceGuard(data, self.raft, router, loop, reloader, self.step_down)
         self._handover = None if cluster is None else Handover(cluster.link, self.raft, router, cluster.secret)
         self.healer = Healer(data, reloader.options, self.raft, cluster, self.step_down, shutdown.fail)
         self._apply_limits()
@@ -122,8 +122,9 @@ class RaftRole:
         that prevents it from serving.
         """
         self._watch = watch
-        self._space.start()
-        self.healer.start(dict if watch is None else watch.view.node_facts)
+        facts = dict if watch is None else watch.view.node_facts
+        self._space.start(facts)
+        self.healer.start(facts)
         if self._cluster is not None:
             self.raft.start()
             self._cluster.start(self.raft, self.step_down)

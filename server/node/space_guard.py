@@ -1,10 +1,12 @@
 """Reacts to low disk space on this node or other cluster members.
 
-Depending on which nodes are affected, it refuses publishes, pauses replication or shrinks the Raft log and the store.
+Depending on which nodes are affected, it refuses publishes, transfers leadership, pauses replication or shrinks the
+Raft log and the store.
 """
 
 import asyncio
 import logging
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from raft.engine import Role
@@ -14,12 +16,15 @@ from raft.peers.frame import NodeInfo
 from raft.space import (
     PLENTY_MIB,
     SpaceLevel,
+    TransferBackoff,
     can_commit_without_full_members,
     members_blocking_publishes,
     quorum_headroom_mib,
     reported_room_bytes,
     room_mib,
+    successors_with_room,
 )
+from server.cluster.step_down import StepDown
 from server.config.nats_jetstream import mirrors_to_embedded
 from server.config.units import quote
 from server.node.reloader import Reloader
@@ -34,6 +39,7 @@ from server.storage.streams.usage import describe_streams, measure_streams
 from store.files.room import shortage
 
 if TYPE_CHECKING:
+    from server.monitoring.status.facts import NodeFacts
     from server.storage.archiving import Archiving
 
 logger = logging.getLogger(__name__)
@@ -61,8 +67,17 @@ class SpaceGuard:
     """Protects a node from a full disk: refuses publishes, pauses replication or shrinks the Raft log (O600-O603)."""
 
     def __init__(
-        self, data: Data, raft: RaftNode, router: ClientRouter, loop: asyncio.AbstractEventLoop, reloader: Reloader
+        self,
+        data: Data,
+        raft: RaftNode,
+        router: ClientRouter,
+        loop: asyncio.AbstractEventLoop,
+        reloader: Reloader,
+        step_down: StepDown,
     ) -> None:
+        self._step_down = step_down
+        self._transfer_backoff = TransferBackoff()
+        self._facts: Callable[[], Mapping[str, NodeFacts]] = dict
         self._reloader = reloader
         self._data = data
         self._raft = raft
@@ -89,8 +104,12 @@ class SpaceGuard:
         self._stream_advice = ""
         """Advice for operators that names the JetStream streams that fill a nearly full volume, or "" if none."""
 
-    def start(self) -> None:
-        """Measure free disk space now, and then periodically. Call this before the Raft node starts."""
+    def start(self, facts: Callable[[], Mapping[str, "NodeFacts"]] = dict) -> None:
+        """Measure free disk space now, and then periodically. Call this before the Raft node starts.
+
+        `facts` returns what each node has recently reported about itself.
+        """
+        self._facts = facts
         self._storage_space.start()
         self._quorum.timer.run_now()
         if (archiving := self._data.archiving) is not None:
@@ -224,6 +243,19 @@ class SpaceGuard:
             self._data.writer.shrink()
         self._last_lsn = log.lsn
         self._compact_if_due(self._loop.time())
+        successor = self._successor()
+        if self._transfer_backoff.is_due(is_needed=bool(successor)):
+            self._step_down.transfer_to(successor, f"{own.shortage}, and node {quote(successor)} has room")
+
+    def _successor(self) -> str:
+        """Return the ID of a member that should lead because this leader is short of space (O962), or ""."""
+        configuration = self._raft.configuration
+        if configuration is None or self._storage_space.level is SpaceLevel.OK or not self._raft.is_serving:
+            return ""
+        headrooms = {member: info.headroom_mib for member, info in self._infos().items() if info.space is SpaceLevel.OK}
+        roomy = successors_with_room(configuration, headrooms, COPIES * self.waiting_bytes())
+        unready = {node_id for node_id, node in self._facts().items() if node.unready}
+        return self._step_down.current_member(set(roomy) - unready)
 
     def _infos(self) -> dict[Member, NodeInfo]:
         """Return the status, including free disk space, that each reachable cluster member has reported.

@@ -297,6 +297,24 @@ async def test_cluster_survives_full_volumes_and_recovers_after_a_delete() -> No
             nodes.wait_until(lambda: all(health(one)[1] == {"status": "ok"} for one in nodes.nodes.values()), "room")
 
 
+async def test_leader_whose_volume_is_filled_by_other_files_transfers_leadership_once_a_quorum_has_room() -> None:
+    """O962."""
+    with cluster({"a": 128, "b": 128, "c": 128}) as nodes:
+        async with Clients(nodes.url) as clients:
+            client = await clients.connect(cluster_id=CLUSTER_ID)
+            for name in "ca":
+                with (nodes[name].home / "filler").open("wb") as filler:  # freeing the spare journal files cannot help
+                    os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(nodes[name].home).free - 20 * MIB)
+                nodes[name].wait_for_log("disk space is low, publishes are refused")
+            assert (await client.publish(CHANNEL, b"x")).error == LOW_SPACE
+            (nodes["c"].home / "filler").unlink()
+            successor = nodes.wait_leader(other_than=nodes["a"])
+            nodes["a"].wait_for_log("transferring leadership because disk space is low in ")
+            await wait_accepted(client)
+            assert nodes.wait_leader() is successor
+            assert len(nodes.running) == 3
+
+
 async def test_publishes_are_refused_before_followers_with_smaller_disks_are_full() -> None:
     """O603: even after a large burst, the followers keep enough space to commit the deletion of a channel."""
     with cluster({"a": 512, "b": 128, "c": 128}) as nodes:

@@ -4,13 +4,19 @@ import pytest
 
 from raft.space import (
     PLENTY_MIB,
+    SCARCE_MIB,
+    SETTLED_CHECKS,
+    TRANSFER_CHECKS_MAX,
+    TRANSFER_CHECKS_MIN,
     SpaceLevel,
+    TransferBackoff,
     can_commit_without_full_members,
     headroom_mib,
     members_blocking_publishes,
     quorum_headroom_mib,
     reported_room_bytes,
     room_mib,
+    successors_with_room,
 )
 from tests.unit.raft.replicas import configuration, member
 
@@ -84,3 +90,41 @@ def test_reported_room_is_close_to_the_real_one_at_any_size(mib):
 def test_member_of_an_earlier_release_lacks_room_only_when_its_headroom_runs_out():
     """O616."""
     assert [reported_room_bytes(0, headroom) for headroom in (0, 100, 8)] == [None, None, 0]
+
+
+@pytest.mark.parametrize(
+    ("members", "headrooms", "unsent_mib", "successors"),
+    [
+        ("abc", levels(b=0, c=100), 0, ["b", "c"]),
+        ("abc", levels(b=0), 0, []),
+        ("abc", levels(b=0, d=0), 0, []),
+        ("abc", levels(b=0, c=SCARCE_MIB), 0, []),
+        ("abc", levels(b=0, c=SCARCE_MIB + 1), 0, ["b", "c"]),
+        ("abc", levels(b=100, c=100), 100 - SCARCE_MIB, []),
+        ("ab", levels(b=0), 0, []),
+        ("a", {}, 0, []),
+        ("abcde", levels(b=0, c=0, d=1, e=50), 0, ["b", "c", "e"]),
+    ],
+)
+def test_leader_without_space_has_successors_only_if_they_form_a_quorum(members, headrooms, unsent_mib, successors):
+    """O962."""
+    assert successors_with_room(configuration(members), headrooms, unsent_mib << 20) == successors
+
+
+def checks_until_transfer(backoff, *, calm_checks):
+    assert not any(backoff.is_due(is_needed=False) for _ in range(calm_checks))
+    return next(count for count in range(1, TRANSFER_CHECKS_MAX + 1) if backoff.is_due(is_needed=True))
+
+
+def test_brief_shortages_cause_no_leadership_transfer():
+    """O962."""
+    backoff = TransferBackoff()
+    assert not any(backoff.is_due(is_needed=bool(check % TRANSFER_CHECKS_MIN)) for check in range(100))
+
+
+def test_transfers_become_rare_if_leadership_keeps_returning_and_prompt_again_after_one_has_lasted():
+    """O962."""
+    backoff = TransferBackoff()
+    waits = [checks_until_transfer(backoff, calm_checks=SETTLED_CHECKS - 1) for _ in range(10)]
+    assert waits == [3, 6, 12, 24, 48, 96, 192, 384, 600, 600]
+    assert checks_until_transfer(backoff, calm_checks=SETTLED_CHECKS) == TRANSFER_CHECKS_MIN

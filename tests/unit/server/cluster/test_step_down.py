@@ -241,3 +241,17 @@ def test_leader_steps_down_only_after_a_lasting_database_failure():
     watch.stop()
     loop.move(10 * DATABASE_CHECK_S)
     assert len(told) == 1
+
+
+def test_only_a_serving_leader_finds_a_current_member_and_only_among_the_named_ones(three):
+    """O962."""
+    leader = three.leader()
+    first, second = (follower.me.node_id for follower in three.followers(leader))
+    scene = Scene(three, leader)
+    three.cut(first)
+    three.move(3)
+    assert [scene.step_down.current_member(names) for names in ([], [first], [first, second])] == ["", "", second]
+    scene.step_down.transfer_to(second, "of a test")
+    assert scene.step_down.current_member([second]) == ""
+    three.move(1)
+    assert (three.leader().me.node_id, scene.step_down.current_member([second])) == (second, "")
