@@ -21,10 +21,13 @@ from server.clock import now_ns
 from server.monitoring.node_status import DIVERGED, NO_LEADER, UNREADABLE
 from server.monitoring.status.facts import Facts, LeaderFacts, Member, NodeFacts
 from server.monitoring.status.problems import (
+    NO_ACTIVE,
     SERVER,
     SEVERITIES,
     UNKNOWN,
     Problem,
+    cut_off_node,
+    cut_off_standby,
     find_problems,
     lost_donor_warnings,
     other_version,
@@ -161,6 +164,7 @@ def read_nodes(monitors: Sequence[Monitor]) -> list[NodeRow]:
         problems = [*node.problems, *_other_version(node, leaders.get(node.cluster))]
         if node.role == "non-member" and serving[node.cluster]:  # the leader does not contact a removed node
             problems = [problem for problem in problems if problem.kind != "no_quorum"]
+        problems = [_beside_others(problem, node, [other for other, *_ in found]) for problem in problems]
         for channel, donor in donors.items():
             texts = lost_donor_warnings(node.cluster_group or "", {channel: donor}, responding)
             problems += (stalled_move(channel, text) for text in texts)
@@ -209,6 +213,19 @@ def _is_covered(node: NodeRow, nodes: Sequence[NodeRow]) -> bool:
     if node.role == "ft_standby":  # it reports no cluster ID
         return any(other.role == "ft_active" for other in nodes)
     return node.role != "leader" and any(other.role == "leader" and other.cluster == node.cluster for other in nodes)
+
+
+def _beside_others(problem: Problem, node: NodeRow, nodes: Sequence[NodeRow]) -> Problem:
+    """Return `problem`, unless `node` assumes that nobody serves and one of `nodes` does. Then only it is cut off."""
+    if problem.kind == "no_quorum" and problem.text.startswith((NO_LEADER, NO_ACTIVE)):
+        for other in nodes:
+            if other.health not in ("ready", "degraded") or other.url == node.url:
+                continue
+            if node.role == "ft_standby" and other.role == "ft_active":  # a standby reports no cluster ID
+                return cut_off_standby(other.url)
+            if node.node_id and other.role == "leader" and other.cluster == node.cluster:
+                return cut_off_node(node.node_id, other.node_id or other.url)
+    return problem
 
 
 def _other_version(node: NodeRow, leader: NodeRow | None) -> list[Problem]:
@@ -367,6 +384,8 @@ def read_problems(
         return derived, omitted
     known = {field.name for field in fields(Problem)}
     listed = [Problem(**{name: entry[name] for name in known.intersection(entry)}) for entry in status["problems"]]
+    if any(problem.kind == "no_quorum" for problem in listed):  # the node may know that only it lacks a leader
+        derived = [problem for problem in derived if problem.kind != "no_quorum"]
     return distinct((*listed, *derived)), status["problems_omitted"]
 
 

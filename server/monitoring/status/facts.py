@@ -31,6 +31,8 @@ class NodeFacts:
     version: str
     is_serving: bool = False
     """Whether the node serves clients, as a leader, an active server of an FT group or a standalone server."""
+    follows: str = ""
+    """The ID of the leader with which the node is in contact. Empty if there is none, and on the leader itself."""
     unready: str = ""
     """The reason why the node fails its readiness check."""
     damage: str = ""

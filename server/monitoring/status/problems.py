@@ -44,6 +44,8 @@ SERVER: Final = "this server"
 
 CLUSTER: Final = "cluster"
 
+NO_ACTIVE: Final = "no active server is known"
+
 _UPGRADE: Final = "Finish the upgrade: `stan-admin manual upgrade`"
 
 _SHRINK_STREAMS: Final = (
@@ -168,6 +170,18 @@ def several_leaders() -> Problem:
     return Problem("several_leaders", ERROR, CLUSTER, text, advice)
 
 
+def cut_off_node(node_id: str, leader_id: str) -> Problem:
+    text = f"it is not in contact with the leader {quote(leader_id)}, so clients of its NATS server may not be served"
+    advice = "If this persists, check the network and the NATS routes between these two nodes"
+    return _at_node(node_id, "no_quorum", ERROR, text, advice)
+
+
+def cut_off_standby(active_url: str) -> Problem:
+    text = f"this standby receives no heartbeats, although {active_url} is active"
+    advice = "If both are in one FT group, check the network and the NATS routes between them"
+    return _at_node("", "no_quorum", ERROR, text, advice)
+
+
 def stalled_move(channel: str, text: str) -> Problem:
     advice = "Check both cluster groups with `stan-admin groups`"
     return _at_channel(channel, "", "move_stalled", WARNING, text, advice)
@@ -192,19 +206,22 @@ def _no_leader(facts: Facts) -> Problem:  # noqa: PLR0911  one for each cause
         text = "this node has replaced the original server, and serves nothing until a quorum of the nodes has"
         return Problem("no_quorum", ERROR, CLUSTER, text, "Replace the other nodes; this node's log lists them")
     if facts.is_standby:
-        text = "no active server is known, so clients are not served"
+        text = f"{NO_ACTIVE}, so clients are not served"
         return Problem("no_quorum", ERROR, "FT group", text, "If no standby takes over, see this server's log")
     if facts.own.damage:
         text = f"node {quote(facts.own.id)} is damaged and knows no leader"
         return Problem("no_quorum", ERROR, CLUSTER, text, "See `stan-admin manual damage if-it-does-not-heal`")
     if facts.quorum_loss is not None:
         return Problem("no_quorum", ERROR, CLUSTER, facts.quorum_loss.text, facts.quorum_loss.advice)
+    for peer in facts.peers.values():  # an unreachable node's report may be 10 seconds old
+        if peer.follows not in ("", facts.own.id) and peer.id not in facts.unreachable and facts.own.is_member:
+            return cut_off_node(facts.own.id, peer.follows)
     longer = "set longer Raft timeouts on all nodes: see `stan-admin manual cluster timeouts`"
     round_trip_s = max(node.excessive_round_trip_s for node in (facts.own, *facts.peers.values()))
     if round_trip_s:
         text = f"a round trip between the nodes takes {round_trip_s:.2f} s, which is too long for the leader's lease"
         return Problem("no_quorum", ERROR, CLUSTER, text, f"Reduce the latency, or {longer}")
-    text = "no leader is known, so clients are not served"
+    text = f"{NO_LEADER}, so clients are not served"
     if facts.peers and not facts.unreachable:
         advice = f"If this persists although all nodes run, check the latency between them, and {longer}"
         return Problem("no_quorum", ERROR, CLUSTER, text, advice)

@@ -136,10 +136,12 @@ class StatusView:
         peers = () if cluster is None else cluster.peers
         has_peers = internals.raft is not None and len({*internals.raft.members, *peers}) > 1
         open_fds, max_fds = self._source.descriptors()
+        leader_id = internals.raft.leader_id if internals.raft is not None and status.is_leader_known else None
         own = NodeFacts(
             id=status.node_id,
             version=VERSION,
             is_serving=status.is_serving,
+            follows=leader_id if leader_id and status.node_id not in ("", leader_id) else "",
             unready=ready(status, needs_leader=False),
             damage=damage(status),
             recent_repair="" if status.scrub is None else status.scrub.recent_repair,

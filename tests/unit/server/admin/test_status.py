@@ -11,7 +11,7 @@ from server.admin.listings import best, read_from_best
 from server.admin.monitoring_client import Monitor, MonitorError, NotFoundError, Sample
 from server.admin.status import NodeRow, nodes_table, nodes_text, read_nodes
 from server.monitoring.node_status import DIVERGED
-from server.monitoring.status.problems import Problem
+from server.monitoring.status.problems import Problem, cut_off_node
 
 PAGE = {
     "cluster_id": "orders", "state": "CLUSTERED", "version": "1", "uptime": "5s", "channels": 1, "clients": 2,
@@ -181,6 +181,37 @@ def test_status_shows_a_node_without_a_leader_as_not_ready():
     node.metrics["stan_leader_known"] = 0
     (found,) = read_nodes([node])
     assert (found.is_ready, found.health, found.error) == (False, "no leader", "no leader is known")
+
+
+def without_leader(node):
+    node.metrics["stan_leader_known"] = 0
+    return node
+
+
+def errors(*monitors):
+    return [line.split(". ")[0] for line in lines(*monitors) if line.startswith("error: ")]
+
+
+def test_status_that_lists_a_serving_leader_does_not_say_that_there_is_none():
+    """O641."""
+    cut, alone = without_leader(Node("b", "Follower")), "it is not in contact with the leader"
+    assert [line.partition(",")[0] for line in errors(Node("a"), cut)] == [f'error: node "b": {alone} "a"']
+    assert not read_nodes([Node("a"), cut])[1].is_ready
+    for other in (without_leader(Node("a")), Node("a", group="other"), Node("a", "Follower")):
+        assert errors(other, cut) == ["error: cluster: no leader is known, so clients are not served"]
+    cut.status["problems"] = [vars(cut_off_node("b", "a"))]
+    assert [line.partition(",")[0] for line in errors(cut)] == [f'error: node "b": {alone} "a"']
+
+
+def test_status_that_lists_an_active_ft_server_does_not_say_that_there_is_none():
+    """O641."""
+    active, standby = Node("a"), without_leader(Node("b"))
+    active.document = PAGE | {"state": "FT_ACTIVE"}
+    standby.document = PAGE | {"state": "FT_STANDBY", "cluster_id": ""}
+    assert errors(active, standby) == [
+        "error: http://b:1: this standby receives no heartbeats, although http://a:1 is active"
+    ]
+    assert errors(standby) == ["error: FT group: no active server is known, so clients are not served"]
 
 
 def test_two_leaders_of_one_cluster_are_not_ready():

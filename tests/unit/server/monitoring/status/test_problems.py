@@ -129,6 +129,17 @@ def test_missing_leader_report_is_itself_a_problem(facts, kind, words):
     assert (problem.kind, words in problem.text) == (kind, True)
 
 
+@pytest.mark.parametrize(
+    ("follows", "unreachable", "place"),
+    [("a", ["a"], 'node "b"'), ("a", ["a", "c"], "cluster"), ("", ["a"], "cluster"), ("b", ["a"], "cluster")],
+)
+def test_node_without_a_leader_blames_only_itself_if_a_reachable_node_has_one(follows, unreachable, place):
+    """O641."""
+    peers = {"c": replace(B, id="c", follows=follows)}
+    (problem,), _ = find_problems(Facts(own=B, has_leader=False, peers=peers, unreachable=unreachable))
+    assert (problem.kind, problem.place) == ("no_quorum", place)
+
+
 def test_diverged_node_is_listed_only_as_diverged():
     """O656."""
     odd = replace(B, unready="diverged", is_diverged=True)
