@@ -1,11 +1,12 @@
-"""Parses the output of `messages ls --json` as it arrives. Pure.
+"""Parses the output of `messages ls --json` and `messages get --json` as it arrives, also after `jq`. Pure.
 
-That output is a JSON list with one message per line. Several lists may follow each other, and the brackets and commas
-may be missing altogether, as in the output of `jq -c '.[]'`.
+A message is a JSON object, either on one line or indented over several. Its first line identifies it, so no two may
+share a line. Messages may be in lists, whose brackets have lines of their own. Commas between messages are optional.
 """
 
 import codecs
 import json
+import re
 from base64 import b64decode
 from collections.abc import Iterator
 from typing import Final, NamedTuple
@@ -14,15 +15,17 @@ from server.errors import ServerError
 from server.protocol.data_api import format_value
 
 LINE_MAX_CHARS: Final = 65 * 1024 * 1024
-"""The limit of a line's length. It suffices for the largest message that the server stores (48 MiB), in base64."""
+"""The limit of a message's text. It suffices for the largest message that the server stores (48 MiB), in base64."""
 
-_ALLOWED: Final = (
-    "one message per line, as `messages ls --json` prints them (`jq -c '.[]'` converts a list in another layout)"
-)
+OBJECT_MAX_LINES: Final = 10_000
+
+_ALLOWED: Final = "messages as `messages ls --json` or `jq .` prints them (`jq .` converts any other layout)"
+
+_STRING: Final = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?')
 
 
 class Place(NamedTuple):
-    """A line of the input, and its message's sequence in the source channel, or 0 if the line does not state one."""
+    """A message's first line in the input, and its sequence in the source channel, or 0 if it does not state one."""
 
     line: int = 0
     sequence: int = 0
@@ -58,6 +61,7 @@ class MessageLines:
         self._number = 1
         self._is_in_list = False
         self._is_empty = True
+        self._object: _IndentedObject | None = None
 
     def feed(self, chunk: bytes) -> Iterator[ListedMessage]:
         """Yield the messages that `chunk` completes. An empty chunk ends the input. Raises ServerError."""
@@ -93,16 +97,36 @@ class MessageLines:
     def _read_line(self, line: str) -> Iterator[ListedMessage]:
         number, after = self._number, self._after
         self._is_empty &= not line
-        if number == after.line and after.sequence and _sequence(_fields(line) or {}) != after.sequence:
-            raise self._changed(f"line {number} does not have sequence {after.sequence}")
+        if self._object is None and line == "{" and number >= after.line:
+            self._object = _IndentedObject(number)
+        if self._object is not None:
+            if (fields := self._object.add(line)) is not None:
+                first, self._object = self._object.first_line, None
+                if first == after.line:
+                    self._check_resumed(fields)
+                else:
+                    yield _message(first, fields)
+            return
+        if number == after.line:
+            self._check_resumed(_fields(line) or {})
         if line in ("[", "[]", "]"):
             if self._is_in_list and line != "]" and number > after.line:
                 raise ServerError(f'line {number} begins a list, but the previous list was cut off before its "]"')
             self._is_in_list = line == "["
         elif line and number > after.line:
-            yield _message(number, line)
+            if (fields := _fields(line)) is None:
+                problem = "begins a list and has more after it" if line[0] == "[" else "is not a complete JSON object"
+                raise ServerError(f"line {number} {problem}: {format_value(line)}, allowed: {_ALLOWED}")
+            yield _message(number, fields)
+
+    def _check_resumed(self, fields: dict[str, object]) -> None:
+        after = self._after
+        if after.sequence and _sequence(fields) != after.sequence:
+            raise self._changed(f"line {after.line} does not have sequence {after.sequence}")
 
     def _check_end(self) -> None:
+        if self._object is not None:
+            raise self._object.unclosed(f"the input ends at line {self._number - 1}")
         if self._is_empty:
             raise ServerError("the input is empty: did `messages ls --json` fail?")
         if self._number <= self._after.line:
@@ -120,6 +144,50 @@ class ChangedInputError(ServerError):
     """The input differs from that of the run which is being resumed."""
 
 
+class _IndentedObject:
+    """Collects the lines of a JSON object that begins with a line of its own for its brace."""
+
+    def __init__(self, first_line: int) -> None:
+        self.first_line = first_line
+        self._lines: list[str] = []
+        self._length = self._depth = 0
+
+    def add(self, line: str) -> dict[str, object] | None:
+        """Return the object's fields if `line` is its last. Raises ServerError."""
+        self._lines.append(line)
+        self._length += len(line)
+        structure = _STRING.sub("", line)  # a JSON string cannot span lines
+        self._depth += structure.count("{") - structure.count("}")
+        if self._depth <= 0:
+            self._lines[-1] = line.removesuffix(",")
+            return self._parse()
+        if self._length > LINE_MAX_CHARS or len(self._lines) >= OBJECT_MAX_LINES:
+            raise self.unclosed(f"it exceeds {OBJECT_MAX_LINES:,} lines or {LINE_MAX_CHARS:,} characters")
+        return None
+
+    def unclosed(self, reason: str) -> ServerError:
+        return ServerError(f'the message that begins at line {self.first_line} has no closing "}}": {reason}')
+
+    def _parse(self) -> dict[str, object]:
+        try:
+            return dict(json.loads("\n".join(self._lines), object_pairs_hook=self._unique))
+        except json.JSONDecodeError as error:
+            number, line = self.first_line + error.lineno - 1, self._lines[error.lineno - 1]
+            raise ServerError(f"line {number} is not valid JSON ({error.msg}): {format_value(line)}") from None
+        except (ValueError, RecursionError) as error:
+            raise ServerError(f"the message that begins at line {self.first_line} cannot be read: {error}") from None
+
+    @staticmethod
+    def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
+        """Reject a repeated field: if the lines between two messages are lost, the second would replace the first."""
+        fields: dict[str, object] = {}
+        for name, value in pairs:
+            if name in fields:
+                raise ValueError(f"{format_value(name)} is given twice, allowed: each field once")
+            fields[name] = value
+        return fields
+
+
 def _fields(line: str) -> dict[str, object] | None:
     try:
         fields = json.loads(line.removesuffix(","))
@@ -133,11 +201,7 @@ def _sequence(fields: dict[str, object]) -> int:
     return sequence if type(sequence) is int and sequence > 0 else 0
 
 
-def _message(number: int, line: str) -> ListedMessage:
-    fields = _fields(line)
-    if fields is None:
-        raise ServerError(f"line {number} is not a complete JSON object: {format_value(line)}, allowed: {_ALLOWED}")
-
+def _message(number: int, fields: dict[str, object]) -> ListedMessage:
     def invalid(name: str, allowed: str) -> ServerError:
         problem = f"cannot be {format_value(fields[name])}" if name in fields else "is missing"
         return ServerError(f'line {number}: "{name}" {problem}, allowed: {allowed}')

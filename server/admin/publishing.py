@@ -56,17 +56,19 @@ def publish_messages(
     address: ClusterAddress,
     channel: Channel,
     file: Annotated[
-        str, typer.Argument(metavar="[FILE]", help="Output of `messages ls --json`, or - for standard input.")
+        str, typer.Argument(metavar="[FILE]", help="File with messages in JSON, or - for standard input.")
     ] = "-",
     resume_after: Annotated[
         str | None,
-        typer.Option(metavar="LINE[:SEQ]", help="Skip the input up to this line, which must have the sequence SEQ."),
+        typer.Option(
+            metavar="LINE[:SEQ]", help="Skip up to the message at this line, which must have the sequence SEQ."
+        ),
     ] = None,
     yes: IgnoredYes = False,  # noqa: ARG001
     dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Publish the output of `messages ls --json` to any STAN server.
+    """Publish the output of `messages ls --json` or `messages get --json` to any STAN server.
 
     The messages keep their order, but get new sequences and timestamps. The command waits while a work queue is full.
     A dry run checks the input without connecting.

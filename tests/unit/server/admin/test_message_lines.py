@@ -5,7 +5,7 @@ import pytest
 from server.admin import message_lines
 from server.admin.message_lines import MessageLines, Place
 from server.admin.messages import document
-from server.admin.output import show_each
+from server.admin.output import show, show_each
 from server.errors import ServerError
 from server.protocol.stan_pb2 import MsgProto
 
@@ -41,6 +41,14 @@ def test_listing_is_read_back_whatever_its_encoding_and_chunks(encoding, capsys)
         (b'{"data": "\xe9", "encoding": "text"}', "line 3: .* allowed: text in UTF-8"),
         (b'{"data": "e!A==", "encoding": "base64"}', "line 3: .* allowed: base64"),
         (b'{"data": "?", "encoding": "text", "size": 2}', 'line 3: "size" cannot be 2, allowed: 1'),
+        (b"[" + GOOD, "line 3 begins a list and has more after it"),
+        (b'{\n"data": "}",\n', 'begins at line 3 has no closing "}": the input ends at line 4'),
+        (b"{\n" + GOOD * 3, "begins at line 3 .* exceeds 10,000 lines or 100 characters"),
+        (b"{\n" + b"\n" * 10_000, "begins at line 3 .* exceeds 10,000 lines"),
+        (b'{\n"size": 1,\n\n"data": x\n}', "line 6 is not valid JSON"),
+        (b'{\n"data": "x"\n} {}', "line 5 is not valid JSON"),
+        (b'{\n"data": "x",\n"data": "y"\n}', 'line 3 cannot be read: "data" is given twice'),
+        (b'{\n"data": "x"\n}', 'line 3: "encoding" is missing'),
         (b"x" * 101, "line 3 exceeds 100 characters"),
     ],
 )
@@ -66,3 +74,21 @@ def test_resuming_requires_the_same_message_on_the_line():
     for line, sequence in ((2, 6), (4, 7)):
         with pytest.raises(ServerError, match=f"does not fit this input: .* --from {sequence + 1}"):
             next(parsed(data, line, sequence))
+
+
+@pytest.mark.parametrize("is_list", [False, True])
+def test_indented_messages_are_read_and_resumed_after_any_of_them(is_list, capsys):
+    """O950: the layouts of `messages get --json`, `jq '.[]'` and `jq .`."""
+    payloads = [bytes(range(256)), b'"}\n{\\', b"{", b""]
+    source = {"source": {"channel": "}"}}
+    documents = [document(MsgProto(sequence=seq, data=data)) | source for seq, data in enumerate(payloads, 1)]
+    for value in [documents] if is_list else documents:
+        show(value, as_json=True, render=str)
+    text = capsys.readouterr().out.encode()
+    found = list(parsed(text, step=1))
+    assert [one.data for one in found] == payloads
+    for number, (place, _, _) in enumerate(found, 1):
+        assert text.splitlines()[place.line - 1].strip() == b"{"
+        assert list(parsed(text, *place)) == list(parsed(text, place.line)) == found[number:]
+        with pytest.raises(ServerError, match="does not fit this input"):
+            next(parsed(text, place.line, number + 1))
