@@ -4,21 +4,32 @@ import dataclasses
 import shlex
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import typer
 
+from server.admin.backlogs import mirror_fields, mirror_notices, read_backlogs
 from server.admin.connection import ClusterAddress, with_connection_options
 from server.admin.data_requests import DataLink, run_requests
 from server.admin.fetching import Cursor, Gap, fetch
 from server.admin.messages import AsHex, document, line_text, print_list, republish
-from server.admin.output import AsJson, DryRun, IgnoredYes, clean, counted_range, fail, finish_dry_run, show_result
+from server.admin.output import (
+    AsJson,
+    DryRun,
+    IgnoredYes,
+    clean,
+    counted_range,
+    fail,
+    finish_dry_run,
+    show_result,
+    warn,
+)
 from server.admin.ranges import From, To, stored_range
 from server.admin.selection import DEFAULT_COUNT, Contains, ContainsHex, Count, Last, Selection, searched_bytes
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_api import UnknownRequestError
-from server.protocol.data_requests import ReadMessages
+from server.protocol.data_requests import ReadChannels, ReadMessages
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.republishing_requests import ProbeTarget, ReadDeadLetterSettings, ReplayDeadLetters
 from server.protocol.stan_pb2 import MsgProto
@@ -88,11 +99,29 @@ def replay(
     effect = f'Replaying channel "{channel}" republishes and removes {counted_range(first, last, "dead letter")}'
     if dry_run:
         _check_replayable(address, channel, first, last)
-        finish_dry_run(effect, {"sent_back": last + 1 - first, "first": first, "last": last}, as_json=as_json)
+    needs = run_requests(address, lambda data: _warn_of_losses(data, channel, first, last)) if first <= last else {}
+    if dry_run:
+        finish_dry_run(effect, {"sent_back": last + 1 - first, "first": first, "last": last} | needs, as_json=as_json)
     count = 0
     if first <= last:
         count, _ = republish(address, ReplayDeadLetters(channel=channel, last=last), describe_progress)
-    show_result({"sent_back": count}, f"{count} sent back", as_json=as_json)
+    show_result({"sent_back": count} | needs, f"{count} sent back", as_json=as_json)
+
+
+async def _warn_of_losses(data: DataLink, channel: str, first: int, last: int) -> dict[str, Any]:
+    """Name the dead-letter channel's own consumers and mirror that need the messages, and return the JSON fields."""
+    backlogs = await read_backlogs(data, {channel: range(first, last + 1)})
+    notices, fields = list(backlogs.notices()), backlogs.fields(channel)
+    try:
+        for found in (await data.request(ReadChannels(channel=channel))).channels:
+            found.first_kept = last + 1
+            notices += mirror_notices([found], is_deletion=False)
+            fields |= mirror_fields(found, last + 1)
+    except ServerError as error:  # NATS permissions may allow only the replay
+        notices.append(f"warning: could not check whether a mirror still needs the messages: {error}")
+    for line in notices:
+        warn(line)
+    return fields
 
 
 def _refuse_ordinary(address: ClusterAddress, request: ReadMessages) -> None:

@@ -4,6 +4,7 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
+from server.protocol.backlog_requests import Backlog
 from server.protocol.data_api import Number, Reply, Request, Result, Text, allowed
 
 
@@ -117,6 +118,8 @@ class StoredCopy(Reply):
 
     first: int
     last: int
+    backlog: Backlog | None = None
+    """The copy's consumers that have not processed all of it. Only `ReadStaleCopy` reports them."""
 
 
 class Assignment(Reply):

@@ -163,3 +163,32 @@ def test_copy_purge_and_replay_accept_sequence_ranges_beyond_the_stored_messages
     publish(server, "tmp.b", 7)
     assert run(server, "channels purge tmp.* --to-seq 5 --yes") == (0, "purged: 2 channels, 7 messages\n", "")
     assert stored(server, "tmp.b") == [6, 7]
+
+
+@pytest.mark.parametrize(
+    ("channel", "line", "count"),
+    [
+        ("needed.a", "channels purge needed.a --keep 2", 3),
+        ("needed.b.x", "channels delete needed.b.*", 5),
+        ("needed.c", "dead-letters replay needed.c --to 4", 4),
+    ],
+)
+def test_removals_name_the_consumers_that_need_the_messages(server, channel, line, count):
+    """O947."""
+
+    async def subscribe_and_close() -> None:
+        async with await RawClient.connect(server.url, "billing") as client:
+            await client.subscribe(channel, durable_name="invoices")
+
+    asyncio.run(subscribe_and_close())
+    publish(server, channel, 5)
+    warning = f'"{channel}": durable "invoices" of client "billing" (offline) would lose {count} unprocessed messages'
+    consumer = {"durable": "invoices", "client": "billing", "group": "", "state": "offline", "messages": count}
+    if line.startswith("channels"):
+        with Terminal(*line.split(), "--server", server.url) as terminal:
+            assert warning in terminal.wait_for(r"\[y/N\]: ")
+    for mode in ("--dry-run", "--yes"):
+        done = run(server, f"{line} {mode} --json")
+        assert warning in done.err
+        document = done.document[0] if line.startswith("channels") else done.document
+        assert document["backlog"] == {"consumers": 1, "largest": [consumer]}

@@ -4,10 +4,11 @@ from typing import Annotated
 
 import typer
 
+from server.admin.backlogs import TOO_OLD, Backlogs
 from server.admin.cluster import require_group
 from server.admin.connection import ClusterAddress, with_connection_options
 from server.admin.data_requests import send_request
-from server.admin.output import AsJson, DryRun, Yes, confirm, counted_range, finish_dry_run, show_result
+from server.admin.output import AsJson, DryRun, Yes, confirm, counted_range, finish_dry_run, show_result, warn
 from server.protocol.group_requests import AssignChannel, Assignment, DiscardStaleCopy, PlanAssignment, ReadStaleCopy
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the channel.")]
@@ -75,8 +76,11 @@ def discard_copy(
             f'Discarding the stale copy of channel "{name}" in group "{group}" deletes'
             f" {counted_range(copy.first, copy.last)}, which may exist nowhere else"
         )
+        backlogs = Backlogs({name: copy.backlog or TOO_OLD} if copy.first <= copy.last else {})
+        for line in backlogs.notices():
+            warn(line)
         if dry_run:
-            finish_dry_run(effect, named | copy.document(), as_json=as_json)
+            finish_dry_run(effect, named | copy.document("backlog") | backlogs.fields(name), as_json=as_json)
         confirm(f"{effect}. Continue?", yes=yes)
     found = send_request(address, DiscardStaleCopy(channel=name, server=group), needs_nats=True)
     show_result(named | found.document(), f'stale copy of channel "{name}" discarded', as_json=as_json)

@@ -1,7 +1,7 @@
 """`stan-admin channels delete` and `purge`: find channels by name or pattern, and remove them or their old messages."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, NoReturn
 
@@ -9,6 +9,7 @@ import typer
 from rich.console import Console
 
 from server.admin.arguments import TIME_FORMS
+from server.admin.backlogs import mirror_fields, mirror_notices, read_backlogs
 from server.admin.columns import Column, Columns
 from server.admin.connection import ClusterAddress, with_connection_options
 from server.admin.data_requests import DataLink, run_requests
@@ -54,19 +55,16 @@ def delete_channels(
 ) -> None:
     """Delete channels with their messages and subscriptions. Publishing to a deleted channel recreates it."""
     found = run_requests(address, lambda data: find(data, names))
-    notices = mirror_notices(found.channels, is_deletion=True)
+    notices, needs = _preview_losses(address, found.channels, is_deletion=True)
     if dry_run:
         fields = ("name", "messages", "first", "last", "subscriptions", "online")
-        planned = [
-            {name: getattr(channel, name) for name in fields} | mirror_fields(channel, channel.last + 1)
-            for channel in found.channels
-        ]
+        planned = [{name: getattr(one, name) for name in fields} | needs[one.name] for one in found.channels]
         _finish_dry_run_with_table(
             deletion_table(found.channels), notices, found.deletion_effect, planned, as_json=as_json
         )
     _confirm_with_table(deletion_table(found.channels), notices, found.deletion_effect, yes=yes)
     results = run_requests(address, lambda data: delete(data, found.channels, only_as_shown=not yes))
-    _report_results(results, "deleted", as_json=as_json)
+    _report_results([result | needs[result["name"]] for result in results], "deleted", as_json=as_json)
 
 
 @with_connection_options
@@ -107,7 +105,7 @@ def purge_channels(  # noqa: PLR0913, PLR0917  options of a command
         for channel in found.channels:
             channel.first_kept = max(channel.first, min(channel.first_kept, to_seq + 1))
     wanted = [channel for channel in found.channels if channel.first_kept > channel.first]
-    notices = mirror_notices(wanted, is_deletion=False)
+    notices, needs = _preview_losses(address, wanted, is_deletion=False)
     if dry_run:
         planned = [
             {
@@ -116,14 +114,24 @@ def purge_channels(  # noqa: PLR0913, PLR0917  options of a command
                 "first": channel.first,
                 "last": channel.first_kept - 1,
             }
-            | mirror_fields(channel, channel.first_kept)
+            | needs[channel.name]
             for channel in wanted
         ]
         _finish_dry_run_with_table(purge_table(found.channels), notices, found.purge_effect, planned, as_json=as_json)
     if wanted:
         _confirm_with_table(purge_table(found.channels), notices, found.purge_effect, yes=yes)
     results = run_requests(address, lambda data: purge(data, wanted)) if wanted else []
-    _report_results(results, "purged", as_json=as_json)
+    _report_results([result | needs[result["name"]] for result in results], "purged", as_json=as_json)
+
+
+def _preview_losses(
+    address: ClusterAddress, channels: Sequence[ChannelInfo], *, is_deletion: bool
+) -> tuple[list[str], dict[str, Outcome]]:
+    """Return the warnings about the consumers and mirrors that need the messages, and each channel's JSON fields."""
+    removed = {one.name: range(one.first, one.last + 1 if is_deletion else one.first_kept) for one in channels}
+    backlogs = run_requests(address, lambda data: read_backlogs(data, removed))
+    fields = {one.name: backlogs.fields(one.name) | mirror_fields(one, removed[one.name].stop) for one in channels}
+    return [*backlogs.notices(), *mirror_notices(channels, is_deletion=is_deletion)], fields
 
 
 def _finish_dry_run_with_table(
@@ -192,32 +200,6 @@ class MatchedChannels:
         messages = _messages([(channel.first, channel.first_kept - 1) for channel in self.channels])
         kept = sum(channel.last + 1 - channel.first_kept for channel in self.channels)
         return f"Purging {self.text} removes {messages}, and keeps {kept:,}"
-
-
-def unconfirmed(channel: ChannelInfo, end: int) -> range:
-    """Return the sequences below `end` that a mirrored channel stores, but that are not known to be in its stream."""
-    return range(max(channel.first, channel.first_uncopied), end)
-
-
-def mirror_fields(channel: ChannelInfo, end: int) -> dict[str, Any]:
-    """Return a dry run's JSON fields: the channel's stream, if any, and how many messages below `end` it may lack."""
-    return {"stream": channel.stream, "unconfirmed": len(unconfirmed(channel, end))} if channel.stream else {}
-
-
-def mirror_notices(channels: Iterable[ChannelInfo], *, is_deletion: bool) -> Iterator[str]:
-    """Yield the lines that state what a deletion or purge means for the streams of mirrored channels."""
-    mirrored = [channel for channel in channels if channel.stream]
-    for channel in mirrored:
-        if at_risk := unconfirmed(channel, channel.last + 1 if is_deletion else channel.first_kept):
-            yield (
-                f"warning: channel {quote(channel.name)}: stream {quote(channel.stream)} has not confirmed"
-                f" {counted_range(at_risk[0], at_risk[-1])}, which will be reported as lost unless the mirror copies"
-                f" {'them' if len(at_risk) > 1 else 'it'} first"
-            ) + (". The deletion waits a few seconds for a working mirror" if is_deletion else "")
-    if len(mirrored) == 1:
-        yield f"stream {quote(mirrored[0].stream)} keeps the messages that have been copied to it"
-    elif mirrored:
-        yield f"the streams of {len(mirrored):,} mirrored channels keep the messages that have been copied to them"
 
 
 def _messages(ranges: Sequence[tuple[int, int]]) -> str:

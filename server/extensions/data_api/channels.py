@@ -11,7 +11,9 @@ from typing import Final
 from server.broker.loading import after_load
 from server.broker.removal_steps import first_seq_steps
 from server.config.channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
+from server.extensions.backlog import count_backlog
 from server.extensions.port import BrokerPort, Handlers, Respond, replying
+from server.protocol.backlog_requests import Backlog, ReadBacklog
 from server.protocol.data_api import InvalidValueError, format_value
 from server.protocol.data_requests import (
     ChannelInfo,
@@ -37,6 +39,7 @@ PURGE_BUDGET_NS: Final = 1_000_000_000
 def handlers(port: BrokerPort) -> Handlers:
     return {
         ReadChannels: partial(_read, port),
+        ReadBacklog: partial(_read_backlog, port),
         DeleteChannel: partial(_delete, port),
         PurgeChannel: partial(_purge, port),
     }
@@ -73,6 +76,10 @@ def _read(port: BrokerPort, request: ReadChannels, done: Respond[ChannelPage]) -
         done(ChannelPage(channels=found, is_cut=False))
 
     port.shell.schedule_in_slices(steps(0))
+
+
+def _read_backlog(port: BrokerPort, request: ReadBacklog, done: Respond[Backlog]) -> None:
+    count_backlog(port, port.admin.channel(request.channel), request.to, done)
 
 
 def _candidates(port: BrokerPort, name: str, *, after: int) -> list[Channel]:

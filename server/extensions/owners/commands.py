@@ -5,6 +5,7 @@ from functools import partial
 from server.cluster.partitioning.exchange import CLUSTER_GROUP
 from server.config.units import quote
 from server.errors import NatsUnavailableError, RequestError
+from server.extensions.backlog import count_backlog
 from server.extensions.owners.census import STATUS_ATTEMPTS
 from server.extensions.owners.owners_pb2 import Claim, Report
 from server.extensions.owners.service import Owners
@@ -27,7 +28,7 @@ def handlers(owners: Owners) -> Handlers:
     return {
         PlanAssignment: partial(_begin_assignment, owners),
         AssignChannel: partial(_begin_assignment, owners),
-        ReadStaleCopy: lambda request, done: done(_describe(_stale_copy(owners, request.channel))),
+        ReadStaleCopy: partial(_read_stale_copy, owners),
         DiscardStaleCopy: partial(_discard, owners),
     }
 
@@ -72,6 +73,12 @@ async def _assign(owners: Owners, name: str, *, is_planned: bool) -> Assignment 
     )
     result = None if is_planned else await owners.assign(operation, is_owner_lost=not plan.is_last_owner_running)
     return result if isinstance(result, Refusal) else plan
+
+
+def _read_stale_copy(owners: Owners, request: ReadStaleCopy, done: Respond[StoredCopy]) -> None:
+    channel = _stale_copy(owners, request.channel)
+    first, last = channel.first_seq, channel.last_seq
+    count_backlog(owners.port, channel, last, lambda found: done(StoredCopy(first=first, last=last, backlog=found)))
 
 
 def _discard(owners: Owners, request: DiscardStaleCopy, done: Respond[StoredCopy]) -> None:

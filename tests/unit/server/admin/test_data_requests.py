@@ -157,6 +157,22 @@ def test_removals_state_what_a_stream_has_not_confirmed(server, command, first_u
     assert json.loads(done.stdout)[0].items() >= {"stream": "A", "unconfirmed": count}.items()
 
 
+@pytest.mark.parametrize("command", ["purge a --yes", "delete a --yes", "discard a --in n --dry-run"])
+def test_removal_says_that_an_older_server_cannot_report_the_backlog(server, monkeypatch, command):
+    """O948."""
+    monkeypatch.setattr("server.admin.channels.owners.require_group", lambda *_: None)
+    channel = {"name": "a", "id": 1, "messages": 7, "bytes": 7, "first": 3, "last": 9, "first_kept": 10}
+    server.results = {
+        "read.channels": {"channels": [channel | {"subscriptions": 1, "online": 0}], "is_cut": False},
+        "read.channels.stale": {"first": 3, "last": 9},
+        "change.channels.delete": {"messages": 7, "subscriptions": 1},
+        "change.channels.purge": {"messages": 7, "first": 10},
+    }
+    done = CliRunner().invoke(app, f"channels {command} --json".split())
+    assert (done.exit_code, 'could not check whether consumers of channel "a"' in done.stderr) == (0, True)
+    assert '"error": "the server is too old' in done.stdout
+
+
 def test_refusal_by_an_older_cluster_group_does_not_hide_the_reply_of_the_addressed_group(server, monkeypatch):
     """O750, O784, O799: every cluster group receives each admin request.
 

@@ -179,6 +179,7 @@ def test_restored_cluster_group_stops_serving_a_channel_when_its_owner_returns(
     assert groups.publish("a") is None
     assert restored.store.state.stale == ({"orders": True} if is_written else {})
     if is_written:
+        assert groups.ask("read.channels.stale", "a")["result"]["backlog"] == {"consumers": 0, "largest": []}
         assert groups.ask("change.channels.discard", "a") == {"result": {"first": 1, "last": 2}}
     assert restored.store.state.channels == {}
     assert groups.ask("change.channels.discard", "a") == {"error": 'group "a" has no stale copy of channel "orders"'}
