@@ -16,7 +16,7 @@ from typer.core import TyperArgument, TyperGroup, TyperOption
 from server.admin.output import fail
 
 TIME_FORMS: Final = (
-    "a time such as 2026-01-31T08:30 (local, unless it ends with Z or +01:00), or how long ago, such as 90m; "
+    "a time such as 2026-01-31T08:30 (local, unless it ends with Z or +01:00), now, or how long ago, such as 90m; "
     "a time must be later than 1970-01-01T00:00Z and not in the future"
 )
 

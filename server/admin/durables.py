@@ -17,7 +17,7 @@ from server.admin.columns import Column, Columns
 from server.admin.connection import ClusterAddress, with_connection_options
 from server.admin.data_requests import DataLink, if_unsupported, run_requests, send_request
 from server.admin.output import AsJson, DryRun, Yes, confirm, counted, fail, finish_dry_run, show, show_result, warn
-from server.admin.times import duration_ns, parse_sequence, past_time_ns
+from server.admin.times import duration_ns, parse_sequence, past_time_ns, time_advice
 from server.config.channel_limits import is_literal
 from server.config.units import quote
 from server.errors import ServerError
@@ -439,7 +439,7 @@ async def resolve(data: DataLink, channel: str, position: SeekTarget) -> int:
     if position.sequence > last + 1:
         raise ServerError(
             f'--to cannot be {position.text!r}, channel "{channel}" ends at {last}; '
-            f"allowed: first, last, new, a sequence up to {last + 1}, {TIME_FORMS}"
+            f"allowed: first, last, new, a sequence up to {last + 1}, {TIME_FORMS}{time_advice(position.text)}"
         )
     if position.sequence < first:
         warn(f"the oldest stored message is {first}")

@@ -12,9 +12,10 @@ import typer
 
 from server.admin.arguments import USAGE_STATUS
 from server.admin.connection import ClusterAddress
-from server.admin.data_requests import send_request
+from server.admin.data_requests import DataLink, run_requests, send_request
 from server.admin.output import fail, warn
-from server.admin.times import parse_sequence, past_time_ns
+from server.admin.times import parse_sequence, past_time_ns, time_advice
+from server.errors import ServerError
 from server.protocol.data_api import INTEGER_MAX
 from server.protocol.data_requests import ReadMessages
 
@@ -76,6 +77,8 @@ def parse_range(
         if sequence == 0 and not (is_listing and option == "--from"):  # other tools take it for "unlimited"
             fail(f"{option} cannot be {text!r}, allowed: a sequence of at least 1, or a time", status)
         if sequence is not None:
+            if not is_strict:  # such a command refuses a sequence beyond the channel's end
+                _warn_unless_stored(address, channel, option, text)
             return Bound(sequence=min(sequence, INTEGER_MAX))
         time_ns = past_time_ns(address, channel, option, text, "a sequence, ", is_strict=is_strict, status=status)
         return Bound(time_ns=time_ns)
@@ -85,6 +88,23 @@ def parse_range(
     if first.time_ns and last.time_ns and first.time_ns > last.time_ns:
         warn(f"the range is empty, because --from {begin} is after --to {end}")
     return first, last
+
+
+def warn_if_time(option: str, text: str) -> None:
+    """Say that a number beyond the channel's end was read as a sequence, if it looks like a time (O949)."""
+    if advice := time_advice(text):
+        warn(f"warning: {option} {text} is read as a sequence, not as a time{advice}")
+
+
+def _warn_unless_stored(address: ClusterAddress, channel: str, option: str, text: str) -> None:
+    async def is_stored(data: DataLink) -> bool:
+        try:
+            return float(text) <= (await data.request(ReadMessages(channel=channel, count=0))).end + 1
+        except ServerError:  # the command reports its own error, or does not need this permission
+            return False
+
+    if time_advice(text) and not run_requests(address, is_stored):
+        warn_if_time(option, text)
 
 
 def stored_range(

@@ -37,6 +37,11 @@ It takes `2026-01-31+01:00` for one o'clock, and `T08.5` for half a second after
 
 _SEQUENCE: Final = re.compile(r"(?:seq:)?([0-9]{1,30})")
 
+_UNIX_TIME: Final = re.compile(r"([12][0-9]{9})([0-9]{3}|[0-9]{6}|[0-9]{9}|\.[0-9]{1,9})?")
+"""A Unix time between 2001 and 2065, in seconds, milliseconds, microseconds or nanoseconds."""
+
+_BARE_DATE: Final = re.compile(r"(20[0-9]{6})([0-9]{4}(?:[0-9]{2})?)?")
+
 
 class AmbiguousError(ValueError):
     """A value has two interpretations, or is a local time that does not exist. The message suggests a fix."""
@@ -47,13 +52,15 @@ def parse_time_ns(
 ) -> int | None:
     """Return `text` in Unix nanoseconds, or None if it is neither a time nor a duration. Raises AmbiguousError.
 
-    A duration counts back from `now_ns`. A time without an offset is local, but one in the server log's format
-    (`2026/01/31 ...`) is in `log_zone`. `is_strict` rejects values that are easily misread, such as `+5m` or a local
-    time that occurred twice.
+    A duration counts back from `now_ns`, with or without a minus sign. A time without an offset is local, but one in
+    the server log's format (`2026/01/31 ...`) is in `log_zone`. `is_strict` rejects values that are easily misread,
+    such as `+5m` or a local time that occurred twice.
     """
+    if (ago_ns := 0 if text == "now" else duration_ns(text.removeprefix("-"))) is not None:
+        return now_ns - ago_ns
     with suppress(ValueError):
         span_ns = parse_duration(text)
-        return None if is_strict and duration_ns(text) is None else now_ns - span_ns
+        return None if is_strict else now_ns - span_ns
     zone: Zone = local_to_unix_times
     fraction = ""
     if match := _TIME.fullmatch(text):
@@ -95,6 +102,20 @@ def parse_sequence(text: str) -> int | None:
     """Return the sequence, or None if `text` is not one. Digits alone are always a sequence, never a date."""
     match = _SEQUENCE.fullmatch(text)
     return None if match is None else int(match[1])
+
+
+def time_advice(text: str) -> str:
+    """Return a sentence that spells a Unix time, or a date without dashes, as a time. Return "" for any other text."""
+    if match := _UNIX_TIME.fullmatch(text):
+        fraction = f".{match[2].lstrip('.')}" if match[2] else ""
+        return (
+            f". If it is a Unix time, write {datetime.fromtimestamp(int(match[1]), UTC):%Y-%m-%dT%H:%M:%S}{fraction}Z"
+        )
+    if match := _BARE_DATE.fullmatch(text):
+        with suppress(ValueError):
+            moment = datetime.fromisoformat(f"{match[1]}T{match[2] or '00'}")
+            return f". If it is a date, write {moment.isoformat() if match[2] else moment.date()}"
+    return ""
 
 
 def _unique_instant(reading_s: int, found: Sequence[int]) -> int:
@@ -144,5 +165,5 @@ def past_time_ns(
     except AmbiguousError as error:
         fail(f"{option} cannot be {text!r}, {error}", status)
     if found is None or not 0 < found <= now:
-        fail(f"{option} cannot be {text!r}, allowed: {other_forms}{TIME_FORMS}", status)
+        fail(f"{option} cannot be {text!r}, allowed: {other_forms}{TIME_FORMS}{time_advice(text)}", status)
     return found

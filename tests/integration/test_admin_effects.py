@@ -192,3 +192,25 @@ def test_removals_name_the_consumers_that_need_the_messages(server, channel, lin
         assert warning in done.err
         document = done.document[0] if line.startswith("channels") else done.document
         assert document["backlog"] == {"consumers": 1, "largest": [consumer]}
+
+
+def test_number_that_resembles_a_time_is_a_sequence_and_the_command_says_so(server):
+    """O949."""
+    publish(server, "timed", 3)
+    for line, status in (
+        ("messages copy timed x --dry-run --to", 0),
+        ("messages copy timed x --dry-run --from", 0),
+        ("messages ls timed --to", 0),
+        ("messages ls timed --from", 1),
+        ("dead-letters replay timed --dry-run --to", 0),
+        ("channels purge timed --dry-run --to-seq", 0),
+        ("channels purge timed --dry-run --to", 1),
+        ("channels purge timed --dry-run --before", 1),
+        ("durables reset timed d --dry-run --to", 1),
+    ):
+        done = run(server, f"{line} 1700000000")
+        assert (done.status, done.err.count("If it is a Unix time, write 2023-11-14T22:13:20Z")) == (status, 1), line
+    for options in ("--to 9999999999", "--to seq:1700000000", "--from -1h --to now", "--from=-1h"):
+        assert run(server, f"messages copy timed x {options}") == (0, "3 copied\n", "")
+    assert run(server, "channels purge timed --to -1h --yes").out == "purged: 0 channels, 0 messages\n"
+    assert run(server, "channels purge timed --before now --yes").out == "purged: 1 channel, 3 messages\n"

@@ -26,9 +26,9 @@ from server.admin.output import (
     show_result,
     warn,
 )
-from server.admin.ranges import To, parse_range
+from server.admin.ranges import To, parse_range, warn_if_time
 from server.admin.retries import UnknownOutcomeError
-from server.admin.times import past_time_ns
+from server.admin.times import past_time_ns, time_advice
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_requests import ChannelInfo, DeleteChannel, PurgeChannel, ReadChannels
@@ -101,7 +101,9 @@ def purge_channels(  # noqa: PLR0913, PLR0917  options of a command
     if to_seq is not None:
         newest = max((channel.first_kept - 1 for channel in found.channels), default=to_seq)
         if end is not None and to_seq > newest:  # it may be a date without dashes, or a Unix time
-            fail(f"--to cannot be {end!r}, allowed: a sequence up to {newest}, {TIME_FORMS}")
+            fail(f"--to cannot be {end!r}, allowed: a sequence up to {newest}, {TIME_FORMS}{time_advice(end)}")
+        if to_seq > newest:
+            warn_if_time("--to-seq", str(to_seq))
         for channel in found.channels:
             channel.first_kept = max(channel.first, min(channel.first_kept, to_seq + 1))
     wanted = [channel for channel in found.channels if channel.first_kept > channel.first]

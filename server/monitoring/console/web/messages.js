@@ -5,6 +5,16 @@ const LOADING_RETRIES = 100
 const NARROW = matchMedia("(max-width: 44rem)")
 const INDENT_MAX = 20
 const RANGES_MAX = 5
+const UNIT_MS = { d: 86_400_000, h: 3_600_000, m: 60_000, s: 1000 }
+const TIME_FORMS = "a time such as 2026-01-31 08:30 (local, or UTC with Z), now, or how long ago, such as 90m"
+
+// Returns the Unix time in milliseconds, or NaN.
+function parseTime(text) {
+  if (/^\d{4}-\d\d-\d\d/.test(text)) return Date.parse(text.length === 10 ? `${text}T00:00` : text)
+  if (!/^-?(\d+(\.\d+)?[dhms])+$/.test(text)) return NaN
+  const parts = [...text.matchAll(/([\d.]+)(\w)/g)]
+  return Math.round(parts.reduce((time, [, number, unit]) => time - number * UNIT_MS[unit], Date.now()))
+}
 
 async function readConsole(path, query, headers = {}) {
   const url = `console/${path}?${new URLSearchParams(query)}`
@@ -123,10 +133,11 @@ class MessageBrowser {
   }
 
   goTo(text) {
-    const time = /^\d{4}-\d\d-\d\d/.test(text) ? Date.parse(text.length === 10 ? `${text}T00:00` : text) : NaN
-    if (/^[\d,]*$/.test(text)) this.load(text ? { seq: text.replaceAll(",", "") } : {})
+    const time = parseTime(text)
+    if (!text || text === "now") this.load({})
+    else if (/^[\d,]+$/.test(text)) this.load({ seq: text.replaceAll(",", "") })
     else if (time >= 0) this.load({ time_ms: time })
-    else setText(byId("messages-note"), "Enter a sequence, or a time such as 2026-01-31 08:30 (local, or UTC with Z).")
+    else setText(byId("messages-note"), `Enter a sequence, or ${TIME_FORMS}.`)
   }
 
   find(text) {
@@ -182,6 +193,7 @@ class MessageBrowser {
     if (page.length) byId("finder").hidden = page[0].data === null
     const notes = [
       reply.error ?? (reply.is_loading ? "The store does not respond." : !page.length && "No messages from here on."),
+      !page.length && start.seq?.length >= 8 && `${start.seq} was read as a sequence. You can also enter ${TIME_FORMS}.`,
       page[0]?.seq > start.seq && `Message ${start.seq} is not stored.`,
       page[0]?.data === null && "Payloads are hidden, because this port has no login. The server's setting " +
         "console_payloads shows them.",

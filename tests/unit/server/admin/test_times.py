@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from server.admin.times import AmbiguousError, parse_sequence, parse_time_ns
+from server.admin.times import AmbiguousError, parse_sequence, parse_time_ns, time_advice
 from server.monitoring.json_text import rfc3339
 from server.runtime.logs.output import JsonFormatter, LineFormatter
 
@@ -19,6 +19,11 @@ NOW = 1_700_000_000_000_000_000
     [
         ("90m", NOW - 5400 * 10**9),
         ("0s", NOW),
+        ("now", NOW),
+        ("-1h30m", NOW - 5400 * 10**9),
+        ("--1h", None),
+        ("-+1h", None),
+        ("-1", None),
         ("0", None),
         ("20231114", int(datetime(2023, 11, 14).astimezone(UTC).timestamp()) * 10**9),
         ("2023W462T22:13:20Z", NOW),
@@ -98,3 +103,12 @@ def test_digits_are_a_sequence_even_if_they_look_like_a_date():
     """O650."""
     assert [parse_sequence(text) for text in ("0", "007", "20260331", "seq:20260331")] == [0, 7, 20260331, 20260331]
     assert {parse_sequence(text) for text in ("", " 7", "+7", "1_000", "1,000", "1.000", "\u0667")} == {None}
+
+
+def test_advice_spells_a_number_as_the_time_that_it_resembles():
+    """O949."""
+    for text in ("1700000000", "1700000000000", "1700000000000000", "1700000000000000000", "1700000000.0"):
+        assert parse_time_ns(time_advice(text).split()[-1], 0) == NOW
+    assert time_advice("20231114").endswith("write 2023-11-14")
+    assert time_advice("202311140830").endswith("write 2023-11-14T08:30:00")
+    assert {time_advice(text) for text in ("4711", "20231399", "9999999999", str(2**63 - 1), "seq:1700000000")} == {""}
