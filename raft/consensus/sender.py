@@ -23,6 +23,7 @@ from typing import Final
 
 from raft.history import History, encode_history
 from raft.journal.log import BASE_COMMAND, Log, LogEntry
+from raft.journal.unloaded import UNLOADED, load
 from raft.membership import Member
 from raft.messages import AppendEntries, AppendResponse, Dispute, Overruled, SnapshotOffer
 from stan_common.memory_budget import scaled
@@ -334,7 +335,7 @@ class LogSender:
         entries: list[LogEntry] = []
         size = 0
         for entry in self._log[position : position + APPEND_ENTRIES_MAX]:
-            entries.append(entry)
+            entries.append(load(entry) if entry.command == UNLOADED else entry)
             size += len(entry.command)
             if size >= APPEND_BYTES:
                 break

@@ -25,6 +25,7 @@ from pysyncobj.transport import Transport
 
 from raft.errors import InvariantError
 from raft.journal.log import Log, LogEntry
+from raft.journal.unloaded import UNLOADED, load
 from raft.membership import Configuration, Member
 from raft.messages import AppendEntries, AppendResponse, TimeoutNow, VoteRequest, VoteResponse
 from raft.state_machine import CommittedEntry, StateMachine
@@ -254,6 +255,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
             if position < 0:
                 raise InvariantError(f"committed entry {index} is not in the log, which begins at {log.first_index}")
             command, _, term = entry = log[position]
+            if command == UNLOADED:
+                command, _, term = entry = load(entry)
             kind, data = command[:1], memoryview(command)[1:]
             if kind == REGULAR:
                 committed = CommittedEntry(index, term, data, False, self._ports.encoded_from(index, term))

@@ -80,7 +80,7 @@ class OpenJournal:
     """Size in bytes of the partially written last frame that recovery discarded, or 0."""
 
 
-def open_journal(
+def open_journal(  # noqa: PLR0913  # keyword-only settings
     directory: Path,
     *,
     cluster_id: str,
@@ -90,11 +90,13 @@ def open_journal(
     is_synced: bool = True,
     cipher: EntryCipher | None = None,
     fence: Fence = NO_FENCE,
+    loaded_max_bytes: int | None = None,
 ) -> OpenJournal:
     """Open and recover the journal in `directory`, or create one with `new_incarnation` if there is none.
 
     If `is_synced` is false, writes survive a crash of the process but not a power failure (O418). `cipher` encrypts and
-    decrypts entries. By default, `segment_bytes` is derived from the size of the volume.
+    decrypts entries. By default, `segment_bytes` is derived from the size of the volume. `read_journal` describes
+    `loaded_max_bytes`.
 
     The call blocks while it reads all segments. Raises JournalInUseError, IdentityError, VersionError, CorruptionError
     or OSError.
@@ -112,7 +114,7 @@ def open_journal(
             _create(directory, new_identity, fence)
             identity = new_identity
         check_identity(directory, identity, cluster_id=cluster_id, node_id=node_id)
-        recovery = read_journal(directory, cipher)
+        recovery = read_journal(directory, cipher, loaded_max_bytes=loaded_max_bytes)
         _remove_leftovers(directory, recovery.leftovers, fence)
         if not recovery.was_synced:
             _finalize_unsynced(directory, recovery, fence)

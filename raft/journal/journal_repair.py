@@ -24,6 +24,7 @@ from .reader import read_journal, segment_numbers
 from .recovery import JournalRecovery, LiveSegment
 from .replay import Salvage
 from .sealing import EntryCipher
+from .unloaded import load
 
 logger = logging.getLogger(__name__)
 
@@ -56,14 +57,14 @@ def repair_journal(
         return False
     lock = lock_directory(directory)
     salvage = Salvage(identity.incarnation, applied_index, applied_term)
-    found = read_journal(directory, cipher, salvage=salvage)
+    found = read_journal(directory, cipher, salvage=salvage, loaded_max_bytes=0)
     if not salvage.losses:
         os.close(lock)
         return False
     log = Log()
     if applied_index:
         log.reset(applied_index, applied_term, applied_term)
-    entries = salvage.unapplied(found.log)
+    entries = [load(entry) for entry in salvage.unapplied(found.log)]
     if rescue is not None and salvage.stranded:
         entries += rescue(entries, salvage)
     for entry in entries:

@@ -15,6 +15,7 @@ from .overlay import find_extent
 from .recovery import JournalRecovery
 from .replay import Salvage
 from .sealing import EntryCipher
+from .unloaded import Unloader
 
 UNSYNCED_FILE: Final = "unsynced"
 
@@ -26,9 +27,17 @@ ATTEMPTS_MAX: Final = 5
 
 
 def read_journal(
-    directory: Path, cipher: EntryCipher | None = None, *, salvage: Salvage | None = None, keeps_commands: bool = True
+    directory: Path,
+    cipher: EntryCipher | None = None,
+    *,
+    salvage: Salvage | None = None,
+    keeps_commands: bool = True,
+    loaded_max_bytes: int | None = None,
 ) -> JournalRecovery:
     """Read and validate all segments. The journal must not be written to meanwhile.
+
+    With `loaded_max_bytes`, older commands are left on disk, and the caller must load those that it uses (see
+    `unloaded`).
 
     Raises CorruptionError, VersionError or OSError. With `salvage`, damaged segments are reported there instead.
     """
@@ -41,6 +50,7 @@ def read_journal(
         extent=extent,
         salvage=salvage,
         keeps_commands=keeps_commands,
+        unloader=None if loaded_max_bytes is None else Unloader(cipher, loaded_max_bytes),
     )
     numbers = segment_numbers(directory)
     if is_overlaid:

@@ -158,6 +158,11 @@ def decode_records(content: bytes, end: int, *, file: Path, offset: int) -> Iter
     `file` and `offset` locate the content for error messages. Raises CorruptionError for a record that is invalid in
     this format version.
     """
+    return (record for record, _ in locate_records(content, end, file=file, offset=offset))
+
+
+def locate_records(content: bytes, end: int, *, file: Path, offset: int) -> Iterator[tuple[Record, int]]:
+    """Yield the same records as `decode_records`, each with the offset in `file` at which it ends."""
     at = 0
     while at < end:
         kind = content[at]
@@ -173,8 +178,9 @@ def decode_records(content: bytes, end: int, *, file: Path, offset: int) -> Iter
             raise CorruptionError(file, offset + at, expected=f"at most {_LENGTH_MAX[kind]} bytes", found=str(length))
         if body + length > end:
             raise _truncated_record_error(file, offset + at, fields.size + length, end - at)
-        yield _record(kind, values, content[body : body + length], file=file, offset=offset + at)
-        at = body + length
+        stop = body + length
+        yield _record(kind, values, content[body:stop], file=file, offset=offset + at), offset + stop
+        at = stop
 
 
 _FIELDS: Final = {

@@ -32,9 +32,10 @@ from .frame import (
     find_newer_header,
     read_frame,
 )
-from .record import EntryRecord, Record, ResetRecord, StateRecord, decode_records
+from .record import EntryRecord, Record, ResetRecord, StateRecord, locate_records
 from .replay import ReplayedLog, Salvage
 from .sealing import EntryCipher, decrypt_record
+from .unloaded import Unloader
 
 
 @dataclass(slots=True)
@@ -69,6 +70,8 @@ class JournalRecovery:
     """If set, damage is skipped and reported there, instead of raising CorruptionError."""
     keeps_commands: bool = True
     """If false, the entries in `log` have empty commands, and no cipher is needed."""
+    unloader: Unloader | None = None
+    """If set, it bounds the memory that the commands in `log` use."""
     log: ReplayedLog = field(default_factory=ReplayedLog)
     segments: list[LiveSegment] = field(default_factory=list)
     sequence: int = 0
@@ -103,6 +106,7 @@ class JournalRecovery:
                 except CorruptionError as error:
                     self.report(error)
                 at += frame.header.frame_bytes
+                del frame  # or two frames would be in memory while the next one is read
             if number == self.extent.segment:
                 self._check_extent(file, data, at)
             at = self._check_nothing_newer(number, file, data, at)
@@ -166,7 +170,8 @@ class JournalRecovery:
     def _replay(self, segment: LiveSegment, at: int, header: JournalHeader, content: bytes) -> None:
         file, offset = segment.file, at + HEADER_BYTES
         is_head = at == 0
-        for record in decode_records(content, header.record_bytes, file=file, offset=offset):
+        for stored, end in locate_records(content, header.record_bytes, file=file, offset=offset):
+            record = stored
             if isinstance(record, StateRecord) != is_head:
                 expected = "a state record at the start of a segment, and only there"
                 raise CorruptionError(file, offset, expected=expected, found=_describe_record(record))
@@ -183,6 +188,8 @@ class JournalRecovery:
             )
             if problem is not None:
                 raise CorruptionError(file, offset, expected=problem, found=_describe_record(record))
+            if self.unloader is not None and isinstance(stored, EntryRecord):
+                self.unloader.added(self.log, stored, file, end)
             if isinstance(record, ResetRecord):
                 for obsolete in self.segments:
                     obsolete.last_index = 0

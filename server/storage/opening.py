@@ -19,6 +19,7 @@ from raft.errors import RaftError
 from raft.journal.files import open_journal
 from raft.journal.log import Log, MemoryLog
 from raft.journal.reader import read_journal
+from raft.journal.unloaded import LOADED_MAX_BYTES
 from raft.journal.writer import FileWriter, JournalWriter, MemoryWriter
 from raft.membership import Member, decode_configuration
 from server.config.model import Options
@@ -281,6 +282,7 @@ def _open_files(
             is_synced=is_synced(options),
             cipher=keyring,
             fence=fence,
+            loaded_max_bytes=LOADED_MAX_BYTES,
         )
         writer = FileWriter(
             journal.files,
@@ -355,7 +357,8 @@ def _open_journal_keys(
     journal_keys = read_key_file(location.journal_directory)
     _check_key(operator_key, store_keys, journal_keys)
     if location.has_store and store_keys is not None and journal_keys is None and not repair.is_enabled:
-        read_journal(location.journal_directory)  # reports a lost key file before a new one takes its place
+        # This reports a lost key file before a new one takes its place.
+        read_journal(location.journal_directory, loaded_max_bytes=0)
     create_directory(location.journal_directory)
     return open_key_file(location.journal_directory, operator_key, directory.fence)
 

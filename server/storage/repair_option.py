@@ -119,7 +119,7 @@ class Repair:
         if identity is None:
             return
         salvage = Salvage(identity.incarnation, index, term)
-        log = read_trimmed(directory, cipher, read_journal(directory, cipher).log, salvage)
+        log = read_trimmed(directory, cipher, read_journal(directory, cipher, loaded_max_bytes=0).log, salvage)
         if not salvage.losses or not index:
             return
         entries = salvage.unapplied(log)

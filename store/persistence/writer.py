@@ -13,6 +13,7 @@ After a failure, the thread writes nothing more.
 import threading
 from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from queue import SimpleQueue
 from typing import Final
 
@@ -122,6 +123,8 @@ class Writer:
             except BaseException as error:  # noqa: BLE001 - the owner stops the process on any error
                 self._post_events(WriteError(self._place, error))
                 return
+            # `commit` refers to the blocks, whose log entries would stay in memory until the next transaction.
+            transaction = replace(transaction, commit=lambda: None)
             if self._has_pause:
                 self._post_events(transaction)
                 self._skip_pause.wait(WRITE_PAUSE_S)

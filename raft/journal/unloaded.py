@@ -1,0 +1,99 @@
+"""Leaves the oldest commands of a recovered log on disk if they do not fit the memory budget (O883).
+
+The previous process may have had a larger budget, and so a larger log. Such a command is read again when its entry is
+applied or sent, which blocks the event loop. That ends soon after the start: the commands in memory fill the trailing
+log by themselves, so an unloaded entry is trimmed once the store has made it durable. Its segment stays until then.
+"""
+
+from collections import deque
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import google_crc32c
+
+from raft.errors import CorruptionError
+from stan_common.memory_budget import scaled
+
+from .frame import FRAME_ALIGNMENT
+from .log import LogEntry
+from .record import EntryRecord
+from .replay import ReplayedLog
+from .sealing import EntryCipher, decrypt_record
+
+LOADED_MAX_BYTES: Final = scaled(128 * 1024 * 1024)
+"""The total size of the newest commands, which recovery keeps in memory. It is above that of the trailing log."""
+
+UNLOADED: Final = b"\x7e"
+"""The content of an `UnloadedCommand`. No real command has this type, so one that is used by mistake is refused."""
+
+_REGULAR: Final = b"\x00"
+"""The type of the commands that may be unloaded. Raft itself reads the others, such as configurations, at any time."""
+
+
+class StoredCommand(NamedTuple):
+    """The location of a command in a segment. The size and the checksum are those of the stored bytes."""
+
+    file: Path
+    offset: int
+    size: int
+    checksum: int
+    is_sealed: bool
+
+
+class UnloadedCommand(bytes):
+    """A placeholder for a command that is only on disk. It has the command's length, which the log's bounds count."""
+
+    stored: StoredCommand
+    cipher: EntryCipher | None
+    length: int
+
+    def __len__(self) -> int:
+        return self.length
+
+
+def load(entry: LogEntry) -> LogEntry:
+    """Return the entry with its real command, which may block. Raises CorruptionError or OSError."""
+    command, index, term = entry
+    if not isinstance(command, UnloadedCommand):
+        return entry
+    file, offset, size, checksum, is_sealed = command.stored
+    with file.open("rb") as segment:
+        segment.seek(offset)
+        data = segment.read(size)
+    if google_crc32c.value(data) != checksum:
+        raise CorruptionError(file, offset, expected=f"entry {index}, as it was at the start", found="other bytes")
+    record = decrypt_record(EntryRecord(index, term, data, is_sealed), command.cipher, file=file, offset=offset)
+    assert isinstance(record, EntryRecord)
+    return LogEntry(record.command, index, term)
+
+
+@dataclass(slots=True)
+class Unloader:
+    """Replaces the oldest commands of a log that is being replayed, so that at most `bytes_max` of them are loaded."""
+
+    cipher: EntryCipher | None
+    bytes_max: int
+    _loaded: deque[tuple[int, StoredCommand]] = field(default_factory=deque)
+    """The commands that may be unloaded, by ascending index. The oldest ones may have been trimmed."""
+    _bytes: int = 0
+
+    def added(self, log: ReplayedLog, record: EntryRecord, file: Path, end: int) -> None:
+        """Count the last entry of `log`, which was replayed from `record`. That ends at offset `end` of `file`."""
+        loaded, size = self._loaded, len(record.command)
+        while loaded and loaded[-1][0] >= record.index:  # a truncation or a reset has removed them
+            self._bytes -= loaded.pop()[1].size
+        # A placeholder saves nothing on a small command. Only those can be in a frame that has a corrected bit.
+        if size >= FRAME_ALIGNMENT and log.entries[-1].command[:1] == _REGULAR:
+            checksum = google_crc32c.value(record.command)
+            loaded.append((record.index, StoredCommand(file, end - size, size, checksum, record.is_sealed)))
+            self._bytes += size
+        while self._bytes > self.bytes_max:
+            index, stored = loaded.popleft()
+            self._bytes -= stored.size
+            position = index - log.start_index
+            # Since then, the entry may have been trimmed, or replaced by a placeholder of a reset.
+            if position >= 0 and (entry := log.entries[position]).command[:1] == _REGULAR:
+                command = UnloadedCommand(UNLOADED)
+                command.stored, command.cipher, command.length = stored, self.cipher, len(entry.command)
+                log.entries[position] = entry._replace(command=command)
