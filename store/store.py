@@ -20,6 +20,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from time import monotonic
 
@@ -47,7 +48,7 @@ from store.lmdb.transaction import Patch
 from store.machine import cluster, recounts
 from store.machine.apply import apply_entry
 from store.machine.limits import remove_before
-from store.machine.state import Channel, Result, State, free_gradually
+from store.machine.state import Channel, Refusal, Result, State, free_gradually
 from store.machine.tail import Block
 from store.persistence.backend import Backend, Prepared
 from store.persistence.loader import SlowReader
@@ -96,6 +97,8 @@ class Store(Sizes):
         """Called when a read or a removal meets damaged messages. It must not use the store."""
         self.on_written: Callable[[], None] = lambda: None
         """Called after each transaction of an incomplete store, and when it `needs_replacement`."""
+        self.on_notes: Callable[[list[str], int, int], None] = lambda _notes, _index, _time_ns: None
+        """Called with the notes of a committed entry's accepted operations, and the entry's index and time."""
         self.replacements = 0
         """How often a snapshot has replaced the backend, and thereby any damage in it."""
         self._tail_max_bytes = tail_max_bytes
@@ -208,7 +211,8 @@ class Store(Sizes):
             else:
                 decoded = decode(entry.data) if encoded_from is None else decode_own(entry.data, encoded_from)
             self._decoded = None
-            results = apply_entry(self.state, decoded, entry.index, self._backend)
+            apply = self._apply_with_notes if decoded.notes else apply_entry
+            results = apply(self.state, decoded, entry.index, self._backend)
         self._index, self._term = entry.index, entry.term
         if self.is_commit_point:
             self._hide(results)
@@ -228,6 +232,18 @@ class Store(Sizes):
             is_shrinking = changes.removed_bytes >= changes.block_bytes + FREED_MIN_BYTES
             if budget.entries_left < 0 or budget.bytes_left < 0 or is_shrinking:
                 self._writer.end_postponement()
+        return results
+
+    def _apply_with_notes(self, state: State, entry: Entry, index: int, backend: Backend) -> list[Result]:
+        results = apply_entry(state, entry, index, backend)
+        accepted = {position for position, result in enumerate(results) if not isinstance(result, Refusal)}
+        if notes := [note.text for note in entry.notes if note.position in accepted]:
+            report = partial(self.on_notes, notes, index, entry.time_ns)
+            if self.is_commit_point:
+                self._waiters.append((index, report))
+            else:
+                report()
+            self.write_soon()  # a restart applies an unwritten entry again, which repeats its notes
         return results
 
     def _hide(self, results: Sequence[Result]) -> None:

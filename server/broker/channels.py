@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from server.broker import protection, removal_steps
+from server.broker import protection, removal_notes, removal_steps
 from server.broker.ingest.batches import Batches, Creation
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.ingest.parser import IngestParser
@@ -162,6 +162,7 @@ class Channels:
     """Returns whether this node's configuration is known to be what the operator wants."""
     before_recording: Callable[[LiveChannel], None] = lambda _live: None
     """`WorkQueues.adopt_settings`, which needs a channel's recorded settings before the current ones replace them."""
+    changed_settings: removal_notes.ChangedSettings = field(default_factory=removal_notes.ChangedSettings)
     _limits: dict[str, EffectiveLimits] = field(default_factory=dict)
     _unrecorded: set[str] = field(default_factory=set)
     """The names of the channels whose record waits for its feature level. A timer is set while there are any."""
@@ -178,6 +179,7 @@ class Channels:
             live = LiveChannel(channel.name, channel.channel_id, channel.last_seq, channel.last_timestamp_ns)
             live.keep_from(channel.first_seq)
             self._remember(live)
+            self.changed_settings.compare_with_record(channel, self._limits[channel.name])
             is_elsewhere = self.state.homes.get(channel.name, self.group) != self.group
             is_salvaged = not self.group and channel.name in self.state.stale  # a backup, restored in order to read it
             if channel.name in self.state.arriving or (is_elsewhere and not is_salvaged):
@@ -272,10 +274,14 @@ class Channels:
 
     def _adopt(self, channel: LiveChannel) -> None:
         before = self.stored_limits(channel.name)  # the limits after all proposed entries are applied
+        settings, record = self._limits[channel.name], self.state.channels_by_id.get(channel.channel_id)
         self._configure(channel)
         limits = self.stored_limits(channel.name)
+        if record is not None:
+            self.changed_settings.compare(record, settings, self._limits[channel.name])
         if limits != before:
-            self.batches.add_sequentially(self._limit_operations(channel, limits), lambda _: None)
+            note = "" if record is None else removal_notes.of_limits(record, limits)
+            self.batches.add_sequentially(self._limit_operations(channel, limits), lambda _: None, note)
         self.record_settings(channel)
 
     def _limit_operations(self, channel: LiveChannel, limits: Limits) -> Iterator[SetLimits | Load]:
@@ -396,8 +402,13 @@ class Channels:
         self.frozen.add(name)
         self.parser.channel_changed(name)
 
-    def delete(self, name: str, done: Callable[[Result], None], *, cost: int = 1) -> None:
-        """Propose deleting a channel whose subscriptions are all offline (B336), and call `done` with the result."""
+    def delete(
+        self, name: str, done: Callable[[Result], None], cause: removal_notes.Cause = "", *, cost: int = 1
+    ) -> None:
+        """Propose deleting a channel whose subscriptions are all offline (B336), and call `done` with the result.
+
+        Every node logs the deletion with its `cause`. The server's own channels are deleted without one.
+        """
         channel = self.by_name[name]
         logger.debug('Channel "%s" is being deleted', name)
         self.close(name)
@@ -409,7 +420,8 @@ class Channels:
             done(result)
 
         self.copier.deleting(record, channel.seq)
-        self.batches.add(DeleteChannel(channel.channel_id), applied, cost=cost)
+        note = removal_notes.of_deletion(record, channel.seq, cause) if cause else ""
+        self.batches.add(DeleteChannel(channel.channel_id), applied, cost=cost, note=note)
 
     def _remember(self, channel: LiveChannel) -> None:
         self.by_name[channel.name] = channel
@@ -488,6 +500,7 @@ class Channels:
                 logger.error('Error deleting channel "%s": %s', name, result.text)
             return
         self._forget(name)
+        self.changed_settings.forget(channel.channel_id)
         for key in keys:
             self.offline_counts.pop(key, None)
         logger.info('Channel "%s" has been deleted', name)

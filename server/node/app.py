@@ -28,6 +28,7 @@ from server.node.local_requests import LocalRequests
 from server.node.monitoring_source import NodeMonitoringSource
 from server.node.nats_access import NatsAccess
 from server.node.raft_role import RaftRole
+from server.node.removal_log import log_removals
 from server.node.routing import ClientRouter
 from server.node.stream_storage import current_directory
 from server.protocol.subjects import Subjects
@@ -246,6 +247,7 @@ class Server:
         self._stops.enter_context(recording_crashes(options))  # a new node has a directory only now
         self._stops.callback(self._close, data)
         data.store.read_in_background()
+        data.store.on_notes = log_removals
         self._source.streams = current_directory(options, self._reloader.stream_storage)
         if data.directory is not None and (streams := self._reloader.stream_storage.directory) is not None:
             record_location(data.directory, streams)

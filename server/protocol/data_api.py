@@ -7,7 +7,7 @@ and `stan-admin` share one model for each request and result, in `server/protoco
 import json
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache
-from typing import Annotated, Any, ClassVar, Final, Generic, Self, TypeAlias, TypeVar
+from typing import Annotated, Any, ClassVar, Final, Generic, NamedTuple, Self, TypeAlias, TypeVar
 
 from pydantic import (
     AfterValidator,
@@ -109,6 +109,15 @@ class Reply(BaseModel):
         return self.model_dump(exclude_defaults=True, exclude=set(omitted))
 
 
+class Requester(NamedTuple):
+    """The sender of a request, for the log."""
+
+    name: str = ""
+    """The request's `from` field. It is the sender's own claim."""
+    via: str = ""
+    """How the request has reached the server: `local` or `nats`."""
+
+
 class Request(BaseModel, Generic[Result]):
     """Base class of the requests. The type argument is the type of the result.
 
@@ -124,6 +133,17 @@ class Request(BaseModel, Generic[Result]):
     """Whether repeating the change has no further effect, so that it may be retried when its outcome is unknown."""
     keeps_data: ClassVar[bool] = False
     """Whether the change destroys neither messages nor durables' positions."""
+
+    _requester: Requester = Requester()
+
+    @property
+    def requester(self) -> Requester:
+        return self._requester
+
+    def sent_by(self, requester: Requester) -> Self:
+        """Record who has sent this request, and return it."""
+        self._requester = requester
+        return self
 
     @classmethod
     def destroys_data(cls) -> bool:

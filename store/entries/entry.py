@@ -3,6 +3,8 @@
 The layout is `u32 little-endian envelope length | envelope | blocks`. The envelope is a protobuf message (entry.proto)
 with the format version, the leader's clock and the operations. A block holds the messages that one Append operation
 adds to a channel. The blocks are in the order of those operations, each of which gives its block's size.
+
+An operation may have a *note*, which is a text for the log of each node. Applying an entry never depends on its notes.
 """
 
 import struct
@@ -74,12 +76,16 @@ class Entry:
     blocks: memoryview
     is_own: bool = False
     """True if this process encoded the log entry and kept it in memory, so its messages need no verification."""
+    notes: Sequence[pb.Note] = ()
 
 
-def encode(operations: Iterable[Operation], blocks: Sequence[bytes], time_ns: int) -> list[bytes]:
+def encode(
+    operations: Iterable[Operation], blocks: Sequence[bytes], time_ns: int, notes: Sequence[tuple[int, str]] = ()
+) -> list[bytes]:
     """Encode an entry as a list of buffers to be written consecutively.
 
     `blocks` are buffers that concatenate to the blocks, and are not copied. `time_ns` is the leader's wall clock.
+    Each of `notes` has the position of its operation, and its text.
     """
     # Protobuf messages can be concatenated, which joins their lists of operations.
     data, size = pb.Envelope(version=ENTRY_FORMAT_VERSION, time_ns=time_ns).SerializeToString(), 0
@@ -93,6 +99,8 @@ def encode(operations: Iterable[Operation], blocks: Sequence[bytes], time_ns: in
             for operation in run:
                 write(envelope.operations.add(), operation)
             data += envelope.SerializeToString()
+    if notes:
+        data += pb.Envelope(notes=[pb.Note(position=at, text=text) for at, text in notes]).SerializeToString()
     assert size == sum(map(len, blocks))
     return [PREFIX.pack(len(data)) + data, *blocks]
 
@@ -133,14 +141,14 @@ def decode(data: memoryview) -> Entry:
     if size != len(data):
         raise EntryError(f"log entry is invalid: it has {len(data)} bytes, but its operations account for {size}")
     operations[position:position] = starmap(Append, rows)
-    return Entry(envelope.version, envelope.time_ns, operations, data[end:])
+    return Entry(envelope.version, envelope.time_ns, operations, data[end:], notes=envelope.notes)
 
 
 def decode_own(data: memoryview, operations: list[Operation]) -> Entry:
     """Build the Entry for `data`, which this process encoded from `operations`, without decoding them again.
 
     The entry's timestamp is 0 if the entry has only messages and delivery progress. These do not need it, and reading
-    it means parsing the entry's protobuf header.
+    it means parsing the entry's protobuf header. An entry with notes needs `decode`.
     """
     end = PREFIX.size + PREFIX.unpack_from(data)[0]
     needs_time = not _TIMELESS.issuperset(map(type, operations))

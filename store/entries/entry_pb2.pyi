@@ -379,12 +379,22 @@ class Operation(_message.Message):
     set_active_member: SetActiveMember
     def __init__(self, init_cluster: _Optional[_Union[InitCluster, _Mapping]] = ..., create_channel: _Optional[_Union[CreateChannel, _Mapping]] = ..., set_limits: _Optional[_Union[SetLimits, _Mapping]] = ..., delete_channel: _Optional[_Union[DeleteChannel, _Mapping]] = ..., append: _Optional[_Union[Append, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., connect_client: _Optional[_Union[ConnectClient, _Mapping]] = ..., close_client: _Optional[_Union[CloseClient, _Mapping]] = ..., subscribe: _Optional[_Union[Subscribe, _Mapping]] = ..., close_subscription: _Optional[_Union[CloseSubscription, _Mapping]] = ..., unsubscribe: _Optional[_Union[Unsubscribe, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., clean_stop: _Optional[_Union[CleanStop, _Mapping]] = ..., begin_leadership: _Optional[_Union[BeginLeadership, _Mapping]] = ..., group_progress: _Optional[_Union[GroupProgress, _Mapping]] = ..., record_closed_connections: _Optional[_Union[RecordClosedConnections, _Mapping]] = ..., receive_channel: _Optional[_Union[ReceiveChannel, _Mapping]] = ..., release_channel: _Optional[_Union[ReleaseChannel, _Mapping]] = ..., adopt_channel: _Optional[_Union[AdoptChannel, _Mapping]] = ..., offer_channel: _Optional[_Union[OfferChannel, _Mapping]] = ..., set_extension_state: _Optional[_Union[SetExtensionState, _Mapping]] = ..., record_owner: _Optional[_Union[RecordOwner, _Mapping]] = ..., confirm_restore: _Optional[_Union[ConfirmRestore, _Mapping]] = ..., set_mark: _Optional[_Union[SetMark, _Mapping]] = ..., record_group_token: _Optional[_Union[RecordGroupToken, _Mapping]] = ..., set_delays: _Optional[_Union[SetDelays, _Mapping]] = ..., set_active_member: _Optional[_Union[SetActiveMember, _Mapping]] = ...) -> None: ...
 
+class Note(_message.Message):
+    __slots__ = ("position", "text")
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    position: int
+    text: str
+    def __init__(self, position: _Optional[int] = ..., text: _Optional[str] = ...) -> None: ...
+
 class Envelope(_message.Message):
-    __slots__ = ("version", "time_ns", "operations")
+    __slots__ = ("version", "time_ns", "operations", "notes")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TIME_NS_FIELD_NUMBER: _ClassVar[int]
     OPERATIONS_FIELD_NUMBER: _ClassVar[int]
+    NOTES_FIELD_NUMBER: _ClassVar[int]
     version: int
     time_ns: int
     operations: _containers.RepeatedCompositeFieldContainer[Operation]
-    def __init__(self, version: _Optional[int] = ..., time_ns: _Optional[int] = ..., operations: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ...) -> None: ...
+    notes: _containers.RepeatedCompositeFieldContainer[Note]
+    def __init__(self, version: _Optional[int] = ..., time_ns: _Optional[int] = ..., operations: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., notes: _Optional[_Iterable[_Union[Note, _Mapping]]] = ...) -> None: ...

@@ -1,6 +1,7 @@
 """`stan-admin --server local://` changes the data of servers that accept no data requests from NATS."""
 
 import asyncio
+import re
 import shlex
 from contextlib import ExitStack
 
@@ -16,7 +17,7 @@ from tests.support.three_nodes import ThreeNodes, bad_lines
 
 
 def test_purge_on_any_node():
-    """O870, O871."""
+    """O870, O871, O933."""
 
     async def publish(url):
         async with await RawClient.connect(url, "me") as client:
@@ -30,6 +31,13 @@ def test_purge_on_any_node():
             assert in_process("messages", "get", "orders", "3", "--json", *place).document["size"] == 900_000
             assert 'not "other"' in in_process(*purge, "--cluster", "other").err
             assert in_process(*purge) == (0, "purged: 1 channel, 1 message\n", "")
+        for node in cluster.nodes.values():
+            node.wait_for_log("action=purge first=3 last=3")
+        (lines,) = {tuple(re.findall("Removal: .*", node.log)) for node in cluster.nodes.values()}
+        form = (
+            r'Removal: channel="orders" action=purge first=(.) last=\1 reason=operator by="\S+@\S+ local://" via=local'
+        )
+        assert [re.fullmatch(rf"{form} time=[\d-]+T[\d:]+Z index=\d+", line)[1] for line in lines] == ["1", "2", "3"]
         for words in ("cluster peers", "channels move orders --to eu", "jetstream status"):
             assert "pass a NATS URL" in in_process(*words.split(), *place).err
         purges = subject(cluster.cluster_id, "change.channels.purge")

@@ -10,6 +10,7 @@ from server.broker.requests.administration import Administration
 from server.broker.retention import holds, work_queues
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
+from server.protocol.data_api import Requester
 from store.machine.state import Group
 from tests.model import work_queue as model
 from tests.support.effort import seeds
@@ -85,7 +86,9 @@ class Broker:
                 if who in self.online:
                     self.end("subclose", who)
                 parts = leader.leadership.components
-                Administration(parts.clients, parts.subscriptions).remove_durable(self.durables()[who], lambda _: None)
+                Administration(parts.clients, parts.subscriptions).remove_durable(
+                    self.durables()[who], Requester(), lambda _: None
+                )
             case ["ack", who]:
                 self.clients[who[-1]].ack(self.online[who], holds.ack_floor(self.durables()[who]) + 1)
         leader.leadership.components.batches.want_progress(at_once=True)

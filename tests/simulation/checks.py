@@ -31,7 +31,8 @@ from raft.state_machine import CommittedEntry
 from server.protocol.stan_pb2 import MsgProto
 from server.storage.backup.salvage import unapplied_entries
 from store.entries import block
-from store.entries.operations import AdoptChannel, Append, DeleteChannel, ReceiveChannel, ReleaseChannel
+from store.entries.entry import decode as decode_entry
+from store.entries.operations import AdoptChannel, Append, DeleteChannel, Operation, ReceiveChannel, ReleaseChannel
 from store.machine.owners import mark_restored
 from store.machine.tail import Block
 from tests.support.store_digest import digest, digest_state
@@ -257,7 +258,7 @@ class Checks:
             if process.node.role is Role.LEADER and index > 1:  # every log begins with the same no-op
                 self._check_majority(process, index, entry.term)
             letters = process.store.state.channels.get("dead.jobs")
-            for operation in entry.encoded_from or ():
+            for operation in entry.encoded_from or _noted_operations(entry):
                 if isinstance(operation, STEPS):
                     process.note(type(operation).__name__)
                     if isinstance(operation, AdoptChannel):
@@ -355,3 +356,9 @@ class Checks:
                     mark_restored(store.state)
         world.counts["entries"] += len(self.log)
         return messages
+
+
+def _noted_operations(entry: CommittedEntry) -> list[Operation]:
+    """Return the operations of an entry with notes, which even its proposer has to decode."""
+    decoded = decode_entry(entry.data) if entry.data and not entry.is_configuration else None
+    return decoded.operations if decoded is not None and decoded.notes else []

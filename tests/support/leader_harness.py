@@ -184,7 +184,7 @@ class FakeLog:
         self.proposed.clear()
 
     def _commit(self, sent: SentEntry) -> object:
-        assert sent.operations == sent.encoded_from  # what other nodes apply
+        assert sent.encoded_from in (None, sent.operations)  # what other nodes apply
         self.applied.append(sent.operations)
         one = LogEntry(
             self.store.last_applied()[0] + 1, self.term, memoryview(sent.data), encoded_from=sent.encoded_from

@@ -81,6 +81,7 @@ class PendingOperation:
     done: Done | None
     deadline: float
     """The monotonic time in seconds after which the operation is dropped instead of proposed."""
+    note: str = ""
 
 
 @dataclass(slots=True)
@@ -142,11 +143,18 @@ class Batches:
             self.shell.finish_soon()
 
     def add(
-        self, operation: Operation, done: Done | None = None, *, wait_max_s: float = math.inf, cost: int = 1
+        self,
+        operation: Operation,
+        done: Done | None = None,
+        *,
+        wait_max_s: float = math.inf,
+        cost: int = 1,
+        note: str = "",
     ) -> None:
         """Queue `operation` for the next log entry, after that entry's messages and earlier operations.
 
-        `cost` is the time that it takes to apply, measured in ordinary requests.
+        `cost` is the time that it takes to apply, measured in ordinary requests. Every node logs `note` when it has
+        applied the operation (`server.broker.removal_notes`).
 
         If the batch is not proposed within `wait_max_s`, the operation is dropped and `done` receives a Refusal. `done`
         receives a Refusal immediately if the batches are stopped, if the operation's feature level is not in effect, or
@@ -170,22 +178,25 @@ class Batches:
         self._cost += cost
         self.open.size += _bytes_of(operation)
         self.parser.charge((cost - 1) * REQUEST_WORK)
-        self._operations.append(PendingOperation(operation, done, self.shell.monotonic_ns() / 1e9 + wait_max_s))
+        self._operations.append(PendingOperation(operation, done, self.shell.monotonic_ns() / 1e9 + wait_max_s, note))
         self.shell.finish_soon()
 
-    def add_sequentially(self, operations: Iterator[Operation | Load], done: Done) -> None:
+    def add_sequentially(self, operations: Iterator[Operation | Load], done: Done, note: str = "") -> None:
         """Add each operation only after the previous one is applied, so that other work can run in between.
 
-        `done` receives the last result, or the first Refusal. A load among `operations` is waited for.
+        `done` receives the last result, or the first Refusal. A load among `operations` is waited for. The first
+        operation gets `note`, because the others may never follow.
         """
 
         def add_next(result: Result = None) -> None:
+            nonlocal note
             self._loading.pop(add_next, None)
             operation = None if isinstance(result, Refusal) else next(operations, None)
             if operation is None:
                 done(result)
             elif isinstance(operation, Operation):
-                self.add(operation, add_next)
+                own_note, note = note, ""
+                self.add(operation, add_next, note=own_note)
             elif self.is_stopped:
                 done(Refusal(responses.NOT_LEADER))
             else:

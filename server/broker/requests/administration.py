@@ -1,6 +1,7 @@
 """The broker's operations that no client can request: delete or purge a channel, close a client, change a durable.
 
-Each either raises RequestError and changes nothing, or calls `done` with the result of its log entry.
+Each either raises RequestError and changes nothing, or calls `done` with the result of its log entry. Every node logs
+those that remove messages or positions, with their `requester` (O933).
 
 The log has no dedicated operations for durables, because nodes of earlier releases could not apply them. Each change is
 therefore composed of ordinary client operations in a single entry. If the durable's client is not connected, the same
@@ -10,8 +11,9 @@ entry connects and closes a temporary client with its ID, so that client is neve
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
+from server.broker import removal_notes
 from server.broker.delivery.progress import acknowledgement
 from server.broker.ingest.batches import Done
 from server.broker.requests.clients import Clients
@@ -19,7 +21,7 @@ from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST
 from server.broker.requests.subscriptions import Subscriptions
 from server.errors import RequestError
 from server.protocol import responses
-from server.protocol.data_api import format_value
+from server.protocol.data_api import Requester, format_value
 from server.protocol.stan_pb2 import SubscriptionRequest
 from server.protocol.tokens import new_token
 from store.entries.operations import (
@@ -44,6 +46,15 @@ groups, which are reassigned. One log entry does all this, and the event loop wa
 Durable = Subscription | Group
 
 
+class RangeRemoval(NamedTuple):
+    """An operator's removal of a channel's messages up to `last`, which may take several requests."""
+
+    channel_id: int
+    action: str
+    last: int
+    requester: Requester
+
+
 class Administration:
     """Carries out an operator's changes, and keeps delivery, retention and client requests consistent with them."""
 
@@ -59,6 +70,8 @@ class Administration:
         self._shell = self._batches.shell
         self._unproposed: dict[str, Done] = {}
         """The result callbacks of the channel deletions that still wait for a mirror, or are stopping subscriptions."""
+        self._noted: set[RangeRemoval] = set()
+        """The unfinished removals whose first step has a note."""
         self._shell.at_end(self._refuse_unproposed)
 
     def _refuse_unproposed(self) -> None:
@@ -84,7 +97,9 @@ class Administration:
     def is_open(self, channel: Channel) -> bool:
         return self._channels.get(channel.name) is not None and channel.channel_id in self._state.channels_by_id
 
-    def delete_channel(self, channel: Channel, last: int | None, done: Done) -> None:
+    def delete_channel(
+        self, channel: Channel, last: int | None, done: Done, requester: Requester | None = None
+    ) -> None:
         """Delete a channel with its messages and subscriptions (B336). Online subscribers receive nothing more.
 
         If `last` is given, the deletion is refused unless the channel still ends at that sequence.
@@ -119,17 +134,30 @@ class Administration:
                         queue_groups[group_key(subscription)] = None
                 yield
             del self._unproposed[name]
-            self._channels.delete(name, applied, cost=cost)
+            self._channels.delete(name, applied, requester or "", cost=cost)
 
         self._channels.copier.drain(channel, now, lambda: self._shell.schedule_in_slices(steps()))
 
-    def purge(self, channel: Channel, ends: Iterator[int], done: Done) -> None:
+    def purge(self, channel: Channel, ends: Iterator[int], done: Done, note: str) -> None:
         """Remove a channel's oldest messages, with one log entry for each new first sequence that `ends` yields."""
-        self._sweeper.remove(channel, map(partial(self._discarding, channel), ends), done)
+        self._sweeper.remove(channel, map(partial(self._discarding, channel), ends), done, note)
 
-    def remove_before(self, channel: Channel, first: int, done: Done) -> None:
+    def remove_before(self, channel: Channel, first: int, done: Done, note: str) -> None:
         """Remove the messages below `first`, which must be few, in the log entry of the caller's preceding appends."""
-        self._batches.add(Expire(channel.channel_id, self._discarding(channel, first)), done)
+        self._batches.add(Expire(channel.channel_id, self._discarding(channel, first)), done, note=note)
+
+    def note_once(self, channel: Channel, removal: RangeRemoval, last: int) -> str:
+        """Return the note for the first step of a removal, and "" for the others until `end_removal` is called.
+
+        `last` is below the removal's own if that is already known to stop early.
+        """
+        if removal in self._noted:
+            return ""
+        self._noted.add(removal)
+        return removal_notes.describe(channel, removal.action, removal.requester, first=channel.first_seq, last=last)
+
+    def end_removal(self, removal: RangeRemoval) -> None:
+        self._noted.discard(removal)
 
     def _discarding(self, channel: Channel, first: int) -> int:
         """Note that an operator is removing the messages below `first`, so that no limit is blamed, and return it."""
@@ -200,7 +228,7 @@ class Administration:
         text = f"message {seq} is not pending for consumer {key}: it is acknowledged, or has not been sent"
         raise RequestError(text, field="sequence", value=seq)
 
-    def skip(self, record: Subscription | Group, seq: int, done: Done) -> None:
+    def skip(self, record: Subscription | Group, seq: int, requester: Requester, done: Done) -> None:
         """Acknowledge the pending message `seq` on behalf of `record`, which may be online (O856)."""
 
         def applied(result: Result) -> None:
@@ -210,7 +238,12 @@ class Administration:
                 )
             done(result)
 
-        self._batches.add(acknowledgement(record, [seq]), applied)
+        note = self._note(record, "skip", requester, first=seq, last=seq)
+        self._batches.add(acknowledgement(record, [seq]), applied, note=note)
+
+    def _note(self, record: Subscription | Group, action: str, requester: Requester, **details: int) -> str:
+        channel = self._state.channels_by_id[record.channel_id]
+        return removal_notes.of_consumer(channel, record, action, requester, **details)
 
     # ---- durables
 
@@ -261,13 +294,16 @@ class Administration:
         _check_size(pending, CLOSED_PENDING_MAX // (1 + count // 200), "messages in flight in other queue groups")
         return [(client, len(client.subscription_ids) - uses[client.client_id]) for client in clients]
 
-    def remove_durable(self, durable: Durable, done: Done) -> None:
+    def remove_durable(
+        self, durable: Durable, requester: Requester, done: Done, action: str = "remove_durable"
+    ) -> None:
         """Remove an offline durable permanently, as if its client had unsubscribed (B288)."""
         self._subscriptions.work_queues.removing(durable)
-        self._propose(durable, self._removal_operations(durable, new_token()), done)
+        note = self._note(durable, action, requester, acked=_floor(durable))
+        self._propose(durable, self._removal_operations(durable, new_token()), done, note)
 
     def reset_durable(
-        self, durable: Durable, start: SubscriptionRequest, done: Callable[[Refusal | int], None]
+        self, durable: Durable, start: SubscriptionRequest, requester: Requester, done: Callable[[Refusal | int], None]
     ) -> None:
         """Recreate a durable at a new start position. `done` receives the sequence at which it resumes.
 
@@ -294,6 +330,7 @@ class Administration:
             durable,
             [*removal, recreated, CloseSubscription(recreated.subscription_id)],
             lambda result: done(result if isinstance(result, Refusal) else last_sent + 1),
+            self._note(durable, "reset_durable", requester, acked=_floor(durable), next=last_sent + 1),
             closed_client=client_id if clients else "",
         )
 
@@ -336,7 +373,9 @@ class Administration:
             last_sent=last_sent,
         )
 
-    def _propose(self, durable: Durable, operations: Sequence[Operation], done: Done, closed_client: str = "") -> None:
+    def _propose(
+        self, durable: Durable, operations: Sequence[Operation], done: Done, note: str, closed_client: str = ""
+    ) -> None:
         """Replicate the `operations` that change a durable as one log entry.
 
         Client requests that arrive in the meantime are validated as if the operations had already been applied.
@@ -367,7 +406,7 @@ class Administration:
             batches.add(ConnectClient(temporary_client, b"", "", 0, 0, 0))
         for operation in operations[:-1]:
             batches.add(operation)
-        batches.add(operations[-1], applied)
+        batches.add(operations[-1], applied, note=note)
         if temporary_client:
             batches.add(CloseClient(temporary_client))
 
@@ -390,6 +429,10 @@ def _users(durable: Durable) -> list[Subscription]:
     if isinstance(durable, Group):
         return list(durable.members.values())
     return [durable] if durable.is_online else []
+
+
+def _floor(durable: Durable) -> int:
+    return durable.holders.floor if isinstance(durable, Group) else durable.floor
 
 
 def _last_user(durable: Durable) -> Subscription | FormerMember:

@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 
 from server.broker.delivery.progress import acknowledgement
 from server.broker.ingest.batches import Done
+from server.broker.removal_notes import Cause
 from server.broker.requests.client_merge import ClientMerge
 from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST
 from server.broker.requests.partition import (
@@ -238,9 +239,9 @@ class ChannelTransfer:
         if name in self._state.channels:
             self._delivery.detach_channel(self._state.channels[name])
 
-    def discard(self, channel: Channel, done: Done) -> None:
+    def discard(self, channel: Channel, cause: Cause, done: Done) -> None:
         cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
-        self._channels.delete(channel.name, done, cost=cost)
+        self._channels.delete(channel.name, done, cause, cost=cost)
 
     # ---- taking a channel over
 

@@ -88,13 +88,14 @@ class AckedRemoval:
             return
         self.channels.record_settings(live)  # an earlier attempt may have had to wait for the feature level
         try:
-            first_seq = min(self._first_kept(channel, live, now_ns), most)
+            wanted = self._first_kept(channel, live, now_ns)
         except NotLoadedError as missing:
             self._repeat_after(missing.load, channel_id, now_ns, most)
         except StoreError as error:
             logger.error('Error looking up expired messages of "%s" (%s)', channel.name, error)  # noqa: TRY400  not a bug
             self.check(channel_id, RETRY_NS)
         else:
+            first_seq = min(wanted, most)
             if first_seq <= max(channel.first_seq, live.kept_from):
                 self.check(channel_id, POLL_NS)
                 return
@@ -105,7 +106,8 @@ class AckedRemoval:
                 return
             live.keep_from(end)
             self._busy.add(channel_id)
-            self.batches.add(Expire(channel_id, live.kept_from), partial(self._applied, channel_id))
+            note = self.channels.changed_settings.take(channel, wanted)
+            self.batches.add(Expire(channel_id, live.kept_from), partial(self._applied, channel_id), note=note)
 
     def _repeat_after(self, load: Load, channel_id: int, now_ns: int, most: int) -> None:
         self._busy.add(channel_id)

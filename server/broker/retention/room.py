@@ -104,7 +104,8 @@ class Room:
             if end > channel.last_seq + 1 or end > (needed := self.work_queues.first_job(channel)):
                 return False
             live.keep_from(min(end + min(channel.count // SPARE_DIVISOR, SPARE_MAX), needed))
-            self.batches.add(Expire(channel.channel_id, live.kept_from))
+            note = self.channels.changed_settings.take(channel, live.kept_from)
+            self.batches.add(Expire(channel.channel_id, live.kept_from), note=note)
             self._measure_ahead(channel)
         return True
 

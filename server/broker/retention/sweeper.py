@@ -331,8 +331,10 @@ class Sweeper:
             channel_id = self._unremoved.popleft()
             if (channel := self._unless_removed(channel_id)) is not None:
                 self._removals += 1
-                end = next(removal_steps.first_seq_steps(channel, self.channels.expired[channel_id]))
-                self.remove(channel, iter([end]), partial(self._step_applied, channel_id))
+                first_seq = self.channels.expired[channel_id]
+                end = next(removal_steps.first_seq_steps(channel, first_seq))
+                note = self.channels.changed_settings.take(channel, first_seq, is_expiry=True)
+                self.remove(channel, iter([end]), partial(self._step_applied, channel_id), note)
 
     def _step_applied(self, channel_id: int, _result: Result) -> None:
         self._removals -= 1
@@ -359,7 +361,7 @@ class Sweeper:
         self._loading.add(channel_id)
         after_load(self.shell, load, repeat)
 
-    def remove(self, channel: Channel, ends: Iterator[int], done: Callable[[Result], None]) -> None:
+    def remove(self, channel: Channel, ends: Iterator[int], done: Callable[[Result], None], note: str = "") -> None:
         """Remove the channel's oldest messages in steps, so that no log entry stalls the event loop.
 
         `ends` yields the channel's new first sequence for each step, and each step is one entry. The remaining steps
@@ -381,7 +383,7 @@ class Sweeper:
             done(result)
 
         self._expiring.add(channel_id)
-        self.batches.add_sequentially(steps(), applied)
+        self.batches.add_sequentially(steps(), applied, note)
 
     def _unreadable(self, channel: Channel, error: CorruptionError) -> None:
         """Log a corrupt message and schedule a retry for its channel. Other channels are not affected."""
@@ -457,7 +459,9 @@ class Sweeper:
 
     def _delete_if_unchanged(self, channel: Channel, activity: tuple[int | None, ...]) -> None:
         if activity == self._activity_of(channel) and not self.has_consumers(channel):
-            self.channels.delete(channel.name, lambda _result: self.deletion_decided(channel.channel_id))
+            self.channels.delete(
+                channel.name, lambda _result: self.deletion_decided(channel.channel_id), "max_inactivity"
+            )
         else:
             self._inactive.schedule(channel.channel_id, self.shell.monotonic_ns())
             self._start_timer()

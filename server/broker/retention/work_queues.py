@@ -488,6 +488,8 @@ class WorkQueues:
                 'Channel "%s" stops keeping %d job(s) for %s, which was removed from keep_for',
                 live.name, count, quote(name),
             )  # fmt: skip
+            if (channel := self.state.channels_by_id.get(live.channel_id)) is not None:
+                self.channels.changed_settings.add(channel, "keep_for")
 
 
 def _log_missed(live: LiveChannel, position: Position, last_missed: int, reason: str) -> None:

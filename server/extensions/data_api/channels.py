@@ -10,6 +10,7 @@ from typing import Final
 
 from server.broker.loading import after_load
 from server.broker.removal_steps import first_seq_steps
+from server.broker.requests.administration import RangeRemoval
 from server.config.channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
 from server.extensions.backlog import count_backlog
 from server.extensions.port import BrokerPort, Handlers, Respond, replying
@@ -27,7 +28,7 @@ from server.protocol.data_requests import (
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from server.protocol.sublist import Sublist
 from store.errors import CorruptionError, NotLoadedError
-from store.machine.state import Channel, Refusal
+from store.machine.state import Channel, Refusal, Result
 
 REPLY_MAX_CHANNELS: Final = 500
 """Maximum number of channels in one `read.channels` reply: about 200 KB if every name has 255 bytes."""
@@ -144,7 +145,7 @@ def _delete(port: BrokerPort, request: DeleteChannel, done: Respond[Deleted]) ->
         return
     count = len(channel.subscription_ids) + channel.offline_groups
     applied = replying(done, lambda: Deleted(messages=channel.count, subscriptions=count))
-    port.admin.delete_channel(channel, request.last, applied)
+    port.admin.delete_channel(channel, request.last, applied, request.requester)
 
 
 def _purge(port: BrokerPort, request: PurgeChannel, done: Respond[Purged]) -> None:
@@ -166,5 +167,12 @@ def _purge(port: BrokerPort, request: PurgeChannel, done: Respond[Purged]) -> No
             if port.shell.monotonic_ns() >= end_ns:
                 return
 
-    applied = replying(done, lambda: Purged(messages=channel.first_seq - before, first=channel.first_seq))
-    port.admin.purge(channel, within_budget(), applied)
+    reply = replying(done, lambda: Purged(messages=channel.first_seq - before, first=channel.first_seq))
+    removal = RangeRemoval(channel.channel_id, "purge", first - 1, request.requester)
+
+    def applied(result: Result) -> None:
+        if isinstance(result, Refusal) or channel.first_seq >= first:
+            port.admin.end_removal(removal)
+        reply(result)
+
+    port.admin.purge(channel, within_budget(), applied, port.admin.note_once(channel, removal, removal.last))

@@ -170,14 +170,14 @@ def _remove(port: BrokerPort, request: RemoveDurable, done: Respond[Removed]) ->
     if durable is None:
         done(Removed(removed=0))
     else:
-        port.admin.remove_durable(durable, replying(done, lambda: Removed(removed=1)))
+        port.admin.remove_durable(durable, request.requester, replying(done, lambda: Removed(removed=1)))
 
 
 def _reset(port: BrokerPort, request: ResetDurable, done: Respond[Repositioned]) -> None:
     start = _start_position(port, request)
     durable = _existing(_find_unchanged(port, request), request.id)
     port.admin.reset_durable(
-        durable, start, lambda seq: done(seq if isinstance(seq, Refusal) else Repositioned(next=seq))
+        durable, start, request.requester, lambda seq: done(seq if isinstance(seq, Refusal) else Repositioned(next=seq))
     )
 
 
@@ -187,7 +187,10 @@ def _close_and_reset(port: BrokerPort, request: CloseAndReset, done: Respond[Clo
     port.admin.require_settled(durable)
     closed = _clients_of(port, durable)
     port.admin.reset_durable(
-        durable, start, lambda seq: done(seq if isinstance(seq, Refusal) else ClosedAndReset(next=seq, closed=closed))
+        durable,
+        start,
+        request.requester,
+        lambda seq: done(seq if isinstance(seq, Refusal) else ClosedAndReset(next=seq, closed=closed)),
     )
 
 

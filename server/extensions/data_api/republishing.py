@@ -14,6 +14,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from server.broker.loading import after_load
+from server.broker.requests.administration import RangeRemoval
 from server.errors import RequestError
 from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol import names, responses
@@ -83,7 +84,8 @@ def handlers(port: BrokerPort) -> Handlers:
         if any(other.source is channel and other.is_replay for other in running):  # it would republish messages twice
             text = f"dead letters of {format_value(channel.name)} are already being replayed"
             raise RequestError(text, field="channel", value=channel.name)
-        Republisher(port, running, channel, port.first_unexpired(channel), last, None, done).start()
+        removal = RangeRemoval(channel.channel_id, "replay", last, request.requester)
+        Republisher(port, running, channel, port.first_unexpired(channel), last, None, done, removal).start()
 
     def settings(request: ReadDeadLetterSettings, done: Respond[DeadLetterSettings]) -> None:
         limits = port.configured_limits(request.name)
@@ -161,6 +163,8 @@ class Republisher:
     target: str | None
     """The channel to copy to, or None to replay dead letters."""
     done: Respond[Republished]
+    removal: RangeRemoval | None = None
+    """What a replay is to remove, for the log."""
     _position: int = 0
     _chunks_in_flight: int = 0
     _count: int = 0
@@ -230,9 +234,15 @@ class Republisher:
 
         self._chunks_in_flight += 1
         # Removing nothing still provides a callback for when the chunk is applied.
-        self.port.admin.remove_before(self.source, next_position if self.is_replay else 0, applied)
+        self.port.admin.remove_before(self.source, next_position if self.is_replay else 0, applied, self._note())
         if self._chunks_in_flight < CHUNKS_IN_FLIGHT_MAX:
             shell.call_soon(self.advance)
+
+    def _note(self) -> str:
+        if self.removal is None:
+            return ""
+        last = self._position - 1 if self._reason else self.last_seq
+        return self.port.admin.note_once(self.source, self.removal, last)
 
     def _advance_after(self, load: Load) -> None:
         """Resume after the database read `load` or one poll interval, so that a slow read cannot delay the reply."""
@@ -345,6 +355,8 @@ class Republisher:
             shell.call_later(POLL_INTERVAL_S, self._reply_if_finished)
             return
         self.running.remove(self)
+        if self.removal is not None and (self._reason or self.next_seq > self.last_seq):
+            self.port.admin.end_removal(self.removal)
         self.done(
             Republished(
                 count=self._count,

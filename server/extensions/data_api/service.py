@@ -15,7 +15,7 @@ from server.extensions.data_api import channels, clients, durables, groups, mess
 from server.extensions.port import BrokerPort, Extension, Handlers, Respond
 from server.nats.reader import Message
 from server.protocol import responses
-from server.protocol.data_api import Request, UnknownRequestError, format_value, subject
+from server.protocol.data_api import Request, Requester, UnknownRequestError, format_value, subject
 from server.protocol.data_requests import (
     BeginComparison,
     CompareMessages,
@@ -154,7 +154,7 @@ class DataApi(Extension):
             if verb not in self.verbs:
                 raise _bad_request(f"{UnknownRequestError.PREFIX}{quote(verb)}, allowed: {', '.join(self.verbs)}")
             kind, handler = self.verbs[verb]
-            request = kind.parse(fields)
+            request = kind.parse(fields).sent_by(Requester(_sender(fields), "local" if is_local else "nats"))
             if not port.options.partitioning or getattr(request, "server", None) in (None, self._name):
                 handler(request, done)
         except NotLoadedError as missing:  # handlers read messages before they change anything
@@ -177,7 +177,7 @@ class DataApi(Extension):
         after_load(self._port.shell, load, repeat)
 
     def _log(self, verb: str, fields: dict[str, object], reply: Mapping[str, object], *, is_poll: bool) -> None:
-        sender = str(fields.get("from", ""))[:SENDER_MAX_CHARS]
+        sender = _sender(fields)
         arguments = format_value({name: value for name, value in fields.items() if name != "from"})
         if not is_poll or self._move_log_limit.admit(sender + arguments, self._port.shell.monotonic_ns()) is not None:
             outcome = f"refused: {reply['error']}" if "error" in reply else format_value(reply["result"])
@@ -208,6 +208,10 @@ class DataApi(Extension):
 
     def _read_log_time(self, request: ReadLogTime, done: Respond[list[int]]) -> None:
         done([request.reading] if self._port.options.logtime_utc else local_to_unix_times(request.reading))
+
+
+def _sender(fields: Mapping[str, object]) -> str:
+    return str(fields.get("from", ""))[:SENDER_MAX_CHARS]
 
 
 def _is_one_channel(value: object) -> TypeGuard[str]:

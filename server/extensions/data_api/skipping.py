@@ -12,7 +12,7 @@ def handlers(port: BrokerPort) -> Handlers:
 
     def skip(request: SkipMessage, done: Respond[Holder]) -> None:
         record = port.admin.holder(request.channel, request.consumer, request.sequence)
-        port.admin.skip(record, request.sequence, replying(done, lambda: _names(record)))
+        port.admin.skip(record, request.sequence, request.requester, replying(done, lambda: _names(record)))
 
     return {ReadHolder: read, SkipMessage: skip}
 

@@ -22,7 +22,7 @@ POLL_S: Final = 4.0
 
 def handlers(mirrors: Mirrors) -> Handlers:
     port, reports, verification, move_lock = mirrors.port, Reports(mirrors), Verification(mirrors), asyncio.Lock()
-    moves: dict[requests.MoveDurable, asyncio.Future[object]] = {}
+    moves: dict[str, asyncio.Future[object]] = {}
 
     def handle(work: Callable[[Any], Awaitable[object]], request: Request[Any], done: Respond[object]) -> None:
         async def run() -> None:
@@ -44,9 +44,10 @@ def handlers(mirrors: Mirrors) -> Handlers:
 
     async def join_move(request: requests.MoveDurable) -> object:
         """Start replacing a durable, unless an equal request has. Return the result, or None if a poll times out."""
-        if (outcome := moves.get(request)) is None:
-            outcome = moves[request] = asyncio.Future()
-            handle(move, request, lambda result: moves.pop(request).set_result(result))
+        key = request.model_dump_json()  # without the requester
+        if (outcome := moves.get(key)) is None:
+            outcome = moves[key] = asyncio.Future()
+            handle(move, request, lambda result: moves.pop(key).set_result(result))
         await asyncio.wait([outcome], timeout=POLL_S if request.poll else None)
         return outcome.result() if outcome.done() else None
 

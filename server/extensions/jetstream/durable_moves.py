@@ -70,7 +70,8 @@ class Move:
         if self._mirror.offset != offset:
             return Refusal(f"{kept}: the stream's sequences changed in the meantime")
         try:
-            result: Result = await self._port.shell.wait(partial(self._port.admin.remove_durable, self._durable()))
+            remove = partial(self._port.admin.remove_durable, self._durable(), self._request.requester)
+            result: Result = await self._port.shell.wait(partial(remove, action="move_durable"))
         except RequestError as error:
             return Refusal(f"{kept}: {error.wire_text}")
         return result if isinstance(result, Refusal) else info

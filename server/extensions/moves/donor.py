@@ -236,7 +236,7 @@ class Donor(Side):
         await self.note_progress(message)
         self._content = None
         logger.info('Channel "%s" has moved to group "%s"', self.move.channel, self.peer)
-        await self.until_done(self.transfer.discard, self.channel)
+        await self.until_done(self.transfer.discard, self.channel, "moved")
 
     def marker(self, epoch: int, connection: str, number: int) -> None:
         """Forward a client's answer to the recipient's probe."""

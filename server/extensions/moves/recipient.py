@@ -173,7 +173,7 @@ class Recipient(Side):
         if self.diverts_to(self.incoming):
             self.transfer.stop_listening(self.move.channel)
         self.incoming = None
-        await self.until_done(self.transfer.discard, self.channel)
+        await self.until_done(self.transfer.discard, self.channel, "move_cancelled")
 
     # ---- the data
 

@@ -83,7 +83,7 @@ def _read_stale_copy(owners: Owners, request: ReadStaleCopy, done: Respond[Store
 
 def _discard(owners: Owners, request: DiscardStaleCopy, done: Respond[StoredCopy]) -> None:
     copy = _describe(_stale_copy(owners, request.channel))
-    owners.discard(request.channel, replying(done, lambda: copy))
+    owners.discard(request.channel, request.requester, replying(done, lambda: copy))
 
 
 def _stale_copy(owners: Owners, name: str) -> Channel:

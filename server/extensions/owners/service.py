@@ -17,6 +17,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from server.broker.ingest.batches import Done
+from server.broker.removal_notes import Cause
 from server.broker.requests.partition import ACK, PUBLISH, ChannelRequest
 from server.broker.requests.transfer import ChannelTransfer
 from server.cluster.partitioning.exchange import CLUSTER_GROUP
@@ -242,7 +243,7 @@ class Owners(Extension):
                 self._record(operation, recorded)
         elif self.view.may_discard(claim):
             logger.info("Discarding the stale copy of channel %s, which group %s has", quote(name), quote(claim.home))
-            self.discard(name, lambda _result: None)
+            self.discard(name, "stale_copy", lambda _result: None)
 
     async def _close_subscribers_and_record(self, operation: RecordOwner, done: Done) -> None:
         """Give up a channel: close its subscribers, whom the new owner may not know, and record that owner (O782).
@@ -280,14 +281,14 @@ class Owners(Extension):
             self._warn(name)
         self._accept(claim)
 
-    def discard(self, name: str, done: Done) -> None:
+    def discard(self, name: str, cause: Cause, done: Done) -> None:
 
         def deleted(result: Result) -> None:
             self._busy.discard(name)
             done(result)
 
         self._busy.add(name)
-        self.transfer.discard(self.state.channels[name], deleted)
+        self.transfer.discard(self.state.channels[name], cause, deleted)
 
     def is_busy(self, name: str) -> bool:
         return name in self._busy

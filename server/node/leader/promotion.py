@@ -6,11 +6,12 @@ Every node must apply those entries, the *preamble*, before any other entry of t
 import logging
 from collections.abc import Iterator, Sequence
 from functools import partial
+from itertools import chain, repeat
 from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from server.broker import removal_steps
+from server.broker import removal_notes, removal_steps
 from server.broker.channels import Channels
 from server.broker.ingest.batches import Batches
 from server.broker.outgoing_requests import OutgoingRequests
@@ -29,6 +30,9 @@ logger = logging.getLogger(__name__)
 OPERATIONS_MAX: Final = 2000
 """The maximum number of operations proposed together. A configuration change can require one for every channel."""
 
+_Noted = tuple[Operation, str]
+"""An operation and its note, which is usually empty."""
+
 
 async def write_preamble(
     state: State, channels: Channels, batches: Batches, cluster_id: str, *, is_clustered: bool
@@ -38,10 +42,10 @@ async def write_preamble(
     They hold the cluster identity (only once per cluster), the limit on how many messages may be sent to a subscriber
     beyond its position recorded in the log, and any channel limits that differ from the configuration.
     """
-    operations: list[Operation] = []
+    operations: list[_Noted] = []
     if not state.cluster_id:
-        operations.append(InitCluster(cluster_id, new_token()))
-    operations.append(BeginLeadership(SEND_AHEAD_MAX))
+        operations.append((InitCluster(cluster_id, new_token()), ""))
+    operations.append((BeginLeadership(SEND_AHEAD_MAX), ""))
     limit_changes: list[tuple[Channel, Limits]] = []
     await batches.shell.run_in_slices(channels.corrections(limit_changes))
     entries = [operations]
@@ -58,12 +62,13 @@ async def write_preamble(
         await _apply(batches, entry)
 
 
-def _divide(changes: Sequence[tuple[Channel, Limits]], entries: list[list[Operation]]) -> Iterator[None]:
+def _divide(changes: Sequence[tuple[Channel, Limits]], entries: list[list[_Noted]]) -> Iterator[None]:
     """Append operations for the limit `changes` to `entries`, starting a new entry before one gets slow to apply."""
     for channel, limits in changes:
         if (warning := limits_exceeded(channel, limits)) is not None:
             logger.warning("%s", warning)
-        *earlier, last = (SetLimits(channel.channel_id, step) for step in removal_steps.steps(channel, limits))
+        steps = (SetLimits(channel.channel_id, step) for step in removal_steps.steps(channel, limits))
+        *earlier, last = zip(steps, chain([removal_notes.of_limits(channel, limits)], repeat("")), strict=False)
         entries += [[operation] for operation in earlier]
         if earlier or len(entries[-1]) >= OPERATIONS_MAX:
             entries.append([])
@@ -71,12 +76,13 @@ def _divide(changes: Sequence[tuple[Channel, Limits]], entries: list[list[Operat
         yield
 
 
-async def _apply(batches: Batches, operations: Sequence[Operation]) -> None:
-    for operation in operations[:-1]:
-        batches.add(operation)
-    result: Result = await batches.shell.wait(partial(batches.add, operations[-1]))
+async def _apply(batches: Batches, operations: Sequence[_Noted]) -> None:
+    for operation, note in operations[:-1]:
+        batches.add(operation, note=note)
+    last, note = operations[-1]
+    result: Result = await batches.shell.wait(partial(batches.add, last, note=note))
     if isinstance(result, Refusal):
-        raise RequestError(result.text, field="preamble", value=operations[0])
+        raise RequestError(result.text, field="preamble", value=operations[0][0])
 
 
 async def refuse_second_server(

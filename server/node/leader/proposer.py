@@ -194,6 +194,7 @@ class _Sealed:
     blocks: list[bytes]
     """The batch's encoded message blocks, in pieces that are concatenated into the log entry."""
     waiters: list[tuple[int, Done]]
+    notes: list[tuple[int, str]]
     batch: AppliedBatch
 
 
@@ -248,10 +249,11 @@ class Proposer:
             refusal = self.feature_level.refusal(level)
             self._fail(InvariantError(f"an entry would have stopped a cluster member: {refusal}"))
             return
-        parts = entry.encode(sealed.operations, sealed.blocks, self.shell.wall_ns())
+        parts = entry.encode(sealed.operations, sealed.blocks, self.shell.wall_ns(), sealed.notes)
         self._in_flight = sealed.batch
         try:
-            self.shell.propose(parts, partial(self._finished, sealed), sealed.operations)
+            # Without the operations, the store decodes the entry as a follower does, and so finds its notes.
+            self.shell.propose(parts, partial(self._finished, sealed), None if sealed.notes else sealed.operations)
         except NotLeaderError:
             self._in_flight = None
             self.shell.end()
@@ -304,6 +306,7 @@ class Proposer:
         self.batches.proposed = batch.messages
         operations: list[Operation] = [*batch.creations]
         waiters: list[tuple[int, Done]] = []
+        notes: list[tuple[int, str]] = []
         encoded: list[bytes] = []
         channels: list[LiveChannel] = []
         for channel, first_seq, messages, timestamp_ns in batch.messages:
@@ -323,22 +326,24 @@ class Proposer:
         if self.batches.includes_progress(self.delivery.progress_count):
             progress = self.delivery.take_progress(PROGRESS_MAX)
             operations += progress
-        for operation, done in self._drop_expired(batch.operations) if batch.operations else ():
-            if done is not None:
-                waiters.append((len(operations), done))
-            operations.append(operation)
+        for pending in self._drop_expired(batch.operations) if batch.operations else ():
+            if pending.done is not None:
+                waiters.append((len(operations), pending.done))
+            if pending.note:
+                notes.append((len(operations), pending.note))
+            operations.append(operation := pending.operation)
             if isinstance(operation, (Progress, GroupProgress)):
                 progress.append(operation)
         applied = AppliedBatch(creations=batch.creations, channels=channels, acks=batch.acks, progress=progress)
-        return _Sealed(operations, encoded, waiters, applied)
+        return _Sealed(operations, encoded, waiters, notes, applied)
 
-    def _drop_expired(self, operations: list[PendingOperation]) -> list[tuple[Operation, Done | None]]:
-        """Refuse the operations whose deadline has passed (B81), and return the others with their callbacks."""
+    def _drop_expired(self, operations: list[PendingOperation]) -> list[PendingOperation]:
+        """Refuse the operations whose deadline has passed (B81), and return the others."""
         now = self.shell.monotonic_ns() / 1e9
         for pending in operations:
             if pending.deadline < now and pending.done is not None:
                 pending.done(Refusal(responses.WAITED_TOO_LONG))
-        return [(pending.operation, pending.done) for pending in operations if pending.deadline >= now]
+        return [pending for pending in operations if pending.deadline >= now]
 
     # ---- results
 

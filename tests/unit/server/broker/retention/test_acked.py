@@ -7,6 +7,7 @@ from server.broker.removal_steps import STEP_MESSAGES
 from server.broker.requests.administration import Administration
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
+from server.protocol.data_api import Requester
 from store.entries.operations import Expire
 from tests.support.leader_harness import leading
 from tests.support.leader_steps import apply_all
@@ -33,7 +34,9 @@ def finish(leader, count=3):
 
 def remove(leader, durable):
     components = leader.leadership.components
-    Administration(components.clients, components.subscriptions).remove_durable(durable, lambda _result: None)
+    Administration(components.clients, components.subscriptions).remove_durable(
+        durable, Requester(), lambda _result: None
+    )
 
 
 def test_a_subscription_that_is_not_applied_holds_its_start(queue):

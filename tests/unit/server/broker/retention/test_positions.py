@@ -7,6 +7,7 @@ from server.broker.requests.administration import Administration
 from server.broker.retention.work_queues import POSITION_HOLD_S, WorkQueues
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
+from server.protocol.data_api import Requester
 from store.entries.operations import SetExtensionState
 from store.machine.extension_state import VALUE_MAX_BYTES
 from tests.support.leader_harness import leading
@@ -229,7 +230,9 @@ def test_a_reset_rewinds_the_next_client_of_the_name():
         billing.close()
         mail.end("unsub", "foo", "mail")
         (durable,) = leader.store.state.subscriptions.values()
-        administration(leader).reset_durable(durable, pb.SubscriptionRequest(startPosition=pb.First), lambda _: None)
+        administration(leader).reset_durable(
+            durable, pb.SubscriptionRequest(startPosition=pb.First), Requester(), lambda _: None
+        )
         assert receives(leader, leader.client("new")) == ["1r1", "2r1", "3r1"]
 
 
@@ -247,7 +250,7 @@ def test_a_renamed_service_gets_the_flag_on_the_jobs_of_its_former_name(is_remov
         leader.leadership.adopt_limits(limits("d:new", "report"))
         leader.loop.run()
         if is_removed:
-            administration(leader).remove_durable(*leader.store.state.groups.values(), lambda _: None)
+            administration(leader).remove_durable(*leader.store.state.groups.values(), Requester(), lambda _: None)
             leader.loop.run()
         assert receives(leader, me, group="new") == ["1r1", "2r1", 3]
 

@@ -11,6 +11,7 @@ from server.broker.retention.work_queues import WorkQueues
 from server.broker.unapplied import Unapplied
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
+from server.protocol.data_api import Requester
 from store.entries.operations import Progress, SetDelays, SetExtensionState
 from store.machine.extension_state import VALUE_MAX_BYTES
 from tests.support.leader_harness import leading
@@ -101,7 +102,9 @@ def test_a_reset_durable_still_resumes_for_any_client():
         old.end("unsub", "foo", "in.old")
         parts = leader.leadership.components
         start = pb.SubscriptionRequest(startPosition=pb.LastReceived)
-        Administration(parts.clients, parts.subscriptions).reset_durable(former, start, lambda _result: None)
+        Administration(parts.clients, parts.subscriptions).reset_durable(
+            former, start, Requester(), lambda _result: None
+        )
         leader.client("new").subscribe("foo", "in.new", **SERVICE)
         assert leader.seqs("in.new") == [3]
         assert owners(leader) == ["new"]

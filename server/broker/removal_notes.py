@@ -1,0 +1,125 @@
+"""Words the notes with which every node logs a removal that is not routine (O933 to O937). Pure.
+
+The leader attaches a note to the operation that removes something, or to the first one if there are several steps. A
+node logs the note when it has applied that operation. Scripts match these texts, so fields may only be added.
+"""
+
+from dataclasses import dataclass, field, replace
+from math import inf
+from typing import Final
+
+from server.broker import protection
+from server.config.channel_limits import EffectiveLimits
+from server.config.units import quote
+from server.protocol.data_api import Requester
+from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
+from store.entries.operations import Limits
+from store.machine.state import Channel, Group, Subscription
+
+NAME_MAX_CHARS: Final = 255
+"""The longest name that a note has in full. Every channel name fits, but client IDs have no length limit."""
+
+Cause = Requester | str
+"""The operator who asked for a removal, or the name of the setting or event that caused it."""
+
+
+def describe(channel: Channel, action: str, cause: Cause, **details: int | str) -> str:
+    """Return a note. Details that are empty strings are left out."""
+    fields = [f"channel={_quoted(channel.name)}", f"action={action}"]
+    fields += [
+        f"{key}={_quoted(value) if isinstance(value, str) else value}" for key, value in details.items() if value != ""
+    ]
+    if isinstance(cause, Requester):
+        return " ".join([*fields, "reason=operator", f"by={_quoted(cause.name)}", f"via={cause.via}"])
+    return " ".join([*fields, f"reason={cause}"])
+
+
+def _quoted(name: str) -> str:
+    return quote(name if len(name) <= NAME_MAX_CHARS else f"{name[:NAME_MAX_CHARS]}...")
+
+
+def of_deletion(channel: Channel, last_seq: int, cause: Cause) -> str:
+    """Describe the deletion of a channel. `last_seq` includes the messages that are not applied yet."""
+    span = {"first": channel.first_seq, "last": last_seq} if channel.first_seq <= last_seq else {}
+    return describe(channel, "delete", cause, **span)
+
+
+def of_consumer(channel: Channel, record: Subscription | Group, action: str, cause: Cause, **details: int) -> str:
+    owner = {"group": record.name} if isinstance(record, Group) else {"client": record.client_id}
+    return describe(channel, action, cause, durable=record.durable_name, **owner, **details)
+
+
+def of_limits(channel: Channel, limits: Limits) -> str:
+    """Describe what new `limits` remove from a channel, or return "" if they remove nothing.
+
+    The last sequence that `max_bytes` removes is not known without reading the messages, so the note has their size.
+    """
+    if channel.count <= 1 or channel.name.startswith(INTERNAL_CHANNEL_PREFIX):
+        return ""
+    reasons, details = [], {"first": channel.first_seq}
+    if 0 < limits.max_msgs < channel.count:
+        reasons.append("max_msgs")
+        details["last"] = channel.last_seq - limits.max_msgs
+    if 0 < limits.max_bytes < (size := channel.total_bytes + limits.message_overhead * channel.count):
+        reasons.append("max_bytes")
+        details["bytes"] = size - limits.max_bytes
+    return describe(channel, "trim", ",".join(reasons), **details) if reasons else ""
+
+
+@dataclass(slots=True)
+class ChangedSettings:
+    """The changes of settings that have not removed a message yet, although they will.
+
+    The leader enforces these settings with the same operations as routine expiry, and only the first gets a note.
+    """
+
+    _changes: dict[tuple[int, bool], tuple[str, int]] = field(default_factory=dict)
+    """The setting and the channel's last sequence at its change, by channel ID and whether it is `max_age`."""
+
+    def add(self, channel: Channel, setting: str) -> None:
+        if channel.count and not channel.name.startswith(INTERNAL_CHANNEL_PREFIX):
+            self._changes[channel.channel_id, setting == "max_age"] = setting, channel.last_seq
+
+    def compare(self, channel: Channel, old: EffectiveLimits, new: EffectiveLimits) -> None:
+        """Add the settings that keep less of the channel under `new` than under `old`, and drop the reverted."""
+        if (new.max_age_ns or inf) < (old.max_age_ns or inf):
+            self.add(channel, "max_age")
+        elif new.max_age_ns != old.max_age_ns:
+            self._changes.pop((channel.channel_id, True), None)
+        if _history_ns(new) > _history_ns(old):
+            self._changes.pop((channel.channel_id, False), None)
+        if _history_ns(new) < _history_ns(old):
+            self.add(channel, "remove_acked" if _history_ns(old) == inf else "min_age")
+        elif new.refuse_when_full and _history_ns(new):  # otherwise it has no finished jobs for a limit to remove
+            if 0 < new.max_msgs < min(channel.count, old.max_msgs or inf):
+                self.add(channel, "max_msgs")
+            elif 0 < new.max_bytes < min(channel.counted_bytes, old.max_bytes or inf):
+                self.add(channel, "max_bytes")
+
+    def compare_with_record(self, channel: Channel, new: EffectiveLimits) -> None:
+        """Compare a new leader's settings with those that the previous leader has recorded in the channel."""
+        stored = channel.limits
+        max_age_ns = (stored.by_leader or new).max_age_ns
+        if new.is_work_queue or new.max_age_ns != max_age_ns:
+            plain = {"max_msgs": stored.max_msgs, "max_bytes": stored.max_bytes, "remove_acked": False, "min_age_ns": 0}
+            queue = protection.recorded_fields(channel)
+            old = replace(new, max_age_ns=max_age_ns, **{key: queue.get(key, value) for key, value in plain.items()})
+            self.compare(channel, old, new)
+
+    def take(self, channel: Channel, first_seq: int, *, is_expiry: bool = False) -> str:
+        """Return the note for the removal of the messages below `first_seq`, or "" if that is routine."""
+        setting, last_seq = self._changes.pop((channel.channel_id, is_expiry), ("", 0))
+        if last_seq < channel.first_seq:
+            return ""
+        # A work queue finds the excess over `max_bytes` step by step, so `first_seq` may not be the end.
+        last = "" if setting == "max_bytes" else first_seq - 1
+        return describe(channel, "trim", setting, first=channel.first_seq, last=last)
+
+    def forget(self, channel_id: int) -> None:
+        for is_expiry in (False, True):
+            self._changes.pop((channel_id, is_expiry), None)
+
+
+def _history_ns(limits: EffectiveLimits) -> float:
+    """Return the age up to which a channel keeps its acknowledged messages."""
+    return limits.min_age_ns if limits.remove_acked and limits.min_age_ns < protection.KEEP_HISTORY_NS else inf
