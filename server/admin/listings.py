@@ -1,6 +1,6 @@
 """The listings that need only a monitoring port: `pending`, `channels info` and most `ls` commands.
 
-They are kept apart from the other `channels` and `clients` commands, to avoid importing the NATS client.
+They are kept apart from the other `channels` commands, to avoid importing the NATS client.
 
 Each row is the endpoint's JSON object. Subscriptions get two additional fields: `channel`, and `lag`, the number of
 stored messages that have not been sent yet.
@@ -44,7 +44,6 @@ STRAGGLER_S: Final = 1.0
 """Seconds to wait for the other nodes once one has responded, so that a hung node does not delay a listing."""
 
 CHANNELS_PATH: Final = "/streaming/channelsz"
-CLIENTS_PATH: Final = "/streaming/clientsz"
 
 ROLES: Final[dict[bool | None, str]] = {True: "active", False: "standby"}
 
@@ -61,7 +60,6 @@ CHANNEL_COLUMNS: Final = (
     Column("LAST", is_number=True, rank=1),
     Column("SUBS", is_number=True),
 )
-CLIENT_COLUMNS: Final = (Column("CLIENT"), Column("SUBS", is_number=True), Column("HEARTBEAT INBOX", rank=1))
 SUBSCRIPTION_COLUMNS: Final = (
     Column("CHANNEL"),
     Column("SUBSCRIPTION"),
@@ -157,12 +155,6 @@ def list_durables(
     show(found, as_json=as_json, render=lambda: durables_table(found))
 
 
-def list_clients(urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_json: AsJson = False) -> None:
-    """List connected clients, sorted by ID."""
-    clients = _read(urls, lambda monitor: list(read_clients(monitor, offset=offset, limit=limit)))
-    show(clients, as_json=as_json, render=lambda: clients_table(clients))
-
-
 def pending(
     name: OnlyChannel = "",
     urls: Urls = DEFAULT_URLS,
@@ -246,20 +238,14 @@ def _read_serverz(monitor: Monitor) -> Entry:
 
 def read_channels(monitor: Monitor, *, offset: int = 0, limit: int = 0) -> Iterator[Entry]:
     channels = monitor.entries(CHANNELS_PATH, "channels", offset=offset, limit=limit, progress=1)
-    return map(original.convert_channel, channels) if original.is_original(_listable_server(monitor)) else channels
+    return map(original.convert_channel, channels) if original.is_original(listable_server(monitor)) else channels
 
 
 def read_channel(monitor: Monitor, name: str) -> Entry:
     """Return the named channel with its subscriptions. Raises NotFoundError if it does not exist."""
-    is_original = original.is_original(_listable_server(monitor))
+    is_original = original.is_original(listable_server(monitor))
     channel = monitor.get_json(CHANNELS_PATH, channel=name, subs=1, progress=1)
     return original.convert_channel(channel) if is_original else channel
-
-
-def read_clients(monitor: Monitor, *, offset: int = 0, limit: int = 0) -> Iterator[Entry]:
-    """Yield the clients in order of ID, without their subscriptions."""
-    _listable_server(monitor)
-    return monitor.entries(CLIENTS_PATH, "clients", has_subs=False, offset=offset, limit=limit)
 
 
 def subscriptions_of(channel: Entry) -> list[Entry]:
@@ -313,13 +299,6 @@ def channels_table(channels: Sequence[Entry]) -> Columns:
             )
             for channel in channels
         ],
-    )
-
-
-def clients_table(clients: Sequence[Entry]) -> Columns:
-    # The original has no `subs_count` before release 0.21.0.
-    return Columns(
-        CLIENT_COLUMNS, [(client["id"], str(client.get("subs_count", "-")), client["hb_inbox"]) for client in clients]
     )
 
 
@@ -396,7 +375,7 @@ def state(subscription: Entry) -> str:
     return "stalled" if subscription["is_stalled"] else ""
 
 
-def _listable_server(monitor: Monitor) -> Entry:
+def listable_server(monitor: Monitor) -> Entry:
     """Return the node's `serverz` document. Raises MonitorError if the node has not loaded its channels and clients."""
     serverz = monitor.get_json(SERVER_PATH)
     if serverz.get("cluster_id") == "":  # a standby, or an original that has not read its store yet

@@ -41,7 +41,7 @@ COMMANDS: Final = {
     "channels assign": "channels.owners:assign_channel",
     "channels discard": "channels.owners:discard_copy",
     "subs ls": "listings:list_subscriptions",
-    "clients ls": "listings:list_clients",
+    "clients ls": "client_list:list_clients",
     "clients close": "clients:close_client",
     "messages ls": "messages:list_messages",
     "messages get": "messages:get_message",

@@ -15,6 +15,7 @@ from raft.engine import Role
 from raft.node.statistics import NodeStatistics
 from server.broker.channels import Channels
 from server.broker.delivery.dispatcher import Dispatcher
+from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.quorum_loss import QuorumLoss
@@ -190,6 +191,9 @@ class MonitoringSource(Protocol):
 
     def registry_of(self, name: str) -> Channels | None:
         """Return the leader's registry if this node is the leader, and has loaded the channel."""
+
+    def publish_rates(self) -> PublishRates | None:
+        """Return the clients' rates, or None unless this node is a leader that serves clients and holds its lease."""
 
     # The remaining results are empty unless this node is the leader. The mappings are not copies.
 

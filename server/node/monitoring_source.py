@@ -14,6 +14,7 @@ from raft.engine import Role
 from raft.node import RaftNode
 from raft.snapshot.files import bytes_in_transit
 from server.broker.channels import Channels, applicable_limits
+from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.clock import now_ns
 from server.cluster.feature_level import FeatureLevel
@@ -129,6 +130,12 @@ class NodeMonitoringSource:
 
     def registry_of(self, name: str) -> Channels | None:
         return broker.channels if (broker := self._broker) is not None and name in broker.channels.by_name else None
+
+    def publish_rates(self) -> PublishRates | None:
+        leadership = self._leadership
+        if leadership is None or not leadership.is_serving or leadership.shell.is_suspended:
+            return None
+        return leadership.components.publish_rates
 
     def dispatchers(self) -> Dispatchers:
         return NO_DISPATCHERS if (broker := self._broker) is None else broker.delivery.dispatchers

@@ -10,6 +10,7 @@ import logging
 import struct
 import sys
 import time
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
@@ -28,6 +29,7 @@ from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.control_lines import Line
 from server.broker.ingest.open_batch import NO_CHANNEL, TIMESTAMP_STEP_NS, LiveChannel, stored_bytes
 from server.broker.ingest.parser import Observer
+from server.broker.ingest.tally import Tally
 from server.errors import ProtocolError, RequestError
 from server.nats import frames
 from server.nats.reader import Message
@@ -61,7 +63,10 @@ class Harness:
     def __init__(self, first_seq: int, max_payload: int) -> None:
         self.requests: list[Message] = []
         self.checked_count = 0
-        self.parser = bare_parser(self._admit, self.requests.append, max_payload)
+        self.tallies: dict[bytes | str, Tally] = defaultdict(Tally)
+        self.parser = bare_parser(
+            self._admit, self.requests.append, max_payload, lambda one: self.tallies[one.connID or one.clientID]
+        )
         self.parser.add_publish_sids([1])
         self.parser.add_ack_sids([2])
         self.record = self.parser.record()
@@ -125,6 +130,7 @@ class Harness:
             [(one.subject, one.sid, one.reply, one.headers, one.payload) for one in self.requests],
             [(one.floor, one.ahead, one.acked_ahead, one.counts) for one in self.windows],
             (parser.received_count, parser.received_bytes, self.record.publishes),
+            {client: (tally.count, tally.size) for client, tally in self.tallies.items()},
         )
         return visible, steps
 

@@ -9,19 +9,20 @@ from server.broker.ingest import scan
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.control_lines import Routes
 from server.broker.ingest.open_batch import LiveChannel, OpenBatch
+from server.broker.ingest.tally import Tally
 from server.protocol.stan_pb2 import Ack, PubMsg
 from tests.fuzz.inner_loops import check_round, implementations
 
 
 def test_c_and_python_parsers_agree_on_valid_fragmented_and_corrupt_input() -> None:
-    """B98, B99, B245: both produce the same stored messages, PubAcks and subscriber acks."""
+    """B98, B99, B245, O940: both produce the same stored messages, PubAcks, subscriber acks and tallies."""
     for seed in range(120):
         check_round(seed)
 
 
 @pytest.mark.parametrize("module", implementations(scan), ids=lambda module: module.__name__)
 def test_scan_takes_exactly_the_complete_frames_and_keeps_no_reference(module: ModuleType) -> None:
-    channel, head, publishers = LiveChannel("a", 1, 0), b"PUB r ", {b"\x32\x01c"}
+    channel, head, publishers = LiveChannel("a", 1, 0), b"PUB r ", {b"\x32\x01c": (tally := Tally())}
     channel.settled_guids = {b"other"}
     window, batch = AckWindow(channel, 1, 1, 1), OpenBatch()
     routes = Routes({b"MSG p 1": (channel, publishers)}, {b"MSG i 2": window}, {b"MSG x 1"}, lambda _reply: head)
@@ -34,7 +35,7 @@ def test_scan_takes_exactly_the_complete_frames_and_keeps_no_reference(module: M
 
     def references() -> list[int]:
         shared = (channel, channel.encoded_name, channel.messages, channel.settled_guids, publishers, head, window)
-        return [sys.getrefcount(one) for one in (*shared, batch.channels, batch.acks, now_ns)]
+        return [sys.getrefcount(one) for one in (*shared, tally, batch.channels, batch.acks, now_ns)]
 
     now_ns = channel.timestamp_ns = batch.timestamp_ns = 10**18
     before = references()

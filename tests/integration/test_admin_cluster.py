@@ -57,6 +57,35 @@ async def test_cluster_transfer_makes_the_named_node_leader_and_loses_no_acked_m
     assert bad_lines(nodes.nodes.values(), allowed=allowed) == []
 
 
+@pytest.mark.asyncio
+async def test_clients_ls_finds_the_busiest_publisher_on_the_current_leader(nodes):
+    """O940-O944: a node that is not the leader, or no longer, reports no rates instead of 0."""
+    urls = {name: one.wait_for_log("Starting http monitor on ").rpartition(" ")[2] for name, one in nodes.nodes.items()}
+
+    def clients_ls(where, *words):
+        return asyncio.to_thread(in_process, "clients", "ls", "--monitor", where, *words)
+
+    async def ranked(key):
+        found = (await clients_ls(",".join(urls.values()), "--sort", key, "--json")).document
+        return [(one["id"], "is_closed" in one) for one in found if one["msgs_per_s"] and one["id"] != "me"]
+
+    async with await RawClient.connect(nodes.url, "large", cluster_id=nodes.cluster_id) as large:
+        async with await RawClient.connect(nodes.url, "-many", cluster_id=nodes.cluster_id) as many:
+            await asyncio.gather(*(many.publish("rates", b"x") for _ in range(20)), large.publish("rates", bytes(9000)))
+        assert await ranked("msgs") == [("-many", True), ("large", False)]
+        assert await ranked("bytes") == [("large", False), ("-many", True)]
+
+        former = (await asyncio.to_thread(nodes.wait_leader)).node_id
+        await all_follow(nodes, large.nats)
+        assert (await asyncio.to_thread(cluster, nodes, "transfer", "--yes", how=in_process)).status == 0
+        await publish_again(large, "rates", b"x")
+        await all_follow(nodes, large.nats)
+        assert await ranked("msgs") == [("large", False)]
+        listed, refused = await clients_ls(urls[former]), await clients_ls(urls[former], "--sort", "msgs")
+        assert (listed.status, listed.out.split()[-2:], refused.status) == (0, ["-", "-"], 1)
+        assert all("is not the leader" in one.err for one in (listed, refused))
+
+
 def test_cluster_remove_removes_a_node_after_confirmation_and_cluster_add_restores_it(nodes):
     gone = nodes.followers()[0].node_id
     refused = cluster(nodes, "remove", gone, how=in_process)

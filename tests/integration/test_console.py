@@ -4,6 +4,7 @@ import asyncio
 import shlex
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ import pytest_asyncio
 from server.config.model import Options
 from server.monitoring.console.statistics import SERIES, History
 from server.monitoring.service import Monitoring
+from server.monitoring.source import DeliveryStatistics
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import CreateChannel
 from store.machine.state import State
@@ -19,7 +21,8 @@ from tests.support import browser
 from tests.support.admin_process import in_process
 from tests.support.browser import Browser, Page
 from tests.support.console_page import BANNER, FAINT, OVERFLOWING, PATH, ROWS, banner, rows
-from tests.support.monitoring_source import GROUPED, MonitoringSource
+from tests.support.measured_clients import MeasuredClients
+from tests.support.monitoring_source import GROUPED, NO_INTERNALS, MonitoringSource
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient
@@ -85,10 +88,12 @@ async def chromium() -> AsyncIterator[Browser]:
 
 
 @asynccontextmanager
-async def serving(state: State, port: int = -1, shown: Options | None = None) -> AsyncIterator[str]:
+async def serving(
+    state: State, port: int = -1, shown: Options | None = None, source: MonitoringSource | None = None
+) -> AsyncIterator[str]:
     """Serve the monitoring port of a node with this state. `shown` overrides the options that its endpoints report."""
     options = Options(cluster_id="orders", host=HOST, http_port=port, nats_urls=("nats://h:1",))
-    monitoring = Monitoring(options, MonitoringSource(state, shown or options), None)
+    monitoring = Monitoring(options, source or MonitoringSource(state, shown or options), None)
     opened, accepting = await open_port(HOST, port)
     monitoring.start(opened, accepting)
     try:
@@ -122,7 +127,7 @@ async def test_console_shows_channels_durables_and_clients(chromium: Browser) ->
             assert consumer[:-3] == [HOSTILE, "orders", "durable", "shop", "3", "4", "0", "0", "2 of 2"]
             totals = await page.until(TOTALS, lambda found: found["Lag"] != "\u2013")
             assert (totals["Messages"], totals["Lag"], totals["Lost"]) == ("3", "3", "4")
-            assert await rows(page, "clients", 1) == [["shop", "1"]]
+            assert [row[:2] for row in await rows(page, "clients", 1)] == [["shop", "1"]]
             await page.until(STATUS, lambda text: text == "Live")
             assert await page.run("document.title") == "test-cluster"
             assert "secret" not in await page.run("document.documentElement.outerHTML")
@@ -269,6 +274,27 @@ async def test_console_truncates_only_long_names_and_escapes_invisible_character
         await rows(page, "consumers", 1)
 
 
+async def test_console_sorts_all_clients_by_their_publish_rates(chromium: Browser) -> None:
+    """O944: the busiest clients are on the last page of the list, or have closed. A former leader shows no rates."""
+    node, table = MeasuredClients(), ROWS.format("clients")
+    for number in range(2500):
+        node.add(f"c{number:04}", 1, 100)
+    node.add("many", 5000, 50_000)
+    node.add(HOSTILE, 20, 900_000, is_closed=True)
+    node.source.rest = replace(NO_INTERNALS, delivery=DeliveryStatistics(0, 0, 0, 0, 0, 0))
+    many, large = ["many", "0", "500", "4.9 KiB"], [HOSTILE, "closed", "2", "88 KiB"]
+    async with serving(node.state, source=node.source) as url:
+        page = await chromium.open(url)
+        await page.until(table, lambda found: found[:2] == [many, large])
+        assert "All closed clients: 2 messages/s, 88 KiB/s." in await page.run("clients.innerText")
+        await page.run("clients.querySelectorAll('thead button')[3].click()")
+        assert (await page.run(table))[:2] == [large, many]
+        node.source.rest, node.source.rates = NO_INTERNALS, None
+        await page.until(table, lambda found: {cell for row in found for cell in row[2:]} == {"\u2013"})
+        assert "Only the leader's console has publish rates." in await page.run("clients.innerText")
+        assert page.complaints == []
+
+
 async def test_cluster_groups_with_one_cluster_id_are_distinguished(chromium: Browser) -> None:
     """O474."""
     async with serving(State(), shown=GROUPED) as url:
@@ -287,7 +313,7 @@ async def test_console_can_search_sort_and_page_ten_thousand_channels(chromium: 
     async with serving(machine.state) as url:
         page = await chromium.open(url)
         await page.until(RANGE, lambda text: text == "1\u201325 of 10,000")
-        assert await rows(page, "clients", 1) == [["<'me'>&", "4"]]
+        assert await rows(page, "clients", 1) == [["<'me'>&", "4", "\u2013", "\u2013"]]
         await page.run("for (const _ of [1, 2]) document.querySelector('#channels thead button').click()")
         assert (await rows(page, "channels", 25))[-1][0] == "c.09978"  # behind two with other letters
         await page.run("document.querySelectorAll('#channels nav button')[1].click()")

@@ -8,6 +8,7 @@ from typing import Any
 from server.broker.channels import Channels, applicable_limits
 from server.broker.delivery.ages import Ages
 from server.broker.delivery.promises import Promise, Reason
+from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import GivenUpCounts
 from server.cluster.copying.progress import CopyProgress
 from server.config.channel_limits import ChannelLimits, EffectiveLimits
@@ -108,12 +109,16 @@ class MonitoringSource:
     registry: Channels | None = None
     refused: Sequence[object] = ()
     layout: StorageLayout | None = None
+    rates: PublishRates | None = None
 
     def limits_of(self, name: str) -> EffectiveLimits:
         return applicable_limits(self.current.limits.rules(), name)
 
     def registry_of(self, _name: str) -> Channels | None:
         return self.registry
+
+    def publish_rates(self) -> PublishRates | None:
+        return self.rates
 
     def store(self) -> Store | None:
         return self.opened

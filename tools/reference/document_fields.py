@@ -31,6 +31,7 @@ from server.monitoring.status.survey import ROWS_MAX
 from server.monitoring.status.view import StatusView
 from server.protocol.copy_status import CopyStatus
 from store.machine.state import State
+from tests.support.measured_clients import MeasuredClients
 from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource, stalled_dispatcher
 from tests.unit.server.monitoring.overview_harness import LEADER, STORAGE, Node
 from tests.unit.server.monitoring.page_harness import busy
@@ -230,6 +231,13 @@ def _histories() -> Iterator[Document]:
     yield history.document()
 
 
+def _client_lists() -> Iterator[Document]:
+    yield from _of_both("clientsz", "", "subs=1")
+    node = MeasuredClients()
+    node.add("brief", 1, 100, is_closed=True)
+    yield _document(node.source, "clientsz", "rates=1&sort=msgs")
+
+
 def _channels() -> Iterator[Document]:
     yield from _inside(_of_both("channelsz", "subs=1"), "channels", "*")
     yield _document(busy_source(), "channelsz", "channel=orders")
@@ -358,17 +366,27 @@ DOCUMENTS: Final = (
     Described(
         "`/streaming/clientsz`",
         "Connected clients, sorted by ID. With `client=ID`, the response is only that client, without these fields.",
-        partial(_of_both, "clientsz"),
-        {**_ENVELOPE, "clients": "the clients, described below"},
+        _client_lists,
+        {
+            **_ENVELOPE,
+            "rates_span_s": "seconds that the rates cover; only with `rates=1`, and on the node that serves clients",
+            "is_partitioned": "whether the rates omit the channels of other servers or cluster groups",
+            "closed_msgs_per_s": "sum of the rates of all closed clients, even those not listed; only with `sort`",
+            "closed_bytes_per_s": "the same sum in bytes",
+            "clients": "the clients, described below",
+        },
     ),
     Described(
         "A client",
         "",
-        lambda: _inside(_of_both("clientsz", "", "subs=1"), "clients", "*"),
+        lambda: _inside(_client_lists(), "clients", "*"),
         {
             "id": "client ID",
             "hb_inbox": "subject on which the client receives heartbeats",
             "subs_count": "number of subscriptions that the client has",
+            "msgs_per_s": "publishes per second, including refused ones; optional like `rates_span_s`",
+            "bytes_per_s": "their size per second, counted like `in_bytes`",
+            "is_closed": "true if the client is no longer connected, and otherwise absent; only with `sort`",
             "subscriptions": "one array of subscriptions per channel; only with `subs=1`, and absent if there are none",
         },
     ),

@@ -107,7 +107,7 @@ PATHS: Final = (
     Path(routes.STREAMING, (), "links to the endpoints below"),
     Path("/streaming/serverz", (_ANYWHERE,), "the server, its state and its totals"),
     Path("/streaming/storez", (_ANYWHERE,), "limits and contents of the store"),
-    Path("/streaming/clientsz", ("offset", "limit", "subs", "client", _ANYWHERE), "connected clients"),
+    Path("/streaming/clientsz", ("offset", "limit", "subs", "rates", "sort", "client", _ANYWHERE), "connected clients"),
     Path("/streaming/channelsz", ("offset", "limit", "subs", "progress", "channel", _ANYWHERE), "channels"),
     Path(
         "/streaming/statusz", (_ANYWHERE,), "[current problems](../operate/monitor.md#problems), nodes, mirrors, moves"
@@ -136,6 +136,8 @@ PARAMETERS: Final = (
     ("limit", "integer", str(query.LIMIT_DEFAULT), "maximum number of entries; 0 or less selects the default"),
     ("subs", "0 or 1", "0; 1 for `/metrics`", "include subscriptions"),
     ("progress", "0 or 1", "0", "include each subscription's state, rates, `no_progress_s` and `retry_in_s`"),
+    ("rates", "0 or 1", "0", "include each client's publish rates, if this node is serving clients"),
+    ("sort", " or ".join(query.SortKey), "", "with `rates=1`, sort by this rate, and include recently closed clients"),
     ("client", "string", "", "return only the client with this ID"),
     ("channel", "string", "", "return only the channel with this name"),
     ("service", "string", "", "`DURABLE` or `DURABLE:GROUP`"),

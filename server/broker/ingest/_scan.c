@@ -9,6 +9,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
+#include <structmember.h>
 
 #define SIZE_DIGITS_MAX 9
 #define DATA_LENGTH_BYTES_MAX 3
@@ -36,6 +37,20 @@ typedef struct {
     uint64_t high; /* the encoded value without its lowest 14 bits */
 } TimestampField;
 
+/* The class in tally.py. */
+typedef struct {
+    PyObject_HEAD
+    unsigned long long count, size;
+} Tally;
+
+static PyMemberDef tally_members[] = {{"count", T_ULONGLONG, offsetof(Tally, count), 0, NULL},
+                                      {"size", T_ULONGLONG, offsetof(Tally, size), 0, NULL},
+                                      {NULL, 0, 0, 0, NULL}};
+
+static PyTypeObject tally_type = {PyVarObject_HEAD_INIT(NULL, 0).tp_name = "server.broker.ingest._scan.Tally",
+                                  .tp_basicsize = sizeof(Tally), .tp_flags = Py_TPFLAGS_DEFAULT,
+                                  .tp_members = tally_members};
+
 /* What the current control line leads to. It is kept while its key repeats. All references are owned. */
 typedef struct {
     Span line, key;
@@ -45,6 +60,7 @@ typedef struct {
     PyObject *publishers, *messages;
     PyObject *settled_guids; /* NULL if there are none */
     Span publisher;          /* the last one that was found in `publishers` */
+    Tally *tally;            /* of that publisher */
     uint64_t seq;            /* written back to the channel by `leave_route` */
     long long room;          /* negative if it is unlimited, and otherwise written back too */
     uint64_t timestamp_ns;   /* of the newest message, and written back too */
@@ -226,6 +242,7 @@ static void release_route(Route *route)
     Py_XDECREF(route->window);
     Py_XDECREF(route->encoded_name);
     Py_XDECREF(route->publishers);
+    Py_XDECREF(route->tally);
     Py_XDECREF(route->messages);
     Py_XDECREF(route->settled_guids);
     Py_XDECREF(route->acked_seqs);
@@ -259,8 +276,8 @@ static Outcome set_ack_head(Scan *scan, Span reply)
 static Outcome enter_channel(Scan *scan, PyObject *pair, Span reply)
 {
     Route *route = &scan->route;
-    if (!PyTuple_Check(pair) || PyTuple_GET_SIZE(pair) != 2) {
-        PyErr_SetString(PyExc_TypeError, "the route of a publish must be a channel and a set of publishers");
+    if (!PyTuple_Check(pair) || PyTuple_GET_SIZE(pair) != 2 || !PyDict_Check(PyTuple_GET_ITEM(pair, 1))) {
+        PyErr_SetString(PyExc_TypeError, "the route of a publish must be a channel and a dict of publishers");
         return FAILED;
     }
     route->channel = Py_NewRef(PyTuple_GET_ITEM(pair, 0));
@@ -412,18 +429,31 @@ static Outcome add_pub_ack(Scan *scan, Span guid)
     return DONE;
 }
 
+static Outcome set_publisher(Route *route, Span publisher)
+{
+    PyObject *key = bytes_of(publisher);
+    PyObject *tally = key ? PyDict_GetItemWithError(route->publishers, key) : NULL;
+    Py_XDECREF(key);
+    if (!tally)
+        return PyErr_Occurred() ? FAILED : HANDED_BACK;
+    if (!Py_IS_TYPE(tally, &tally_type)) {
+        PyErr_SetString(PyExc_TypeError, "each publisher must have a Tally");
+        return FAILED;
+    }
+    Py_XSETREF(route->tally, (Tally *)Py_NewRef(tally));
+    route->publisher = publisher;
+    return DONE;
+}
+
 static Outcome add_publish(Scan *scan, Span payload, Py_ssize_t frame_size)
 {
     Route *route = &scan->route;
     Span publisher, guid, body;
     if (payload.size > scan->max_size || !split_publish(payload, route, &publisher, &guid, &body))
         return HANDED_BACK;
-    if (!is_equal(publisher, route->publisher)) {
-        int is_known = contains(route->publishers, publisher);
-        if (is_known <= 0)
-            return is_known < 0 ? FAILED : HANDED_BACK;
-        route->publisher = publisher;
-    }
+    Outcome outcome = is_equal(publisher, route->publisher) ? DONE : set_publisher(route, publisher);
+    if (outcome != DONE)
+        return outcome;
     int is_settled = route->settled_guids ? contains(route->settled_guids, guid) : 0;
     if (!is_settled && scan->served)
         is_settled = contains(scan->served, guid);
@@ -446,6 +476,8 @@ static Outcome add_publish(Scan *scan, Span payload, Py_ssize_t frame_size)
     if (append_new(route->messages, message) == FAILED)
         return FAILED;
     route->seq++;
+    route->tally->count++;
+    route->tally->size += (size_t)payload.size;
     scan->count++;
     scan->payload_bytes += payload.size;
     scan->frame_bytes += frame_size;
@@ -600,5 +632,9 @@ PyMODINIT_FUNC PyInit__scan(void)
         !INTERN(ahead) || !INTERN(counts) || !INTERN(floor) || !INTERN(next_seq) || !INTERN(served) || !INTERN(room) ||
         !INTERN(record))
         return NULL;
-    return PyModule_Create(&definition);
+    tally_type.tp_new = PyType_GenericNew;
+    PyObject *module = PyModule_Create(&definition);
+    if (module && PyModule_AddType(module, &tally_type) < 0)
+        Py_CLEAR(module);
+    return module;
 }

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from server.broker.ingest.ack_windows import NO_WINDOW, AckWindow
 from server.broker.ingest.open_batch import LiveChannel
+from server.broker.ingest.tally import Tally
 from server.nats.lines import inbox_head
 from server.nats.reader import split_message_line
 from store.entries.message import varint
@@ -54,9 +55,9 @@ class Routes(NamedTuple):
     The C implementation of `scan` relies on the order of the fields.
     """
 
-    channels: dict[bytes, tuple[LiveChannel, set[bytes]]]
+    channels: dict[bytes, tuple[LiveChannel, dict[bytes, Tally]]]
     """For each key of an accepted publish: its channel, and the clients that may publish there without further checks.
-    A client is represented by the encoded PubMsg field that identifies it."""
+    A client is represented by the encoded PubMsg field that identifies it, which is the key of its tally."""
     windows: dict[bytes, AckWindow]
     """For each key on which an ack has arrived, the ack window of its subscription."""
     ignored: set[bytes]
@@ -84,9 +85,9 @@ class LineParser:
         self._windows: dict[bytes, AckWindow] = {}
         self._forwarded_acks: dict[bytes, str] = {}
         self._routes = Routes({}, {}, set(), _ReplyHeads().__getitem__)
-        self._publishers: set[bytes] = set()
-        """The clients that have had a publish accepted. All channels that are not diverted share this set."""
-        self._diverted_publishers: dict[str, set[bytes]] = {}
+        self._publishers: dict[bytes, Tally] = {}
+        """The clients that have had a publish accepted. All channels that are not diverted share them."""
+        self._diverted_publishers: dict[str, dict[bytes, Tally]] = {}
         """The clients that have had a publish to a diverted channel accepted, by channel name."""
         self._channel_keys: dict[str, tuple[bytes, ...]] = {}
         """The cached keys of each channel's publishes, so that they can be dropped when the channel changes."""
@@ -131,7 +132,8 @@ class LineParser:
         """Drop the cached acceptance of a closed client, so that its next publish is checked in full (B91, B345)."""
         self._invalidations += 1
         for publishers in (self._publishers, *self._diverted_publishers.values()):
-            publishers.difference_update((_publisher(client_id, b""), _publisher(client_id, conn_id)))
+            publishers.pop(_publisher(client_id, b""), None)
+            publishers.pop(_publisher(client_id, conn_id), None)
 
     def channel_changed(self, name: str) -> None:
         """Drop the cached decisions about a channel, because it became unavailable or its owner may have changed."""
@@ -157,13 +159,15 @@ class LineParser:
 
     # ---- the cache
 
-    def _remember_accepted(self, line: Line, channel: LiveChannel, client_id: str, conn_id: bytes) -> None:
+    def _remember_accepted(
+        self, line: Line, channel: LiveChannel, client_id: str, conn_id: bytes, tally: Tally
+    ) -> None:
         """Cache the decisions about the channel and the client of a publish that has passed all checks."""
         if self._register_key(line, channel.name):
             publishers = self._publishers
             if line.is_diverted:
-                publishers = self._diverted_publishers.setdefault(channel.name, set())
-            publishers.add(_publisher(client_id, conn_id))
+                publishers = self._diverted_publishers.setdefault(channel.name, {})
+            publishers[_publisher(client_id, conn_id)] = tally
             self._routes.channels[line.key] = channel, publishers
 
     def _register_key(self, line: Line, channel: str) -> bool:

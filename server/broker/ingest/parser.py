@@ -24,6 +24,7 @@ from server.broker.ingest.control_lines import (
 )
 from server.broker.ingest.open_batch import ENCODING_MARGIN_BYTES, NO_CHANNEL, LiveChannel, OpenBatch
 from server.broker.ingest.served import MESSAGE_OVERHEAD_BYTES, Record, Served, guid_of, publish_id
+from server.broker.ingest.tally import Tally
 from server.broker.recent_counts import OTHER_REASON, REFUSAL_REASONS
 from server.errors import ProtocolError, RequestError
 from server.nats import reserved
@@ -99,6 +100,10 @@ class _NotLeader:
         """Send no reply, because the actual leader may have received the request too (B401)."""
 
 
+def _unread_tally(_message: PubMsg) -> Tally:
+    return Tally()
+
+
 class IngestParser(LineParser):
     """Parses the bytes that arrive from NATS, and accumulates the publishes in them for the next log entry.
 
@@ -111,6 +116,7 @@ class IngestParser(LineParser):
         self._publish_check: PublishCheck = _NotLeader()
         self._request_handler: RequestHandler = _NotLeader()
         self._observer: Observer = Observer()
+        self._tally_of: Callable[[PubMsg], Tally] = _unread_tally
         self._is_traced: bool = False
         self.max_payload: int = max_payload
         """The size limit of a publish or a reply, in bytes."""
@@ -154,16 +160,23 @@ class IngestParser(LineParser):
         self._clear_cache()
 
     def begin_leadership(
-        self, publish_check: PublishCheck, request_handler: RequestHandler, observer: Observer
+        self,
+        publish_check: PublishCheck,
+        request_handler: RequestHandler,
+        observer: Observer,
+        tally_of: Callable[[PubMsg], Tally],
     ) -> None:
+        """Start to serve clients. `tally_of` returns the tally in which to count a publish; the result is cached."""
         self.end_leadership()
         self._publish_check = publish_check
         self._request_handler = request_handler
+        self._tally_of = tally_of
         self._observer = observer
 
     def end_leadership(self) -> None:
         """Discard the leadership's state. A partly read message is kept, because the NATS connection stays open."""
         self._publish_check = self._request_handler = _NotLeader()
+        self._tally_of = _unread_tally
         self.observe(Observer())
         self._clear_routes()
         self.batch.take()
@@ -382,24 +395,28 @@ class IngestParser(LineParser):
             channel = self._publish_check.admit(message, line, payload)
         except RequestError as error:
             if is_decoded:
-                self.count_publish(payload)
+                self.count_publish(message, len(payload))
             self.reply_error(line.reply, guid, error.wire_text)
             return
         if channel is NO_CHANNEL:
             return
-        self.count_publish(payload)
+        tally = self.count_publish(message, size := len(payload))
         head, body = channel.fields(message.reply, message.data)
-        self.batch.publish(channel, head, body, len(payload))
+        self.batch.publish(channel, head, body, size)
         reply_head = inbox_head(line.reply)
         if reply_head:
             self.batch.acks.append(frame(reply_head, PubAck(guid=guid).SerializeToString()))
         if invalidations == self._invalidations:  # `admit` can change the state, for example by creating the channel
-            self._remember_accepted(line, channel, message.clientID, message.connID)
+            self._remember_accepted(line, channel, message.clientID, message.connID, tally)
 
-    def count_publish(self, payload: bytes) -> None:
-        """Add an accepted or refused publish to the totals for monitoring (O322)."""
+    def count_publish(self, message: PubMsg, size: int) -> Tally:
+        """Add an accepted or refused publish to the totals (O322) and to its client's tally (O940), and return that."""
         self.received_count += 1
-        self.received_bytes += len(payload)
+        self.received_bytes += size
+        tally = self._tally_of(message)
+        tally.count += 1
+        tally.size += size
+        return tally
 
     def reply_error(self, reply: bytes, guid: str, text: str) -> None:
         """Queue an error PubAck for a refused publish. It is sent immediately, unless it depends on load (B216).

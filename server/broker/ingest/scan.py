@@ -35,8 +35,9 @@ def scan(
 ) -> tuple[int, int, int, dict[AckWindow, list[int]]]:
     """Process the frames from `pos` on, up to the first one that is incomplete or needs the general path.
 
-    Publishes of up to `max_size` bytes are numbered and added to `batch` with their PubAcks. The loop also stops once
-    it has added `max_channels` channels to the batch, and at a publish that exceeds its channel's `room`.
+    Publishes of up to `max_size` bytes are numbered, added to `batch` with their PubAcks, and counted in their client's
+    tally. The loop also stops once it has added `max_channels` channels to the batch, and at a publish that exceeds its
+    channel's `room`.
 
     Returns the offset of the first unprocessed frame, the number of publishes, the total size of their PubMsgs, and the
     sequences that subscribers have acked, by window. The caller must apply those before it handles the next frame.
@@ -44,7 +45,7 @@ def scan(
     channels, windows, ignored, reply_head = routes
     acked: dict[AckWindow, list[int]] = {}
     pub_acks: list[bytes] = []
-    count = total = 0
+    total = frame_bytes = 0
     last_stop, now_ns = len(data) - 2, batch.timestamp_ns
     previous = None
     while max_channels > 0 and (line_end := data.find(b"\r\n", pos)) >= 0:
@@ -74,7 +75,7 @@ def scan(
             if size > max_size or (fields := _publish_fields(data, start, stop, before_data)) is None:
                 break
             publisher, guid, body = fields
-            if publisher not in publishers or guid in channel.settled_guids or guid in batch.served:
+            if (tally := publishers.get(publisher)) is None or guid in channel.settled_guids or guid in batch.served:
                 break
             if channel.room >= 0:
                 if channel.room < size + ROOM_MARGIN_BYTES:
@@ -91,8 +92,9 @@ def scan(
             number = _SEQUENCE_START[seq] if seq < 128 else _SEQUENCE_START[seq & 127 | 128] + cached_varint(seq >> 7)
             channel.messages.append(b"".join((number, stored_head, body, timestamp)))
             pub_acks += (ack_head, _BEFORE_GUID[len(guid)], guid, b"\r\n")
-            batch.size += stop + 2 - pos
-            count += 1
+            frame_bytes += stop + 2 - pos
+            tally.count += 1
+            tally.size += size
             total += size
             if batch.record is not None:
                 batch.record(guid, data[start:stop])
@@ -103,8 +105,9 @@ def scan(
         pos = stop + 2
     if pub_acks:
         batch.timestamp_ns = now_ns
+        batch.size += frame_bytes
         batch.acks.append(b"".join(pub_acks))
-    return pos, count, total, acked
+    return pos, len(pub_acks) // 4, total, acked  # each PubAck has four parts
 
 
 def apply_acks(acked: dict[AckWindow, list[int]], /) -> None:

@@ -17,6 +17,7 @@ from typing import Final
 from server.broker.delivery.router import DeliveryRouter
 from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.batches import Batches
+from server.broker.publish_rates import PublishRates
 from server.broker.requests import subscription_log
 from server.broker.shell import Shell
 from server.broker.unapplied import AnySubscription, Unapplied
@@ -39,6 +40,7 @@ class Disconnects:
     heartbeats: Heartbeats
     delivery: DeliveryRouter
     unapplied: Unapplied
+    publish_rates: PublishRates
     shell: Shell
     is_recording: bool = False
     """Whether closed connections are stored, so that a late connect cannot revive them. Cluster groups do so (O790)."""
@@ -165,6 +167,7 @@ class Disconnects:
             self.unapplied.finish_client_close(client_id)
             self.delivery.members_ended(dict.fromkeys(group_key(member) for member in ending if member.queue_group))
             if not isinstance(result, Refusal):
+                self.publish_rates.client_closed(client_id)
                 subscription_log.ended(self.state, ending, is_unsubscribe=False)
             done(result)
 

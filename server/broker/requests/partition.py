@@ -248,6 +248,6 @@ class Partition:
         return channel
 
     def _refuse(self, message: PubMsg, line: Line, payload: bytes) -> None:
-        self.parser.count_publish(payload)
+        self.parser.count_publish(message, len(payload))
         self.publish_gate.refusal_log.publish(message)
         self.parser.reply_error(line.reply, message.guid, responses.INVALID_PUBLISH)

@@ -19,6 +19,7 @@ SCRIPTS: Final = (
     "table.js",
     "scan.js",
     "channels.js",
+    "clients.js",
     "cluster.js",
     "disk.js",
     "problems.js",

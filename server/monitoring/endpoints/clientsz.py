@@ -4,15 +4,17 @@ The clients are selected when the response starts. A client that disconnects whi
 appears, without subscriptions.
 """
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from datetime import tzinfo
 from typing import Final
 
+from server.broker.publish_rates import PublishRates, Rate
 from server.monitoring.json_text import (
     FIELD_US,
     INDENT,
     Field,
     array,
+    boolean,
     close_object,
     closed_object,
     more_fields,
@@ -24,37 +26,80 @@ from server.monitoring.source import MonitoringSource
 from store.machine.state import Client, State
 
 from .envelope import SORT_US, identity, paginate, paging
+from .publishers import rank, rate_fields
 from .query import Query
 from .subscriptions import Entry, SubscriptionWriter
 
 CLIENT_US: Final = 4
 """Measured CPU time of formatting a client without its subscriptions, in microseconds."""
 
+RATES_US: Final = 4
+"""The additional CPU time for its rates."""
+
 
 def client_list_fragments(source: MonitoringSource, state: State, query: Query, zone: tzinfo | None) -> Fragments:
     """Generate the client list. Offline durables of disconnected clients are not included (O329)."""
-    clients = [state.clients[client_id] for client_id in paginate(sorted(state.clients), query)]
-    fields = [*identity(source, zone), *paging(query, count=len(clients), total=len(state.clients))]
-    yield Fragment(open_object([*fields, ("clients", "")], ""), len(state.clients) * SORT_US)
+    rates = source.publish_rates() if query.has_rates else None
+    measurement = [] if rates is None else _measurement(source, rates)
+    listed: Iterable[tuple[Client, list[Field]]]
+    ranking = None if rates is None or query.sort is None else (yield from rank(state, rates, query))
+    if source.publish_rates() is not rates:  # a leadership that has ended meanwhile has discarded its meters
+        ranking, measurement = None, []
+    if ranking is not None:
+        listed = (_ranked(state, client_id, rate) for client_id, rate in ranking.page.items())
+        count, total, cost_us = len(ranking.page), ranking.total, 0.0
+        measurement += rate_fields(ranking.closed, "closed_")
+    else:
+        clients = [state.clients[client_id] for client_id in paginate(sorted(state.clients), query)]
+        listed = ((client, _rates_of(source, client, has_rates=query.has_rates)) for client in clients)
+        count, total, cost_us = len(clients), len(state.clients), len(state.clients) * SORT_US
+    fields = [*identity(source, zone), *paging(query, count=count, total=total), *measurement]
+    yield Fragment(open_object([*fields, ("clients", "")], ""), cost_us)
     pad = INDENT * 2
     writer = SubscriptionWriter(pad + INDENT * 3, source)
-    yield from array((_client(state, client, writer, pad, has_subs=query.has_subs) for client in clients), INDENT)
+    entries = (_client(state, client, extra, writer, pad, has_subs=query.has_subs) for client, extra in listed)
+    yield from array(entries, INDENT)
     yield Fragment(close_object(""), 0)
 
 
-def client_fragments(source: MonitoringSource, state: State, client: Client, *, has_subs: bool) -> Fragments:
+def client_fragments(
+    source: MonitoringSource, state: State, client: Client, *, has_subs: bool, has_rates: bool = False
+) -> Fragments:
     """Generate the JSON object of one client (O328)."""
     writer = SubscriptionWriter(INDENT * 3, source)
-    return _client(state, client, writer, "", has_subs=has_subs)
+    return _client(state, client, _rates_of(source, client, has_rates=has_rates), writer, "", has_subs=has_subs)
 
 
-def _client(state: State, client: Client, writer: SubscriptionWriter, pad: str, *, has_subs: bool) -> Fragments:
+def _measurement(source: MonitoringSource, rates: PublishRates) -> list[Field]:
+    """Return the fields that say which publishes the rates cover."""
+    return [
+        ("rates_span_s", f"{rates.span_s(rates.now_ns()):.1f}"),
+        ("is_partitioned", boolean(value=source.options().partitioning)),
+    ]
+
+
+def _rates_of(source: MonitoringSource, client: Client, *, has_rates: bool) -> list[Field]:
+    """Return a client's current rates. The leadership, and its meters, can end while a response is being written."""
+    rates = source.publish_rates() if has_rates else None
+    return [] if rates is None else rate_fields(rates.rate_of(client.client_id, rates.now_ns()))
+
+
+def _ranked(state: State, client_id: str, rate: Rate) -> tuple[Client, list[Field]]:
+    if client_id in state.clients:
+        return state.clients[client_id], rate_fields(rate)
+    return Client(client_id, b"", "", 0, 0, 0, 0), [*rate_fields(rate), ("is_closed", "true")]
+
+
+def _client(
+    state: State, client: Client, extra: list[Field], writer: SubscriptionWriter, pad: str, *, has_subs: bool
+) -> Fragments:
+    cost_us = CLIENT_US + (RATES_US if extra else 0)
     if not has_subs:
-        yield Fragment(closed_object(_fields(client, len(client.subscription_ids)), pad), CLIENT_US)
+        yield Fragment(closed_object(_fields(client, len(client.subscription_ids)) + extra, pad), cost_us)
         return
     by_channel = yield from _by_channel(state, client, writer)
     number = sum(map(len, by_channel.values()))
-    yield Fragment(open_object(_fields(client, number), pad), CLIENT_US)
+    yield Fragment(open_object(_fields(client, number) + extra, pad), cost_us)
     if by_channel:
         inner = pad + INDENT
         separator = more_fields([("subscriptions", "{")], pad) + "\n"

@@ -2,12 +2,13 @@
 
 Parsing is lenient because dashboards send all kinds of values. As in the original, the first value of a
 parameter is used, a pair that cannot be decoded is ignored, and an invalid number is 0. Unlike that server, this one
-limits the size of the query and validates the callback name, and returns an error if either check fails.
+limits the size of the query and validates the callback name and the sort key, and returns an error if a check fails.
 """
 
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from enum import StrEnum
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import unquote_plus
@@ -38,6 +39,13 @@ class QueryError(ServerError):
         self.status = status
 
 
+class SortKey(StrEnum):
+    """The rates by which clients can be sorted."""
+
+    MSGS = "msgs"
+    BYTES = "bytes"
+
+
 @dataclass(frozen=True, slots=True)
 class Query:
     """The parsed query parameters. A string parameter that is absent is empty."""
@@ -53,6 +61,10 @@ class Query:
     has_progress: bool = False
     """Whether to add each consumer's state, rates and times. They are optional because they change every second."""
     service: str = ""
+    has_rates: bool = False
+    """Whether to add each client's publish rates."""
+    sort: SortKey | None = None
+    """The rate by which to sort the clients. It is read only with `rates=1`, because the original ignores `sort`."""
 
 
 def read_query(raw: str) -> Query:
@@ -62,6 +74,10 @@ def read_query(raw: str) -> Query:
     if callback and not _CALLBACK.fullmatch(callback):
         raise QueryError(HTTPStatus.BAD_REQUEST, f"invalid parameter callback: must be {CALLBACK_ALLOWED}")
     limit = _number(values.get("limit", ""))
+    has_rates = _number(values.get("rates", "")) == 1
+    sort = values.get("sort", "") if has_rates else ""
+    if sort and sort not in set(SortKey):
+        raise QueryError(HTTPStatus.BAD_REQUEST, f"invalid parameter sort: must be {' or '.join(SortKey)}")
     return Query(
         offset=max(_number(values.get("offset", "")), 0),
         limit=limit if limit > 0 else LIMIT_DEFAULT,
@@ -71,6 +87,8 @@ def read_query(raw: str) -> Query:
         callback=callback,
         has_progress=_number(values.get("progress", "")) == 1,
         service=values.get("service", ""),
+        has_rates=has_rates,
+        sort=SortKey(sort) if sort else None,
     )
 
 

@@ -147,7 +147,7 @@ class StreamingEndpoints:
                 client = state.clients.get(query.client)
                 if client is None:
                     raise NotFoundError("Client", query.client, is_recovered=self._is_recovered())
-                return client_fragments(self.source, state, client, has_subs=query.has_subs)
+                return client_fragments(self.source, state, client, has_subs=query.has_subs, has_rates=query.has_rates)
             case JsonEndpoint.CHANNELS:
                 activities = self.status.activities() if query.has_progress else UNCHECKED
                 if not query.channel:

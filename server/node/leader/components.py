@@ -26,6 +26,7 @@ from server.broker.ingest.trace import Trace
 from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.protection import SETTINGS_KEY
 from server.broker.publish_gate import Destinations, PublishGate
+from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import RecentCount, RefusedWrite
 from server.broker.refusal_log import RefusalLog
 from server.broker.requests.administration import Administration
@@ -202,6 +203,7 @@ class Components:
         state = self.state
         self.refusal_log = RefusalLog(state.channels, services.monotonic_ns)
         self.unapplied = Unapplied(state, self.parser)
+        self.publish_rates = PublishRates(state, self.shell)
         self.pub_acks = PubAcks(self.parser, self.shell)
         self.batches = Batches(self.parser, self.shell, services.feature_level, self.parser.batch, self.pub_acks)
         self.channels = Channels(
@@ -294,6 +296,7 @@ class Components:
             heartbeats=self.heartbeats,
             delivery=self.delivery,
             unapplied=self.unapplied,
+            publish_rates=self.publish_rates,
             shell=self.shell,
             is_recording=bool(options.cluster_group),
         )

@@ -79,7 +79,9 @@ class Leadership:
         """Reloaded channel limits that are deferred until this leader's initial log entries are applied, or None."""
         self._connected = asyncio.Event()
         publish_check = components.partition or components.publish_gate
-        self._parser.begin_leadership(publish_check, self.listener, components.refusal_log)
+        self._parser.begin_leadership(
+            publish_check, self.listener, components.refusal_log, components.publish_rates.tally_of
+        )
         self.adopt_trace()
         self._adopt_max_payload()
 
@@ -120,6 +122,7 @@ class Leadership:
         for extension in components.extensions:
             await extension.prepare()
         await self.shell.run_in_slices(chain.from_iterable(extension.recover() for extension in components.extensions))
+        components.publish_rates.start()
         await (self._open() if services.held is None else self._open_held(services.held))
         self._is_delivering = True
         if services.lobby is not None:
@@ -204,7 +207,8 @@ class Leadership:
 
     def _discard_state(self) -> None:
         self._parser.end_leadership()
-        self.shell.clean_up(chain(self._delivery.discard_state(), self._channels.clear_in_steps()))
+        meters = self.components.publish_rates.clear_in_steps()
+        self.shell.clean_up(chain(self._delivery.discard_state(), self._channels.clear_in_steps(), meters))
 
     async def stop(self) -> None:
         """End the leadership gracefully, committing all queued operations and the final deliveries and acks (O234).

@@ -169,11 +169,6 @@ const CONSUMER_COLUMNS = [
   { title: "State", kind: "phrase", text: stateOf, sortKey: stateOf, isAlert: needsAttention },
 ]
 
-const CLIENT_COLUMNS = [
-  { title: "Client", kind: "name", text: (one) => one.id, sortKey: (one) => one.id, isSelectable: true },
-  { title: "Subscriptions", kind: "number", text: (one) => integer(one.subs), sortKey: (one) => one.subs },
-]
-
 // The count comes first, because a long channel name is truncated.
 function lostAndChannel(one) {
   return one.lost ? `${integer(one.lost)} lost in ${one.channel}` : one.channel

@@ -24,7 +24,7 @@ const disk = new Disk()
 const tables = {
   channels: new Table(byId("channels"), CHANNEL_COLUMNS, { sort: 3, onSelect }),
   consumers: new Table(byId("consumers"), CONSUMER_COLUMNS, { sort: 4, onSelect }),
-  clients: new Table(byId("clients"), CLIENT_COLUMNS, { sort: 0, onSelect }),
+  clients: new Table(byId("clients"), CLIENT_COLUMNS, { sort: 2, onSelect }),
 }
 const channels = new Scan("channelsz?subs=1&progress=1&", "channels", {
   toItem: readChannel,
@@ -32,11 +32,10 @@ const channels = new Scan("channelsz?subs=1&progress=1&", "channels", {
   parameter: "channel",
   shown: () => new Set([...tables.channels.shown, ...tables.consumers.shown].map((one) => one.channel ?? one.name)),
 })
-const clients = new Scan("clientsz?", "clients", {
-  toItem: ({ id, subs_count: subs }) => ({ id, subs }),
+const clients = new ClientScan({
+  column: () => tables.clients.column,
   done: () => showClients(),
-  parameter: "client",
-  shown: () => tables.clients.shown.map((one) => one.id),
+  shown: () => tables.clients.shown.filter((one) => !one.isClosed).map((one) => one.id),
 })
 
 // Returns a predicate that tests whether any of its arguments, as it is displayed, matches the search field.
@@ -77,7 +76,8 @@ function sums() {
 
 function showClients() {
   const matches = matcher()
-  tables.clients.show([...clients.known.values()].filter((one) => matches(one.id)))
+  tables.clients.show(clients.items().filter((one) => matches(one.id)))
+  setText(byId("clients-note"), overview.isServing ? clients.note : "Only the leader's console has publish rates.")
 }
 
 function find() {

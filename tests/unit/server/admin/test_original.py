@@ -155,7 +155,13 @@ def test_listings_page_consistently_and_derive_missing_counts(run):
     lags = {one["client_id"]: one["lag"] for one in pages}
     assert lags == {"billing": 499, "left": 9, "joined": 0, "worker": 0, "x": 99, "y": 99}
     assert [(row[0], row[-1]) for row in rows(run("channels ls", "old"))] == [("idle", "0"), ("orders", "6")]
-    assert rows(run("clients ls", "standby", "active")) == [["worker", "-", "hb"]]
+    assert rows(run("clients ls", "standby", "active")) == [["worker", "-", "hb", "-", "-"]]
+
+
+def test_clients_cannot_be_sorted_by_rates_that_the_server_does_not_measure(run):
+    """O944."""
+    done = run("clients ls --sort msgs", "alone")
+    assert (done.status, done.out, "its release does not measure them" in done.err) == (1, "", True)
 
 
 @pytest.mark.parametrize("words", ["pending", "clients ls", "channels info orders"])

@@ -33,7 +33,7 @@ def test_client_and_channel_changes_invalidate_only_the_cached_checks_of_affecte
             return [f"{one.clientID} {one.subject}" for one in seen]
 
         assert checked() == ["one a", "one b", "two a"]
-        publishers = set(leader.parser._publishers)
+        publishers = dict(leader.parser._publishers)
         other = leader.client("other")
         assert checked() == []
         subscription = other.subscribe("a", "in")

@@ -1,0 +1,87 @@
+"""`stan-admin clients ls`: the clients, and how much each publishes (O944)."""
+
+from enum import StrEnum
+from typing import Annotated, Final
+
+import typer
+
+from server.admin.columns import Column, Columns, rate, short
+from server.admin.listings import OFFLINE, Limit, Offset, listable_server, read_from_best
+from server.admin.monitoring_client import DEFAULT_URLS, Entry, Monitor, Urls, open_monitors
+from server.admin.output import AsJson, fail, show, warn
+
+CLIENTS_PATH: Final = "/streaming/clientsz"
+
+ALL: Final = 2**31 - 1
+"""The limit that requests all clients in one response. Their order by rate would change between two pages."""
+
+COLUMNS: Final = (
+    Column("CLIENT"),
+    Column("SUBS", is_number=True),
+    Column("HEARTBEAT INBOX", is_minor=True),
+    Column("MSGS/S", is_number=True),
+    Column("BYTES/S", is_number=True),
+)
+
+
+class Order(StrEnum):
+    """The values of --sort."""
+
+    ID = "id"
+    MSGS = "msgs"
+    BYTES = "bytes"
+
+
+def list_clients(
+    urls: Urls = DEFAULT_URLS,
+    sort: Annotated[Order, typer.Option(help="Sort by ID, or by messages or bytes per second.")] = Order.ID,
+    offset: Offset = 0,
+    limit: Limit = 0,
+    as_json: AsJson = False,
+) -> None:
+    """List connected clients, and how much they publish.
+
+    Only the leader measures MSGS/S and BYTES/S, which cover the last 10 to 20 seconds. A list that is sorted by one of
+    them also has the clients that published in that time and have closed since.
+    """
+    by_rate = {} if sort is Order.ID else {"sort": sort.value}
+
+    def read(monitor: Monitor) -> tuple[str, Entry, Entry]:
+        serverz = listable_server(monitor)
+        page = monitor.get_json(CLIENTS_PATH, rates=1, offset=offset, limit=limit or ALL, **by_rate)
+        return monitor.url, serverz, page
+
+    with open_monitors(urls) as monitors:
+        url, serverz, page = read_from_best(monitors, read)
+    is_follower = serverz.get("role") in ("Follower", "Candidate")
+    advice = f"{url} is not the leader, which alone measures publish rates: pass the leader or all nodes to --monitor"
+    if by_rate and "rates_span_s" not in page:
+        other = f"{url} reports no publish rates: its release does not measure them, or it is not serving clients now"
+        fail(f"cannot sort by {sort}: {advice if is_follower else other}")
+    clients = page.get("clients") or []
+    show(clients, as_json=as_json, render=lambda: clients_table(clients, page))
+    if is_follower and clients and not as_json:
+        warn(advice)
+    if page.get("is_partitioned") and clients and (by_rate or not as_json):
+        owner = f'cluster group "{page["cluster_group"]}"' if "cluster_group" in page else url
+        warn(f"the rates cover only the channels of {owner}")
+
+
+def clients_table(clients: list[Entry], page: Entry) -> Columns:
+    rows = [
+        (
+            client["id"],
+            # The original has no `subs_count` before release 0.21.0.
+            "closed" if client.get("is_closed") else str(client.get("subs_count", "-")),
+            client["hb_inbox"] or "-",
+            *_rates(client.get("msgs_per_s"), client.get("bytes_per_s")),
+        )
+        for client in clients
+    ]
+    if page.get("closed_msgs_per_s"):  # many brief clients can outweigh the busiest one
+        rows.append(("(total)", "closed", "-", *_rates(page["closed_msgs_per_s"], page["closed_bytes_per_s"])))
+    return Columns(COLUMNS, rows, row_styles={number: OFFLINE for number, row in enumerate(rows) if row[1] == "closed"})
+
+
+def _rates(msgs_per_s: float | None, bytes_per_s: float | None) -> tuple[str, str]:
+    return rate(msgs_per_s), "-" if bytes_per_s is None else short(bytes_per_s, base=1024)

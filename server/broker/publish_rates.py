@@ -1,0 +1,140 @@
+"""Measures how many messages and bytes per second each client publishes (O940, O941).
+
+The parser adds each publish to its client's tally, which covers the current period. A rate covers that period and the
+previous one, even if the client connected later. The rates of all clients are therefore comparable, and a new client
+with one message does not seem to be the busiest.
+
+Clients are identified by their ID, so that an application that connects for each message has one rate.
+"""
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from server.broker.ingest.tally import Tally
+from server.broker.shell import Shell
+from server.config.units import SECOND_NS
+from server.protocol.stan_pb2 import PubMsg
+from server.runtime.time_slices import clear_in_steps
+from stan_common.memory_budget import scaled
+from store.machine.state import State
+
+PERIOD_S: Final = 10
+
+METER_BYTES: Final = 400
+"""The approximate memory of a closed client's meter, without its ID, which has no length limit (B60)."""
+
+CLOSED_MAX_BYTES: Final = scaled(4 * 1024 * 1024, at_least=256 * 1024)
+"""The memory for the meters of closed clients. Beyond it, the oldest are merged into one meter without a name."""
+
+Rate = tuple[float, float]
+"""Messages per second and bytes per second."""
+
+
+@dataclass(slots=True)
+class Meter:
+    """One client's publishes since the monotonic time `since_ns`."""
+
+    client_id: str
+    since_ns: int
+    tally: Tally = field(default_factory=Tally)
+    previous_count: int = 0
+    previous_size: int = 0
+
+    def rate(self, now_ns: int) -> Rate:
+        seconds = _span_s(self.since_ns, now_ns)
+        return (self.previous_count + self.tally.count) / seconds, (self.previous_size + self.tally.size) / seconds
+
+    def merge(self, other: "Meter") -> None:
+        self.tally.count += other.tally.count
+        self.tally.size += other.tally.size
+        self.previous_count += other.previous_count
+        self.previous_size += other.previous_size
+
+
+class PublishRates:
+    """The meters of the clients that have published during this leadership.
+
+    The parser caches the tallies of connected clients, so a meter may only be dropped after its client has closed.
+    """
+
+    def __init__(self, state: State, shell: Shell) -> None:
+        self._state = state
+        self._shell = shell
+        self._since_ns = self._period_ns = 0
+        """The monotonic times at which the previous and the current period began."""
+        self._connected: dict[str, Meter] = {}
+        self._closed: OrderedDict[str, Meter] = OrderedDict()
+        """The meters of the clients that have not published since they closed, in the order of their close."""
+        self._closed_bytes = 0
+        self.unnamed = Meter("", 0)
+        """The publishes of the closed clients that exceeded CLOSED_MAX_BYTES."""
+
+    def start(self) -> None:
+        self._since_ns = self._period_ns = self.unnamed.since_ns = self._shell.monotonic_ns()
+        self._shell.call_later(PERIOD_S, self._end_period)
+
+    def tally_of(self, message: PubMsg) -> Tally:
+        """Return the tally of the client that sent `message` (B91). Nobody reads that of an unregistered client."""
+        conn_id = message.connID
+        client = self._state.clients_by_conn_id.get(conn_id) if conn_id else self._state.clients.get(message.clientID)
+        if client is None:
+            return Tally()
+        client_id = client.client_id
+        meter = self._connected.get(client_id)
+        if meter is None:
+            meter = self._take_closed(client_id) if client_id in self._closed else Meter(client_id, self._since_ns)
+            self._connected[client_id] = meter
+        return meter.tally
+
+    def client_closed(self, client_id: str) -> None:
+        """Keep the meter of a client whose close has been applied, until its rate has fallen to 0."""
+        if (meter := self._connected.pop(client_id, None)) is not None:
+            self._closed[client_id] = meter
+            self._closed_bytes += METER_BYTES + len(client_id)
+            while self._closed_bytes > CLOSED_MAX_BYTES:
+                self.unnamed.merge(self._take_closed(next(iter(self._closed))))
+
+    def rate_of(self, client_id: str, now_ns: int) -> Rate:
+        meter = self._connected.get(client_id) or self._closed.get(client_id)
+        return (0.0, 0.0) if meter is None else meter.rate(now_ns)
+
+    def closed_ids(self) -> list[str]:
+        """Return the IDs of the closed clients that have a meter. A new client may have connected with one of them."""
+        return list(self._closed)
+
+    def now_ns(self) -> int:
+        return self._shell.monotonic_ns()
+
+    def span_s(self, now_ns: int) -> float:
+        """Return the time that the rates cover."""
+        return _span_s(self._since_ns, now_ns)
+
+    def clear_in_steps(self) -> Iterator[None]:
+        yield from clear_in_steps(self._connected)
+        yield from clear_in_steps(self._closed)
+
+    def _take_closed(self, client_id: str) -> Meter:
+        self._closed_bytes -= METER_BYTES + len(client_id)
+        return self._closed.pop(client_id)
+
+    def _end_period(self) -> None:
+        self._since_ns, self._period_ns = self._period_ns, self._shell.monotonic_ns()
+        self._shell.schedule_in_slices(self._shift([self.unnamed, *self._connected.values(), *self._closed.values()]))
+
+    def _shift(self, meters: list[Meter]) -> Iterator[None]:
+        """Make each tally the previous period. Each meter has its own start, so rates are valid between the steps."""
+        for meter in meters:
+            tally = meter.tally
+            meter.since_ns, meter.previous_count, meter.previous_size = self._since_ns, tally.count, tally.size
+            tally.count = tally.size = 0
+            if not meter.previous_count and self._closed.get(meter.client_id) is meter:
+                self._take_closed(meter.client_id)
+            yield
+        self._shell.call_later(PERIOD_S, self._end_period)
+
+
+def _span_s(since_ns: int, now_ns: int) -> float:
+    """Return the seconds between two times, but at least 1, because a new leader first reads what has been waiting."""
+    return max((now_ns - since_ns) / SECOND_NS, 1.0)

@@ -1,0 +1,29 @@
+"""A fake leader whose clients have the publish rates that the test chooses."""
+
+from unittest.mock import Mock
+
+from server.broker.publish_rates import PublishRates
+from server.config.units import SECOND_NS
+from server.protocol.stan_pb2 import PubMsg
+from store.machine.state import Client, State
+from tests.support.monitoring_source import MonitoringSource
+
+
+class MeasuredClients:
+    """The clock stays at 10 seconds after the start of the measurement."""
+
+    def __init__(self) -> None:
+        self.state = State()
+        self.rates = PublishRates(self.state, Mock(monotonic_ns=lambda: 10 * SECOND_NS))
+        self.source = MonitoringSource(self.state, rates=self.rates)
+
+    def add(self, client_id: str, count: int, size: int, *, is_closed: bool = False) -> None:
+        """Connect a client that has published `count` messages with a total of `size` bytes."""
+        self.state.clients[client_id] = Client(client_id, b"", "hb", 1, 0, 0, len(self.state.clients))
+        if count:
+            tally = self.rates.tally_of(PubMsg(clientID=client_id))
+            tally.count += count
+            tally.size += size
+        if is_closed:
+            del self.state.clients[client_id]
+            self.rates.client_closed(client_id)
