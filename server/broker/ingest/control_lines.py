@@ -14,11 +14,10 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from server.broker.ingest.ack_windows import NO_WINDOW, AckWindow
-from server.broker.ingest.open_batch import LiveChannel
+from server.broker.ingest.open_batch import LiveChannel, cached_varint
 from server.broker.ingest.tally import Tally
 from server.nats.lines import inbox_head
 from server.nats.reader import split_message_line
-from store.entries.message import varint
 
 IGNORED_MAX: Final = 16384
 """Maximum number of cached subjects whose publishes are ignored. Clients choose them freely, whereas all other cached
@@ -217,4 +216,4 @@ class LineParser:
 def _publisher(client_id: str, conn_id: bytes) -> bytes:
     """Encode the PubMsg field that identifies a client: its connection ID or, without one, its client ID (B91)."""
     tag, value = (b"\x32", conn_id) if conn_id else (b"\x0a", client_id.encode())
-    return tag + varint(len(value)) + value if value else b""
+    return tag + cached_varint(len(value)) + value if value else b""

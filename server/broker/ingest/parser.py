@@ -28,7 +28,7 @@ from server.broker.ingest.tally import Tally
 from server.broker.recent_counts import OTHER_REASON, REFUSAL_REASONS
 from server.errors import ProtocolError, RequestError
 from server.nats import reserved
-from server.nats.lines import frame, inbox_head
+from server.nats.lines import frame, inbox_head, pub_head_or_log
 from server.nats.reader import LINE_MAX_BYTES, Message, parse_size
 from server.protocol import responses
 from server.protocol.stan_pb2 import Ack, PubAck, PubMsg
@@ -403,7 +403,7 @@ class IngestParser(LineParser):
         tally = self.count_publish(message, size := len(payload))
         head, body = channel.fields(message.reply, message.data)
         self.batch.publish(channel, head, body, size)
-        reply_head = inbox_head(line.reply)
+        reply_head = pub_head_or_log(line.reply)  # a reserved subject was refused above
         if reply_head:
             self.batch.acks.append(frame(reply_head, PubAck(guid=guid).SerializeToString()))
         if invalidations == self._invalidations:  # `admit` can change the state, for example by creating the channel

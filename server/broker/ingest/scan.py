@@ -47,7 +47,7 @@ def scan(
     pub_acks: list[bytes] = []
     total = frame_bytes = 0
     last_stop, now_ns = len(data) - 2, batch.timestamp_ns
-    previous = None
+    previous, served = None, batch.served
     while max_channels > 0 and (line_end := data.find(b"\r\n", pos)) >= 0:
         line, _, digits = data[pos:line_end].rpartition(b" ")
         if not digits.isdigit() or len(digits) > 9:
@@ -63,6 +63,7 @@ def scan(
             window = None
             if (route := channels.get(key)) is not None:
                 channel, publishers = route
+                settled = channel.settled_guids
                 if not (ack_head := reply_head(reply)):
                     break
                 before_data = b"\x1a%b\x2a" % channel.encoded_name
@@ -75,7 +76,8 @@ def scan(
             if size > max_size or (fields := _publish_fields(data, start, stop, before_data)) is None:
                 break
             publisher, guid, body = fields
-            if (tally := publishers.get(publisher)) is None or guid in channel.settled_guids or guid in batch.served:
+            tally = publishers.get(publisher)
+            if tally is None or (settled and guid in settled) or (served and guid in served):  # hashing is slow
                 break
             if channel.room >= 0:
                 if channel.room < size + ROOM_MARGIN_BYTES:
