@@ -172,14 +172,15 @@ def test_restored_cluster_group_stops_serving_a_channel_when_its_owner_returns(
         assert groups.publish("a") == ""
     groups.connect("reader", "bc")
     groups.connect("bystander", "abc")
-    restored.client("reader").subscribe("orders", "inbox")
+    restored.client("reader").subscribe("orders", "inbox", durable="d")
     groups.down.clear()
     groups.run(REPORT_INTERVAL_S + 0.2)
     assert (groups.ping("reader"), groups.ping("bystander")) == ({responses.CLIENT_REPLACED}, {""})
     assert groups.publish("a") is None
     assert restored.store.state.stale == ({"orders": True} if is_written else {})
     if is_written:
-        assert groups.ask("read.channels.stale", "a")["result"]["backlog"] == {"consumers": 0, "largest": []}
+        (needing,) = groups.ask("read.channels.stale", "a")["result"]["backlog"]["largest"]
+        assert (needing["durable"], needing["messages"]) == ("d", 2)
         assert groups.ask("change.channels.discard", "a") == {"result": {"first": 1, "last": 2}}
     assert restored.store.state.channels == {}
     assert groups.ask("change.channels.discard", "a") == {"error": 'group "a" has no stale copy of channel "orders"'}
