@@ -238,6 +238,11 @@ async def test_console_shows_a_stuck_consumers_message_and_a_command_that_skips_
             await page.until(shown, lambda text: "0000  ff 00 ff" in text and "first 16 KiB" in text)
             await page.run("start.value = '2001-01-01 08:30', go.click()")
             await page.until(shown, lambda text: text.startswith("Message 1") and "skip" not in text)
+            note = "document.getElementById('messages-note').innerText"
+            await page.run("start.value = '1700000000', go.click()")
+            await page.until(note, lambda text: "1700000000 was read as a sequence" in text)
+            await page.run("start.value = '-1h30m', go.click()")
+            await page.until(shown, lambda text: text.startswith("Message 1"))
             assert page.complaints == []
 
 
