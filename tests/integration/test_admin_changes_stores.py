@@ -59,13 +59,14 @@ async def test_channels_purge_completes_on_the_next_leader_if_the_leader_is_kill
 
 
 def test_changes_to_an_sql_store_survive_a_kill(names):
-    """O582 to O585."""
+    """O582 to O585, O934."""
     options = ("-allow_data_requests", "--sql_driver", "postgres", "--sql_source", created("postgres"))
     with ServerProcess(store="SQL", options=options) as server:
 
         def run(*arguments):
             done = in_process(*arguments, "--yes", "--server", server.url)
             assert done.status == 0, done
+            server.wait_for_log(f'Removal: channel="{arguments[2]}"')
 
         with ClientWorker(python_client(), "app") as client:
             client.connect(server.url, "app")

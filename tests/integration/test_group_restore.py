@@ -56,6 +56,7 @@ def test_cluster_groups_can_be_restored_from_backups_that_predate_a_channel_move
             assert done.status == 0, done
         assert in_process("channels", "move", "orders", "--to", "recipient", *address).status == 0
         donor.wait_for_log('Channel "orders" has been deleted')
+        donor.wait_for_log('Removal: channel="orders" action=delete first=1 last=1 reason=moved')
 
         restore(donor)
         client = connect("second")

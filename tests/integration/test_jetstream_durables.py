@@ -158,8 +158,8 @@ async def scene(servers: tuple[NatsProcess, ServerProcess], request: pytest.Fixt
         await link.close()
 
 
-async def test_plain_durable_becomes_a_consumer(scene: Scene) -> None:
-    """O742, O744: `move-durable` replaces the durable with a JetStream consumer of only its unacked messages."""
+async def test_plain_durable_becomes_a_consumer(scene: Scene, servers: tuple[NatsProcess, ServerProcess]) -> None:
+    """O742, O744, O933: `move-durable` replaces the durable with a JetStream consumer of only its unacked messages."""
     await scene.publish(7)
     await scene.use("d", 4, (1, 3), max_in_flight=4)
     plan = await scene.moved("d", "--dry-run")
@@ -177,6 +177,7 @@ async def test_plain_durable_becomes_a_consumer(scene: Scene) -> None:
     ):
         assert error in await scene.refusal("d", *words)
     assert await scene.moved("d") == expected
+    await asyncio.to_thread(servers[1].wait_for_log, f'channel="{scene.channel}" action=move_durable durable="d"')
     assert await scene.drain("d") == [2, 4, 5, 6, 7]
     assert 'has no durable "d"' in await scene.refusal("d")
     assert (await scene.request(id=plan["id"]))["result"] == expected | {"next": 8, "existed": True}
