@@ -467,7 +467,7 @@ tests:
           - exp_labels: {severity: warning, job: stan, channel: foo, client_id: me, durable_name: d}
             exp_annotations:
               summary: "A subscriber of channel foo is losing messages"
-              description: "Limits removed 40 messages within 15 minutes before client me (durable d, queue group ) received them. The subscriber is offline or too slow, or the channel limits are too low. If the durable is unused, remove it."
+              description: "Limits removed 40 messages within 15 minutes before client me (durable d, queue group ) acknowledged them. The subscriber is offline or too slow, or the channel limits are too low. If the durable is unused, remove it."
       - alertname: StanSubscriptionSilent
         eval_time: 1m45s
         exp_alerts: []

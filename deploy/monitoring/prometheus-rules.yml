@@ -164,7 +164,7 @@ groups:
           severity: warning
         annotations:
           summary: "A subscriber of channel {{ $labels.channel }} is losing messages"
-          description: "Limits removed {{ $value | humanize }} messages within 15 minutes before client {{ $labels.client_id }} (durable {{ $labels.durable_name }}, queue group {{ $labels.queue_name }}) received them. The subscriber is offline or too slow, or the channel limits are too low. If the durable is unused, remove it."
+          description: "Limits removed {{ $value | humanize }} messages within 15 minutes before client {{ $labels.client_id }} (durable {{ $labels.durable_name }}, queue group {{ $labels.queue_name }}) acknowledged them. The subscriber is offline or too slow, or the channel limits are too low. If the durable is unused, remove it."
 
       - alert: StanQueueFull
         # One refusal is enough, because a publisher that does not retry has lost its job. If your publishers rely on

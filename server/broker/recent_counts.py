@@ -66,6 +66,22 @@ class RecentRefusals(OrderedDict[RefusedWrite, RecentCount]):
             self.popitem(last=False)
 
 
+def lost_while_offline(record: Subscription | Group, first_seq: int) -> int:
+    """Return an offline durable's total of lost messages, if its channel begins at `first_seq` (O342, O900).
+
+    The removed messages that are unsent or pending are not in `record.lost`. A dispatcher adds each of them in the log
+    operation that also records it as acknowledged, so no message is counted twice.
+    """
+    if isinstance(record, Group):
+        holders = record.holders
+        if first_seq <= holders.floor + 1:
+            return record.lost
+        return record.lost + holders.count_below(first_seq) + max(first_seq - 1 - holders.last, 0)
+    if first_seq <= record.floor + 1:
+        return record.lost
+    return record.lost + first_seq - 1 - record.floor - record.acked.count_below(first_seq)
+
+
 class Consumer(NamedTuple):
     """The names that identify a plain subscription or a queue group to an operator. Those that do not apply are ""."""
 

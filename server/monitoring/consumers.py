@@ -29,13 +29,14 @@ def unsettled(record: Record) -> range:
     return range(record.floor + 1, record.last_sent + 1)
 
 
-def pending(record: Record) -> Iterator[int]:
-    """Yield the sequences that are replicated as pending, oldest first. The record may change between two of them."""
+def pending(record: Record, first: int = 1) -> Iterator[int]:
+    """Yield the sequences from `first` on that are replicated as pending. The record may change between two of them."""
     if isinstance(record, Group):
         for base, page in record.holders.pages():
-            yield from compress(count(base), page)
+            if (skipped := max(first - base, 0)) < len(page):
+                yield from compress(count(base + skipped), page[skipped:] if skipped else page)
         return
-    seq = 0
+    seq = first - 1
     while gap := next(record.acked.gaps(max(seq, record.floor) + 1, record.last_sent), None):
         seq = gap[0]
         yield seq

@@ -4,6 +4,7 @@ from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Final
 
+from server.broker.recent_counts import lost_while_offline
 from store.machine.state import Channel, Group, State, Subscription
 
 from .response import Fragment
@@ -50,17 +51,17 @@ def totals(state: State) -> Generator[Fragment, None, Totals]:
 
 
 def lost_count(record: Subscription | Group, channel: Channel | None, dispatchers: Dispatchers) -> int:
-    """Return how many messages the channel's limits removed before a plain subscription or queue group received them.
+    """Return how many messages the channel's limits removed before a consumer acknowledged them.
 
     For an online one, the leader asks its dispatcher, and a follower returns the count that the leader has replicated.
     A follower cannot derive the count from the replicated position: that lags, so busy subscriptions would seem to lose
     messages. `channel` is None if it was deleted after `record` was looked up.
     """
     if isinstance(record, Group):
-        key, is_online, last_sent = record.group_id, bool(record.members), record.holders.last
+        key, is_online = record.group_id, bool(record.members)
     else:
-        key, is_online, last_sent = record.subscription_id, record.is_online, record.last_sent
+        key, is_online = record.subscription_id, record.is_online
     if not is_online:
-        return record.lost + (0 if channel is None else max(channel.first_seq - 1 - last_sent, 0))
+        return record.lost if channel is None else lost_while_offline(record, channel.first_seq)
     dispatcher = dispatchers.get(key)
     return record.lost if dispatcher is None else dispatcher.lost_total()  # which includes `record.lost`

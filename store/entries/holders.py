@@ -240,6 +240,16 @@ class Holders:
     def counts(self) -> dict[int, int]:
         return Counter(filter(None, chain.from_iterable(self._pages.values())))
 
+    def count_below(self, seq: int) -> int:
+        """Return the number of pending sequences below `seq`."""
+        total = 0
+        for number, page in self._pages.items():
+            if number * PAGE >= seq:
+                break
+            slots = page[: seq - number * PAGE]
+            total += len(slots) - slots.count(0)
+        return total
+
     def slots_from(self, seq: int) -> bytes:
         """Encode the slots of the messages from `seq`, which must be above the floor, to the last pending one."""
         data = self._slots_from(seq).tobytes().rstrip(b"\0")

@@ -57,6 +57,11 @@ class Ranges:
     def count(self) -> int:
         return sum(self._last) - sum(self._first) + len(self._first)
 
+    def count_below(self, seq: int) -> int:
+        end = bisect_left(self._first, seq)
+        excess = max(self._last[end - 1] + 1 - seq, 0) if end else 0
+        return sum(self._last[:end]) - sum(self._first[:end]) + end - excess
+
     def encode(self) -> bytes:
         """Serialize the set as varints: the differences between consecutive range bounds. An empty set gives b""."""
         out = bytearray()

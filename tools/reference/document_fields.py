@@ -436,7 +436,7 @@ DOCUMENTS: Final = (
             "is_active": "whether this queue member receives the messages, or is a standby; only with `single_active`, "
             "and on followers only once the active member is replicated",
             "lost_count": "number of messages that limits removed before the subscription or its queue group "
-            "received them; the total is replicated, and followers may lag behind the leader",
+            "acknowledged them; the total is replicated, and followers may lag behind the leader",
             "dead_letter_count": "number of messages of the subscription or its queue group that the current leader "
             "has dead-lettered; absent if 0, and on followers",
             "dropped_count": "the same for messages that were dropped after `max_deliveries`",

@@ -76,6 +76,7 @@ class Dispatcher(ABC):
         "key",
         "limits",
         "log",
+        "lost_at_resume",
         "record",
         "redelivery",
         "role",
@@ -105,6 +106,8 @@ class Dispatcher(ABC):
         """The role of the active member, if this is a queue group with `single_active`."""
         last_sent = self.window.next_seq - 1
         self.log = LogPosition(last_sent, last_sent + SEND_AHEAD_MAX, self.record.lost)
+        self.lost_at_resume = 0
+        """The total of lost messages while the durable was offline. `log.lost` takes several steps to reach it."""
         self.acks = 0
         """The sum of `Subscriber.acks`, including the subscribers that have left."""
         self.extensions = 0
@@ -360,8 +363,11 @@ class Dispatcher(ABC):
             self._progress_queue.changed[self.key] = self
 
     def lost_total(self) -> int:
-        """Return how many messages channel limits removed before they were acknowledged, including unsent ones."""
-        return self.log.lost + max(self.channel.first_seq - self.window.next_seq, 0)
+        """Return how many messages channel limits removed before they were acknowledged, including unsent ones.
+
+        A message that a subscriber holds counts only once it is due, because the subscriber may still acknowledge it.
+        """
+        return max(self.log.lost + max(self.channel.first_seq - self.window.next_seq, 0), self.lost_at_resume)
 
     def given_up(self) -> GivenUp:
         """Return the counts of the messages that were lost, dropped or dead-lettered, which outlive the dispatcher."""

@@ -19,6 +19,7 @@ from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.ingest.parser import IngestParser
+from server.broker.recent_counts import lost_while_offline
 from server.broker.retention.holds import Record, ack_floor
 from server.runtime.time_slices import clear_in_steps
 from store.entries.operations import GroupProgress, Subscribe
@@ -334,6 +335,8 @@ class DeliveryRouter:
             self.dispatchers[dispatcher.key] = dispatcher
             self._by_channel.setdefault(channel.channel_id, {})[dispatcher.key] = dispatcher
         is_new = start is Start.SUBSCRIBED
+        if is_new and is_first and record.durable_name:
+            dispatcher.lost_at_resume = lost_while_offline(dispatcher.record, channel.first_seq)
         subscriber = self._probes.add(record, state.clients[record.client_id], dispatcher, is_new=is_new)
         subscriber.new_below = 0 if is_new else dispatcher.window.next_seq
         self._by_subscription[record.subscription_id] = (subscriber, dispatcher)

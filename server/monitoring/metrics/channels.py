@@ -149,7 +149,7 @@ SUBSCRIPTIONS: Final[Columns] = (
     Metric(
         MetricType.COUNTER,
         "stan_subscription_lost_messages_total",
-        "Messages that limits removed before the subscription received them. Followers may report a lower value.",
+        "Messages that limits removed before the subscription acknowledged them. Followers may report a lower value.",
         _SUBSCRIPTION,
         "messages",
     ),

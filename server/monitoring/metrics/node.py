@@ -227,7 +227,7 @@ TRAFFIC: Final[tuple[MetricReader[Traffic], ...]] = (
     _counter(
         "stan_lost_messages_total",
         "Messages that limits removed before subscribers acknowledged them, and unread dead letters."
-        " Only the leader counts these.",
+        " Only the leader counts these, and those of an offline durable only when it resumes.",
         lambda traffic: traffic.lost_msgs,
         "messages",
     ),

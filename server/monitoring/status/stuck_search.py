@@ -166,7 +166,7 @@ class StuckSearch:
     def _scan(self, record: Record, channel: Channel) -> Iterator[tuple[Pending | None, Subscriber | None]]:
         """Yield the oldest pending messages with their online holders, and None for any that has been settled since."""
         key, working = consumers.id_of(record), set[Subscriber | None]()
-        for seq in islice(consumers.pending(record), SCAN_MAX):
+        for seq in islice(consumers.pending(record, channel.first_seq), SCAN_MAX):
             message, holder = self._look_up(record, channel, key, seq)
             if message and message.excuse is Excuse.IN_PROGRESS:
                 working.add(holder)

@@ -12,7 +12,7 @@ from server.broker.recent_counts import Consumer, RecentCount
 from server.broker.retention.arrivals import AHEAD_MAX_NS
 from server.config.units import SECOND_NS
 from server.extensions.jetstream.status import STARTING, MirrorOrSource
-from server.monitoring.consumers import describe
+from server.monitoring.consumers import describe, id_of
 from server.monitoring.counts import lost_count
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import MonitoringSource
@@ -34,6 +34,9 @@ ROWS_MAX: Final = 50
 
 CHANNEL_US: Final = 0.2
 CONSUMER_US: Final = 1.5
+COUNTED_US: Final = 0.03
+"""The approximate CPU time of counting removed messages, per sequence of a queue group or range of acks."""
+
 COPY_US: Final = 6.0
 """The approximate CPU time of examining one mirror or source, in microseconds."""
 
@@ -104,11 +107,7 @@ class Survey:
         state, internals = self._source.state() or State(), self._source.internals()
         applied = None if internals.raft is None else internals.raft.last_applied
         if applied is None or applied != self._applied:
-            for records in (state.subscriptions, state.groups):
-                consumers: list[Subscription | Group] = list(records.values())
-                yield from _visit(
-                    consumers, lambda record: self._examine(state, record, is_first=is_first), CONSUMER_US
-                )
+            yield from self._count_losses(state, is_first=is_first)
             self._applied = applied
         copies = _Worst[CopyStatus](
             ROWS_MAX, lambda copy: (bool(copy.trouble), copy.trouble not in STARTING, copy.lag or 0)
@@ -168,13 +167,25 @@ class Survey:
         yield from _visit(list(state.channels.values()), add, CHANNEL_US)
         return found
 
-    def _examine(self, state: State, record: Subscription | Group, *, is_first: bool) -> None:
+    def _count_losses(self, state: State, *, is_first: bool) -> Fragments:
+        cost_us = 0.0
+        for records in (state.subscriptions, state.groups):
+            consumers: list[Subscription | Group] = list(records.values())
+            for record in consumers:
+                if (cost_us := cost_us + self._examine(state, record, is_first=is_first)) >= CHUNK_US:
+                    yield Fragment("", CHUNK_US)
+                    cost_us = 0.0
+        yield Fragment("", cost_us)
+
+    def _examine(self, state: State, record: Subscription | Group, *, is_first: bool) -> float:
+        """Update a consumer's total of lost messages, and return the CPU time in microseconds."""
         if isinstance(record, Subscription) and record.group_id:  # its queue group has the count
-            return
+            return CONSUMER_US
         channel = state.channels_by_id.get(record.channel_id)
-        if channel is not None and (total := lost_count(record, channel, self._source.dispatchers())):
-            key = record.group_id if isinstance(record, Group) else record.subscription_id
-            self._note_consumer(key, Consumer.of(channel.name, record), total, is_first=is_first)
+        if channel is None or not (total := lost_count(record, channel, self._source.dispatchers())):
+            return CONSUMER_US
+        self._note_consumer(id_of(record), Consumer.of(channel.name, record), total, is_first=is_first)
+        return CONSUMER_US + COUNTED_US * (record.holders.size if isinstance(record, Group) else len(record.acked))
 
     def _note_consumer(self, key: int, consumer: Consumer, total: int, *, is_first: bool) -> None:
         if key not in self._lost:

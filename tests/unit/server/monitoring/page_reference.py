@@ -155,7 +155,7 @@ def shown(state: State, record: Subscription) -> dict:
         "pending_count": len(pending),
         "is_stalled": len(pending) >= record.max_in_flight,
         "lost_count": state.groups.get(record.group_id, record).lost
-        + (0 if record.is_online else missed(state, record.channel_id, last_sent)),
+        + (0 if record.is_online else missed(state, record.channel_id, last_sent, pending)),
     }
     return without_empty(document, "durable_name", "queue_name")
 
@@ -175,13 +175,14 @@ def stand_in(state: State, group: Group) -> dict:
         "last_sent": group.holders.last,
         "pending_count": len(pending),
         "is_stalled": len(pending) >= last.max_in_flight > 0,
-        "lost_count": group.lost + missed(state, group.channel_id, group.holders.last),
+        "lost_count": group.lost + missed(state, group.channel_id, group.holders.last, pending),
     }
 
 
-def missed(state: State, channel_id: int, last_sent: int) -> int:
+def missed(state: State, channel_id: int, last_sent: int, pending) -> int:
     """O342, for an offline subscription."""
-    return len(range(last_sent + 1, state.channels_by_id[channel_id].first_seq))
+    first_seq = state.channels_by_id[channel_id].first_seq
+    return len(range(last_sent + 1, first_seq)) + sum(seq < first_seq for seq in pending)
 
 
 def identity(source: MonitoringSource) -> dict:

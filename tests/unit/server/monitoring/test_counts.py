@@ -4,7 +4,9 @@ import json
 
 import pytest
 
+from server.broker.delivery.progress import UNREPORTED_MAX
 from server.config.model import StoreLimits
+from server.config.units import SECOND_NS
 from server.monitoring.counts import SLICE_SIZE, Totals, lost_count, totals
 from server.monitoring.endpoints.subscriptions import SubscriptionWriter
 from server.monitoring.source import NO_DISPATCHERS
@@ -98,6 +100,70 @@ def test_offline_durable_counts_removed_messages_as_lost(leader, group):
     me.subscribe("foo", "again", durable="d", group=group)
     assert leader.seqs("again") == [8, 9, 10]
     assert lost(leader) == (5, 0)
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+@pytest.mark.parametrize("cause", ["max_msgs", "max_bytes", "max_age", "purge"])
+def test_removed_messages_that_an_offline_durable_has_not_acked_are_lost_once(group, cause):
+    """O900."""
+    limits = {"max_msgs": {"max_msgs": 8}, "max_bytes": {"max_bytes": 9000}, "max_age": {"max_age_ns": 20 * SECOND_NS}}
+    with leading(limits=StoreLimits(**limits.get(cause, {})), hb_interval_ns=10**18) as leader:
+        me = leader.client()
+        record = me.subscribe("foo", "in", durable="d", group=group)
+        me.publish("foo", 6, bytes(1000))
+        me.ack(record, 1, 3, 6)
+        me.end("subclose", "foo", "in")
+        me.publish("foo", 2, bytes(1000))
+        leader.loop.move(15)
+        assert lost(leader) == (0, 0)
+        me.publish("foo", 8, bytes(1000))
+        leader.loop.move(10)
+        if cause == "purge":
+            leader.leadership.components.batches.add(Expire(record.channel_id, 9))
+            leader.feed(b"")
+        assert (leader.channel("foo").first_seq, lost(leader)) == (9, (5, 5))
+        leader.restart()
+        assert lost(leader) == (5, 5)
+        me.subscribe("foo", "again", durable="d", group=group)
+        leader.loop.move(1)
+        assert (leader.seqs("again"), lost(leader)) == (list(range(9, 17)), (5, 5))
+        me.end("subclose", "foo", "again")
+        assert lost(leader) == (5, 5)
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+def test_lost_count_does_not_fall_while_a_resumed_durable_drops_its_removed_messages(group):
+    """O900: Prometheus would take that for a reset, and count the messages again."""
+    count = 2 * UNREPORTED_MAX
+    with leading(limits=StoreLimits(max_msgs=count)) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", durable="d", group=group, max_in_flight=count)
+        me.publish("foo", count)
+        leader.loop.move(1)
+        me.end("subclose", "foo", "in")
+        me.publish("foo", count - 10)
+        leader.log.is_applying_at_once = False
+        leader.feed(me.subscribe_bytes("foo", "again", durable="d", group=group))
+        totals = []
+        while leader.log.proposed:
+            leader.log.apply_next()
+            totals.append(lost(leader))
+            leader.loop.move(0.1)
+        assert {own for own, _ in totals} == {count - 10}
+        assert (totals[0][1], totals[-1][1]) == (0, count - 10)
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+def test_removed_message_is_not_lost_while_its_subscriber_can_ack_it(leader, group):
+    """O900."""
+    me = leader.client()
+    record = me.subscribe("foo", "in", durable="d", group=group)
+    for _ in range(2):
+        me.publish("foo", KEPT)
+    me.ack(record, 2)
+    assert lost(leader) == (0, 0)
+    me.close()
+    assert lost(leader) == (2, 2)
 
 
 @pytest.mark.parametrize("group", ["", "g"])

@@ -194,6 +194,12 @@ def test_record_of_which_queue_member_holds_each_message_has_a_fixed_encoding():
 
 
 @pytest.mark.slow
+def test_pending_sequences_are_counted_across_pages():
+    held = {1: 1, 255: 256, 256: 2, 257: 1, 1000: 3}
+    holders = Holders.of(1200, held)
+    assert all(holders.count_below(end) == sum(seq < end for seq in held) for end in range(1300))
+
+
 def test_one_message_that_is_never_acked_does_not_make_the_state_grow():
     """B394, B415."""
     holders = Holders(0)

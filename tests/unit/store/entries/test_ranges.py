@@ -20,6 +20,7 @@ def test_ranges_behave_like_a_set_and_are_maximal(added):
     assert as_set(ranges.ranges()) == expected
     assert [seq in ranges for seq in range(70)] == [seq in expected for seq in range(70)]
     assert ranges.count() == len(expected)
+    assert all(ranges.count_below(end) == sum(seq < end for seq in expected) for end in range(70))
     found = list(ranges.ranges())
     assert all(found[i][1] + 1 < found[i + 1][0] for i in range(len(found) - 1))
     assert len(ranges) == len(found)

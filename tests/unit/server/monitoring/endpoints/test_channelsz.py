@@ -79,7 +79,7 @@ CHANNELS = """\
           "last_sent": 5,
           "pending_count": 4,
           "is_stalled": false,
-          "lost_count": 0
+          "lost_count": 2
         }
       ]
     }

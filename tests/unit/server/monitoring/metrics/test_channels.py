@@ -133,7 +133,7 @@ def test_durable_and_offline_labels_are_true_or_false(families):
         ("stan_subscription_pending_messages", 4, 2, 0, 5, 10, 4),
         ("stan_subscription_stalled", 0, 0, 0, 0, 1, 0),
         ("stan_subscription_members", 1, 0, 1, 2, 1, 0),
-        ("stan_subscription_lost_messages_total", 0, 0, 0, 0, 0, 0),
+        ("stan_subscription_lost_messages_total", 0, 0, 0, 0, 0, 2),
     ],
 )
 def test_progress_metrics_have_one_sample_per_subscription_or_group(
@@ -196,7 +196,7 @@ def test_messages_removed_by_limits_count_as_lost_not_as_lag():
         lags.append(found["stan_subscription_lag_messages"].value())
         losses.append(found["stan_subscription_lost_messages_total"].value())
     assert lags == [10, 6, 6, 4, 0]
-    assert losses == [0, 4, 2, 0, 4]
+    assert losses == [0, 4, 4, 4, 10]
 
 
 def test_fully_acked_group_has_no_pending_messages_or_lag():

@@ -55,6 +55,22 @@ def test_timestamps_far_in_the_future_are_reported():
         assert (survey.latest.future, survey.latest.problem_count) == ([FutureTimestamp("far", 3600)], 1)
 
 
+@pytest.mark.parametrize("group", ["", "g"])
+def test_pending_messages_that_an_offline_durable_loses_are_reported_once(group):
+    """O900."""
+    with leading(limits=StoreLimits(max_msgs=300), hb_interval_ns=10**18) as leader:
+        me, survey = leader.client(), Survey(source_of(leader), leader.monotonic_ns)
+        me.subscribe("foo", "in", durable="d", group=group)
+        me.publish("foo", 300)
+        me.end("subclose", "foo", "in")
+        assert losses(survey) == []
+        me.publish("foo", 290)
+        assert [(one.kind, one.count) for one in losses(survey)] == [("lost", 290)]
+        leader.loop.move(RECENT_NS / 1e9)
+        me.subscribe("foo", "again", durable="d", group=group)
+        assert losses(survey) == []
+
+
 def test_only_recent_losses_are_reported():
     """O350."""
     with leading(limits=StoreLimits(max_msgs=2)) as leader:
