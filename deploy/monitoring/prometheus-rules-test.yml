@@ -718,7 +718,7 @@ tests:
           - exp_labels: {severity: warning, job: stan, channel: foo}
             exp_annotations:
               summary: "A message of channel foo is redelivered but never acknowledged"
-              description: "It was first sent 8m 0s ago. Open the consumer in the web console to read or skip it."
+              description: "It was first sent 8m 0s ago. Run stan-admin status, which shows whether the subscriber is unresponsive or fails on that message."
 
   - name: late acks raise their own alert, and none that blames a message or a hang
     interval: 1m

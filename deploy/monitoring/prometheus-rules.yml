@@ -138,7 +138,7 @@ groups:
           severity: warning
         annotations:
           summary: "A message of channel {{ $labels.channel }} is redelivered but never acknowledged"
-          description: "It was first sent {{ $value | humanizeDuration }} ago. Open the consumer in the web console to read or skip it."
+          description: "It was first sent {{ $value | humanizeDuration }} ago. Run stan-admin status, which shows whether the subscriber is unresponsive or fails on that message."
 
       - alert: StanAcksTooLate
         # Such a consumer can make no progress for minutes, so the two alerts above exclude it.

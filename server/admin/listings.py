@@ -333,7 +333,8 @@ def _style(subscription: Entry) -> Style | None:
         return ALARMING
     if subscription["is_offline"]:
         return OFFLINE
-    is_troubled = subscription.get("state") in PROBLEM_STATES or subscription.get("is_falling_behind")
+    has_problem = subscription.get("state") in PROBLEM_STATES or "unresponsive_client" in subscription
+    is_troubled = has_problem or subscription.get("is_falling_behind")
     return NEEDS_ATTENTION if is_troubled and subscription.get("is_active") is not False else None
 
 
@@ -364,7 +365,11 @@ def state(subscription: Entry) -> str:
     """Describe the state that the server reports. Without one, only `stalled` is known, which is busy or stuck."""
     if subscription["is_offline"]:
         return "offline"
-    reported = "" if subscription.get("is_active") is False else subscription.get("state", "")
+    is_standby = subscription.get("is_active") is False
+    if (client := subscription.get("unresponsive_client")) and not is_standby:
+        is_other = subscription.get("queue_name") and client != subscription["client_id"]
+        return "member unresponsive" if is_other else "unresponsive"
+    reported = "" if is_standby else subscription.get("state", "")
     if reported in PROBLEM_STATES:
         return PROBLEM_STATES[reported]
     if seconds := subscription.get("retry_in_s"):

@@ -5,6 +5,7 @@ from itertools import count
 
 import pytest
 
+from server.admin.listings import state
 from server.protocol import stan_pb2 as pb
 from tests.support import browser
 from tests.support.admin_process import in_process
@@ -28,8 +29,8 @@ async def work(subscription) -> None:
 
 
 async def test_busy_hung_and_late_workers_are_told_apart() -> None:
-    """O985 to O987."""
-    expected = {"shipping": "busy", "billing": "stuck", "mail": "late acks"}
+    """O901, O985 to O987."""
+    expected = {"shipping": "busy", "billing": "stuck", "mail": "late acks", "audit": "unresponsive"}
     with ServerProcess(store="MEMORY", monitoring=True) as server:
         async with Browser() as chromium, await RawClient.connect(server.url, "shop") as client:
             await asyncio.gather(*(client.publish("orders", b"job") for _ in range(1000)))
@@ -39,15 +40,20 @@ async def test_busy_hung_and_late_workers_are_told_apart() -> None:
                 )
                 for name, most, wait_s in (("shipping", 1, 300), ("billing", 1, 1), ("mail", 50, 2))
             ]
+            killed = await RawClient.connect(server.url, "killed")
+            audit = await killed.subscribe("orders", durable_name="audit", auto_ack=False, ack_wait_s=1, start=pb.First)
+            await audit.wait_count(1)
+            await killed.nats.close()
             workers = [asyncio.create_task(work(one)) for one in (shipping, mail)]
             try:
                 page = await chromium.open(server.monitoring_url + PATH)
                 await page.until(ROWS.format("consumers"), lambda found: any(row[-1] == "late acks" for row in found))
                 await page.until(ROWS.format("consumers"), lambda found: {row[0]: row[-1] for row in found} == expected)
-                assert await page.run(HIGHLIGHTED) == ["late acks", "stuck"]
+                assert await page.run(HIGHLIGHTED) == ["late acks", "stuck", "unresponsive"]
                 done = await asyncio.to_thread(in_process, "pending", "--json", "--monitor", server.monitoring_url)
                 listed = {one["durable_name"]: one for one in done.document}
-                assert {name: one["state"].replace("_", " ") for name, one in listed.items()} == expected
+                assert {name: state(one) for name, one in listed.items()} == expected
+                assert listed["audit"]["unresponsive_client"] == "killed"
                 assert listed["shipping"]["drain_s"] > 0 == listed["billing"]["acks_per_s"]
                 metrics = await asyncio.to_thread(fetch, f"{server.monitoring_url}/metrics")
                 assert 'suggested_max_inflight{channel="orders",client_id="shop",durable_name="mail"' in metrics.text

@@ -245,7 +245,8 @@ def _channels() -> Iterator[Document]:
 
 def _subscriptions() -> Iterator[Document]:
     source, query = busy_source(), read_query("subs=1&progress=1")
-    measured = Activities(lambda _key: "", lambda _key: Activity(None, 1.5, 0.5, 60, is_falling_behind=False))
+    rates = Activity(None, 1.5, 0.5, 60, is_falling_behind=False)
+    measured = Activities(lambda _key: "", lambda _key: rates, lambda _key: "worker")
     fragments = channel_list_fragments(source, source.known or State(), query, None, measured)
     for channel in json.loads("".join(text for text, _ in fragments))["channels"]:
         yield from channel.get("subscriptions", ())
@@ -453,6 +454,9 @@ DOCUMENTS: Final = (
             "with `acks_per_s`, and absent unless the state is `busy` and the backlog shrinks",
             "is_falling_behind": "whether messages are published faster than they are acknowledged; only with "
             "`acks_per_s`, and absent if the state is `idle`",
+            "unresponsive_client": "the client of the subscription, or of a member of its queue group, that "
+            "[does not answer heartbeats](../operate/monitor.md#unresponsive-consumers); only with `progress=1`, and "
+            "absent unless it is listed as a problem",
         },
     ),
     Described(
@@ -520,7 +524,8 @@ DOCUMENTS: Final = (
             "advice": "the next step",
             "node": "ID of the node concerned, or empty",
             "channel": "name of the channel concerned, or empty",
-            "consumer_id": "with `stuck`, `late_acks`, `near_limit` and `held_back`, the consumer's ID; otherwise 0",
+            "consumer_id": "with `stuck`, `unresponsive`, `late_acks`, `near_limit` and `held_back`, the consumer's "
+            "ID; otherwise 0",
         },
     ),
     Described(

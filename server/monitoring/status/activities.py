@@ -1,6 +1,6 @@
 """Looks up the state and the rates of consumers, for `channelsz` and the console (O985, O987). Pure."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -8,21 +8,43 @@ from server.monitoring import consumers
 from store.machine.state import Channel
 
 from .activity import Activity, classify
-from .facts import LeaderFacts
+from .facts import Backlog, LeaderFacts
+
+STATES: Final = {"stuck": "stuck", "late_acks": "late_acks", "unresponsive": ""}
+"""The state that each kind of finding gives its consumer. An unresponsive client has a separate field."""
 
 
 @dataclass(frozen=True, slots=True)
 class Activities:
-    """What one node knows about consumers. Both functions take a consumer's ID, and return arguments of `classify`."""
+    """What one node knows about consumers. The functions take a consumer's ID. See `classify` for the results."""
 
     problem: Callable[[int], str | None] = lambda _key: None
     rates: Callable[[int], Activity] = lambda _key: Activity()
+    unresponsive: Callable[[int], str | None] = lambda _key: None
+
+    @classmethod
+    def from_findings(
+        cls,
+        findings: Mapping[int, Backlog],
+        default: str | None,
+        rates: Callable[[int], Activity] = lambda _key: Activity(),
+    ) -> "Activities":
+        """`findings` has the kinds in `STATES`, by consumer ID. `default` is the problem of all other consumers."""
+
+        def problem(key: int) -> str | None:
+            return STATES[findings[key].kind] if key in findings else default
+
+        def unresponsive(key: int) -> str | None:
+            return found.client if key in findings and (found := findings[key].unresponsive) else None
+
+        return cls(problem, rates, unresponsive)
 
     def of(self, record: consumers.Record, channel: Channel) -> Activity:
         key = consumers.id_of(record)
         has_backlog = bool(consumers.unsettled(record) or consumers.lag(record, channel))
         is_online = consumers.is_online(record)
-        return classify(self.rates(key), self.problem(key), is_online=is_online, has_backlog=has_backlog)
+        rates = self.rates(key)._replace(unresponsive_client=self.unresponsive(key))
+        return classify(rates, self.problem(key), is_online=is_online, has_backlog=has_backlog)
 
 
 UNCHECKED: Final = Activities()
@@ -32,6 +54,5 @@ def reported(leader: LeaderFacts) -> Activities:
     """Return a follower's knowledge. If the leader's report omits problems, any unlisted consumer could have one."""
     listed = sum(map(len, (leader.unowned, leader.stale, leader.future, leader.losses, leader.backlogs)))
     listed += sum(bool(copy.trouble) for copy in leader.copies) + sum(bool(move.error) for move in leader.moves)
-    kinds = {one.consumer_id: one.kind for one in leader.backlogs if one.kind in ("stuck", "late_acks")}
-    default = "" if listed >= leader.problem_count else None
-    return Activities(lambda key: kinds.get(key, default))
+    findings = {one.consumer_id: one for one in leader.backlogs if one.kind in STATES}
+    return Activities.from_findings(findings, "" if listed >= leader.problem_count else None)

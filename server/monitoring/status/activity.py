@@ -51,6 +51,7 @@ class Activity(NamedTuple):
     repeats_per_s: float | None = None
     drain_s: int | None = None
     is_falling_behind: bool | None = None
+    unresponsive_client: str | None = None
 
 
 def classify(rates: Activity, problem: str | None, *, is_online: bool, has_backlog: bool) -> Activity:

@@ -34,7 +34,15 @@ from .facts import Backlog
 from .problems import SAME_KIND_MAX
 from .stuck_search import StuckSearch
 
-KINDS: Final = ("stuck", "late_acks", "near_limit", "dead_letters_waiting", "held_back", "settings_inherited")
+KINDS: Final = (
+    "stuck",
+    "unresponsive",
+    "late_acks",
+    "near_limit",
+    "dead_letters_waiting",
+    "held_back",
+    "settings_inherited",
+)
 
 ABSENT: Final = ("offline", "awaited")
 

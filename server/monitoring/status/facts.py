@@ -120,6 +120,14 @@ class LateAcks:
 
 
 @dataclass(frozen=True)
+class Unresponsive:
+    """A subscriber's client that has not answered heartbeats for `seconds`."""
+
+    client: str
+    seconds: int
+
+
+@dataclass(frozen=True)
 class Backlog:
     """`count` messages that wait for an operator. `kind` is the problem's name, and `oldest` the first to look at."""
 
@@ -145,6 +153,8 @@ class Backlog:
     absence: str = ""
     """For an offline holder that is not a queue group, who can take its jobs: a key of `problems.ABSENCES`."""
     late_acks: LateAcks | None = None
+    unresponsive: Unresponsive | None = None
+    """The client at fault. The kind is still `stuck` if the consumer is, because older releases know only that one."""
 
 
 def copy_document(copy: CopyStatus) -> dict[str, object]:

@@ -17,7 +17,7 @@ from server.monitoring.commands import command, skip_command
 from server.monitoring.json_text import rfc3339
 from server.monitoring.node_status import NO_LEADER
 
-from .facts import Backlog, Facts, LateAcks, LeaderFacts, Loss, NodeFacts
+from .facts import Backlog, Facts, LateAcks, LeaderFacts, Loss, NodeFacts, Unresponsive
 
 ERROR: Final = "error"
 WARNING: Final = "warning"
@@ -429,7 +429,10 @@ def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iter
         oldest = backlog.oldest
         count = backlog.count
         duration = format_duration(backlog.no_progress_s * SECOND_NS)
-        if backlog.kind == "stuck" and backlog.hung_client:
+        kind = backlog.kind
+        if backlog.unresponsive is not None:
+            kind, (text, advice) = "unresponsive", _unresponsive(backlog.unresponsive)
+        elif backlog.kind == "stuck" and backlog.hung_client:
             text = f'its member "{backlog.hung_client}" has acknowledged nothing for {duration}, and delays messages'
             advice = "Restart that client. If a message is the cause, it is reported when it fails on another member"
         elif backlog.kind == "stuck":
@@ -453,8 +456,16 @@ def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iter
             text, advice = _inherited(backlog)
         else:  # a later release may report more kinds, which count as omitted
             continue
-        problem = _at_channel(channel, backlog.consumer, backlog.kind, WARNING, text, advice)
+        problem = _at_channel(channel, backlog.consumer, kind, WARNING, text, advice)
         yield replace(problem, consumer_id=backlog.consumer_id)
+
+
+def _unresponsive(found: Unresponsive) -> tuple[str, str]:
+    duration = format_duration(found.seconds * SECOND_NS)
+    return (
+        f'its client "{found.client}" has not answered heartbeats for {duration}, and delays messages',
+        "Start that client if it has exited. If it is running, it is blocked or disconnected from NATS, so restart it",
+    )
 
 
 def _late_acks(late: LateAcks) -> tuple[str, str]:

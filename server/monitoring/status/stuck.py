@@ -16,6 +16,9 @@ GRACE_NS: Final = 10 * SECOND_NS
 
 FAILURES_MIN: Final = 3
 
+CRASHES_MIN: Final = 2
+"""A message on which a restarted client has also stopped responding may be the cause."""
+
 
 class Excuse(Enum):
     """Why a pending message is not the blocker."""
@@ -59,6 +62,11 @@ class Sighting:
     """The failures that do not count, by sequence. It has an entry for each examined message, including `last`."""
     has_moved: bool = False
     """Whether `last` has left a subscriber that was seen to hold it."""
+    crashes: int = 0
+    """How many holders of `last` were unresponsive. One that subscribed before the previous crash does not count."""
+    crashed_ns: int = 0
+    is_excused_by_crash: bool = False
+    """Whether the times of `last` start again once its holder responds, or has left."""
 
     def observe(self, messages: Sequence[Pending], now_ns: int) -> None:
         """Record the oldest pending messages, up to and including the blocker."""
@@ -76,8 +84,16 @@ class Sighting:
             self.since_ns = self.online_since_ns = now_ns
         elif before.ack_wait_ns is None:
             self.online_since_ns = now_ns
+        if before.seq != last.seq:
+            self.crashes, self.is_excused_by_crash = 0, False
         self.has_moved = before.seq == last.seq and (self.has_moved or before.holder_id not in (0, last.holder_id))
         self.last = last
+
+    def note_unresponsive(self, subscribed_ns: int, now_ns: int, *, was_stuck: bool) -> None:
+        """Record that the holder of `last`, which subscribed at `subscribed_ns`, does not answer heartbeats."""
+        if not self.crashes or subscribed_ns > self.crashed_ns:
+            self.crashes, self.crashed_ns = self.crashes + 1, now_ns
+            self.is_excused_by_crash = self.crashes < CRASHES_MIN and not was_stuck
 
     def is_stuck(self, now_ns: int) -> bool:
         last = self.last

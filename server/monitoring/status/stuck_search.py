@@ -1,6 +1,7 @@
-"""Reads the leader's view of pending messages for the rules in `stuck.py`, and finds hung queue members (O850)."""
+"""Reads the leader's view of pending messages for the rules in `stuck.py`, and finds clients at fault (O850, O901)."""
 
 from collections.abc import Callable, Generator, Iterator
+from dataclasses import replace
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -13,9 +14,10 @@ from server.monitoring.consumers import Record
 from server.monitoring.source import MonitoringSource
 from store.machine.state import Channel, Group, State
 
-from .facts import Backlog, LateAcks
+from .facts import Backlog, LateAcks, Unresponsive
 from .meters import Meters, key_batches
-from .stuck import Excuse, Pending, Sighting, is_late
+from .stuck import CRASHES_MIN, Excuse, Pending, Sighting, is_late
+from .unresponsive import is_lost, unresponsive_since_ns
 
 SCAN_MAX: Final = 1024
 """The most pending messages of one consumer that a survey examines. It is the clients' default MaxInflight."""
@@ -41,8 +43,8 @@ class StuckSearch:
         self._source = source
         self._monotonic_ns = monotonic_ns
         self.meters = meters or Meters(source, monotonic_ns)
-        self.problems: dict[int, str] = {}
-        """The kind of the last finding, by the ID of each consumer that is stuck or acknowledges too late."""
+        self.problems: dict[int, Backlog] = {}
+        """The last finding, by the ID of each consumer that is stuck, is unresponsive or acknowledges too late."""
         self._sightings: dict[int, Sighting] = {}
         """The last sighting of each consumer that had pending messages, by ID."""
         self._hangs: dict[int, _Hang] = {}
@@ -62,26 +64,63 @@ class StuckSearch:
         return key in self._sightings or key in self.problems
 
     def examine(self, record: Record, channel: Channel, key: int) -> Generator[float, None, Backlog | None]:
-        """Update what is known about a consumer, and return a finding if it is stuck or acknowledges too late."""
+        """Update what is known about a consumer, and return its problem if it has one."""
         unsettled = consumers.unsettled(record)
         oldest = self._look_up(record, channel, key, unsettled.start)[0] if unsettled else None
         messages = [oldest] if oldest and oldest.excuse is None else (yield from self._up_to_blocker(record, channel))
         now_ns, sighting = self._monotonic_ns(), self._sightings.pop(key, None) or Sighting()
-        if messages:
-            if messages[-1].seq == sighting.last.seq and self._starts_again(key, sighting, messages[-1]):
-                messages[-1] = messages[-1]._replace(excuse=messages[-1].excuse or Excuse.WAITING)
-            sighting.observe(messages, now_ns)
-            self._sightings[key] = sighting
+        silent_holder = self._observe(key, sighting, messages, now_ns) if messages else None
         yield CONSUMER_US
         is_stuck = bool(messages) and sighting.is_stuck(now_ns) and not self.meters.is_buffered(key, sighting.last.seq)
         finding = None
         if is_stuck or key in self.meters.late or isinstance(record, Group):
             finding = yield from self._finding(record, channel, sighting, now_ns, is_stuck=is_stuck)
         if finding is None:
+            finding = (yield from self._lost_holder(record, channel, now_ns)) if unsettled else None
+        elif finding.kind == "stuck":
+            blamed = self._subscriber(key, self._hangs[key].slot) if finding.hung_client else silent_holder
+            if blamed is not None and (finding.hung_client or sighting.crashes < CRASHES_MIN):
+                finding = replace(finding, unresponsive=_unresponsive(blamed, now_ns))
+        if finding is None:
             self.problems.pop(key, None)
         else:
-            self.problems[key] = finding.kind
+            self.problems[key] = finding
         return finding
+
+    def _observe(self, key: int, sighting: Sighting, messages: list[Pending], now_ns: int) -> Subscriber | None:
+        """Record the messages up to the blocker, and return the holder of the last one if it is unresponsive."""
+        last, dispatcher = messages[-1], self._source.dispatchers().get(key)
+        holder = None if dispatcher is None else self._subscriber(key, dispatcher.window.holder_of(last.seq))
+        if holder is not None and unresponsive_since_ns(holder.contact, now_ns) is None:
+            holder = None
+        has_recovered = holder is None and sighting.is_excused_by_crash
+        if last.seq == sighting.last.seq and (has_recovered or self._starts_again(key, sighting, last)):
+            messages[-1] = last._replace(excuse=last.excuse or Excuse.WAITING)
+        sighting.observe(messages, now_ns)
+        self._sightings[key] = sighting
+        if holder is None:
+            sighting.is_excused_by_crash = False
+        else:
+            was_stuck = key in self.problems and self.problems[key].kind == "stuck"
+            sighting.note_unresponsive(holder.subscribed_ns, now_ns, was_stuck=was_stuck)
+        return holder
+
+    def _subscriber(self, key: int, slot: int | None) -> Subscriber | None:
+        dispatcher = self._source.dispatchers().get(key)
+        return None if dispatcher is None or slot is None else dispatcher.subscribers.get(slot)
+
+    def _lost_holder(self, record: Record, channel: Channel, now_ns: int) -> Generator[float, None, Backlog | None]:
+        """Find an unresponsive subscriber whose messages are not overdue yet, wait for a retry, or were removed."""
+        key = consumers.id_of(record)
+        if (dispatcher := self._source.dispatchers().get(key)) is None:
+            return None
+        for one in list(dispatcher.subscribers.values()):
+            if is_lost(one, now_ns) and dispatcher.held(one) > 0:
+                name, lag = consumers.describe(Consumer.of(channel.name, record)), consumers.lag(record, channel)
+                oldest, client = consumers.unsettled(record).start, _unresponsive(one, now_ns)
+                return Backlog("unresponsive", channel.name, lag, oldest, name, key, unresponsive=client)
+            yield KEY_US
+        return None
 
     def _up_to_blocker(self, record: Record, channel: Channel) -> Generator[float, None, list[Pending]]:
         messages = []
@@ -190,6 +229,12 @@ class StuckSearch:
         counts = self._source.offline_counts().get(key, {}) if dispatcher is None else dispatcher.window.counts
         ack_wait_ns, holder_id = (holder.ack_wait_ns, holder.record.subscription_id) if holder else (None, 0)
         return Pending(seq, counts.get(seq, 0) + 1, ack_wait_ns, excuse, holder_id), holder
+
+
+def _unresponsive(subscriber: Subscriber, now_ns: int) -> Unresponsive | None:
+    if (since_ns := unresponsive_since_ns(subscriber.contact, now_ns)) is None:
+        return None
+    return Unresponsive(consumers.shortened(subscriber.record.client_id), max(now_ns - since_ns, 0) // SECOND_NS)
 
 
 def _late_finding(record: Record, channel: Channel, late: LateAcks) -> Backlog:

@@ -97,7 +97,7 @@ class Survey:
     def activities(self) -> Activities:
         if self.latest is None:
             return UNCHECKED
-        return Activities(lambda key: self._stuck.problems.get(key, ""), self._stuck.meters.rates)
+        return Activities.from_findings(self._stuck.problems, "", self._stuck.meters.rates)
 
     @property
     def late_consumers(self) -> Mapping[int, LateAcks]:
@@ -147,7 +147,7 @@ class Survey:
         def add(backlog: Backlog) -> None:
             lost = self._lost.get(backlog.consumer_id) if backlog.kind == "near_limit" else None
             if lost is None or not lost[1].recent(self._monotonic_ns()):  # or it is listed for its losses already
-                found[backlog.kind].add(backlog)
+                found["unresponsive" if backlog.unresponsive else backlog.kind].add(backlog)
 
         search = BacklogSearch(self._source, add, self._search, self._stuck)
         yield from search.run(state)

@@ -1,7 +1,7 @@
 // Derives the rates, lag and state of channels and consumers from two successive polls, and defines the table columns.
 
 const QUIET_S = 10 // a busy consumer's state includes its time without an ack from this many seconds on
-const PROBLEM_STATES = { stuck: "stuck", late_acks: "late acks" }
+const PROBLEM_STATES = { stuck: "stuck", late_acks: "late acks", unresponsive: "unresponsive" }
 
 // Converts a `channelsz` entry to a table item. `before` is the item from the previous poll; `now` is in milliseconds.
 function readChannel(entry, before, now) {
@@ -52,7 +52,7 @@ function consumer(key, entry, one) {
       client: one.queue_name ? "" : one.client_id,
       ...(one.is_durable && { durable: 1 }),
     },
-    state: one.state,
+    state: stateKey(one),
     acksPerS: one.acks_per_s,
     drainS: drainSeconds(one),
     noProgressS: one.no_progress_s,
@@ -102,8 +102,14 @@ function ackRate(number) {
   return number > 0 && number < 0.1 ? number.toPrecision(1) : rate(number)
 }
 
+// An unresponsive client explains the state that the server reports, so it is shown instead.
+function stateKey(activity) {
+  return activity.unresponsive_client ? "unresponsive" : activity.state
+}
+
 // The server sends no state for a consumer that it could not check.
-function stateName({ state, isStalled, noProgressS }) {
+function stateName({ state, isStalled, noProgressS, clients = [] }) {
+  if (state === "unresponsive" && clients.length > 1) return "member unresponsive"
   if (state === "busy" && noProgressS >= QUIET_S) return `busy ${duration(noProgressS)}`
   return PROBLEM_STATES[state] ?? state ?? (isStalled ? "stalled" : "online")
 }

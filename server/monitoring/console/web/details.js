@@ -100,7 +100,7 @@ class Details {
     setText(byId("details-note"), error ?? note)
     const facts = Object.entries({
       ...(consumer && {
-        State: stateName(activity),
+        State: stateName({ state: stateKey(activity), clients: consumer.members }),
         "Acks/s": ackRate(activity.acks_per_s),
         ...(activity.repeats_per_s > 0 && { "Repeated acks/s": ackRate(activity.repeats_per_s) }),
         Drain: drainText(drainSeconds(activity)),
@@ -115,7 +115,8 @@ class Details {
       this[list].show(consumer?.[list] ?? [])
       showOmitted(byId(list), consumer ? consumer[total] - consumer[list].length : 0)
     }
-    // The messages of a late consumer are healthy, so there is no reason to offer to skip them.
-    this.browser.setPending(consumer && activity.state !== "late_acks" ? consumer.pending : [])
+    // Nothing points to the messages of a late or unresponsive consumer, so there is no reason to offer to skip them.
+    const offersSkip = consumer && activity.state !== "late_acks" && !activity.unresponsive_client
+    this.browser.setPending(offersSkip ? consumer.pending : [])
   }
 }

@@ -1,7 +1,9 @@
 // The banner that lists the current problems, each with its place and the next step. It is hidden if there are none.
 
 const SEVERITIES = { error: "Error", warning: "Warning", unknown: "Unknown" }
-const CONSUMER_KINDS = ["lost", "dead_letters", "dropped", "stuck", "late_acks", "near_limit", "held_back"]
+const CONSUMER_KINDS = [
+  "lost", "dead_letters", "dropped", "stuck", "unresponsive", "late_acks", "near_limit", "held_back",
+]
 const LONG_WORD = /(\S{40})\S{12,}(\S{8})/gu
 
 const DISCONNECTED = {

@@ -75,6 +75,19 @@ def test_pending_shows_rates_and_highlights_only_consumers_that_need_attention()
     assert list(table.row_styles) == [3, 4, 5]
 
 
+def test_unresponsive_client_is_shown_instead_of_the_state():
+    """O901."""
+    common = {"channel": "foo", "lag": 9, "unresponsive_client": "dead"}
+    rows = [
+        subscription("dead", last_sent=1, state="stuck"),
+        subscription("dead", last_sent=1, state="busy", queue_name="g"),
+        subscription("live", last_sent=1, state="busy", queue_name="g"),
+    ]
+    table = subscriptions_table([row | common for row in rows])
+    assert [row[-1] for row in table.rows] == ["unresponsive", "unresponsive", "member unresponsive"]
+    assert list(table.row_styles) == [0, 1, 2]
+
+
 def test_pending_fits_80_columns_without_wrapping_ordinary_names():
     row = subscription("shipping-1", last_sent=123456, durable_name="shipping", state="late_acks")
     table = subscriptions_table([row | {"channel": "orders", "lag": 9999, "is_falling_behind": True}], has_rates=True)

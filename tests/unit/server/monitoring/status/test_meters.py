@@ -300,7 +300,7 @@ def test_rates_are_unknown_at_first_and_then_give_the_time_to_drain(leader):
     service.run(2, published_per_s=1)
     assert service.activity() == Activity("busy")
     service.run(8, published_per_s=1)
-    assert service.activity() == ("busy", pytest.approx(2, rel=0.05), 0, pytest.approx(30, abs=2), False)
+    assert service.activity() == ("busy", pytest.approx(2, rel=0.05), 0, pytest.approx(30, abs=2), False, None)
     service.run(6, published_per_s=5)
     assert (service.activity().drain_s, service.activity().is_falling_behind) == (None, True)
     service.run(100)
