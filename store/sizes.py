@@ -1,5 +1,7 @@
-"""The part of `Store` that reports its sizes and limits."""
+"""The part of `Store` that reports its sizes, its limits and the state of its files."""
 
+from store.files.deleted import Fate
+from store.files.directory import DataDirectory
 from store.lmdb.backend import LmdbBackend, Space
 from store.machine import owners
 from store.machine.state import State
@@ -11,7 +13,27 @@ class Sizes:
 
     state: State
     _backend: Backend
+    _broken: BaseException | None
+    _directory: DataDirectory | None
     _writing_bytes: int
+
+    @property
+    def directory(self) -> DataDirectory | None:
+        return self._directory
+
+    @property
+    def place(self) -> str:
+        return self._backend.place
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether an error has stopped all writes."""
+        return self._broken is not None
+
+    def data_file_fate(self) -> Fate | None:
+        """Return what has become of the data file, or None if there is none at the moment. Blocks; thread-safe."""
+        backend = self._backend
+        return backend.fate() if isinstance(backend, LmdbBackend) else None
 
     @property
     def message_max_bytes(self) -> int:

@@ -24,7 +24,8 @@ Rules:
 - A segment is removed only after a durable trim or reset has made all of it obsolete. Segments are removed oldest
   first, and the directory is fsynced after each removal, so that the numbers never have a gap.
 - Files are written, created, renamed and removed only through the data directory's fence (see `store.files.fence`).
-- After a write has failed, nothing more is written.
+- After a write has failed, nothing more is written. A file that another program has deleted is no such failure, once
+  `rewrite_deleted` has been called (see `held_files`).
 """
 
 import errno
@@ -45,6 +46,7 @@ from store.files.volume import read_volume
 from .appender import PAGE_BYTES, Appender, write_all
 from .extent import Extent
 from .frame import encode_frame, frame_size, read_frame, reencode_frame
+from .held_files import HeldFiles
 from .identity import (
     SPARE_SUFFIX,
     JournalIdentity,
@@ -189,8 +191,9 @@ class JournalFiles:
         """
         self._appender = Appender(may_be_direct=is_synced and fence.allows_direct_io, fills_pages=not is_synced)
         self._descriptor = open_file(self._active.file, os.O_RDWR, is_synced=is_synced)
-        self._lock = lock
+        self.held = HeldFiles(directory, lock, fence)
         try:
+            self.held.start(self._segments)
             fence.hold(self._descriptor)
             self._rewrite_last_frame()
             if not is_synced:
@@ -201,6 +204,7 @@ class JournalFiles:
                 sync_directory(directory)
             self._appender.start(self._descriptor, self._active.end)
         except BaseException:
+            self.held.release_all()
             os.close(self._descriptor)
             raise
 
@@ -211,8 +215,29 @@ class JournalFiles:
 
     def disk_bytes(self) -> int:
         """Return the total size of the journal's files, including spares. May be called from any thread."""
-        with os.scandir(self._directory) as entries:
+        with suppress(FileNotFoundError), os.scandir(self._directory) as entries:
             return sum(_size(entry) for entry in entries)
+        return 0
+
+    def rewrite_deleted(self) -> None:
+        """Write back the files that another program has deleted, and block until that has succeeded."""
+        self.held.restore(self._segments, self._resume)
+
+    def _resume(self) -> None:
+        """Continue in the files that now have the segments' names."""
+        self._open_active(self._active.file, self._active.end)
+        self._active.allocated, self._should_prepare = self._active.end, True
+        try:
+            self._sync_segments()
+        except OSError as error:  # a failed fsync must not be retried
+            raise self._failure(self._active.file, error) from error
+        self._record_extent()
+
+    def _open_active(self, file: Path, end: int) -> None:
+        self._descriptor, former = open_file(file, os.O_RDWR, is_synced=self._is_synced), self._descriptor
+        os.close(former)
+        self._fence.hold(self._descriptor)
+        self._appender.start(self._descriptor, end)
 
     def write(self, group: WriteGroup) -> None:
         """Write `group` as one frame, which is durable on return unless fsync is disabled. Raises SyncFailedError."""
@@ -269,7 +294,9 @@ class JournalFiles:
             if error.errno not in (*_DISK_FULL, errno.EFBIG):  # writes that still fit must succeed
                 raise
             logger.warning("cannot record the extent of the journal: %s", error)
+            self.held.has_extent = False
             return False
+        self.held.has_extent = True
         return True
 
     @property
@@ -283,6 +310,7 @@ class JournalFiles:
             self.sync()  # recovery needs the first frame of the segment that becomes the oldest
         while self.has_obsolete_segments:
             segment = self._segments.pop(0)
+            self.held.release(segment.file)
             with self._durably(segment.file):
                 if self._is_growing and self._is_worth_keeping(segment.file):
                     spare, allocated = self._make_spare(segment.file), max(segment.end, segment.allocated)
@@ -324,14 +352,15 @@ class JournalFiles:
         if self._is_synced:
             return
         with self._durably(self._active.file):
-            sync_data(self._descriptor)
-        files, self._unsynced = self._unsynced, []
-        for file in files:
-            if file.exists():  # otherwise it has been recycled
-                with self._durably(file):
-                    _sync(file)
-        with self._durably(self._directory):
+            self._sync_segments()
             self._record_extent()
+
+    def _sync_segments(self) -> None:
+        sync_data(self._descriptor)
+        for file in self._unsynced:
+            with suppress(FileNotFoundError):  # it has been recycled, or will be rewritten
+                _sync(file)
+        self._unsynced = []
 
     def finish(self) -> None:
         """Record that no write is torn, at an orderly stop. Only `close` may follow. Raises SyncFailedError."""
@@ -371,7 +400,7 @@ class JournalFiles:
 
     def close(self) -> None:
         os.close(self._descriptor)
-        os.close(self._lock)
+        self.held.close()
 
     @property
     def _active(self) -> LiveSegment:
@@ -381,27 +410,28 @@ class JournalFiles:
         """Start the next segment, reusing a spare file if there is one."""
         number = self._active.number + 1
         file = segment_file(self._directory, number)
-        with self._durably(file):
-            spare = self._spares.pop(0) if self._spares else self._new_spare()
-            self._fence.rename(spare, file)
-            sync_directory(self._directory)
-            os.close(self._descriptor)
-            if not self._is_synced:
-                self._unsynced.append(self._active.file)
-            self._descriptor = open_file(file, os.O_RDWR, is_synced=self._is_synced)
-            self._fence.hold(self._descriptor)
-            self._appender.start(self._descriptor, 0)
-            self._segments.append(LiveSegment(number, file, allocated=os.fstat(self._descriptor).st_size))
+        while self._active.number < number:  # a deleted file interrupts the attempt
+            with self._durably(file):
+                spare = self._spares.pop(0) if self._spares else self._new_spare()
+                self._fence.rename(spare, file)
+                sync_directory(self._directory)
+                self._open_active(file, 0)
+                self.held.hold(file)
+                if not self._is_synced:
+                    self._unsynced.append(self._active.file)
+                self._segments.append(LiveSegment(number, file, allocated=os.fstat(self._descriptor).st_size))
         self._should_prepare = self._is_growing = True
 
     def _prepare_spare(self, wanted_bytes: int) -> bool:
         """Preallocate one more chunk of the next spare, and return whether it is still smaller than `wanted_bytes`."""
         wanted_bytes = min(wanted_bytes, self._segment_bytes)
+        is_short = True
         with self._durably(self._directory):
             if not self._spares:
                 self._spares.append(self._new_spare())
             size = self._spares[0].stat().st_size
-        return size < wanted_bytes and self._fill(self._spares[0], size) < wanted_bytes
+            is_short = size < wanted_bytes and self._fill(self._spares[0], size) < wanted_bytes
+        return is_short  # noqa: RET504  the block is skipped if the spare was deleted
 
     def _fill(self, file: Path, offset: int) -> int:
         """Write one chunk of zeros at `offset`, and return the offset after it."""
@@ -453,12 +483,18 @@ class JournalFiles:
 
     @contextmanager
     def _durably(self, file: Path) -> Iterator[None]:
-        """Convert an OSError into SyncFailedError, and mark the journal unusable so that no file is touched again."""
+        """Convert an OSError into SyncFailedError, and mark the journal unusable so that no file is touched again.
+
+        If another program has deleted files, they are rewritten instead, and the rest of the `with` block is skipped.
+        """
         assert self._is_usable
         try:
             yield
         except OSError as error:
-            raise self._failure(file, error) from error
+            if not self.held.can_explain(error):
+                raise self._failure(file, error) from error
+            self._spares = [spare for spare in self._spares if spare.exists()]
+            self.held.restore(self._segments, self._resume, is_forced=True)
 
     def _failure(self, file: Path, error: OSError) -> SyncFailedError:
         self._is_usable = False

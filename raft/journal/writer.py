@@ -10,6 +10,7 @@ Rules:
 import logging
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from enum import Enum, auto
 from queue import Empty, SimpleQueue
 from time import perf_counter
@@ -108,6 +109,8 @@ class FileWriter:
         self._post = post
         self._on_failure = on_failure
         self._guard = guard or (lambda: None)
+        self.held = files.held
+        self.held.guard = self._guard
         self._writes = 0
         self._write_s = 0.0
         self._record_bytes = 0
@@ -127,6 +130,17 @@ class FileWriter:
         """Queue the deletion of obsolete and spare segments for the writer thread. A failure stops the writer."""
         self._jobs.put(_Maintenance.SHRINK)
 
+    def rewrite_deleted(self) -> Future[None]:
+        """Queue a check for deleted files. The future completes when there are none, but not if the writer stops."""
+        checked: Future[None] = Future()
+        checked.set_running_or_notify_cancel()
+        self._jobs.put(checked)
+        return checked
+
+    @property
+    def is_running(self) -> bool:
+        return self._thread.is_alive()
+
     def totals(self) -> WriteTotals:
         return WriteTotals(self._writes, self._write_s, self._record_bytes)
 
@@ -143,6 +157,9 @@ class FileWriter:
             while (job := self._next_job()) is not None:
                 if isinstance(job, tuple):
                     self._write(*job)
+                elif isinstance(job, Future):
+                    self._files.rewrite_deleted()
+                    job.set_result(None)
                 elif job is _Maintenance.SYNC:
                     self._files.sync()
                 elif self._files.can_shrink:
@@ -187,4 +204,4 @@ class _Maintenance(Enum):
     SHRINK = auto()
 
 
-_Job: TypeAlias = tuple[WriteGroup, Done] | _Maintenance
+_Job: TypeAlias = tuple[WriteGroup, Done] | _Maintenance | Future[None]

@@ -39,6 +39,7 @@ from server.runtime.timer import RepeatingTimer
 from server.storage.crashes import record_failure, recording_crashes
 from server.storage.damaged_files import DamagedNodeError
 from server.storage.file_access import check_relative_paths, check_shared_storage
+from server.storage.file_watch import FileWatch
 from server.storage.lock import StoreLock
 from server.storage.opening import Data, auto_sync, is_synced, open_data
 from server.storage.streams.layout import record_location
@@ -194,6 +195,10 @@ class Server:
         self._source.raft, self._source.level = role.raft, role.level
         self._source.healer = role.healer
         self._source.copier = None if cluster is None else cluster.copier
+        files = FileWatch(data, router.set_store_deleted)
+        role.healer.report_for(files)
+        files.start(self.shutdown.fail)
+        self._stops.push_async_callback(files.finish)  # last, because a slow disk must not delay a leadership transfer
         self._stops.push_async_callback(role.stop)
         if cluster is not None and options.cluster is not None:
             from server.cluster.forwarding import Forwarding  # noqa: PLC0415  only clusters need it

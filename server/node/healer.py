@@ -20,6 +20,7 @@ from server.config.model import Options
 from server.monitoring.node_status import ScrubStatus
 from server.node.healing import Cluster, Observation, Stage, State, next_state, obstacle
 from server.storage.damaged_files import delete_set_aside
+from server.storage.file_watch import FileWatch
 from server.storage.location import find_set_aside
 from server.storage.opening import Data
 from server.storage.scrubbing import Scrubber
@@ -75,6 +76,7 @@ class Healer:
         self._tasks: set[asyncio.Task[None]] = set()
         self._facts: Callable[[], Mapping[str, NodeFacts]] = dict
         self._repairs = 0
+        self._files: FileWatch | None = None
         self._rewrite_at_s = float("-inf")
         self.scrubber: Scrubber | None = None
         if options.store == "FILE" and data.directory is not None:
@@ -89,6 +91,24 @@ class Healer:
                 cluster.snapshots.request_scrub = self.scrubber.request
                 cluster.snapshots.may_mend = self._may_mend
 
+    def report_for(self, files: FileWatch) -> None:
+        """Report deleted files like other damage, and have another node lead while this one lacks them."""
+        self._files = files
+        files.listener = self
+
+    def on_rewritten(self, text: str) -> None:
+        self._remember_repair(text)
+
+    def on_missing(self) -> None:
+        if successor := self._successor():
+            self._step_down.begin("this node's files were deleted", successor)
+
+    def _successor(self) -> str:
+        """Return a ready member that could take over, if this node is the leader."""
+        facts = self._facts()
+        ready = [name for name in self._step_down.candidates() if name in facts and not facts[name].unready]
+        return ready[0] if ready and self._raft.is_serving else ""
+
     def start(self, facts: "Callable[[], Mapping[str, NodeFacts]]") -> None:
         """Start the background work. `facts` returns the current status of each node, by node ID."""
         self._facts = facts
@@ -102,6 +122,8 @@ class Healer:
                 self.scrubber.request(from_start=self._data.has_crashed)
 
     async def stop(self) -> None:
+        if self._files is not None:
+            self._files.listener = None
         if self._link is not None:
             self._link.is_closed = True
         for task in self._tasks:
@@ -110,7 +132,9 @@ class Healer:
 
     @property
     def damage(self) -> str:
-        """The damage that scrubs have found and what the node is doing about it, or "" if there is none."""
+        """The damage that has been found and what the node is doing about it, or "" if there is none."""
+        if self._files is not None and self._files.damage:
+            return self._files.damage
         damages = {} if self.scrubber is None else self.scrubber.damages
         more = f" (one of {len(damages)} places)" if len(damages) > 1 else ""
         return "; ".join(filter(None, (damages[min(damages)].text + more if damages else "", self._outlook)))
@@ -148,6 +172,9 @@ class Healer:
     def _record_repair(self, text: str) -> None:
         """Log, count and remember a repair. `text` completes the words "this node has"."""
         logger.warning("this node has %s: its disk may be failing", text)
+        self._remember_repair(text)
+
+    def _remember_repair(self, text: str) -> None:
         self._repairs += 1
         self._raft.discard_snapshot()
         if self.scrubber is not None:
@@ -224,12 +251,11 @@ class Healer:
         statistics = raft.statistics()
         up = [member.node_id for member in raft.up_members()]
         cluster = Cluster(statistics.leader_id or "", statistics.members, up, facts)
-        ready = [name for name in self._step_down.candidates() if name in facts and not facts[name].unready]
         room_bytes = None if raft.is_replacing_store else room_to_receive(self._data.directory)
         return Observation(
             is_damaged=True,
             has_repaired=has_repaired,
-            successor=ready[0] if ready and raft.is_serving else "",
+            successor=self._successor(),
             obstacle=obstacle(raft.member.node_id, cluster, room_bytes),
         )
 
@@ -276,7 +302,8 @@ class Healer:
         data = self._data
         configuration = self._raft.configuration
         statistics = self._raft.statistics()
-        if configuration is None or not (data.has_joined and statistics.is_member and statistics.is_in_sync):
+        is_complete = data.has_joined and statistics.is_member and statistics.is_in_sync
+        if configuration is None or not is_complete or (self._files is not None and self._files.damage):
             await asyncio.sleep(IN_SYNC_POLL_S)
             return
         assert data.directory is not None

@@ -10,6 +10,7 @@ from server.config.nats_urls import QueueGroupMode
 from server.monitoring.source import Traffic
 from server.nats.connection import DEFAULT_MAX_PAYLOAD, ConnectOptions, NatsConnection
 from server.node.leader.leadership import Leadership
+from server.protocol import responses
 from server.storage.streams.usage import StreamSize
 
 logger = logging.getLogger(__name__)
@@ -36,7 +37,9 @@ class ClientRouter:
         self.leadership: Leadership | None = None
         """The components that serve clients while this node is the leader, or None if it is not the leader."""
         self.refusal = ""
-        """The error with which publishes are refused while a disk or the store is nearly full. Otherwise empty."""
+        """The error with which publishes are refused while they cannot be stored. Otherwise empty."""
+        self._space_refusal = ""
+        self._is_store_deleted = False
         self.shortage = ""
         """The description, for operators, of the lack of storage space that is affecting this node. Otherwise empty."""
         self.stream_sizes: list[StreamSize] = []
@@ -69,9 +72,18 @@ class ClientRouter:
 
         The setting persists across leader changes. `shortage` describes the lack of storage space for operators.
         """
-        self.refusal, self.shortage = refusal, shortage
+        self._space_refusal, self.shortage = refusal, shortage
+        self._update_refusal()
+
+    def set_store_deleted(self, is_deleted: bool) -> None:
+        """Refuse all publishes while the store's file is deleted, because a restart would lose them."""
+        self._is_store_deleted = is_deleted
+        self._update_refusal()
+
+    def _update_refusal(self) -> None:
+        self.refusal = responses.DELETED_STORE if self._is_store_deleted else self._space_refusal
         if self.leadership is not None:
-            self.leadership.refuse_publishes(refusal)
+            self.leadership.refuse_publishes(self.refusal)
 
     def is_confirmed_leader(self) -> bool:
         """Return whether this node is the leader and holds its lease. A leader without one may have stale state."""

@@ -53,12 +53,15 @@ LOW_DISK_SPACE: Final = "stan: publish refused, disk space is low"
 FULL_STORE: Final = "stan: publish refused, the store is nearly full"
 """The error for a publish while the store's memory map is nearly used up. The original has no such error."""
 
+DELETED_STORE: Final = "stan: publish refused, the store's file was deleted"
+"""The error for a publish until the server has rewritten that file (O921). The original has no such error."""
+
 FULL_CHANNEL: Final = "stan: publish refused, the channel is full"
 """The error for a publish that does not fit into a channel with `refuse_when_full` (B474)."""
 
 LOAD_DEPENDENT: Final = frozenset(
     (FULL_CHANNEL, FULL_STORE, LOW_DISK_SPACE, ACK_TIMEOUT, TOO_MANY_CHANNELS, CHANNEL_IS_BEING_DELETED, NOT_LEADER)
-)
+) | {DELETED_STORE}
 """The errors for a valid publish that may succeed later. They do not overtake earlier PubAcks (B216)."""
 
 

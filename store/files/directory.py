@@ -19,6 +19,7 @@ from typing import Final
 from stan_common.memory_budget import LIMIT_BYTES
 from store.constants import MEMORY_DIRECTORY_FREE_MIN_BYTES
 from store.errors import DirectoryInUseError, LockLostError
+from store.files.deleted import Fate, fate_of, recreate_directory
 from store.files.fence import NO_FENCE, Fence, NfsFence
 from store.files.system import (
     MOVES_OPEN_FILES,
@@ -57,6 +58,9 @@ FOREIGN_FILE: Final = "server.dat"
 
 OWN_DIRECTORY: Final = "stan..data"
 """The subdirectory for this server's files in a directory of the original. No channel can have this name (O531)."""
+
+TAKEOVER_FILE: Final = "takeover.json"
+"""The file in that subdirectory that records the takeover."""
 
 STOP_FILE: Final = "msgs.newer-server-has-data-here--see-its-export-and-migrate-undo-commands.dat"
 """An empty file that makes the original exit at startup, with an error that shows this name as an invalid message file.
@@ -113,7 +117,12 @@ class DirectoryLock:
         if not _lock(self._descriptor):
             os.close(self._descriptor)
             raise DirectoryInUseError(str(directory))
-        self._confirming = threading.Lock()
+        self.is_kept = False
+        """Whether a deleted lock file is created again. Otherwise its deletion counts as the loss of the lock."""
+        self.rewrites = 0
+        """How often the lock file was created again."""
+        self._is_direct = False
+        self._confirming = threading.RLock()
         self._confirmed_ns = math.inf
         """The uptime when the last successful lock check began. Initially infinite, so that no check is overdue."""
         self._token = os.urandom(TOKEN_BYTES)
@@ -137,12 +146,64 @@ class DirectoryLock:
             self._confirmed_ns = begin_ns
 
     def _check(self) -> None:
+        with self._confirming:
+            try:
+                is_same = os.path.samestat((self.directory / LOCK_FILE).stat(), os.fstat(self._descriptor))
+            except FileNotFoundError:
+                try:
+                    is_same = self.is_kept and self._rewrite()
+                except OSError:  # while there is no lock file, no other server can have locked it
+                    is_same = True
+            if not (is_same and self._is_held()):
+                raise LockLostError(str(self.directory))
+
+    def _is_held(self) -> bool:
+        return has_lock(self._descriptor) and read_at(self._descriptor, TOKEN_BYTES, 0) == self._token
+
+    def fate(self) -> Fate:
+        """Return the fate of the lock file. Thread-safe, blocks, and raises OSError."""
+        with self._confirming:
+            return fate_of(self.directory / LOCK_FILE, self._descriptor)
+
+    def rewrite(self) -> None:
+        """Create the lock file again if it was deleted (O923). Thread-safe. Raises LockLostError or OSError."""
+        with self._confirming:
+            if self.fate() is Fate.DELETED and not self._rewrite():
+                raise LockLostError(str(self.directory))
+
+    def _rewrite(self) -> bool:
+        """Create and lock a new lock file, and return whether that has kept the lock.
+
+        If the periodic check is overdue, a standby may have taken over, with a lock file that was deleted in turn.
+        """
+        if self._is_overdue or self.fate() is not Fate.DELETED or not self._is_held():
+            return False
+        recreate_directory(self.directory)
+        file = self.directory / LOCK_FILE
         try:
-            is_same = os.path.samestat((self.directory / LOCK_FILE).stat(), os.fstat(self._descriptor))
-        except FileNotFoundError:
-            is_same = False
-        if not is_same or not has_lock(self._descriptor) or read_at(self._descriptor, TOKEN_BYTES, 0) != self._token:
-            raise LockLostError(str(self.directory))
+            descriptor = open_file(file, os.O_RDWR | os.O_CREAT | os.O_EXCL)
+        except FileExistsError:
+            return False
+        try:
+            if not _lock(descriptor) or os.fstat(descriptor).st_size:  # another server was quicker
+                return False
+            try:
+                write_at(descriptor, [self._token], 0)
+                sync_file(descriptor)
+            except OSError:
+                file.unlink()  # a file without the token would look like another server's
+                raise
+            self._descriptor, descriptor = descriptor, self._descriptor
+        finally:
+            os.close(descriptor)
+        if self._is_direct:
+            self._bypass_cache()
+        self.rewrites += 1
+        return True
+
+    @property
+    def _is_overdue(self) -> bool:
+        return uptime_ns() - self._confirmed_ns > CONFIRMED_MAX_NS
 
     def fence(self) -> Fence:
         """Return the fence for the directory's file system. Call this only once. Raises LockLostError or OSError."""
@@ -158,6 +219,7 @@ class DirectoryLock:
     def _bypass_cache(self) -> None:
         """Read the token with direct I/O from now on. With an NFS delegation, it would come from the page cache."""
         with self._confirming:
+            self._is_direct = True
             set_direct(self._descriptor, is_direct=True)
             try:
                 read_at(self._descriptor, TOKEN_BYTES, 0)
@@ -172,7 +234,7 @@ class DirectoryLock:
         The check normally runs periodically (`confirm`). If it is overdue, the process or its machine was suspended, so
         another process may have taken over the data. Does nothing before the first periodic check. Thread-safe.
         """
-        if uptime_ns() - self._confirmed_ns > CONFIRMED_MAX_NS:
+        if uptime_ns() - self._confirmed_ns > CONFIRMED_MAX_NS:  # `_is_overdue` would cost a call for each write
             self.confirm()
 
     def release(self) -> None:
@@ -187,8 +249,8 @@ class DataDirectory:
         """Create `directory` if necessary. Unless its `lock` is given, lock it or raise StoreError."""
         self.path = directory
         self.store_path = directory / STORE_DIRECTORY
-        self._lock = DirectoryLock(directory) if lock is None else lock
-        self.guard = self._lock.guard
+        self.lock = DirectoryLock(directory) if lock is None else lock
+        self.guard = self.lock.guard
         """A function to call before each write. It raises LockLostError if it finds that the lock was lost."""
         self.fence = NO_FENCE
         """The operations with which the files of the store, the journal and the archive must be changed."""
@@ -199,13 +261,13 @@ class DataDirectory:
 
         Raises LockLostError or OSError.
         """
-        self.fence = self._lock.fence()
+        self.fence = self.lock.fence()
         self.fence.take_over(self.store_path)
         self.fence.take_over(journal_directory)
 
     def unlock(self) -> None:
         self.fence.close()
-        self._lock.release()
+        self.lock.release()
 
 
 def _lock(descriptor: int) -> bool:

@@ -59,12 +59,15 @@ def read_volume(directory: Path) -> Volume:
     """Return the current size and free space of the file system that contains `directory`. Raises OSError.
 
     Some network and FUSE file systems report nothing, zeros or impossible numbers. The result is then SIZELESS.
+    A directory that has been deleted is measured at its parent, because the node must keep running (O920).
     """
     try:
         total, used, free = shutil.disk_usage(directory)
     except OSError as error:
         if error.errno in (errno.ENOSYS, errno.EOPNOTSUPP):
             return SIZELESS
+        if error.errno == errno.ENOENT and directory != directory.parent:
+            return read_volume(directory.parent)
         raise
     if not SIZE_MIN_BYTES <= total <= 1 << 63 or max(used, free) > total or max(used, free) <= 0:
         return SIZELESS

@@ -13,6 +13,7 @@ import lmdb
 from store.constants import READ_AHEAD_BYTES
 from store.encryption.keyring import received_keyring
 from store.errors import StoreError, WriteError
+from store.files.deleted import Fate, fate_of
 from store.files.system import MOVES_OPEN_FILES, allocated_bytes
 from store.lmdb.batch import Batch, Collector
 from store.lmdb.compaction import Compaction, close_gradually
@@ -53,6 +54,8 @@ class Space:
     search_s: float = 0.0
     """The CPU time that LMDB has spent searching fragmented free pages since the last attempt at a compaction."""
     is_reclaiming: bool = False
+    failure: str = ""
+    """Why the last compaction has failed, or "" if it has not."""
 
 
 class LmdbBackend:
@@ -87,6 +90,9 @@ class LmdbBackend:
         self._reclaiming: Reclaiming | None = None
         """A pass that returns free pages without a compaction."""
         self._has_failed = self._is_withheld = False
+        self._failure = ""
+        self._is_watched = False
+        """Whether the owner checks the file's `fate`, and so compacts the store if it is deleted."""
         self._peak_bytes = environment.usage(self.view.transaction).file_bytes
         self._compacted_view: CommitReader | None = None
         self._patches: list[Patch] = []
@@ -224,11 +230,30 @@ class LmdbBackend:
             if shared is self._at_path:
                 raise
             return None
-        if shared is not self._at_path:
+        if shared is not self._at_path or (step.damage is not None and self._awaits_rewrite()):
             return None
         if step.damage is not None and step.damage.is_bad_page:
             self._has_bad_page = True
         return step
+
+    def _awaits_rewrite(self) -> bool:
+        """Return whether a compaction will bring back the deleted file. If that fails, a snapshot may still work."""
+        return self._is_watched and not self._failure and self.fate() is Fate.DELETED
+
+    def fate(self) -> Fate | None:
+        """Return the fate of the data file, or None while the store is replacing it. Thread-safe. Raises OSError."""
+        self._is_watched = True
+        shared = self._at_path
+        if shared is None or self._store_directory is None:
+            return None
+        path = Path(self.place)
+        with suppress(StoreError), shared.in_use() as environment:  # it is closed once it has been replaced
+            if environment.file is not None:
+                fate = fate_of(path, environment.file.fileno())
+            else:
+                fate = Fate.PRESENT if path.exists() else Fate.DELETED
+            return fate if shared is self._at_path else None
+        return None
 
     def patch(self, patch: Patch) -> None:
         self._patches.append(patch)
@@ -272,7 +297,7 @@ class LmdbBackend:
         if compaction is None or not (compaction.result or compaction.has_failed):
             return None
         self._compaction = None
-        self._has_failed = compaction.has_failed
+        self._has_failed, self._failure = compaction.has_failed, compaction.failure
         self._is_withheld = compaction.is_withheld
         self._notes.search.total_s = 0.0
         if compaction.result is None:
@@ -319,6 +344,7 @@ class LmdbBackend:
             has_failed=self._has_failed,
             search_s=self._notes.search.total_s,
             is_reclaiming=self._reclaiming is not None,
+            failure=self._failure,
         )
 
     def sizes(self) -> tuple[int, int]:

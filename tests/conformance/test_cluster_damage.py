@@ -80,7 +80,7 @@ async def test_leader_repairs_a_message_while_its_subscriber_waits() -> None:
             assert "\nstan_store_repairs_total 1\n" in fetch(f"{damaged.monitoring_url}/metrics").text
 
 
-async def test_scrub_heals_messages_on_all_nodes_and_a_removed_file() -> None:
+async def test_scrub_heals_messages_on_all_nodes_and_a_replaced_file() -> None:
     """O911, O912, O913."""
     with ThreeNodes() as nodes:
         async with Clients(nodes.url) as clients:
@@ -91,7 +91,8 @@ async def test_scrub_heals_messages_on_all_nodes_and_a_removed_file() -> None:
             for seq, node in enumerate(nodes.running, 1):
                 await asyncio.to_thread(node.wait_for_log, f"repaired the damaged messages {seq} to {seq}")
             leader = await leader_of(nodes)
-            data_file(leader).unlink()
+            (garbage := leader.home / "garbage").write_bytes(bytes(8192))
+            garbage.replace(data_file(leader))
             await scrub(leader)
             await asyncio.to_thread(leader.wait_for_log, REPLACED)
         assert await verified_counts(nodes) == [len(PAYLOADS)] * 3

@@ -16,6 +16,7 @@ from server.extensions.jetstream.status import STARTING
 from server.monitoring.commands import command, skip_command
 from server.monitoring.json_text import rfc3339
 from server.monitoring.node_status import NO_LEADER
+from store.files.deleted import DELETED_TEXT
 
 from .facts import Backlog, Facts, LateAcks, LeaderFacts, Loss, NodeFacts, Unresponsive
 
@@ -272,9 +273,13 @@ def _of_readiness(node: NodeFacts) -> Iterator[Problem]:
         advice = "Restore a backup, or drop the unreadable messages: `stan-admin manual repair damaged-data`"
         if node.id:
             advice = "If this persists, see `stan-admin manual damage if-it-does-not-heal`"
+        if DELETED_TEXT in node.damage:
+            advice = "Keep it running, and see `stan-admin manual damage deleted-files`"
         yield _at_node(node.id, "store_unreadable", ERROR, node.damage, advice)
     if node.recent_repair:
         advice = "Its disk may be failing, so check or replace it: `stan-admin manual damage`"
+        if DELETED_TEXT in node.recent_repair:
+            advice = "Exclude its directories from any cleanup: `stan-admin manual damage deleted-files`"
         yield _at_node(node.id, "store_repaired", WARNING, f"it has {node.recent_repair}", advice)
     if node.is_scrub_overdue or node.scrub_error:
         text = "its store has not been checked completely for two scrub intervals"

@@ -17,12 +17,10 @@ from server.storage.migrate import stages
 from server.storage.migrate.stages import Event, Facts, Stage
 from server.storage.original_lock import CLIENTS_FILE, RAFT_FILE, SUBSCRIPTIONS_FILE, original_files
 from store.errors import StoreError
-from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY, own_directory
+from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY, TAKEOVER_FILE, own_directory
 from store.files.system import sync_directory, sync_file
 from store.lmdb.environment import DATA_FILE
 from store.lmdb.live import read_applied
-
-RECORD_FILE: Final = "takeover.json"
 
 STAMP_BYTES: Final = 8192
 """The number of bytes at each end of a file that are checksummed to detect that the original has written to it."""
@@ -132,7 +130,7 @@ class SharedDirectory:
         return stamps
 
     def read_record(self) -> TakeoverRecord | None:
-        file = self.own / RECORD_FILE
+        file = self.own / TAKEOVER_FILE
         try:
             return TakeoverRecord.model_validate_json(file.read_bytes()) if file.exists() else None
         except ValidationError as error:
@@ -140,12 +138,12 @@ class SharedDirectory:
             raise DataError(text) from error
 
     def write_record(self, record: TakeoverRecord) -> None:
-        temporary = self.own / f"{RECORD_FILE}.tmp"
+        temporary = self.own / f"{TAKEOVER_FILE}.tmp"
         with temporary.open("w", encoding="utf-8") as file:
             file.write(record.model_dump_json())
             file.flush()
             sync_file(file.fileno())
-        temporary.replace(self.own / RECORD_FILE)
+        temporary.replace(self.own / TAKEOVER_FILE)
         sync_directory(self.own)
         sync_directory(self.path)
 

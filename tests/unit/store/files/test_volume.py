@@ -56,8 +56,10 @@ def test_implausible_statvfs_values_mean_an_unknown_size(tmp_path, monkeypatch, 
 
 def test_file_system_without_statvfs_is_assumed_to_have_space(tmp_path, monkeypatch):
     """O600."""
-    with pytest.raises(FileNotFoundError):
-        read_volume(tmp_path / "missing")
+    assert read_volume(tmp_path / "deleted" / "data").total_bytes == read_volume(tmp_path).total_bytes
+    (tmp_path / "file").touch()
+    with pytest.raises(NotADirectoryError):
+        read_volume(tmp_path / "file" / "data")
 
     def statvfs(_):
         raise OSError(errno.ENOSYS, "not implemented")

@@ -1,0 +1,126 @@
+"""Covers raft/journal/held_files.py: a journal writes back the files that another program deletes (O920, O924)."""
+
+import errno
+import shutil
+from pathlib import Path
+
+import pytest
+
+from raft.errors import JournalInUseError, SyncFailedError
+from raft.journal import held_files
+from raft.journal.extent import read_extent
+from tests.unit.raft.journal.journals import append, open_small, segments, state
+
+
+def watched(directory: Path, *, is_synced: bool = True):
+    """Return a journal of three segments that has been checked once."""
+    journal = open_small(directory, is_synced=is_synced)
+    append(journal, 1, 20)
+    journal.files.sync()
+    while journal.files.can_prepare:
+        journal.files.prepare()
+    journal.files.rewrite_deleted()
+    assert len(segments(directory)) == 3
+    return journal
+
+
+def assert_recovers(journal, directory: Path) -> None:
+    with pytest.raises(JournalInUseError):
+        open_small(directory)
+    journal.files.close()
+    reopened = open_small(directory)
+    reopened.files.close()
+    assert (state(reopened), reopened.identity) == (state(journal), journal.identity)
+
+
+@pytest.mark.parametrize("is_synced", [True, False])
+@pytest.mark.parametrize("pattern", ["identity.json", "lock", "*.extent", "*1.segment", "*3.segment", "*"])
+def test_deleted_files_are_rewritten_and_receive_later_entries(tmp_path, pattern, is_synced):
+    journal = watched(tmp_path, is_synced=is_synced)
+    deleted = [file for file in tmp_path.glob(pattern) if file.suffix != ".spare"]
+    for file in deleted:
+        file.unlink()
+    journal.files.rewrite_deleted()
+    assert {file.suffix for file in journal.files.held.take_rewritten()} == {file.suffix for file in deleted}
+    assert all(file.exists() for file in deleted if file.suffix != ".extent")
+    assert read_extent(tmp_path).sequence
+    append(journal, 21, 22)
+    assert_recovers(journal, tmp_path)
+
+
+@pytest.mark.parametrize("is_synced", [True, False])
+@pytest.mark.parametrize("operation", ["roll", "recycle", "shrink", "prepare", "sync", "finish"])
+def test_operation_that_meets_a_deleted_directory_does_not_fail(tmp_path, operation, is_synced):
+    directory = tmp_path / "log" / "cluster"
+    journal = watched(directory, is_synced=is_synced)
+    shutil.rmtree(tmp_path / "log")
+    if operation == "recycle":
+        journal.log.trim(18)
+        append(journal, 21, 21)
+    getattr(journal.files, operation)()
+    assert journal.files.disk_bytes() >= 0
+    journal.files.rewrite_deleted()
+    append(journal, journal.log[-1].index + 1, 40)
+    assert_recovers(journal, directory)
+
+
+def test_own_renames_and_a_deleted_spare_are_not_reported(tmp_path):
+    journal = watched(tmp_path)
+    for spare in tmp_path.glob("*.spare"):
+        spare.unlink()
+    for index in range(21, 60):
+        journal.log.trim(index - 10)
+        append(journal, index, index)
+        journal.files.rewrite_deleted()
+    assert journal.files.held.take_rewritten() == []
+    assert_recovers(journal, tmp_path)
+
+
+def test_moved_directory_is_not_recreated(tmp_path):
+    """O924."""
+    journal = watched(tmp_path / "parent" / "j")
+    (tmp_path / "parent").rename(tmp_path / "moved")
+    journal.files.rewrite_deleted()
+    append(journal, 21, 21)
+    with pytest.raises(SyncFailedError):
+        journal.files.roll()
+    assert not (tmp_path / "parent").exists()
+    assert_recovers(journal, tmp_path / "moved" / "j")
+
+
+def test_file_that_has_taken_a_segments_place_is_never_overwritten(tmp_path, monkeypatch):
+    """O924."""
+    journal = watched(tmp_path)
+    file = segments(tmp_path)[-1]
+    file.unlink()
+    file.write_bytes(b"restored")
+
+    def move_away(_delay_s: float) -> None:
+        assert journal.files.held.unwritten[0] == [file]
+        assert "another file has taken its place" in journal.files.held.unwritten[1]
+        file.rename(tmp_path / "other")
+
+    monkeypatch.setattr(held_files.time, "sleep", move_away)
+    journal.files.rewrite_deleted()
+    assert (tmp_path / "other").read_bytes() == b"restored"
+    assert_recovers(journal, tmp_path)
+
+
+@pytest.mark.parametrize("failing", range(4))
+def test_rewrite_continues_after_a_full_disk(tmp_path, monkeypatch, failing):
+    directory = tmp_path / "j"
+    journal = watched(directory)
+    shutil.rmtree(directory)
+    calls, obstacles, write_back = iter(range(10)), [], held_files.write_back
+
+    def write_or_fail(*arguments) -> None:
+        if next(calls) == failing:
+            raise OSError(errno.ENOSPC, "full")
+        write_back(*arguments)
+
+    monkeypatch.setattr(held_files, "write_back", write_or_fail)
+    monkeypatch.setattr(held_files.time, "sleep", lambda _: obstacles.append(journal.files.held.unwritten[1]))
+    journal.files.rewrite_deleted()
+    assert (obstacles, journal.files.held.unwritten) == (["[Errno 28] full"], ((), ""))
+    append(journal, 21, 22)
+    assert_recovers(journal, directory)
