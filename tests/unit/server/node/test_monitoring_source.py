@@ -320,3 +320,12 @@ def test_publishes_refused_by_max_channels_are_listed_as_a_status_problem():
         leader.feed(b"".join(me.publish_bytes(f"c{number}") for number in range(REFUSALS_MAX)))
         listed, omitted = problems(leader)
         assert (listed[0][1], len(listed) + omitted) == ("c0", REFUSALS_MAX)
+
+
+def test_leader_without_its_lease_has_no_publish_rates(leader):
+    """It reads no publishes, so its rates would fall to 0 while another leader may be serving the clients."""
+    source = alone()
+    source.router = router(leader.leadership)
+    assert source.publish_rates() is leader.leadership.components.publish_rates
+    leader.leadership.suspend()
+    assert source.publish_rates() is None
