@@ -131,6 +131,8 @@ def test_chart_passes_helm_lint(values: dict[str, Any]) -> None:
         ),
         ({"backup": {"schedule": "@daily"}}, "backup.claimName: name the claim"),
         ({"backup": {"restore": "a", "claimName": "b"}, "store": {"type": "memory"}}, "require store.type=file"),
+        ({"updateStrategy": {"type": "Recreate"}}, "value must be one of 'RollingUpdate', 'OnDelete'"),
+        ({"updateStrategy": {"type": "OnDelete", "rollingUpdate": {"partition": 1}}}, "set it to null"),
         ({"nats": {"externalAccess": True}}, "set service.type=LoadBalancer"),
     ],
 )
@@ -144,6 +146,31 @@ def test_ignored_values_of_the_former_chart_are_listed_in_the_notes() -> None:
     values = yaml.safe_load(VALUES["former-chart"].read_text())
     assert "Values without effect: exporter.enabled, exporter.image, exporter.serviceMonitor.path, " in notes(values)
     assert "Values without effect" not in notes({})
+
+
+@pytest.mark.parametrize(
+    ("strategy", "expected"),
+    [
+        ({}, None),
+        (None, None),
+        ({"type": "OnDelete"}, {"type": "OnDelete", "rollingUpdate": None}),
+        ({"type": "RollingUpdate"}, {"type": "RollingUpdate"}),
+        ({"rollingUpdate": {"partition": 2}}, {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}}),
+    ],
+)
+def test_update_strategy_is_rendered_only_if_set_and_restarts_no_pod(strategy: object, expected: object) -> None:
+    """O956."""
+    objects = render({"updateStrategy": strategy})
+    spec = the("StatefulSet", objects)["spec"]
+    assert complaints(objects) == []
+    assert spec.pop("updateStrategy", None) == expected
+    assert spec == the("StatefulSet", render({}))["spec"]
+
+
+def test_notes_do_not_suggest_rollout_status_with_on_delete() -> None:
+    """That command supports only rolling updates."""
+    assert "rollout status" in notes({})
+    assert "rollout status" not in notes({"updateStrategy": {"type": "OnDelete"}})
 
 
 def test_ft_group_shares_one_volume_and_is_not_clustered() -> None:

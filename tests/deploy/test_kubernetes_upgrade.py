@@ -5,7 +5,7 @@ import re
 import shutil
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +25,46 @@ SCRIPT: Final = "deploy/k8s/upgrade.sh"
 PODS: Final = ("stan-0", "stan-1", "stan-2")
 HELM_INSTALL: Final = "helm install stan deploy/helm/stan --create-namespace --set stan.replicas=3"
 HELM_UPGRADE: Final = "helm upgrade stan deploy/helm/stan --reuse-values"
+MANUAL: Final = REPOSITORY / "docs/operate/kubernetes.md"
+
+ON_DELETE: Final = {"type": "OnDelete"}
+
+
+def rolling_update(partition: int = 0) -> dict[str, object]:
+    return {"type": "RollingUpdate", "rollingUpdate": {"partition": partition}}
+
+
+def examples(heading: str, namespace: str) -> list[str]:
+    """Return the code blocks in a section of the manual, adapted to `namespace`."""
+    section = MANUAL.read_text().partition(f"## {heading}\n")[2].partition("\n## ")[0]
+    return re.findall(r"```\w+\n(.*?)```", section.replace("-n nats-streaming", f"-n {namespace}"), re.DOTALL)
+
+
+def set_ready(plane: ControlPlane, namespace: str, pod: str, *, is_ready: bool = True) -> None:
+    """Report the pod's readiness as a kubelet does, but backdated so that minReadySeconds has passed."""
+    condition = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": "2020-01-01T00:00:00Z"}
+    status = {"status": {"phase": "Running", "conditions": [condition]}}
+    plane.request(f"/api/v1/namespaces/{namespace}/pods/{pod}/status", status)
+    # Without a kubelet, an evicted pod can be recreated before the disruption controller has seen its deletion.
+    # The controller would then count the new pod as disrupted for two minutes.
+    budget = f"/apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets/stan/status"
+    plane.request(budget, {"status": {"disruptedPods": {pod: None}}})
+
+
+@contextmanager
+def upgrading(plane: ControlPlane, namespace: str, command: str) -> Iterator[LoggedProcess]:
+    """Run the upgrade script in the background."""
+    script = LoggedProcess(SCRIPT)
+    script.execute(
+        [SCRIPT, namespace, "stan", "--", *command.split(), "-n", namespace],
+        environment=plane.environment | {"UPGRADE_POLL_S": "0.1"},
+        directory=REPOSITORY,
+    )
+    try:
+        yield script
+    finally:
+        script.kill()
+        print(script.log)
 
 
 class Installation:
@@ -49,30 +89,25 @@ class Installation:
         wait_until(lambda: self.replaced() == set(pods), f"exactly {pods} are replaced")
 
     def set_ready(self, *pods: str, is_ready: bool = True) -> None:
-        """Report the pods' readiness as a kubelet does, but backdated so that minReadySeconds has passed."""
-        condition = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": "2020-01-01T00:00:00Z"}
         for pod in pods:
-            self._plane.request(
-                f"{self._pods}/{pod}/status", {"status": {"phase": "Running", "conditions": [condition]}}
-            )
+            set_ready(self._plane, self._namespace, pod, is_ready=is_ready)
 
-    def strategy(self) -> str:
-        return str(self._plane.request(self.statefulset)["spec"]["updateStrategy"]["type"])
+    def strategy(self) -> object:
+        return self._plane.request(self.statefulset)["spec"]["updateStrategy"]
 
-    @contextmanager
-    def upgrading(self, command: str) -> Iterator[LoggedProcess]:
-        """Run the upgrade script in the background."""
-        script = LoggedProcess(SCRIPT)
-        script.execute(
-            [SCRIPT, self._namespace, "stan", "--", *command.split(), "-n", self._namespace],
-            environment=self._plane.environment | {"UPGRADE_POLL_S": "0.1"},
-            directory=REPOSITORY,
-        )
-        try:
-            yield script
-        finally:
-            script.kill()
-            print(script.log)
+    def upgrade(self, command: str, *order: str) -> str:
+        """Run the upgrade script, check that it replaces exactly these pods in this order, and return its output."""
+        self._first_uids = self._uids()
+        with self.upgrading(command) as script:
+            for count, pod in enumerate(order, 1):
+                self.wait_replaced(*order[:count])
+                self.set_ready(pod)
+            assert script.wait_end() == 0
+        assert self.replaced() == set(order)
+        return script.log
+
+    def upgrading(self, command: str) -> AbstractContextManager[LoggedProcess]:
+        return upgrading(self._plane, self._namespace, command)
 
 
 @pytest.fixture(scope="module")
@@ -110,12 +145,19 @@ def test_upgrade_replaces_a_broken_pod_first_and_pauses_whenever_a_pod_is_not_re
         pods.wait_replaced(*PODS)
         pods.set_ready("stan-1")
         assert script.wait_end() == 0
-    assert pods.strategy() == "RollingUpdate"
+    assert pods.strategy() == rolling_update()
 
 
-def test_upgrade_replaces_the_leader_last(plane: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """There is no kubelet, so a wrapper runs the script's query for stan-2 against a local leader."""
-    pods, port, wrapper = Installation(plane, "leader"), free_port(), tmp_path / "kubectl"
+@pytest.mark.parametrize(
+    ("role", "options"),
+    [("Leader", "-clustered -cluster_bootstrap -cluster_log_path {}/log"), ("FT_ACTIVE", "-ft_group orders")],
+    ids=["cluster", "ft"],
+)
+def test_upgrade_replaces_the_serving_pod_last(
+    plane: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, role: str, options: str
+) -> None:
+    """O957: there is no kubelet, so a wrapper runs the script's query for stan-2 against a local server."""
+    pods, port, wrapper = Installation(plane, role.lower().replace("_", "-")), free_port(), tmp_path / "kubectl"
     wrapper.write_text(f"""#!/bin/sh
         [ "$3 $4" = "exec stan-2" ] || exec {shutil.which("kubectl")} "$@"
         for program; do :; done
@@ -123,16 +165,90 @@ def test_upgrade_replaces_the_leader_last(plane: ControlPlane, tmp_path: Path, m
     """)
     wrapper.chmod(0o755)
     monkeypatch.setitem(plane.environment, "PATH", f"{tmp_path}:{plane.environment['PATH']}")
-    options = ["-m", str(port), "-clustered", "-cluster_bootstrap", "-cluster_log_path", str(tmp_path / "log")]
-    with ServerProcess(directory=tmp_path / "data", options=options):
-        wait_page(f"http://{HOST}:{port}/streaming/serverz", lambda server: server.get("role") == "Leader")
-        with pods.upgrading(f"{HELM_UPGRADE} --set image.tag=new") as script:
-            order = ("stan-1", "stan-0", "stan-2")
-            for count, pod in enumerate(order, 1):
-                pods.wait_replaced(*order[:count])
-                pods.set_ready(pod)
-            assert script.wait_end() == 0
-    assert "Cannot tell whether stan-1 is the leader" in script.log
+    with ServerProcess(directory=tmp_path / "data", options=["-m", str(port), *options.format(tmp_path).split()]):
+        wait_page(f"http://{HOST}:{port}/streaming/serverz", lambda server: role in server.values())
+        log = pods.upgrade(f"{HELM_UPGRADE} --set image.tag=new", "stan-1", "stan-0", "stan-2")
+    assert "Cannot tell whether stan-1 is the leader" in log
+
+
+def test_patched_strategy_is_respected_and_survives_a_failed_command_and_an_interruption(plane: ControlPlane) -> None:
+    """O958."""
+    pods = Installation(plane, "patched")
+    plane.request(pods.statefulset, {"spec": {"updateStrategy": rolling_update(2)}})
+    plane.run(f"{SCRIPT} patched stan -- false", status=1)
+    assert pods.strategy() == rolling_update(2)
+
+    pods.set_ready("stan-0", is_ready=False)
+    with pods.upgrading(f"{HELM_UPGRADE} --set image.tag=new") as script:
+        script.wait_for_log("2 of 3 pods")
+    assert (pods.replaced(), pods.strategy()) == (set(), ON_DELETE)
+    pods.set_ready("stan-0")
+    pods.upgrade(HELM_UPGRADE, "stan-2")
+    assert pods.strategy() == rolling_update(2)
+    assert "suspended" not in str(plane.request(pods.statefulset)["metadata"]["annotations"])
+
+    patch = json.dumps({"spec": {"updateStrategy": ON_DELETE}}, separators=(",", ":"))
+    pods.upgrade(f"kubectl patch statefulset/stan --patch {patch}", "stan-1", "stan-0")
+    assert pods.strategy() == ON_DELETE
+
+
+@pytest.mark.parametrize("server_side", ["true", "false"])
+def test_upgrade_keeps_the_strategy_that_the_values_set(plane: ControlPlane, server_side: str) -> None:
+    """O958: Helm 4 applies on the server, where fields have owners. Helm 3 merges on the client."""
+    pods = Installation(plane, f"values-{server_side}", f"{HELM_INSTALL} --server-side={server_side}")
+    upgrade = "helm upgrade stan deploy/helm/stan --set stan.replicas=3"
+    assert "set RollingUpdate" in pods.upgrade(f"{upgrade} --set updateStrategy.rollingUpdate.partition=2")
+    assert pods.strategy() == rolling_update(2)
+    pods.upgrade(upgrade)
+    assert pods.strategy() == rolling_update()
+    pods.upgrade(f"{upgrade} --set updateStrategy.type=OnDelete")
+    assert pods.strategy() == ON_DELETE
+
+
+@pytest.mark.parametrize("server_side", ["true", "false"])
+def test_upgrade_keeps_the_strategy_that_the_documented_overlay_sets(
+    plane: ControlPlane, tmp_path: Path, server_side: str
+) -> None:
+    """O958."""
+    namespace, command = f"overlay-{server_side}", f"kubectl apply --server-side={server_side} -k {tmp_path}"
+    shutil.copytree(REPOSITORY / "deploy/k8s", tmp_path / "k8s")
+    overlay = f"namespace: {namespace}\nresources: [k8s/overlays/three-nodes]\n"
+    (tmp_path / "kustomization.yaml").write_text(overlay)
+    pods = Installation(plane, namespace, command)
+    (tmp_path / "kustomization.yaml").write_text(overlay + examples("Argo CD and Flux", namespace)[0])
+    pods.upgrade(command)
+    assert pods.strategy() == ON_DELETE
+
+
+def test_documented_commands_switch_to_on_delete_and_replace_the_pods(plane: ControlPlane) -> None:
+    """O956, O958: the script finishes what was begun by hand, and does not change the StatefulSet."""
+    _, patch, list_revisions, _, replace = examples("Argo CD and Flux", "gitops")
+    pods = Installation(plane, "gitops")
+    plane.run(patch)
+    plane.run(f"{HELM_UPGRADE} -n gitops --set updateStrategy.type=OnDelete,image.tag=new --wait")
+    wait_until(lambda: "updatedReplicas" not in plane.request(pods.statefulset)["status"], "all pods are outdated")
+    assert len(set(re.findall(r"stan-\w{5,}", plane.run(list_revisions)))) == 2
+    assert pods.replaced() == set()
+
+    plane.run(replace)
+    pods.wait_replaced("stan-2")
+    pods.set_ready("stan-2")
+    generation = plane.request(pods.statefulset)["metadata"]["generation"]
+    pods.upgrade("true", "stan-1", "stan-0")
+    assert plane.request(pods.statefulset)["metadata"]["generation"] == generation
+
+
+def test_script_installs_into_a_new_namespace_but_refuses_a_mistyped_name(plane: ControlPlane) -> None:
+    """O959."""
+    install = "helm upgrade --install stan deploy/helm/stan --create-namespace"
+    assert "incomplete" not in plane.run(f"{SCRIPT} first stan -- {install} -n first --set typo=1", status=1)
+    with upgrading(plane, "first", install) as script:
+        script.wait_for_log("0 of 1 pods")
+        set_ready(plane, "first", "stan-0")
+        assert script.wait_end() == 0
+    statefulset = "/apis/apps/v1/namespaces/first/statefulsets/stan"
+    assert plane.request(statefulset)["spec"]["updateStrategy"] == rolling_update()
+    assert 'Helm release "stan" has "stan"' in plane.run(f"{SCRIPT} first typo -- {install} -n first", status=1)
 
 
 def test_upgrade_without_a_quorum_waits_for_the_operator_and_resumes_after_an_interruption(plane: ControlPlane) -> None:
@@ -144,7 +260,7 @@ def test_upgrade_without_a_quorum_waits_for_the_operator_and_resumes_after_an_in
         assert script.stop() == 1
         assert "run this script again" in script.log
     plane.run(f"{SCRIPT} nats-streaming stan -- false", status=1)
-    assert (pods.replaced(), pods.strategy()) == (set(), "OnDelete")
+    assert (pods.replaced(), pods.strategy()) == (set(), ON_DELETE)
 
     with pods.upgrading(command) as script:
         plane.run("kubectl -n nats-streaming delete pod stan-0 stan-1 --wait=false")
@@ -166,8 +282,7 @@ def test_wrong_arguments_apply_nothing(plane: ControlPlane, arguments: str, stat
 
 
 def test_documented_commands_enlarge_the_volumes_without_restarting_a_pod(plane: ControlPlane) -> None:
-    page = (REPOSITORY / "docs/operate/kubernetes.md").read_text().replace("-n nats-streaming", "-n larger")
-    enlarge, recreate, *_ = re.findall(r"```sh\n(.*?)```", page.partition("## Enlarge the volumes")[2], re.DOTALL)
+    enlarge, recreate, *_ = examples("Enlarge the volumes", "larger")
     storage_class = {
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",
@@ -184,7 +299,7 @@ def test_documented_commands_enlarge_the_volumes_without_restarting_a_pod(plane:
     plane.run(enlarge)
     too_early = f"{SCRIPT} larger stan -- {HELM_UPGRADE} -n larger --set store.volume.storageSize=50Gi"
     assert "updates to statefulset spec" in plane.run(too_early, status=1)
-    assert pods.strategy() == "RollingUpdate"
+    assert pods.strategy() == rolling_update()
     plane.run(recreate)
 
     wait_until(lambda: plane.request(pods.statefulset)["status"].get("updatedReplicas") == 3, "the pods are adopted")

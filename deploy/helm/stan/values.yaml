@@ -184,6 +184,10 @@ readinessProbe:
   periodSeconds: 2
   timeoutSeconds: 2
 
+# The StatefulSet's update strategy. Set {type: OnDelete} for a cluster that Argo CD or Flux manages: see docs/operate/kubernetes.md.
+# If empty, Kubernetes uses RollingUpdate. Set that type only for a partition, because upgrade.sh then cannot guard the first pod.
+updateStrategy: {}
+
 resources:
   requests:
     cpu: 250m

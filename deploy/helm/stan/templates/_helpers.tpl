@@ -26,6 +26,11 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
+{{/* "yes" if Kubernetes leaves the replacement of outdated pods to the operator, otherwise an empty string. */}}
+{{- define "stan.onDelete" -}}
+{{- with .Values.updateStrategy -}}{{- if eq (.type | default "") "OnDelete" -}}yes{{- end -}}{{- end -}}
+{{- end -}}
+
 {{/* The name of the FT group, or an empty string if there is none. */}}
 {{- define "stan.group" -}}
 {{- with .Values.store.ft -}}{{- .group | default "" -}}{{- end -}}

@@ -86,6 +86,11 @@
 {{- end -}}
 {{- end -}}
 {{- end -}}
+{{- if include "stan.onDelete" . -}}
+{{- if .Values.updateStrategy.rollingUpdate -}}
+{{- fail "updateStrategy.rollingUpdate: not allowed with updateStrategy.type=OnDelete: set it to null" -}}
+{{- end -}}
+{{- end -}}
 {{- if and $stan.tls.enabled (not $stan.tls.secretName) -}}
 {{- fail "stan.tls.enabled needs stan.tls.secretName" -}}
 {{- end -}}

@@ -6,11 +6,24 @@ metadata:
   name: {{ $name }}
   labels:
     {{- include "stan.labels" . | nindent 4 }}
+  {{- if include "stan.onDelete" . }}
+  annotations:
+    # This lets upgrade.sh tell your OnDelete from the one that it sets temporarily.
+    stan/update-strategy: OnDelete
+  {{- end }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ int .Values.stan.replicas }}
   podManagementPolicy: {{ if .Values.formerChart }}OrderedReady{{ else }}Parallel{{ end }}
   minReadySeconds: 10
+  {{- with .Values.updateStrategy }}
+  updateStrategy:
+    type: {{ .type | default "RollingUpdate" }}
+    {{- /* With OnDelete, the null removes the partition that Kubernetes has added to an existing StatefulSet. */}}
+    {{- if or .rollingUpdate (include "stan.onDelete" $) }}
+    rollingUpdate: {{ .rollingUpdate | default nil | toJson }}
+    {{- end }}
+  {{- end }}
   selector:
     matchLabels:
       {{- include "stan.selector" . | nindent 6 }}

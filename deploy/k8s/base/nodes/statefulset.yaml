@@ -8,7 +8,8 @@ spec:
   serviceName: stan
   replicas: 1
   # Start all pods at once, because a new cluster forms only when all its nodes are running.
-  # A rolling update can then stop a pod while another is not ready, so apply changes through deploy/k8s/upgrade.sh.
+  # A rolling update can then stop a pod while another is not ready, so apply changes through deploy/k8s/upgrade.sh,
+  # or use the update strategy OnDelete. See docs/operate/kubernetes.md.
   podManagementPolicy: Parallel
   # During a rolling restart, this gives clients time to reconnect before the next pod stops.
   minReadySeconds: 10
