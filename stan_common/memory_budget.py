@@ -33,7 +33,7 @@ BUDGET_MIN_BYTES: Final = BUDGET_MAX_BYTES // 128
 _UNLIMITED_BYTES: Final = 1 << 60
 """Version 1 of cgroups reports the absence of a limit as a number above this."""
 
-_STATISTICS_FILE: Final = "memory.stat"
+STATISTICS_FILE: Final = "memory.stat"
 """In version 1 of cgroups, this file also reports the limits of ancestors that a container cannot see, as on ECS."""
 
 
@@ -51,17 +51,23 @@ def find_limit(environment: Mapping[str, str], process: Path = Path("/proc/self"
     configured = parse_limit(environment.get(LIMIT_VARIABLE, ""))
     if configured is not None:
         return configured
+    cgroup = find_cgroup(process)
+    return 0 if cgroup is None else cgroup[0]
+
+
+def find_cgroup(process: Path) -> tuple[int, Path] | None:
+    """Return the lowest memory limit of the process's cgroups and the directory that reports it, or None."""
     limits = []
     with suppress(OSError, ValueError):  # there are no cgroups
         for file in _limit_files(process):
             with suppress(OSError, ValueError):  # the file is missing, or contains "max"
-                limits.append(_read_limit(file))
-    return min((limit for limit in limits if limit < _UNLIMITED_BYTES), default=0)
+                limits.append((_read_limit(file), file.parent))
+    return min((one for one in limits if one[0] < _UNLIMITED_BYTES), default=None)
 
 
 def _read_limit(file: Path) -> int:
     text = file.read_bytes()
-    if file.name == _STATISTICS_FILE:
+    if file.name == STATISTICS_FILE:
         text = text.partition(b"hierarchical_memory_limit ")[2].partition(b"\n")[0]
     return int(text)
 
@@ -85,7 +91,7 @@ def _limit_files(process: Path) -> Iterator[Path]:
         levels = [Path(mount_point, level) for level in (below, *below.parents)]
         yield from (level / name for level in levels for name in names)
         if " - cgroup " in line:  # only the innermost level: the kernel adds up all cgroups below the one that is read
-            yield next(filter(os.path.isdir, levels), levels[0]) / _STATISTICS_FILE
+            yield next(filter(os.path.isdir, levels), levels[0]) / STATISTICS_FILE
 
 
 def budget_for(limit_bytes: int) -> int:
@@ -94,6 +100,9 @@ def budget_for(limit_bytes: int) -> int:
 
 LIMIT_BYTES: Final = find_limit(os.environ)
 BUDGET_BYTES: Final = budget_for(LIMIT_BYTES)
+
+CGROUP_BYTES: Final = LIMIT_BYTES and find_limit({})
+"""The limit that the kernel enforces. It is 0 if there is none, or if the variable turns the limit off."""
 
 
 def scaled(full_bytes: int, at_least: int = 0) -> int:

@@ -136,7 +136,7 @@ SECTIONS: Final[dict[str, tuple[Option, ...]]] = {
                key="replace_durable replace_durables replace_duplicate_durable replace_duplicate_durables",
                default="false"),
         Option("pacing", STRING,
-               "Limit the bytes in transit to a client: auto (once NATS has dropped it), always or never",
+               "Limit the bytes in transit to a client: auto (if NATS drops it or memory runs low), always or never",
                flag="pacing", key="pacing", default="auto"),
         Option("allow_data_requests", BOOL,
                "Allow NATS requests that read, change and delete stored data (used by stan-admin)",

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import secrets
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -29,6 +30,7 @@ from server.node.routing import ClientRouter
 from server.node.shutdown import Shutdown
 from server.node.space_guard import SpaceGuard
 from server.runtime import memory
+from server.runtime.memory_gauge import find_gauge
 from server.storage.damage_advice import advice_on
 from server.storage.opening import Data
 from store.errors import CorruptionError
@@ -76,6 +78,7 @@ class RaftRole:
         self._shutdown = shutdown
         self._loop = loop = asyncio.get_running_loop()
         self._limit_warnings = LimitWarnings()
+        self._memory = None if reloader.options.nats_urls else find_gauge(os.environ)
         self._watch: StatusWatch | None = None
         self._is_damage_logged = False
         self._reloaded_in_term: int | None = None
@@ -248,6 +251,7 @@ class RaftRole:
                     on_unreadable=self._on_unreadable,
                     start_scrub=self.healer.scrub_all,
                     disk=self._space,
+                    memory=self._memory,
                     refusal=self._router.refusal,
                 )
             )

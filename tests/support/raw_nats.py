@@ -136,6 +136,12 @@ class RawNats:
         if not self._writer.is_closing():
             self._writer.write(data)
 
+    def set_reading(self, *, is_reading: bool) -> None:
+        """Stop or resume reading the socket, as a single-threaded client does while its handler is busy."""
+        transport = self._writer.transport
+        assert isinstance(transport, asyncio.Transport)
+        (transport.resume_reading if is_reading else transport.pause_reading)()
+
     def publish(self, subject: str, data: bytes = b"", *, reply: str = "") -> None:
         """Send one message. Call `flush` to be sure that the NATS server has processed it."""
         head = f"PUB {subject} {reply} {len(data)}\r\n" if reply else f"PUB {subject} {len(data)}\r\n"

@@ -23,7 +23,9 @@ from store.machine.state import Channel
 from store.store import Store
 
 FLUSH_BYTES: Final = scaled(4 * 1024 * 1024, at_least=128 * 1024)
-"""The size at which buffered deliveries are written to NATS early, so that a slow connection can pause delivery."""
+"""The size at which buffered deliveries are written to NATS early, so that a slow connection can pause delivery.
+
+The memory is measured each time, because deliveries can fill it faster than a timer would notice."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -69,9 +71,8 @@ class DeliveryContext:
         bound = self.read_max_bytes
         if expired := self.channels.expired:
             seq = max(seq, expired.get(channel.channel_id, 0))
-        return self.store.reads.read_messages(
-            channel, seq, max_count if bound else 1, min(max_bytes, bound or max_bytes), cursor
-        )
+        max_bytes = min(max_bytes, bound or max_bytes, self.probes.share_bytes or max_bytes)
+        return self.store.reads.read_messages(channel, seq, max_count if bound else 1, max_bytes, cursor)
 
     def count_dropped(self, given_up: GivenUp) -> None:
         self.dropped += 1
@@ -92,3 +93,4 @@ class DeliveryContext:
         if self.unflushed_bytes >= FLUSH_BYTES:
             self.unflushed_bytes = 0
             self.output.flush()
+            self.probes.check_memory()

@@ -50,6 +50,7 @@ def take_caught_up(waiting: deque[Dispatcher], seqs: range, max_taken: int) -> l
             or redelivery.in_first_pass
             or redelivery.retries is not None
             or contact.limit_bytes
+            or contact.congested_by
             or contact.failed_ns is not None
         ):
             break

@@ -3,9 +3,12 @@
 NATS disconnects a client whose backlog it cannot write in time, and MaxInflight counts only messages. A limit prevents
 that, but it also withholds messages from a healthy client that is slow to confirm them, which channel limits may remove
 meanwhile. A client is therefore *paced* only once it has been dropped, or if the operator asks for it.
+
+The embedded NATS server holds the backlogs in memory. While that is nearly exhausted, each client therefore has a
+second limit, its *share* of the rest (B485). It withholds nothing from a client whose backlog still fits.
 """
 
-from typing import Final
+from typing import Final, Protocol
 
 from stan_common.memory_budget import scaled
 
@@ -26,6 +29,29 @@ LIMIT_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=1024 * 1024)
 
 LIMIT_NS: Final = 2_000_000_000
 """The time that the bytes in transit should take to arrive."""
+
+RESERVED_BYTES: Final = 8 * 1024 * 1024
+"""The memory that is not shared out, because the programs' code and the kernel need it."""
+
+
+class Memory(Protocol):
+    """The memory that the embedded NATS server shares with this server. `MemoryGauge` implements it."""
+
+    @property
+    def limit_bytes(self) -> int: ...
+    def used_bytes(self) -> int: ...
+
+
+def memory_share(limit_bytes: int, used_bytes: int, clients: int) -> int:
+    """Return the bytes that each of `clients` may have in transit, or 0 while a quarter of the memory is free.
+
+    The shares add up to a quarter of the free memory, because one step of deliveries may exceed each by as much again,
+    and NATS needs more memory than the bytes that it holds.
+    """
+    free_bytes = limit_bytes - used_bytes
+    if free_bytes >= limit_bytes // 4:
+        return 0
+    return max((free_bytes - RESERVED_BYTES) // 4 // max(clients, 1), LIMIT_MIN_BYTES)
 
 
 def is_drop(backlog_bytes: int, backlog_ns: int) -> bool:

@@ -16,6 +16,7 @@ from typing import Final
 
 from server.broker.delivery import pacing
 from server.broker.delivery.alarms import Alarm, Alarms
+from server.broker.delivery.pacing import Memory
 from server.broker.delivery.subscriber import LONG_AGO_NS, Contact, Probe, Receipts, Subscriber, SubscriberDispatcher
 from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
@@ -39,6 +40,9 @@ REPEATS_PER_TICK: Final = 200
 ANSWER_COST: Final = 2
 """The work budget that one reply to a probe uses. It is small, so that 10,000 replies do not delay publishes."""
 
+WARNING_INTERVAL_NS: Final = 60_000_000_000
+"""The minimum interval between warnings that deliveries wait for memory."""
+
 PROBE, RECEIPT = b"p", b"d"
 """The letters in a reply subject that show whether the reply belongs to a probe or to a delivered message."""
 
@@ -53,6 +57,10 @@ class Probes:
     heartbeats: Heartbeats
     timeout_ns: int
     pacing: str
+    memory: Memory | None = None
+    """None if there is no memory limit, or the NATS server is external."""
+    share_bytes: int = 0
+    """The most bytes that may be in transit to any client while memory is nearly exhausted, and otherwise 0 (B485)."""
     inbox_prefix: str = field(default_factory=lambda: f"_INBOX.{secrets.token_hex(11)}")
     """The prefix of reply subjects. It is random, so that late replies to an earlier leadership are not received."""
     reconnected_ns: int = LONG_AGO_NS
@@ -61,6 +69,9 @@ class Probes:
     """All online subscribers by subscription ID."""
     congestions: int = 0
     """How often any client has become congested. A queue group looks for congested members when this changes."""
+    _probed_bytes: int = 0
+    """The bytes in transit from which a client is probed, even if it is not paced."""
+    _warned_ns: int = LONG_AGO_NS
     _contacts: dict[str, Contact] = field(default_factory=dict)
     _contact_count: int = 0
     _dropped: dict[str, None] = field(default_factory=dict)
@@ -75,6 +86,7 @@ class Probes:
 
     def __post_init__(self) -> None:
         self._alarm = Alarm(self.alarms, self._tick)
+        self._probed_bytes = pacing.EVIDENCE_BYTES
 
     # ---- subscriptions
 
@@ -158,7 +170,7 @@ class Probes:
                 receipts.seqs.update(seqs)
                 receipts.unbounced += len(seqs)
             contact.transit_bytes += size
-            if contact.limit_bytes or contact.transit_bytes >= pacing.EVIDENCE_BYTES:
+            if contact.limit_bytes or contact.transit_bytes >= self._probed_bytes:
                 self._check_transit(contact, subscriber.record.subscription_id, now_ns)
             if subscriber.quiet_since_ns is None:
                 subscriber.quiet_since_ns = now_ns
@@ -219,10 +231,35 @@ class Probes:
             contact.backlog_since_ns = None
         elif contact.backlog_since_ns is None:
             contact.backlog_since_ns = now_ns
-        if contact.transit_bytes >= (contact.limit_bytes // 2 or pacing.EVIDENCE_BYTES) and self.pacing != "never":
+        is_over_share = 0 < self.share_bytes <= contact.transit_bytes
+        is_large = contact.transit_bytes >= (contact.limit_bytes // 2 or self._probed_bytes)
+        if (is_large or is_over_share) and self.pacing != "never":
             self._probe(contact)
-        contact.congested_by = last_receiver if 0 < contact.limit_bytes <= contact.transit_bytes else 0
+        contact.congested_by = last_receiver if is_over_share or 0 < contact.limit_bytes <= contact.transit_bytes else 0
         self.congestions += contact.congested_by > 0
+        if is_over_share and contact.congested_by and now_ns >= self._warned_ns + WARNING_INTERVAL_NS:
+            self._warned_ns = now_ns
+            logger.warning(
+                "memory is nearly exhausted, holding back deliveries to clients with a backlog: client=%s bytes=%d",
+                contact.client_id, contact.transit_bytes,
+            )  # fmt: skip
+
+    def check_memory(self) -> None:
+        """Measure the memory, and set each client's share. A client that exceeds it waits after its next delivery."""
+        if self.memory is None or self.pacing == "never":
+            return
+        # Only the clients that have yet to answer a probe can have a backlog.
+        before, clients = self.share_bytes, len(self._unanswered)
+        self.share_bytes = pacing.memory_share(self.memory.limit_bytes, self.memory.used_bytes(), clients)
+        self._probed_bytes = pacing.LIMIT_MIN_BYTES // 2 if self.share_bytes else pacing.EVIDENCE_BYTES
+        if before and not self.share_bytes:
+            self.shell.schedule_in_slices(self._release_steps())
+
+    def _release_steps(self) -> Iterator[None]:
+        for probe in tuple(self._unanswered.values()):
+            if probe.contact.congested_by and probe.contact.probe is not None:
+                self._wake_unless_congested(probe.contact, self.shell.monotonic_ns())
+            yield
 
     def _lost(self, probe: Probe) -> None:
         """Note that a copy of a probe did not arrive. Pace the client if NATS may have dropped it for its backlog."""
@@ -246,6 +283,9 @@ class Probes:
         contact.confirmed_ns = now_ns
         if contact.probe is not None:
             contact.probe.confirms_bytes = 0
+        self._wake_unless_congested(contact, now_ns)
+
+    def _wake_unless_congested(self, contact: Contact, now_ns: int) -> None:
         self._check_transit(contact, contact.congested_by, now_ns)
         if not contact.congested_by:
             waiting, contact.waiting = contact.waiting, {}
@@ -344,6 +384,8 @@ class Probes:
     # ---- timer
 
     def _tick(self) -> None:
+        if self.share_bytes:  # a congested client has an unanswered probe, so the ticks continue while it waits
+            self.check_memory()
         if not run_slice(self._tick_steps(), self.shell.monotonic_ns):
             self._alarm.set(self.shell.monotonic_ns() + 1)
         if self._quiet:

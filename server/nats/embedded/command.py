@@ -18,7 +18,7 @@ from server.config.nats_checks import MAX_PENDING_BYTES, max_payload
 from server.config.nats_section import CREDENTIAL_KEYS, without
 from server.config.nats_urls import ANY_HOST
 from server.config.render import INDENT, Reference, render
-from stan_common.memory_budget import BUDGET_BYTES, MIB
+from stan_common.memory_budget import BUDGET_BYTES, CGROUP_BYTES, MIB
 
 PORT_OFF: Final = 0
 
@@ -98,15 +98,19 @@ def environment(config: ChildConfig) -> dict[str, str]:
     return {KEY_VARIABLE: config.jetstream_key} if config.jetstream_key else {}
 
 
-def collector_environment(inherited: Mapping[str, str], budget_bytes: int = BUDGET_BYTES) -> dict[str, str]:
-    """Return the variables that fit nats-server's garbage into a small memory budget, unless the operator set any.
+def collector_environment(
+    inherited: Mapping[str, str], budget_bytes: int = BUDGET_BYTES, cgroup_bytes: int = CGROUP_BYTES
+) -> dict[str, str]:
+    """Return the variables that fit nats-server's garbage into the memory limit, unless the operator set any.
 
-    By default, Go lets the heap grow to twice its live size. GOMEMLIMIT is not used, because the collector would run
-    continuously if the connections or JetStream needed more than that limit.
+    By default, Go lets the heap grow to twice its live size. The collector runs continuously if the connections or
+    JetStream need more than GOMEMLIMIT, so that is set only close to a limit at which the kernel would kill a process.
     """
-    if budget_bytes >= 2 * MAX_PENDING_BYTES or "GOGC" in inherited or "GOMEMLIMIT" in inherited:
+    if "GOGC" in inherited or "GOMEMLIMIT" in inherited:
         return {}
-    return {"GOGC": "25"}
+    if budget_bytes < 2 * MAX_PENDING_BYTES:
+        return {"GOGC": "25"}
+    return {"GOMEMLIMIT": str(cgroup_bytes * 4 // 5)} if cgroup_bytes else {}
 
 
 def max_pending(settings: Mapping[str, PlainValue], budget_bytes: int = BUDGET_BYTES) -> int:

@@ -12,6 +12,7 @@ from server.broker.channels import Channels
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dispatcher import Dispatcher
+from server.broker.delivery.pacing import Memory
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.progress import ProgressQueue
 from server.broker.delivery.reservations import Reservations
@@ -87,6 +88,8 @@ class NodeServices:
     feature_level: FeatureLevel
     start_scrub: StartScrub
     disk: DiskRoom
+    memory: Memory | None = None
+    """None if there is no memory limit, or the NATS server is external, so that backlogs use no memory here."""
     refusal: str = ""
     """The error with which a new leader refuses publishes because storage is nearly full, or "" to accept them."""
     missed: MissedConnects | None = None
@@ -261,6 +264,7 @@ class Components:
             heartbeats=self.heartbeats,
             timeout_ns=options.hb_timeout_ns,
             pacing=options.pacing,
+            memory=services.memory,
         )
         self.dead_letter_channels = DeadLetterChannels(
             self.batches, self.publish_gate, self.destinations, shell.monotonic_ns

@@ -18,7 +18,7 @@ from tests.unit.raft.replicas import founded
 
 @pytest.mark.parametrize("seed", range(10))
 def test_unloaded_entries_equal_those_that_were_written(tmp_path, seed):
-    """The log has trims, truncations, resets, several entries in a frame, and encryption for odd seeds."""
+    """O883: the log has trims, truncations, resets, several entries in a frame, and encryption for odd seeds."""
     chance, cipher = random.Random(seed), Keyring.new(Cipher.AES) if seed % 2 else None
     journal = open_journal(
         tmp_path, cluster_id="c", node_id="n", new_incarnation=INCARNATION, segment_bytes=8192, cipher=cipher
@@ -65,6 +65,7 @@ def test_command_that_has_changed_on_disk_is_reported(tmp_path):
 
 
 def test_leader_applies_and_replicates_unloaded_entries(tmp_path, loop):
+    """O883."""
     journal = open_small(tmp_path)
     for entry in founded("ab"):
         journal.log.add(*entry)

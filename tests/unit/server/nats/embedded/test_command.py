@@ -216,3 +216,5 @@ def test_nats_server_shares_a_small_memory_budget():
     assert max_pending({"max_payload": 16 << 20}, 8 << 20) == 64 << 20
     assert collector_environment({}, 44 << 20) == {"GOGC": "25"}
     assert collector_environment({}, 968 << 20) == collector_environment({"GOMEMLIMIT": "20MiB"}, 44 << 20) == {}
+    assert collector_environment({}, 968 << 20, 5 << 30) == {"GOMEMLIMIT": str(4 << 30)}
+    assert collector_environment({"GOGC": "50"}, 968 << 20, 5 << 30) == {}

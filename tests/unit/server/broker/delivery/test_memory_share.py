@@ -1,0 +1,101 @@
+"""Deliveries while the memory that holds the clients' backlogs is nearly exhausted."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+import pytest
+
+from server.broker.delivery import context
+from server.broker.delivery.pacing import LIMIT_MIN_BYTES
+from stan_common.memory_budget import MIB
+from tests.support.leader_harness import Leader, leading
+
+COUNT, PAYLOAD = 20, bytes(LIMIT_MIN_BYTES)
+ALL = list(range(1, COUNT + 1))
+
+either_kind = pytest.mark.parametrize("group", ["", "g"])
+
+
+@dataclass
+class FakeMemory:
+    used_mib: int
+    limit_bytes: int = 256 * MIB
+
+    def used_bytes(self) -> int:
+        return self.used_mib * MIB
+
+
+@pytest.fixture(autouse=True)
+def frequent_measurements(monkeypatch):
+    monkeypatch.setattr(context, "FLUSH_BYTES", len(PAYLOAD))
+
+
+@contextmanager
+def leading_with(memory: FakeMemory, **options: object) -> Iterator[Leader]:
+    """Provide a leader whose client `slow` answers no probe."""
+    with leading(**options) as leader:
+        leader.leadership.components.probes.memory = memory
+        leader.silent.add("hb.slow")
+        yield leader
+
+
+def publish(leader: Leader, count: int = COUNT) -> None:
+    publisher = leader.client("publisher")
+    for _ in range(count):
+        publisher.publish("foo", data=PAYLOAD)
+
+
+@pytest.mark.parametrize(("used_mib", "pacing"), [(192, "auto"), (230, "auto"), (256, "never")])
+def test_backlog_is_sent_if_it_fits_or_pacing_is_off(used_mib, pacing, caplog):
+    """B485: a server that always uses most of its memory does not pace a client whose backlog fits the rest."""
+    with leading_with(FakeMemory(used_mib), pacing=pacing) as leader:
+        leader.client("slow").subscribe("foo", "slow")
+        publish(leader)
+        assert leader.seqs("slow") == ALL
+        assert "nearly exhausted" not in caplog.text
+
+
+@either_kind
+def test_only_the_client_with_a_backlog_waits_and_it_resumes_when_memory_is_free(group, caplog):
+    """B485."""
+    with leading_with(memory := FakeMemory(256)) as leader:
+        leader.client("fast").subscribe("foo", "fast")
+        leader.client("slow").subscribe("foo", "slow", group=group)
+        publish(leader)
+        leader.loop.move(5)
+        assert leader.seqs("fast") == ALL
+        assert leader.seqs("slow") == [1]
+        assert caplog.text.count("memory is nearly exhausted") == 1
+
+        memory.used_mib = 100
+        leader.loop.move(1)
+        assert leader.seqs("slow") == ALL[1:]
+
+
+@either_kind
+def test_client_that_answers_no_probes_continues_as_it_acknowledges(group):
+    """B485."""
+    with leading_with(FakeMemory(256)) as leader:
+        slow, received = leader.client("slow"), []
+        subscription = slow.subscribe("foo", "slow", group=group)
+        publish(leader)
+        while seqs := leader.seqs("slow"):
+            received += seqs
+            slow.ack(subscription, *seqs)
+        assert received == ALL
+
+
+def test_client_that_stops_reading_gets_no_more_redeliveries_than_its_share():
+    """B485."""
+    with leading_with(memory := FakeMemory(100)) as leader:
+        slow = leader.client("slow")
+        slow.subscribe("foo", "slow", ack_wait_s=1)
+        leader.silent.clear()
+        publish(leader)
+        assert leader.seqs("slow") == ALL
+        leader.silent.add("hb.slow")
+        memory.used_mib = 256
+        leader.leadership.components.probes.check_memory()
+        leader.loop.move(5)
+        assert leader.seqs("slow") == ["1r1"]
