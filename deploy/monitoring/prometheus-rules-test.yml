@@ -551,7 +551,7 @@ tests:
           - exp_labels: {severity: warning, job: stan, instance: b}
             exp_annotations:
               summary: "b has repaired damaged data in the last day"
-              description: "The data was restored from another node, but the disk may be failing. Check or replace it. See `stan-admin manual damage`."
+              description: "The data was restored, but the disk may be failing, or another program may be deleting files. The node's log says which. See `stan-admin manual damage`."
       - alertname: StanScrubOverdue
         eval_time: 6m
         exp_alerts:

@@ -255,7 +255,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has repaired damaged data in the last day"
-          description: "The data was restored from another node, but the disk may be failing. Check or replace it. See `stan-admin manual damage`."
+          description: "The data was restored, but the disk may be failing, or another program may be deleting files. The node's log says which. See `stan-admin manual damage`."
 
       - alert: StanScrubOverdue
         expr: stan_store_scrub_overdue == 1
