@@ -352,8 +352,8 @@ async def test_console_lists_the_busiest_channel_first_and_labels_lagging_or_off
         await page.until(ROWS.format("channels"), is_on_top)
         await page.until(ROWS.format("consumers"), lambda found: "busy" in [row[-1] for row in found])
         shown = {(row[0], row[-1]) for row in await page.run(ROWS.format("consumers"))}
-        others = {("d\norders", "offline, behind"), ("idle\naudit", "idle"), ("d:late\ninvoices", "offline")}
-        assert others <= shown
+        assert {("d\norders", "offline, behind"), ("idle\naudit", "idle")} <= shown
+        assert ("d:late\n2 lost in invoices", "offline") in shown
 
 
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 360)])
