@@ -42,7 +42,8 @@ class HeldFiles:
         """The files that `restore` is working on, and why its last attempt has failed, if it has."""
         self.guard: Callable[[], None] = lambda: None
         """Called before a rewrite. It raises if the directory may belong to another process by now."""
-        self._is_watched = False
+        self.is_watched = False
+        """Whether a deletion is undone instead of failing the journal. It never is for a tool or an empty node."""
         self._rewritten: deque[Path] = deque()
         self._directory = directory
         self._lock = lock
@@ -84,15 +85,15 @@ class HeldFiles:
         return [self._rewritten.popleft() for _ in range(len(self._rewritten))]
 
     def can_explain(self, error: OSError) -> bool:
-        """Return whether `error` may come from a deletion that `restore` can undo. Tools never call that."""
+        """Return whether `error` may come from a deletion that `restore` can undo."""
         with suppress(OSError):
-            if self._is_watched and isinstance(error, FileNotFoundError):
+            if self.is_watched and isinstance(error, FileNotFoundError):
                 return fate_of(self._directory / LOCK_FILE, self._lock) is not Fate.MOVED
         return False
 
     def restore(self, segments: Sequence[LiveSegment], resume: Callable[[], None], *, is_forced: bool = False) -> None:
         """If files are missing or `is_forced`, rewrite them and call `resume`. Retry until both have succeeded."""
-        self._is_watched = True
+        self.is_watched = True
         missing: list[Path] = []
         with suppress(OSError):  # a write reports an error of the disk
             missing = self._missing()

@@ -180,6 +180,8 @@ class FileWriter:
 
     def _write(self, group: WriteGroup, done: Done) -> None:
         self._guard()
+        if group.last_index > 1:  # a node that has just joined must not wait for its first check
+            self.held.is_watched = True
         begin = perf_counter()
         self._files.write(group)
         self._write_s += perf_counter() - begin

@@ -118,6 +118,8 @@ class SmallFiles:
                 self._contents[file] = modified_ns, file.read_bytes()
         except FileNotFoundError:
             return known is not None
+        except OSError as error:  # such as a lack of permission, which must not prevent the other checks
+            logger.debug("cannot check whether a file was deleted: %s", error)
         return False
 
 
@@ -156,8 +158,8 @@ class FileWatch:
             while True:
                 is_last = self._is_stopping.is_set()
                 # A node that has never had data has nothing to save, and an operator may be restoring a backup there.
-                has_data = self._data.has_joined or self._data.store.state.cluster_id
-                can_save = bool(has_data) and await self._round(writer, small)
+                has_data = self._data.has_joined or self._data.log.durable_index > 1
+                can_save = has_data and await self._round(writer, small)
                 if is_last and not can_save:
                     return
                 if is_last and self.damage and not has_warned:

@@ -3,13 +3,15 @@
 import errno
 import shutil
 from pathlib import Path
+from queue import SimpleQueue
 
 import pytest
 
 from raft.errors import JournalInUseError, SyncFailedError
 from raft.journal import held_files
 from raft.journal.extent import read_extent
-from tests.unit.raft.journal.journals import append, open_small, segments, state
+from raft.journal.writer import FileWriter
+from tests.unit.raft.journal.journals import append, command, open_small, segments, state
 
 
 def watched(directory: Path, *, is_synced: bool = True):
@@ -62,6 +64,24 @@ def test_operation_that_meets_a_deleted_directory_does_not_fail(tmp_path, operat
     journal.files.rewrite_deleted()
     append(journal, journal.log[-1].index + 1, 40)
     assert_recovers(journal, directory)
+
+
+def test_writer_survives_a_deletion_between_its_first_entries_and_the_first_check(tmp_path):
+    directory, posted = tmp_path / "j", SimpleQueue()
+    journal = open_small(directory)
+    writer = FileWriter(journal.files, post=lambda _callback, value: posted.put(value), on_failure=pytest.fail)
+    for index in range(1, 20):
+        journal.log.add(command(index), index, 1)
+        writer.submit(group := journal.log.take(), print)
+        assert posted.get(timeout=60) is group
+        journal.log.done(group)
+        if index == 2:
+            shutil.rmtree(directory, ignore_errors=True)
+    writer.rewrite_deleted().result(timeout=60)
+    writer.close()
+    reopened = open_small(directory)
+    reopened.files.close()
+    assert state(reopened) == state(journal)
 
 
 def test_own_renames_and_a_deleted_spare_are_not_reported(tmp_path):
