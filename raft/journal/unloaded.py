@@ -5,6 +5,8 @@ applied or sent, which blocks the event loop. That ends soon after the start: th
 log by themselves, so an unloaded entry is trimmed once the store has made it durable. Its segment stays until then.
 """
 
+import os
+import weakref
 from collections import deque
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -14,6 +16,7 @@ import google_crc32c
 
 from raft.errors import CorruptionError
 from stan_common.memory_budget import scaled
+from store.files.system import open_file, read_at
 
 from .frame import FRAME_ALIGNMENT
 from .log import LogEntry
@@ -41,10 +44,19 @@ class StoredCommand(NamedTuple):
     is_sealed: bool
 
 
+class OpenSegment:
+    """A segment that stays open while unloaded commands refer to it, in case another program deletes it (O920)."""
+
+    def __init__(self, file: Path) -> None:
+        self.descriptor = open_file(file, os.O_RDONLY)
+        weakref.finalize(self, os.close, self.descriptor)
+
+
 class UnloadedCommand(bytes):
     """A placeholder for a command that is only on disk. It has the command's length, which the log's bounds count."""
 
     stored: StoredCommand
+    segment: OpenSegment
     cipher: EntryCipher | None
     length: int
 
@@ -58,9 +70,7 @@ def load(entry: LogEntry) -> LogEntry:
     if not isinstance(command, UnloadedCommand):
         return entry
     file, offset, size, checksum, is_sealed = command.stored
-    with file.open("rb") as segment:
-        segment.seek(offset)
-        data = segment.read(size)
+    data = read_at(command.segment.descriptor, size, offset)
     if google_crc32c.value(data) != checksum:
         raise CorruptionError(file, offset, expected=f"entry {index}, as it was at the start", found="other bytes")
     record = decrypt_record(EntryRecord(index, term, data, is_sealed), command.cipher, file=file, offset=offset)
@@ -77,6 +87,7 @@ class Unloader:
     _loaded: deque[tuple[int, StoredCommand]] = field(default_factory=deque)
     """The commands that may be unloaded, by ascending index. The oldest ones may have been trimmed."""
     _bytes: int = 0
+    _segments: weakref.WeakValueDictionary[Path, OpenSegment] = field(default_factory=weakref.WeakValueDictionary)
 
     def added(self, log: ReplayedLog, record: EntryRecord, file: Path, end: int) -> None:
         """Count the last entry of `log`, which was replayed from `record`. That ends at offset `end` of `file`."""
@@ -96,4 +107,6 @@ class Unloader:
             if position >= 0 and (entry := log.entries[position]).command[:1] == _REGULAR:
                 command = UnloadedCommand(UNLOADED)
                 command.stored, command.cipher, command.length = stored, self.cipher, len(entry.command)
+                command.segment = self._segments.get(stored.file) or OpenSegment(stored.file)
+                self._segments[stored.file] = command.segment
                 log.entries[position] = entry._replace(command=command)

@@ -64,6 +64,17 @@ def test_command_that_has_changed_on_disk_is_reported(tmp_path):
         load(entry)
 
 
+def test_commands_can_be_loaded_after_another_program_has_deleted_their_segment(tmp_path):
+    """O883, O920."""
+    journal = open_small(tmp_path)
+    append(journal, 1, 2, size=999)
+    journal.files.close()
+    entries = read_journal(tmp_path, loaded_max_bytes=0).log.entries
+    for file in segments(tmp_path):
+        file.unlink()
+    assert list(map(load, entries)) == journal.log[:]
+
+
 def test_leader_applies_and_replicates_unloaded_entries(tmp_path, loop):
     """O883."""
     journal = open_small(tmp_path)
