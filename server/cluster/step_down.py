@@ -12,6 +12,7 @@ from typing import Final
 
 from raft.consensus.admission import LEADERSHIP_LOST, NOT_LEADER, MembershipCallback
 from raft.node import RaftNode
+from raft.space import SpaceLevel
 from server.config.units import quote
 from server.runtime.timer import RepeatingTimer
 from store.store import Store
@@ -142,9 +143,13 @@ class StepDown:
         }
 
     def candidates(self) -> list[str]:
-        """Return the IDs of the members that could take over, with the most up-to-date one first."""
+        """Return the IDs of the members that could take over, with the most up-to-date one first.
+
+        A member that is short of disk space comes after the other current ones, because it would step down again.
+        """
         lags = self._successors()
-        return sorted(lags, key=lags.__getitem__)
+        short = {member.node_id for member, info in self._node.peer_infos().items() if info.space is not SpaceLevel.OK}
+        return sorted(lags, key=lambda node_id: (node_id in short or lags[node_id] > SUCCESSOR_LAG_MAX, lags[node_id]))
 
     def _full_ids(self) -> set[str]:
         """Return the IDs of the other members that report a full disk (O609)."""

@@ -225,6 +225,16 @@ def test_transfer_to_a_follower_with_a_full_disk_is_refused(three):
     assert (scene.ended, three.leader()) == ([], leader)
 
 
+@pytest.mark.parametrize("short", [0, 1])
+def test_follower_that_is_short_of_space_is_the_last_candidate(three, short):
+    """O962."""
+    leader = three.leader()
+    follower = three.followers(leader)[short]
+    follower.node.set_space(SpaceLevel.LOW, 1, claim_space=lambda _size: True)
+    three.move(1)
+    assert Scene(three, leader).step_down.candidates()[1:] == [follower.me.node_id]
+
+
 def test_leader_steps_down_only_after_a_lasting_database_failure():
     """O565, O569."""
     loop, told, store = MovedLoop(), [], SimpleNamespace(write_error="")
