@@ -30,8 +30,11 @@ LIMIT_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=1024 * 1024)
 LIMIT_NS: Final = 2_000_000_000
 """The time that the bytes in transit should take to arrive."""
 
-RESERVED_BYTES: Final = 8 * 1024 * 1024
+RESERVED_BYTES: Final = 4 * 1024 * 1024
 """The memory that is not shared out, because the programs' code and the kernel need it."""
+
+SMALL_BYTES: Final = 8 * 1024 * 1024
+"""The backlog that NATS accepts for one client under the lowest memory limit, where memory is always scarce (O882)."""
 
 
 class Memory(Protocol):
@@ -46,12 +49,15 @@ def memory_share(limit_bytes: int, used_bytes: int, clients: int) -> int:
     """Return the bytes that each of `clients` may have in transit, or 0 while a quarter of the memory is free.
 
     The shares add up to a quarter of the free memory, because one step of deliveries may exceed each by as much again,
-    and NATS needs more memory than the bytes that it holds.
+    and NATS needs more memory than the bytes that it holds. A total of SMALL_BYTES is allowed until the free memory is
+    half of that, because the backlogs are already part of `used_bytes`.
     """
     free_bytes = limit_bytes - used_bytes
     if free_bytes >= limit_bytes // 4:
         return 0
-    return max((free_bytes - RESERVED_BYTES) // 4 // max(clients, 1), LIMIT_MIN_BYTES)
+    free_bytes -= RESERVED_BYTES
+    total_bytes = max(free_bytes // 4, min(2 * free_bytes, SMALL_BYTES))
+    return max(total_bytes // max(clients, 1), LIMIT_MIN_BYTES)
 
 
 def is_drop(backlog_bytes: int, backlog_ns: int) -> bool:

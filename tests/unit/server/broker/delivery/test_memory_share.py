@@ -46,7 +46,7 @@ def publish(leader: Leader, count: int = COUNT) -> None:
         publisher.publish("foo", data=PAYLOAD)
 
 
-@pytest.mark.parametrize(("used_mib", "pacing"), [(192, "auto"), (230, "auto"), (256, "never")])
+@pytest.mark.parametrize(("used_mib", "pacing"), [(192, "auto"), (230, "auto"), (250, "auto"), (256, "never")])
 def test_backlog_is_sent_if_it_fits_or_pacing_is_off(used_mib, pacing, caplog):
     """B485: a server that always uses most of its memory does not pace a client whose backlog fits the rest."""
     with leading_with(FakeMemory(used_mib), pacing=pacing) as leader:
