@@ -11,6 +11,7 @@ A check looks up about a dozen names, which the kernel has cached. It runs on ot
 
 import asyncio
 import logging
+import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -42,6 +43,8 @@ STEP_BYTES: Final = 4 * 1024 * 1024
 
 NAMED_MAX: Final = 3
 
+LOCK_REPLACED_TEXT: Final = f"another file has taken the place of {LOCK_FILE}, delete it unless another server uses it"
+
 
 class Findings(NamedTuple):
     """The result of one check of the data directory."""
@@ -52,6 +55,8 @@ class Findings(NamedTuple):
     missing: Sequence[Path] = ()
     obstacle: str = ""
     is_lock_lost: bool = False
+    is_lock_replaced: bool = False
+    """Whether another file has the lock file's name, so that a new server may be using the directory."""
 
 
 class Listener(Protocol):
@@ -73,6 +78,7 @@ class SmallFiles:
         self._contents: dict[Path, tuple[int, bytes] | None] = {}
         """The modification time and content of each file, or None if it has not been seen."""
         self._lock_rewrites = 0
+        self._working_directory = None if directory.path.is_absolute() and journal.is_absolute() else Path.cwd()
 
     def check(self) -> Findings:
         """Rewrite what is missing. Raises OSError if it is unknown what that is."""
@@ -83,6 +89,10 @@ class SmallFiles:
             return Findings()
         missing = [file for file in self._files() if self._is_deleted(file)]
         try:
+            if fate is Fate.REPLACED:
+                directory.guard()
+                return Findings(missing=missing, obstacle=LOCK_REPLACED_TEXT, is_lock_replaced=True)
+            self._restore_working_directory()
             lock.rewrite()
             if missing:
                 directory.guard()
@@ -100,6 +110,15 @@ class SmallFiles:
             self._lock_rewrites = lock.rewrites
             missing.append(directory.path / LOCK_FILE)
         return Findings(rewritten=missing)
+
+    def _restore_working_directory(self) -> None:
+        """Recreate and enter the working directory if it was deleted, because relative paths lead nowhere otherwise."""
+        if self._working_directory is not None:
+            try:
+                Path.cwd()
+            except FileNotFoundError:
+                recreate_directory(self._working_directory)
+                os.chdir(self._working_directory)
 
     def _files(self) -> list[Path]:
         if not self._contents:
@@ -159,7 +178,7 @@ class FileWatch:
                 is_last = self._is_stopping.is_set()
                 # A node that has never had data has nothing to save, and an operator may be restoring a backup there.
                 has_data = self._data.has_joined or self._data.log.durable_index > 1
-                can_save = has_data and await self._round(writer, small)
+                can_save = has_data and await self._round(writer, small, is_last=is_last)
                 if is_last and not can_save:
                     return
                 if is_last and self.damage and not has_warned:
@@ -177,7 +196,7 @@ class FileWatch:
             async with asyncio.timeout(CHECK_INTERVAL_S):
                 await self._is_stopping.wait()
 
-    async def _round(self, writer: FileWriter, small: SmallFiles) -> bool:
+    async def _round(self, writer: FileWriter, small: SmallFiles, *, is_last: bool = False) -> bool:
         """Check all files, and return whether the process holds data that it would lose by exiting."""
         store = self._data.store
         try:
@@ -190,6 +209,9 @@ class FileWatch:
         if self._journal_check is None or self._journal_check.done():
             self._journal_check = asyncio.wrap_future(writer.rewrite_deleted())
         await asyncio.wait([self._journal_check], timeout=SHORT_INTERVAL_S)
+        # A shutdown needs this result. On a slow file system, the check of each further round would be late too.
+        while is_last and writer.is_running and not (self._journal_check.done() or writer.held.unwritten[0]):
+            await asyncio.wait([self._journal_check], timeout=SHORT_INTERVAL_S)
 
         missing, obstacle = writer.held.unwritten if writer.is_running else ((), "")
         missing, obstacles = [*missing, *found.missing], [obstacle, found.obstacle]
@@ -201,7 +223,7 @@ class FileWatch:
             rewritten += [] if self._is_store_deleted else [file]
         if self._is_store_deleted:
             missing.insert(0, file)
-            obstacles.insert(0, self._rewrite_store(found.store))
+            obstacles.insert(0, LOCK_REPLACED_TEXT if found.is_lock_replaced else self._rewrite_store(found.store))
         self._report(rewritten, missing, next(filter(None, obstacles), ""))
         is_journal_unsure = writer.is_running and not self._journal_check.done()
         return is_journal_unsure or (self._is_store_deleted and not store.is_broken)
