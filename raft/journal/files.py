@@ -311,15 +311,23 @@ class JournalFiles:
         while self.has_obsolete_segments:
             segment = self._segments.pop(0)
             self.held.release(segment.file)
-            with self._durably(segment.file):
-                if self._is_growing and self._is_worth_keeping(segment.file):
-                    spare, allocated = self._make_spare(segment.file), max(segment.end, segment.allocated)
-                    if spare.stat().st_size > allocated:  # a hole would pass for preallocated space
-                        self._fence.truncate(spare, allocated)
-                    self._spares.append(spare)
-                else:
-                    self._fence.remove(segment.file)
-                sync_directory(self._directory)
+            is_removed = False
+            while not is_removed:  # a deleted file interrupts the attempt, and a skipped segment would leave a gap
+                with self._durably(segment.file):
+                    self._remove(segment)
+                    sync_directory(self._directory)
+                    is_removed = True
+
+    def _remove(self, segment: LiveSegment) -> None:
+        if not segment.file.exists():  # another program was faster
+            return
+        if self._is_growing and self._is_worth_keeping(segment.file):
+            spare, allocated = self._make_spare(segment.file), max(segment.end, segment.allocated)
+            if spare.stat().st_size > allocated:  # a hole would pass for preallocated space
+                self._fence.truncate(spare, allocated)
+            self._spares.append(spare)
+        else:
+            self._fence.remove(segment.file)
 
     @property
     def can_shrink(self) -> bool:

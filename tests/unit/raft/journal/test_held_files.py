@@ -11,6 +11,7 @@ from raft.errors import JournalInUseError, SyncFailedError
 from raft.journal import held_files
 from raft.journal.extent import read_extent
 from raft.journal.writer import FileWriter
+from store.files.fence import Fence
 from tests.unit.raft.journal.journals import append, command, open_small, segments, state
 
 
@@ -64,6 +65,24 @@ def test_operation_that_meets_a_deleted_directory_does_not_fail(tmp_path, operat
     journal.files.rewrite_deleted()
     append(journal, journal.log[-1].index + 1, 40)
     assert_recovers(journal, directory)
+
+
+def test_segment_is_removed_although_the_first_attempt_met_a_deleted_directory(tmp_path, monkeypatch):
+    """On NFS, a removal goes through the fence's own directory, which is empty and so a target of cleanups."""
+    journal, remove = watched(tmp_path), Fence.remove
+
+    def fail_once(*_arguments):
+        monkeypatch.setattr(Fence, "remove", remove)
+        raise FileNotFoundError
+
+    journal.files.shrink()
+    journal.log.trim(18)
+    monkeypatch.setattr(Fence, "remove", fail_once)
+    append(journal, 21, 21)
+    journal.files.recycle()
+    assert Fence.remove is remove
+    assert len(segments(tmp_path)) == 1
+    assert_recovers(journal, tmp_path)
 
 
 def test_writer_survives_a_deletion_between_its_first_entries_and_the_first_check(tmp_path):

@@ -234,8 +234,16 @@ def test_sink_that_cannot_be_opened_leaves_no_files(tmp_path):
     with pytest.raises(FileExistsError):
         FileSink(tmp_path / "1")
     assert list(tmp_path.iterdir()) == [tmp_path / "1"]
-    with pytest.raises(FileNotFoundError):
+    (tmp_path / "2").touch()
+    with pytest.raises(NotADirectoryError):
         FileSink(tmp_path / "2" / "3")
+
+
+def test_sink_recreates_a_directory_that_another_program_has_deleted(tmp_path):
+    """O920."""
+    sink = FileSink(tmp_path / "deleted" / "1")
+    assert [path.name for path in (tmp_path / "deleted").iterdir()] == ["1"]
+    sink.discard()
 
 
 def test_failed_removal_only_logs_a_warning(files, caplog):
