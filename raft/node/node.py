@@ -225,6 +225,12 @@ class RaftNode(Queries):
             self._peers.set_space(level, headroom_mib, room_mib)
             self._driver.flush_links()
 
+    def set_memory(self, limit_mib: int, used_mib: int) -> None:
+        """Report this node's memory limit and usage to the other nodes (B486)."""
+        if self._peers is not None and not self._driver.is_closed:
+            self._peers.set_memory(limit_mib, used_mib)
+            self._driver.flush_links()
+
     def admit(self, member: Member, done: MembershipCallback) -> None:
         """Handle a join request. `done` receives None if `member` is accepted, or the reason for refusal (O403)."""
         self._admission.admit(member, done)

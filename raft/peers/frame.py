@@ -130,6 +130,9 @@ class NodeInfo:
     """Whether the node can catch up by copying messages, and supply them. SQL stores and release 0.9.0 cannot."""
     room_mib: int = 0
     """What maintenance may add to the node's store (`raft.space.room_mib`), or 0 from releases up to 0.9.0."""
+    memory_limit_mib: int = 0
+    """The memory limit that the node shares with its embedded NATS server, or 0 if it reports none."""
+    memory_used_mib: int = 0
 
 
 _INFO_FIELDS: Final = tuple(field.name for field in fields(NodeInfo))

@@ -172,6 +172,11 @@ class Peers:
         self._info = replace(self._info, space=level, headroom_mib=headroom_mib, room_mib=room_mib)
         self._links.set_info(self._info)
 
+    def set_memory(self, limit_mib: int, used_mib: int) -> None:
+        """Set the memory usage that this node reports to the others. A change is sent immediately."""
+        self._info = replace(self._info, memory_limit_mib=limit_mib, memory_used_mib=used_mib)
+        self._links.set_info(self._info)
+
     def set_diverged(self) -> None:
         """Announce that this node's history differs from the quorum's, so that the others stop counting on it."""
         self._info = replace(self._info, is_diverged=True)

@@ -256,7 +256,7 @@ class FrameHeader(_message.Message):
     def __init__(self, version: _Optional[int] = ..., kind: _Optional[int] = ..., source_node_id: _Optional[str] = ..., source_incarnation: _Optional[str] = ..., source_session: _Optional[int] = ..., destination_node_id: _Optional[str] = ..., destination_session: _Optional[int] = ..., sequence: _Optional[int] = ..., fragment_number: _Optional[int] = ..., fragment_count: _Optional[int] = ..., body_size: _Optional[int] = ..., checksum: _Optional[int] = ...) -> None: ...
 
 class NodeInfo(_message.Message):
-    __slots__ = ("genesis", "is_fresh", "peers_digest", "release", "settings_digest", "excluded_in_term", "space", "headroom_mib", "feature_level", "is_diverged", "yields_settings", "copies_messages", "room_mib")
+    __slots__ = ("genesis", "is_fresh", "peers_digest", "release", "settings_digest", "excluded_in_term", "space", "headroom_mib", "feature_level", "is_diverged", "yields_settings", "copies_messages", "room_mib", "memory_limit_mib", "memory_used_mib")
     GENESIS_FIELD_NUMBER: _ClassVar[int]
     IS_FRESH_FIELD_NUMBER: _ClassVar[int]
     PEERS_DIGEST_FIELD_NUMBER: _ClassVar[int]
@@ -270,6 +270,8 @@ class NodeInfo(_message.Message):
     YIELDS_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     COPIES_MESSAGES_FIELD_NUMBER: _ClassVar[int]
     ROOM_MIB_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_LIMIT_MIB_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_USED_MIB_FIELD_NUMBER: _ClassVar[int]
     genesis: bytes
     is_fresh: bool
     peers_digest: int
@@ -283,4 +285,6 @@ class NodeInfo(_message.Message):
     yields_settings: bool
     copies_messages: bool
     room_mib: int
-    def __init__(self, genesis: _Optional[bytes] = ..., is_fresh: _Optional[bool] = ..., peers_digest: _Optional[int] = ..., release: _Optional[str] = ..., settings_digest: _Optional[int] = ..., excluded_in_term: _Optional[int] = ..., space: _Optional[int] = ..., headroom_mib: _Optional[int] = ..., feature_level: _Optional[int] = ..., is_diverged: _Optional[bool] = ..., yields_settings: _Optional[bool] = ..., copies_messages: _Optional[bool] = ..., room_mib: _Optional[int] = ...) -> None: ...
+    memory_limit_mib: int
+    memory_used_mib: int
+    def __init__(self, genesis: _Optional[bytes] = ..., is_fresh: _Optional[bool] = ..., peers_digest: _Optional[int] = ..., release: _Optional[str] = ..., settings_digest: _Optional[int] = ..., excluded_in_term: _Optional[int] = ..., space: _Optional[int] = ..., headroom_mib: _Optional[int] = ..., feature_level: _Optional[int] = ..., is_diverged: _Optional[bool] = ..., yields_settings: _Optional[bool] = ..., copies_messages: _Optional[bool] = ..., room_mib: _Optional[int] = ..., memory_limit_mib: _Optional[int] = ..., memory_used_mib: _Optional[int] = ...) -> None: ...

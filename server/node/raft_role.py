@@ -25,6 +25,7 @@ from server.node.leader.commit_gate import CommitGate
 from server.node.leader.components import NodeServices
 from server.node.leader.leadership import Leadership
 from server.node.leader.shell import FtLease
+from server.node.memory_reports import MemoryReports
 from server.node.reloader import Reloader, ReloadPlan
 from server.node.routing import ClientRouter
 from server.node.shutdown import Shutdown
@@ -110,6 +111,7 @@ class RaftRole:
         self._gate = CommitGate(self.raft, data.store)
         self.step_down = StepDown(self.raft, loop, end_leadership=self._end_leadership, on_fatal=shutdown.fail)
         self._space = SpaceGuard(data, self.raft, router, loop, reloader, self.step_down)
+        self._memory_reports = MemoryReports(self._memory, self.raft, loop)
         self._handover = None if cluster is None else Handover(cluster.link, self.raft, router, cluster.secret)
         self.healer = Healer(data, reloader.options, self.raft, cluster, self.step_down, shutdown.fail)
         self._apply_limits()
@@ -129,6 +131,7 @@ class RaftRole:
         self._space.start(facts)
         self.healer.start(facts)
         if self._cluster is not None:
+            self._memory_reports.start()
             self.raft.start()
             self._cluster.start(self.raft, self.step_down)
             self._started.set_result(None)  # startup does not wait for leadership; a failed promotion is fatal (O424)
@@ -146,6 +149,7 @@ class RaftRole:
     async def stop(self) -> None:
         """Finish the client requests in progress, transfer leadership and close the Raft node."""
         self._space.stop()
+        self._memory_reports.stop()
         await self.healer.stop()
         await self.step_down.stop()
         if self._handover is not None:
@@ -252,6 +256,7 @@ class RaftRole:
                     start_scrub=self.healer.scrub_all,
                     disk=self._space,
                     memory=self._memory,
+                    follower_memory=self._memory_reports.received,
                     refusal=self._router.refusal,
                 )
             )

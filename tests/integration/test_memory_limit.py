@@ -9,6 +9,7 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from stan_common.memory_budget import LIMIT_MIN_BYTES, LIMIT_VARIABLE, MIB
 from tests.support.hosts import Host, create_image, missing_prerequisite, running_host
+from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient
 from tests.support.server_process import INTERPRETER, ServerProcess
 
@@ -29,6 +30,11 @@ def host(request, tmp_path) -> Iterator[Host]:
 def limited(host: Host) -> ServerProcess:
     command = host.command("env", "-u", LIMIT_VARIABLE, *INTERPRETER)
     return ServerProcess(directory=host.directory / "data", command=command)
+
+
+def clustered(server: ServerProcess, node_id: str, route: str, other_route: str) -> tuple[str, ...]:
+    node = ("-clustered", "-cluster_node_id", node_id, "-cluster_log_path", str(server.directory.with_name("log")))
+    return (*node, "-cluster", route, "-routes", other_route)
 
 
 def was_killed(host: Host) -> bool:
@@ -55,28 +61,45 @@ async def test_server_that_was_killed_without_a_limit_recovers_under_the_minimum
     assert not was_killed(host)
 
 
+async def read_beside_stalled_clients(url: str, leader: ServerProcess) -> None:
+    """Check that one client gets all messages while four others do not read, and that they catch up afterwards."""
+    async with AsyncExitStack() as stack:
+        clients = [
+            await stack.enter_async_context(await RawClient.connect(url, f"worker-{number}")) for number in range(5)
+        ]
+        stalled = []
+        for client in clients[1:]:
+            stalled.append(await client.subscribe("orders", start=pb.First, max_in_flight=COUNT))
+            client.nats.set_reading(is_reading=False)
+        healthy = await clients[0].subscribe("orders", start=pb.First, max_in_flight=COUNT)
+        await healthy.wait_count(COUNT, timeout_s=DEADLINE_S)
+        leader.wait_for_log("memory is nearly exhausted")
+        for client in clients[1:]:
+            client.nats.set_reading(is_reading=True)
+        for subscription in stalled:
+            await subscription.wait_until(lambda one=subscription: COUNT in one.sequences[-1:], timeout_s=DEADLINE_S)
+
+
 @pytest.mark.parametrize("host", [128 * MIB], indirect=True)
 async def test_clients_that_stop_reading_neither_exhaust_the_memory_nor_delay_the_others(host):
     """B485: the backlogs of the four clients are twice the limit."""
     with ServerProcess(directory=host.directory / "data") as unlimited:
         await fill(unlimited)
     with limited(host) as server:
-        async with AsyncExitStack() as stack:
-            clients = [
-                await stack.enter_async_context(await RawClient.connect(server.url, f"worker-{number}"))
-                for number in range(5)
-            ]
-            stalled = []
-            for client in clients[1:]:
-                stalled.append(await client.subscribe("orders", start=pb.First, max_in_flight=COUNT))
-                client.nats.set_reading(is_reading=False)
-            healthy = await clients[0].subscribe("orders", start=pb.First, max_in_flight=COUNT)
-            await healthy.wait_count(COUNT, timeout_s=DEADLINE_S)
-            server.wait_for_log("memory is nearly exhausted")
-            for client in clients[1:]:
-                client.nats.set_reading(is_reading=True)
-            for subscription in stalled:
-                await subscription.wait_until(
-                    lambda one=subscription: COUNT in one.sequences[-1:], timeout_s=DEADLINE_S
-                )
+        await read_beside_stalled_clients(server.url, server)
+    assert not was_killed(host)
+
+
+@pytest.mark.parametrize("host", [128 * MIB], indirect=True)
+async def test_clients_that_stop_reading_do_not_exhaust_the_memory_of_a_follower(host, tmp_path):
+    """B486: only the follower has a limit."""
+    leader_route, follower_route = (f"nats://{HOST}:{free_port()}" for _ in range(2))
+    leader, follower = ServerProcess(directory=tmp_path / "data"), limited(host)
+    leader.options = (*clustered(leader, "a", leader_route, follower_route), "-cluster_bootstrap")
+    follower.options = clustered(follower, "b", follower_route, leader_route)
+    with leader.spawned(), follower.spawned():
+        leader.wait_ready()
+        leader.wait_for_log("has caught up and becomes a member")
+        await fill(leader)
+        await read_beside_stalled_clients(follower.url, leader)
     assert not was_killed(host)

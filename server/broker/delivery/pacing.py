@@ -5,9 +5,13 @@ that, but it also withholds messages from a healthy client that is slow to confi
 meanwhile. A client is therefore *paced* only once it has been dropped, or if the operator asks for it.
 
 The embedded NATS server holds the backlogs in memory. While that is nearly exhausted, each client therefore has a
-second limit, its *share* of the rest (B485). It withholds nothing from a client whose backlog still fits.
+second limit, its *share* of the rest (B485). It withholds nothing from a client whose backlog still fits. A
+follower's NATS server holds the backlogs of its own clients, so the followers' memory counts too (B486).
 """
 
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from stan_common.memory_budget import scaled
@@ -36,6 +40,9 @@ RESERVED_BYTES: Final = 4 * 1024 * 1024
 SMALL_BYTES: Final = 8 * 1024 * 1024
 """The backlog that NATS accepts for one client under the lowest memory limit, where memory is always scarce (O882)."""
 
+REPORT_LAG_S: Final = 3
+"""The seconds, including the current one, whose deliveries a follower's memory report may not reflect yet."""
+
 
 class Memory(Protocol):
     """The memory that the embedded NATS server shares with this server. `MemoryGauge` implements it."""
@@ -58,6 +65,44 @@ def memory_share(limit_bytes: int, used_bytes: int, clients: int) -> int:
     free_bytes -= RESERVED_BYTES
     total_bytes = max(free_bytes // 4, min(2 * free_bytes, SMALL_BYTES))
     return max(total_bytes // max(clients, 1), LIMIT_MIN_BYTES)
+
+
+def follower_share(reports: Iterable[tuple[int, int]], growth_bytes: int, clients: int) -> int:
+    """Return the least share that the followers' memory allows, or 0. `reports` holds their limits and used bytes.
+
+    The leader does not know where a client is connected, so recent growth counts against every follower. For the same
+    reason, a client without a backlog never waits.
+    """
+    shares = (memory_share(limit_bytes, used_bytes + growth_bytes, clients) for limit_bytes, used_bytes in reports)
+    return min((max(share, EVIDENCE_BYTES) for share in shares if share), default=0)
+
+
+@dataclass(slots=True)
+class Backlogs:
+    """The total of the clients' backlogs, and its recent growth.
+
+    The first EVIDENCE_BYTES of each client are left out, because even a healthy client is not asked to confirm them.
+    """
+
+    total_bytes: int = 0
+    _second: int = 0
+    _lows: deque[int] = field(default_factory=lambda: deque([0], maxlen=REPORT_LAG_S))
+    """The lowest total in each of the last seconds, up to `_second`."""
+
+    def add(self, size: int, now_ns: int) -> None:
+        """Change the total by `size`, which may be negative."""
+        self._advance(now_ns)
+        self.total_bytes += size
+        self._lows[-1] = min(self._lows[-1], self.total_bytes)
+
+    def growth_bytes(self, now_ns: int) -> int:
+        self._advance(now_ns)
+        return self.total_bytes - min(self._lows)
+
+    def _advance(self, now_ns: int) -> None:
+        second = now_ns // 1_000_000_000
+        self._lows += [self.total_bytes] * min(second - self._second, REPORT_LAG_S)
+        self._second = second
 
 
 def is_drop(backlog_bytes: int, backlog_ns: int) -> bool:

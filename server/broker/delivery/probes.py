@@ -9,14 +9,14 @@ answer that skips a probe shows that the connection was interrupted, whereas a c
 import logging
 import secrets
 from collections import OrderedDict, deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final
 
 from server.broker.delivery import pacing
 from server.broker.delivery.alarms import Alarm, Alarms
-from server.broker.delivery.pacing import Memory
+from server.broker.delivery.pacing import Backlogs, Memory
 from server.broker.delivery.subscriber import LONG_AGO_NS, Contact, Probe, Receipts, Subscriber, SubscriberDispatcher
 from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
@@ -59,6 +59,8 @@ class Probes:
     pacing: str
     memory: Memory | None = None
     """None if there is no memory limit, or the NATS server is external."""
+    follower_memory: Callable[[], Iterable[tuple[int, int]]] = tuple
+    """Returns the memory limit and the used bytes of each reachable node that reports them."""
     share_bytes: int = 0
     """The most bytes that may be in transit to any client while memory is nearly exhausted, and otherwise 0 (B485)."""
     inbox_prefix: str = field(default_factory=lambda: f"_INBOX.{secrets.token_hex(11)}")
@@ -71,6 +73,7 @@ class Probes:
     """How often any client has become congested. A queue group looks for congested members when this changes."""
     _probed_bytes: int = 0
     """The bytes in transit from which a client is probed, even if it is not paced."""
+    _backlogs: Backlogs = field(default_factory=Backlogs)
     _warned_ns: int = LONG_AGO_NS
     _contacts: dict[str, Contact] = field(default_factory=dict)
     _contact_count: int = 0
@@ -118,6 +121,7 @@ class Probes:
         contact.waiting.pop(number, None)
         if not contact.subscribers:
             del self._contacts[contact.client_id]
+            self._count_backlog(contact, 0, self.shell.monotonic_ns())
             if self._unanswered.pop(contact.number, None) and contact.limit_bytes:
                 self._dropped[contact.client_id] = None
                 if len(self._dropped) > pacing.DROPPED_MAX:
@@ -227,6 +231,7 @@ class Probes:
             self._send(contact.probe)
 
     def _check_transit(self, contact: Contact, last_receiver: int, now_ns: int) -> None:
+        self._count_backlog(contact, max(contact.transit_bytes - pacing.EVIDENCE_BYTES, 0), now_ns)
         if contact.transit_bytes < pacing.EVIDENCE_BYTES:
             contact.backlog_since_ns = None
         elif contact.backlog_since_ns is None:
@@ -244,13 +249,24 @@ class Probes:
                 contact.client_id, contact.transit_bytes,
             )  # fmt: skip
 
+    def _count_backlog(self, contact: Contact, size: int, now_ns: int) -> None:
+        if size != contact.counted_bytes:
+            self._backlogs.add(size - contact.counted_bytes, now_ns)
+            contact.counted_bytes = size
+
     def check_memory(self) -> None:
         """Measure the memory, and set each client's share. A client that exceeds it waits after its next delivery."""
-        if self.memory is None or self.pacing == "never":
+        if self.pacing == "never":
             return
         # Only the clients that have yet to answer a probe can have a backlog.
         before, clients = self.share_bytes, len(self._unanswered)
-        self.share_bytes = pacing.memory_share(self.memory.limit_bytes, self.memory.used_bytes(), clients)
+        shares = []
+        if self.memory is not None:
+            shares.append(pacing.memory_share(self.memory.limit_bytes, self.memory.used_bytes(), clients))
+        if self._backlogs.total_bytes > pacing.SMALL_BYTES:  # otherwise backlogs are not what fills a follower
+            growth_bytes = self._backlogs.growth_bytes(self.shell.monotonic_ns())
+            shares.append(pacing.follower_share(self.follower_memory(), growth_bytes, clients))
+        self.share_bytes = min(filter(None, shares), default=0)
         self._probed_bytes = pacing.LIMIT_MIN_BYTES // 2 if self.share_bytes else pacing.EVIDENCE_BYTES
         if before and not self.share_bytes:
             self.shell.schedule_in_slices(self._release_steps())

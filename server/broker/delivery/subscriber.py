@@ -50,6 +50,8 @@ class Contact:
     probe: "Probe | None" = None
     transit_bytes: int = 0
     """The size of the deliveries that are not known to have reached the client."""
+    counted_bytes: int = 0
+    """The part of `transit_bytes` that is included in the total of all backlogs (B486)."""
     backlog_since_ns: int | None = None
     """The time since which `transit_bytes` has been a backlog, or None if it is not."""
     congested_by: int = 0

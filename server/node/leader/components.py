@@ -1,7 +1,7 @@
 """Constructs and connects the components that run while a node is the leader, in dependency order."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final
@@ -90,6 +90,8 @@ class NodeServices:
     disk: DiskRoom
     memory: Memory | None = None
     """None if there is no memory limit, or the NATS server is external, so that backlogs use no memory here."""
+    follower_memory: Callable[[], Iterable[tuple[int, int]]] = tuple
+    """Returns the memory limit and the used bytes of each reachable node that reports them."""
     refusal: str = ""
     """The error with which a new leader refuses publishes because storage is nearly full, or "" to accept them."""
     missed: MissedConnects | None = None
@@ -265,6 +267,7 @@ class Components:
             timeout_ns=options.hb_timeout_ns,
             pacing=options.pacing,
             memory=services.memory,
+            follower_memory=services.follower_memory,
         )
         self.dead_letter_channels = DeadLetterChannels(
             self.batches, self.publish_gate, self.destinations, shell.monotonic_ns

@@ -77,6 +77,8 @@ peer_infos = st.builds(
     peers_digest=st.integers(0, 2**32 - 1),
     release=st.text(max_size=RELEASE_MAX_BYTES // 4),
     settings_digest=st.integers(0, 2**32 - 1),
+    memory_limit_mib=st.integers(0, 2**32 - 1),
+    memory_used_mib=st.integers(0, 2**32 - 1),
 )
 
 

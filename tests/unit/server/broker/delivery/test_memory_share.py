@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from server.broker.delivery import context
-from server.broker.delivery.pacing import LIMIT_MIN_BYTES
+from server.broker.delivery.pacing import LIMIT_MIN_BYTES, REPORT_LAG_S
 from stan_common.memory_budget import MIB
 from tests.support.leader_harness import Leader, leading
 
@@ -32,10 +32,12 @@ def frequent_measurements(monkeypatch):
 
 
 @contextmanager
-def leading_with(memory: FakeMemory, **options: object) -> Iterator[Leader]:
+def leading_with(memory: FakeMemory | None, *followers: FakeMemory, **options: object) -> Iterator[Leader]:
     """Provide a leader whose client `slow` answers no probe."""
     with leading(**options) as leader:
-        leader.leadership.components.probes.memory = memory
+        probes = leader.leadership.components.probes
+        probes.memory = memory
+        probes.follower_memory = lambda: [(one.limit_bytes, one.used_bytes()) for one in followers]
         leader.silent.add("hb.slow")
         yield leader
 
@@ -99,3 +101,52 @@ def test_client_that_stops_reading_gets_no_more_redeliveries_than_its_share():
         leader.leadership.components.probes.check_memory()
         leader.loop.move(5)
         assert leader.seqs("slow") == ["1r1"]
+
+
+def deliver_mib(leader: Leader, mib: int, inbox: str = "slow", channel: str = "foo") -> float:
+    """Publish `mib` MiB, and return how many MiB the subscriber receives. Two messages make one MiB."""
+    publisher = leader.client(f"publisher-{leader.loop.time():.0f}")
+    for _ in range(2 * mib):
+        publisher.publish(channel, data=bytes(MIB // 2))
+    return len(leader.seqs(inbox)) / 2
+
+
+def test_burst_counts_against_a_follower_until_its_report_can_include_it():
+    """B486: 12 MiB are left until only a quarter is free. The report never changes, so the client is elsewhere."""
+    with leading_with(None, FakeMemory(10), FakeMemory(36, 64 * MIB)) as leader:
+        leader.client("slow").subscribe("foo", "slow")
+        assert deliver_mib(leader, 20) == 13.5
+        leader.loop.move(REPORT_LAG_S + 1)
+        assert leader.seqs("slow")[-1] == 2 * 20
+
+
+def test_backlog_that_a_report_includes_is_not_counted_again():
+    """B486."""
+    with leading_with(None, follower := FakeMemory(170)) as leader:
+        leader.client("slow").subscribe("foo", "slow")
+        assert deliver_mib(leader, 12) == 12
+        follower.used_mib += 12
+        leader.loop.move(REPORT_LAG_S)
+        assert deliver_mib(leader, 8) == 8
+
+
+def test_full_follower_delays_only_a_client_with_a_large_backlog():
+    """B486."""
+    with leading_with(None, FakeMemory(256)) as leader:
+        leader.client("slow").subscribe("foo", "slow")
+        leader.client("fast").subscribe("foo", "fast")
+        assert deliver_mib(leader, 12, "fast") == 12
+        leader.loop.move(REPORT_LAG_S + 1)
+        assert len(leader.seqs("slow")) == 2 * 9.5
+
+
+def test_backlog_of_a_closed_client_no_longer_counts():
+    """B486."""
+    with leading_with(None, FakeMemory(256)) as leader:
+        (slow := leader.client("slow")).subscribe("foo", "slow")
+        assert deliver_mib(leader, 12) == 9.5
+        slow.close()
+        leader.silent.add("hb.next")
+        leader.client("next").subscribe("bar", "next")
+        leader.loop.move(1)
+        assert deliver_mib(leader, 8, "next", "bar") == 8

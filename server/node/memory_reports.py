@@ -1,0 +1,46 @@
+"""Exchanges memory usage with the other nodes, so that a leader does not fill a follower with deliveries (B486)."""
+
+import asyncio
+from typing import Final
+
+from raft.node import RaftNode
+from server.broker.delivery.pacing import Memory
+from server.runtime.timer import RepeatingTimer
+from stan_common.memory_budget import MIB
+
+INTERVAL_S: Final = 1.0
+"""The interval between measurements. `pacing.REPORT_LAG_S` allows for it."""
+
+STEPS: Final = 32
+"""The usage is rounded up to one of this many fractions of the limit, because every change is sent to every node."""
+
+LIMIT_MAX_MIB: Final = 2**32 - 1
+"""The highest limit that a hello can carry."""
+
+
+class MemoryReports:
+    """Reports this node's memory unless `memory` is None, and reads the reports of the other nodes."""
+
+    def __init__(self, memory: Memory | None, raft: RaftNode, loop: asyncio.AbstractEventLoop) -> None:
+        self._memory = memory
+        self._raft = raft
+        self._timer = RepeatingTimer(loop, INTERVAL_S, self._report)
+
+    def start(self) -> None:
+        if self._memory is not None:
+            self._report()
+            self._timer.start()
+
+    def stop(self) -> None:
+        self._timer.stop()
+
+    def received(self) -> list[tuple[int, int]]:
+        """Return the memory limit and the used bytes of each reachable node that reports them."""
+        infos = self._raft.peer_infos().values()
+        return [(info.memory_limit_mib * MIB, info.memory_used_mib * MIB) for info in infos if info.memory_limit_mib]
+
+    def _report(self) -> None:
+        assert self._memory is not None
+        limit_mib = min(self._memory.limit_bytes // MIB, LIMIT_MAX_MIB)
+        steps = min(self._memory.used_bytes() * STEPS // self._memory.limit_bytes + 1, STEPS)
+        self._raft.set_memory(limit_mib, limit_mib * steps // STEPS)
