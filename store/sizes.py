@@ -6,6 +6,7 @@ from store.lmdb.backend import LmdbBackend, Space
 from store.machine import owners
 from store.machine.state import State
 from store.persistence.backend import Backend
+from store.persistence.writer import Writer
 
 
 class Sizes:
@@ -15,6 +16,7 @@ class Sizes:
     _backend: Backend
     _broken: BaseException | None
     _directory: DataDirectory | None
+    _writer: Writer
     _writing_bytes: int
 
     @property
@@ -33,7 +35,20 @@ class Sizes:
     def data_file_fate(self) -> Fate | None:
         """Return what has become of the data file, or None if there is none at the moment. Blocks; thread-safe."""
         backend = self._backend
-        return backend.fate() if isinstance(backend, LmdbBackend) else None
+        return backend.fate(is_broken=self.is_broken) if isinstance(backend, LmdbBackend) else None
+
+    def has_unlinked_file(self) -> bool:
+        """Return whether the data file exists only as long as it is open. Blocks; thread-safe."""
+        backend = self._backend
+        return isinstance(backend, LmdbBackend) and backend.has_unlinked_file()
+
+    def copy_back(self) -> None:
+        """Restore the deleted file of a broken store, which cannot be compacted (O925). Blocks; runs on any thread."""
+        assert isinstance(self._backend, LmdbBackend)
+        assert self._directory is not None
+        assert self.is_broken
+        self._writer.stop()  # a transaction may have been under way when an entry could not be applied
+        self._backend.copy_back(self._directory.guard)
 
     @property
     def message_max_bytes(self) -> int:

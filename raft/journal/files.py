@@ -223,6 +223,12 @@ class JournalFiles:
         """Write back the files that another program has deleted, and block until that has succeeded."""
         self.held.restore(self._segments, self._resume)
 
+    def rewrite_after_failure(self) -> None:
+        """Like `rewrite_deleted`, but record no extent, because it is unknown what is durable. Recovery needs none."""
+        self.held.has_extent, self.held.unwritten = False, ((), "")
+        os.fstat(self._descriptor)  # this fails if another machine has deleted the file on NFS, so it is lost already
+        self.held.restore(self._segments, lambda: None)
+
     def _resume(self) -> None:
         """Continue in the files that now have the segments' names."""
         self._open_active(self._active.file, self._active.end)

@@ -17,7 +17,7 @@ from typing import Final
 
 from raft.errors import CorruptionError, JournalInUseError
 from store.encryption.key_file import KEY_FILE
-from store.files.deleted import Fate, chunks_of, fate_of, recreate_directory, write_back
+from store.files.deleted import Fate, chunks_of, fate_of, is_unlinked, recreate_directory, write_back
 from store.files.fence import Fence
 from store.files.system import open_file
 
@@ -32,7 +32,7 @@ RETRY_S: Final = 1.0
 class HeldFiles:
     """The journal's lock, and a descriptor of each live segment and of the key file.
 
-    The methods block. Other threads may only read `unwritten` and call `take_rewritten`.
+    The methods block. Other threads may only read `unwritten`, and call `take_rewritten` and `unlinked`.
     """
 
     def __init__(self, directory: Path, lock: int, fence: Fence) -> None:
@@ -84,6 +84,10 @@ class HeldFiles:
     def take_rewritten(self) -> list[Path]:
         return [self._rewritten.popleft() for _ in range(len(self._rewritten))]
 
+    def unlinked(self) -> list[Path]:
+        """Return the files that exist only as long as they are open."""
+        return [file for file, held in self._descriptors.copy().items() if is_unlinked(held)]
+
     def can_explain(self, error: OSError) -> bool:
         """Return whether `error` may come from a deletion that `restore` can undo."""
         with suppress(OSError):
@@ -97,9 +101,9 @@ class HeldFiles:
         missing: list[Path] = []
         with suppress(OSError):  # a write reports an error of the disk
             missing = self._missing()
+        self.unwritten = missing, ""
         if not (missing or is_forced):
             return
-        self.unwritten = missing, ""
         while True:
             try:
                 self.guard()

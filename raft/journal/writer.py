@@ -5,6 +5,7 @@ Rules:
 - Completion is reported through `post` (such as `loop.call_soon_threadsafe`). No callback runs within `submit`.
 - The first failure stops the writer: `on_failure` is posted once, and nothing more is written. A failed fsync is not
   retried, because the kernel may have dropped the dirty pages and would report the retry as successful.
+- The files stay open until `close`, and deleted ones are still rewritten, because they may be the last copy (O925).
 """
 
 import logging
@@ -131,15 +132,11 @@ class FileWriter:
         self._jobs.put(_Maintenance.SHRINK)
 
     def rewrite_deleted(self) -> Future[None]:
-        """Queue a check for deleted files. The future completes when there are none, but not if the writer stops."""
+        """Queue a check for deleted files. The future completes when there are none, or `held.unwritten` has them."""
         checked: Future[None] = Future()
         checked.set_running_or_notify_cancel()
         self._jobs.put(checked)
         return checked
-
-    @property
-    def is_running(self) -> bool:
-        return self._thread.is_alive()
 
     def totals(self) -> WriteTotals:
         return WriteTotals(self._writes, self._write_s, self._record_bytes)
@@ -153,6 +150,7 @@ class FileWriter:
         self._thread.join()
 
     def _run(self) -> None:
+        job: _Job | None = _Maintenance.SYNC
         try:
             while (job := self._next_job()) is not None:
                 if isinstance(job, tuple):
@@ -168,8 +166,20 @@ class FileWriter:
             self._finish()
         except BaseException as error:  # noqa: BLE001  # whatever stopped the thread, the owner must stop too
             self._post(self._on_failure, error)
+            self._keep_files(job)
         finally:
             self._files.close()
+
+    def _keep_files(self, job: "_Job | None") -> None:
+        """After a failure, run only the checks for deleted files until `close`. `job` is the last one that began."""
+        while job is not None:
+            if isinstance(job, Future) and not job.done():
+                try:
+                    self._files.rewrite_after_failure()
+                except Exception as error:  # noqa: BLE001  such as a lost lock: the files must stay open
+                    self.held.unwritten = self.held.unwritten[0], str(error)
+                job.set_result(None)
+            job = self._jobs.get()
 
     def _finish(self) -> None:
         try:

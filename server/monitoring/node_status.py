@@ -1,7 +1,7 @@
 """The status of a node, and the rules that decide whether it is live and ready (O304). Pure.
 
 A node is live unless it has had an error that requires a restart. A node that has no leader or is lagging is still
-live, because a restart would not help.
+live, because a restart would not help. So is a node that holds deleted files, which a restart would lose (O927).
 
 A node is ready if it has recovered its state, is connected to NATS with all the permissions that it needs, and can
 write to its store. A cluster node must also be a member and in sync (`raft.consensus.catch_up`), so that stopping one
@@ -21,7 +21,9 @@ from enum import StrEnum
 from typing import Final
 
 from server.cluster.copying.progress import CopyProgress
+from store.files.deleted import DELETED_TEXT
 
+FAILED: Final = "the server has failed, or is shutting down"
 NO_LEADER: Final = "no leader is known"
 """The reason why a node that is not in contact with a leader is not ready."""
 
@@ -160,7 +162,7 @@ def is_degraded(node: NodeStatus) -> bool:
 
 def live(node: NodeStatus) -> str:
     """Return the reason why the process should be restarted, or an empty string if it is live."""
-    return "the server has failed, or is shutting down" if node.is_failed else ""
+    return FAILED if node.is_failed and DELETED_TEXT not in node.damage else ""
 
 
 def ready(node: NodeStatus, *, needs_leader: bool) -> str:
@@ -168,8 +170,8 @@ def ready(node: NodeStatus, *, needs_leader: bool) -> str:
 
     With `needs_leader`, a node that is not in contact with a leader is not ready, even during a brief election.
     """
-    if reason := live(node):
-        return reason
+    if node.is_failed:
+        return FAILED
     if not (node.is_recovered or node.is_standby):
         return damage(node) or "the state is not recovered yet"
     if reason := _dependency_error(node) or _replication_error(node):

@@ -195,9 +195,7 @@ class Server:
         self._source.raft, self._source.level = role.raft, role.level
         self._source.healer = role.healer
         self._source.copier = None if cluster is None else cluster.copier
-        files = FileWatch(data, router.set_store_deleted)
-        role.healer.report_for(files)
-        files.start(self.shutdown.fail)
+        files = self._watch_files(data, router, role)
         self._stops.push_async_callback(files.finish)  # last, because a slow disk must not delay a leadership transfer
         self._stops.push_async_callback(role.stop)
         if cluster is not None and options.cluster is not None:
@@ -210,6 +208,23 @@ class Server:
             self._until_shutdown(database_watch(self._loop, data.store, role.step_down)).run_now()
             data.store.resume_work()  # an interrupted deletion of rows must not wait for the next entry
         await role.start(self._early.listeners.lobby, self._watch)
+
+    def _watch_files(self, data: Data, router: ClientRouter, role: RaftRole) -> FileWatch:
+        files = FileWatch(data, router.set_store_deleted)
+        role.healer.report_for(files)
+        files.on_waiting = self._early.notifications.delay_kill
+        files.start(self.shutdown.fail)
+        if self._ft_group is not None:
+            self._ft_group.must_stay = partial(self._keep_last_copy, files)
+        return files
+
+    def _keep_last_copy(self, files: FileWatch, error: BaseException) -> bool:
+        """Handle a lost FT lock like other fatal errors if an immediate exit would destroy deleted files (O926)."""
+        if not files.give_up_directory():
+            return False
+        self._fail_all(error)
+        self.shutdown.fail(error)  # Raft ignores the error if it has been closed
+        return True
 
     def _until_shutdown(self, timer: RepeatingTimer) -> RepeatingTimer:
         self._stops.callback(timer.stop)

@@ -1,15 +1,18 @@
-"""Notices when another program deletes a running node's files, and has them rewritten (O920-O924).
+"""Notices when another program deletes a running node's files, and has them rewritten (O920-O926).
 
 Every file that a restart needs is either open or small enough to keep in memory:
 
 - The journal's writer copies its own files back, and writes nothing until it has (see `raft.journal.held_files`).
-- A compaction rewrites the store's file. Publishes are refused until then.
+- A compaction rewrites the store's file. Publishes are refused until then. A broken store copies its file back.
 - This module rewrites the lock file and the small files.
+
+No error lets the node exit before that is done. If it has lost its lock, it writes nothing and waits for the operator.
 
 A check looks up about a dozen names, which the kernel has cached. It runs on other threads, because NFS can hang.
 """
 
 import asyncio
+import errno
 import logging
 import os
 from collections.abc import Callable, Sequence
@@ -28,6 +31,7 @@ from store.encryption.key_file import KEY_FILE
 from store.errors import LockLostError
 from store.files.deleted import DELETED_TEXT, Fate, recreate_directory, write_back
 from store.files.directory import LOCK_FILE, STOP_FILE, TAKEOVER_FILE, DataDirectory
+from store.files.fence import NO_FENCE
 from store.files.volume import RESERVE_MIN_BYTES
 from store.lmdb.environment import DATA_FILE
 
@@ -44,6 +48,7 @@ STEP_BYTES: Final = 4 * 1024 * 1024
 NAMED_MAX: Final = 3
 
 LOCK_REPLACED_TEXT: Final = f"another file has taken the place of {LOCK_FILE}, delete it unless another server uses it"
+LOCK_LOST_TEXT: Final = "cannot rewrite them, because it has lost its lock: save them and then kill it"
 
 
 class Findings(NamedTuple):
@@ -90,7 +95,8 @@ class SmallFiles:
         missing = [file for file in self._files() if self._is_deleted(file)]
         try:
             if fate is Fate.REPLACED:
-                directory.guard()
+                if lock.is_renewed:  # an FT server must not rewrite even its journal until the next renewal fails
+                    lock.confirm()
                 return Findings(missing=missing, obstacle=LOCK_REPLACED_TEXT, is_lock_replaced=True)
             self._restore_working_directory()
             lock.rewrite()
@@ -149,13 +155,17 @@ class FileWatch:
         self.damage = ""
         """The files that are missing and what the node is doing about them, or "" if there are none."""
         self.listener: Listener | None = None
+        self.on_waiting: Callable[[], None] = lambda: None
+        """Called after each check for as long as deleted files delay a shutdown."""
         self._rewritten: dict[Path, None] = {}
         """The files that were rewritten since the start, as an ordered set."""
         self._data = data
         self._set_store_deleted = set_store_deleted
         self._is_store_deleted = self._has_compacted = False
-        self._compact_at_s = self._intact_s = float("-inf")
+        self._compact_at_s = self._copy_began_s = self._intact_s = float("-inf")
         self._journal_check: asyncio.Future[None] | None = None
+        self._copying: asyncio.Future[None] | None = None
+        self._copy_failure: BaseException | None = None
         self._is_stopping = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
@@ -171,22 +181,43 @@ class FileWatch:
         if self._task is not None:
             await self._task
 
+    def give_up_directory(self) -> bool:
+        """Stop all writes, because another server may own the directory. Return whether exiting would destroy files."""
+        directory = self._data.store.directory
+        if directory is None:
+            return False
+        directory.lock.is_lost = True
+        return bool(self._unlinked())
+
+    def _unlinked(self) -> list[Path]:
+        """Return the files that exist only as long as this process does. NFS has none, and is not queried."""
+        writer, store = self._data.writer, self._data.store
+        if not isinstance(writer, FileWriter) or store.fence is not NO_FENCE or not self._has_data:
+            return []
+        return ([Path(store.place)] if store.has_unlinked_file() else []) + writer.held.unlinked()
+
+    @property
+    def _has_data(self) -> bool:
+        """A node that has never had data has nothing to save, and an operator may be restoring a backup there."""
+        return self._data.has_joined or self._data.log.durable_index > 1
+
     async def _run(self, writer: FileWriter, small: SmallFiles, on_fatal: Callable[[BaseException], None]) -> None:
         has_warned = False
-        try:
-            while True:
-                is_last = self._is_stopping.is_set()
-                # A node that has never had data has nothing to save, and an operator may be restoring a backup there.
-                has_data = self._data.has_joined or self._data.log.durable_index > 1
-                can_save = has_data and await self._round(writer, small, is_last=is_last)
-                if is_last and not can_save:
-                    return
-                if is_last and self.damage and not has_warned:
+        while True:
+            is_last = self._is_stopping.is_set()
+            try:
+                must_wait = self._has_data and await self._round(writer, small, is_last=is_last)
+            except Exception as error:  # noqa: BLE001  not even a bug may end the process with the last copy
+                on_fatal(error)
+                must_wait = bool(self._unlinked())
+            if is_last and not must_wait:
+                return
+            if is_last and self.damage:
+                self.on_waiting()
+                if not (has_warned or LOCK_LOST_TEXT in self.damage):
                     has_warned = True
                     logger.warning("the shutdown waits until the deleted files are rewritten: SIGKILL would lose them")
-                await self._pause(is_last=is_last)
-        except Exception as error:  # noqa: BLE001  top level of the task
-            on_fatal(error)
+            await self._pause(is_last=is_last)
 
     async def _pause(self, *, is_last: bool) -> None:
         if is_last or (self._is_store_deleted and self._is_compacting):
@@ -204,16 +235,20 @@ class FileWatch:
         except (OSError, RuntimeError) as error:  # the latter if no thread can be started
             logger.debug("cannot check for deleted files: %s", error)
             found = Findings()
-        if found.is_lock_lost:  # the files are another server's
-            return False
+        if found.is_lock_lost:  # the directory may be another server's
+            unlinked = self._unlinked()
+            self._report([], unlinked, LOCK_LOST_TEXT)
+            return bool(unlinked)
         if self._journal_check is None or self._journal_check.done():
             self._journal_check = asyncio.wrap_future(writer.rewrite_deleted())
         await asyncio.wait([self._journal_check], timeout=SHORT_INTERVAL_S)
         # A shutdown needs this result. On a slow file system, the check of each further round would be late too.
-        while is_last and writer.is_running and not (self._journal_check.done() or writer.held.unwritten[0]):
+        while is_last and not (self._journal_check.done() or writer.held.unwritten[0]):
             await asyncio.wait([self._journal_check], timeout=SHORT_INTERVAL_S)
 
-        missing, obstacle = writer.held.unwritten if writer.is_running else ((), "")
+        is_journal_unsure = not self._journal_check.done()
+        missing, obstacle = writer.held.unwritten
+        is_journal_unsure |= bool(missing)
         missing, obstacles = [*missing, *found.missing], [obstacle, found.obstacle]
         rewritten = [*writer.held.take_rewritten(), *found.rewritten]
         file = Path(store.place)
@@ -224,12 +259,18 @@ class FileWatch:
         if self._is_store_deleted:
             missing.insert(0, file)
             obstacles.insert(0, LOCK_REPLACED_TEXT if found.is_lock_replaced else self._rewrite_store(found.store))
-        self._report(rewritten, missing, next(filter(None, obstacles), ""))
-        is_journal_unsure = writer.is_running and not self._journal_check.done()
-        return is_journal_unsure or (self._is_store_deleted and not store.is_broken)
+        obstacle = next(filter(None, obstacles), "")
+        self._report(rewritten, missing, f"cannot rewrite them yet ({obstacle})" if obstacle else "is rewriting them")
+        if isinstance(self._copy_failure, OSError) and self._copy_failure.errno == errno.ESTALE:
+            return False  # another machine has deleted the file on NFS, so it is lost already
+        # The check may have failed, or may have met a compaction that was replacing the file.
+        return is_journal_unsure or self._is_store_deleted or (found.store is None and bool(self._unlinked()))
 
     def _check(self, small: SmallFiles) -> Findings:
-        fate = self._data.store.data_file_fate()
+        store = self._data.store
+        if store.directory is not None and store.directory.lock.is_lost:
+            return Findings(is_lock_lost=True)
+        fate = store.data_file_fate()
         return (Findings() if fate is Fate.MOVED else small.check())._replace(store=fate)
 
     @property
@@ -242,6 +283,8 @@ class FileWatch:
         store, now_s = self._data.store, asyncio.get_running_loop().time()
         if fate is Fate.REPLACED:
             return f"another file has taken the place of {DATA_FILE}, move that away"
+        if store.is_broken:
+            return self._copy_back(fate)
         space = store.space()
         assert space is not None
         failure = space.failure if self._has_compacted else ""
@@ -250,13 +293,25 @@ class FileWatch:
             store.compact(RESERVE_MIN_BYTES, STEP_BYTES)
         return failure
 
-    def _report(self, rewritten: Sequence[Path], missing: Sequence[Path], obstacle: str) -> None:
+    def _copy_back(self, fate: Fate | None) -> str:
+        """Start copying a broken store's file, once no snapshot can replace it. Return why the last attempt failed."""
+        now_s = asyncio.get_running_loop().time()
+        if self._copying is None:
+            if fate is Fate.DELETED and self._is_stopping.is_set():
+                self._copy_began_s = now_s
+                self._copying = asyncio.wrap_future(start_in_thread(self._data.store.copy_back))
+        elif self._copying.done():  # `fate` may be older than the copy, so only the next round can start another
+            self._copy_failure, self._copying = self._copying.exception(), None
+        elif now_s > self._copy_began_s + CHECK_INTERVAL_S:  # this attempt is past the obstacle
+            self._copy_failure = None
+        return str(self._copy_failure or "")
+
+    def _report(self, rewritten: Sequence[Path], missing: Sequence[Path], outlook: str) -> None:
         if rewritten:
             logger.warning("rewrote %s: %s", DELETED_TEXT, ", ".join(quote(str(file)) for file in rewritten))
             self._rewritten |= dict.fromkeys(rewritten)
             if self.listener is not None:
                 self.listener.on_rewritten(f"rewritten {DELETED_TEXT}: {_named([*self._rewritten])}")
-        outlook = f"cannot rewrite them yet ({obstacle})" if obstacle else "is rewriting them"
         damage = f"do not kill this node: it holds {DELETED_TEXT} ({_named(missing)}), and {outlook}" if missing else ""
         if damage and _without_digits(damage) != _without_digits(self.damage):  # the free space keeps changing
             logger.error("%s: see `stan-admin manual damage deleted-files`", damage)

@@ -48,6 +48,13 @@ def fate_of(path: Path, descriptor: int) -> Fate:
     return Fate.PRESENT if held.st_nlink or os.path.samestat(held, named) else Fate.REPLACED
 
 
+def is_unlinked(descriptor: int) -> bool:
+    """Return whether closing the descriptor can destroy its file. An unusable descriptor has nothing to lose."""
+    with suppress(OSError):
+        return not os.fstat(descriptor).st_nlink
+    return False
+
+
 def chunks_of(descriptor: int, size: int) -> Iterable[bytes]:
     """Return the first `size` bytes of an open file, which are read on demand."""
     return (read_at(descriptor, min(CHUNK_BYTES, size - at), at) for at in range(0, size, CHUNK_BYTES))

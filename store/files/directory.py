@@ -121,6 +121,8 @@ class DirectoryLock:
         """Whether a deleted lock file is created again. Otherwise its deletion counts as the loss of the lock."""
         self.rewrites = 0
         """How often the lock file was created again."""
+        self.is_lost = False
+        """Set by the owner when another process may have the directory. Every check and `guard` then fails."""
         self._is_direct = False
         self._confirming = threading.RLock()
         self._confirmed_ns = math.inf
@@ -158,6 +160,8 @@ class DirectoryLock:
                 raise LockLostError(str(self.directory))
 
     def _is_held(self) -> bool:
+        if self.is_lost:
+            return False
         return has_lock(self._descriptor) and read_at(self._descriptor, TOKEN_BYTES, 0) == self._token
 
     def fate(self) -> Fate:
@@ -202,6 +206,11 @@ class DirectoryLock:
         return True
 
     @property
+    def is_renewed(self) -> bool:
+        """Whether `confirm` is called periodically, as in an FT group."""
+        return self._confirmed_ns < math.inf
+
+    @property
     def _is_overdue(self) -> bool:
         return uptime_ns() - self._confirmed_ns > CONFIRMED_MAX_NS
 
@@ -234,7 +243,8 @@ class DirectoryLock:
         The check normally runs periodically (`confirm`). If it is overdue, the process or its machine was suspended, so
         another process may have taken over the data. Does nothing before the first periodic check. Thread-safe.
         """
-        if uptime_ns() - self._confirmed_ns > CONFIRMED_MAX_NS:  # `_is_overdue` would cost a call for each write
+        # `_is_overdue` would cost a call for each write.
+        if self.is_lost or uptime_ns() - self._confirmed_ns > CONFIRMED_MAX_NS:
             self.confirm()
 
     def release(self) -> None:

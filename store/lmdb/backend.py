@@ -1,6 +1,8 @@
 """The store's LMDB backend. The protocols `Backend`, `SlowReader` and `SizeReader` document the methods."""
 
+import errno
 import logging
+import os
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -13,7 +15,7 @@ import lmdb
 from store.constants import READ_AHEAD_BYTES
 from store.encryption.keyring import received_keyring
 from store.errors import StoreError, WriteError
-from store.files.deleted import Fate, fate_of
+from store.files.deleted import Fate, chunks_of, fate_of, is_unlinked, write_back
 from store.files.system import MOVES_OPEN_FILES, allocated_bytes
 from store.lmdb.batch import Batch, Collector
 from store.lmdb.compaction import Compaction, close_gradually
@@ -22,7 +24,7 @@ from store.lmdb.environment import Environment
 from store.lmdb.load import load
 from store.lmdb.reader import CommitReader
 from store.lmdb.reclaiming import Reclaiming
-from store.lmdb.scrub import ScrubPosition, Step, scrub_step
+from store.lmdb.scrub import ACCOUNTING, Damage, ScrubPosition, Step, scrub_step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironment, copy_environment, prepare_copy
 from store.lmdb.supply import Supply
 from store.lmdb.transaction import Notes, Patch, write, write_patch
@@ -93,6 +95,7 @@ class LmdbBackend:
         self._failure = ""
         self._is_watched = False
         """Whether the owner checks the file's `fate`, and so compacts the store if it is deleted."""
+        self._is_copied_back = False
         self._peak_bytes = environment.usage(self.view.transaction).file_bytes
         self._compacted_view: CommitReader | None = None
         self._patches: list[Patch] = []
@@ -225,7 +228,9 @@ class LmdbBackend:
             return None
         try:
             with shared.in_use() as environment:
-                step = scrub_step(environment, position)
+                step = self._foreign_file(environment) or scrub_step(environment, position)
+                if step.damage is not None:  # the file may have been replaced during the step
+                    step = self._foreign_file(environment) or step
         except StoreError:
             if shared is self._at_path:
                 raise
@@ -236,17 +241,27 @@ class LmdbBackend:
             self._has_bad_page = True
         return step
 
+    def _foreign_file(self, environment: Environment) -> Step | None:
+        """End the pass if another file has the data file's name. Its content says nothing about this store (O929)."""
+        if environment.file is None or fate_of(Path(self.place), environment.file.fileno()) is not Fate.REPLACED:
+            return None
+        damage = Damage(ScrubPosition(), f"another file has taken the place of {self.place}")
+        return Step(ScrubPosition(ACCOUNTING + 1), damage)
+
     def _awaits_rewrite(self) -> bool:
         """Return whether a compaction will bring back the deleted file. If that fails, a snapshot may still work."""
         return self._is_watched and not self._failure and self.fate() is Fate.DELETED
 
-    def fate(self) -> Fate | None:
+    def fate(self, *, is_broken: bool = False) -> Fate | None:
         """Return the fate of the data file, or None while the store is replacing it. Thread-safe. Raises OSError."""
         self._is_watched = True
-        shared = self._at_path
-        if shared is None or self._store_directory is None:
+        shared, path = self._at_path, Path(self.place)
+        if self._store_directory is None:
             return None
-        path = Path(self.place)
+        if self._is_copied_back or (shared is None and is_broken):  # the file at the path need not be the open one
+            return Fate.PRESENT if path.exists() else Fate.DELETED
+        if shared is None:
+            return None
         with suppress(StoreError), shared.in_use() as environment:  # it is closed once it has been replaced
             if environment.file is not None:
                 fate = fate_of(path, environment.file.fileno())
@@ -254,6 +269,39 @@ class LmdbBackend:
                 fate = Fate.PRESENT if path.exists() else Fate.DELETED
             return fate if shared is self._at_path else None
         return None
+
+    def has_unlinked_file(self) -> bool:
+        """Return whether closing the backend would destroy its data. Thread-safe."""
+        if self._store_directory is None or (self._is_copied_back and Path(self.place).exists()):
+            return False
+        with suppress(StoreError), self.reading() as view:
+            return view.environment.file is not None and is_unlinked(view.environment.file.fileno())
+        return False
+
+    def copy_back(self, guard: Callable[[], None]) -> None:
+        """Copy the deleted data file to its path. The writer thread must have stopped. Raises OSError or StoreError.
+
+        The copy is what a crash would have left: LMDB never overwrites the pages of its last commit.
+        """
+        self._cancel_compaction()
+        environment, path = self._environment, Path(self.place)
+        if environment.file is None:
+            raise StoreError(f"{path} cannot be read on this system")
+        descriptor = environment.file.fileno()
+        size = os.fstat(descriptor).st_size
+        if (free_bytes := environment.disk_free_bytes()) < size:
+            raise OSError(errno.ENOSPC, f"the copy needs {size} bytes, and {free_bytes} are free", str(path))
+
+        def chunks() -> Iterator[bytes]:
+            for chunk in chunks_of(descriptor, size):
+                guard()
+                yield chunk
+            if path.exists():
+                raise OSError(errno.EEXIST, "another file has taken its place, move that away", str(path))
+
+        guard()
+        write_back(path, chunks(), environment.fence)
+        self._is_copied_back = True
 
     def patch(self, patch: Patch) -> None:
         self._patches.append(patch)

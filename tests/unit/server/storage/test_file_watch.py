@@ -1,4 +1,4 @@
-"""The check for deleted files lets a node stop, and leaves another server's directory alone (O920 to O924)."""
+"""The check for deleted files lets a node stop, and leaves another server's directory alone (O920 to O925)."""
 
 import asyncio
 import shutil
@@ -22,9 +22,9 @@ DEADLINE_S = 20
 
 
 @asynccontextmanager
-async def opened(directory: Path) -> AsyncIterator[Data]:
+async def opened(directory: Path, on_fatal=pytest.fail) -> AsyncIterator[Data]:
     options, loop = Options(store="FILE", dir=str(directory)), asyncio.get_running_loop()
-    with closing(open_data(options, loop=loop, on_durable=lambda _index: None, on_fatal=pytest.fail)) as data:
+    with closing(open_data(options, loop=loop, on_durable=lambda _index: None, on_fatal=on_fatal)) as data:
         data.has_joined = True  # the files of an empty node are not checked
         yield data
 
@@ -73,3 +73,31 @@ async def test_nothing_of_the_store_is_rewritten_into_a_directory_that_another_s
             assert not (directory / "store").exists()
         finally:
             other.release()
+
+
+@pytest.mark.parametrize("failing", ["store", "journal", "watch"])
+async def test_failed_node_rewrites_its_files_before_it_exits(tmp_path, monkeypatch, failing):
+    """O925."""
+
+    def fail_once(*_arguments):
+        monkeypatch.undo()
+        raise ZeroDivisionError
+
+    directory, failed = tmp_path / "data", asyncio.Event()
+    async with opened(directory, lambda _error: failed.set()) as data:
+        watch = FileWatch(data, lambda _is_deleted: None)
+        if failing == "store":
+            with pytest.raises(ZeroDivisionError):
+                data.store.apply(map(fail_once, [None]))
+            monkeypatch.setattr(FileWatch, "_report", lambda *_arguments: failed.set())
+        elif failing == "journal":
+            monkeypatch.setattr(JournalFiles, "rewrite_deleted", fail_once)
+        else:
+            monkeypatch.setattr(FileWatch, "_report", fail_once)
+        watch.start(lambda _error: failed.set())
+        await asyncio.wait_for(failed.wait(), DEADLINE_S)
+        shutil.rmtree(directory)
+        await asyncio.wait_for(watch.finish(), DEADLINE_S)
+        assert (directory / "store" / "data.mdb").exists()
+    async with opened(directory) as reopened:
+        assert reopened.incarnation == data.incarnation

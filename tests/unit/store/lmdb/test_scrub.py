@@ -158,7 +158,7 @@ def test_damaged_and_missing_blocks_are_found_and_replaced(tmp_path, file):
 def test_removed_and_shortened_files_are_found(tmp_path, file):
     with opened(tmp_path) as (store, _):
         data = file.read_bytes()
-        file.unlink()
+        file.rename(tmp_path / "moved")  # while it has a link, the next file counts as the store's own
         assert "No such file" in findings(store)[0].text
         file.write_bytes(data[: 3 * PAGE])
         assert "a file of 12288 bytes" in findings(store)[0].text

@@ -147,14 +147,14 @@ def test_cancel_returns_while_the_lock_attempt_hangs_and_releases_a_late_lock(wa
 
 
 def test_standby_does_not_activate_on_an_unmounted_share(waiting, caplog):
-    """O460: the standby logs an error at the first heartbeat, and activates once the shared file system is mounted."""
+    """O460, O928: it logs an error at the first heartbeat, and activates once the shared file system is mounted."""
     server = waiting(StubLock(answer=True, store_id=""))
     server.heard(BEAT)
     assert [record.levelname for record in caplog.records] == ["ERROR"]
     assert "server a was using: is the shared file system mounted?" in caplog.text
     server.loop.move(60)
     assert not server.won.done()
-    assert server.lock.releases == server.lock.tries > 0
+    assert server.lock.tries == 0  # that would create a lock file
     server.lock.data = "x"
     server.loop.move(1.3)
     assert server.won.result() is True
