@@ -4,6 +4,7 @@ import errno
 import shutil
 from pathlib import Path
 from queue import SimpleQueue
+from unittest.mock import Mock
 
 import pytest
 
@@ -101,6 +102,27 @@ def test_writer_survives_a_deletion_between_its_first_entries_and_the_first_chec
     reopened = open_small(directory)
     reopened.files.close()
     assert state(reopened) == state(journal)
+
+
+def test_writer_that_has_failed_still_rewrites_its_files(tmp_path, monkeypatch):
+    """O925."""
+    directory, posted = tmp_path / "j", SimpleQueue()
+    journal = watched(directory)
+    written, error = state(journal), OSError(errno.EIO, "bad disk")
+    monkeypatch.setattr(journal.files, "write", Mock(side_effect=error))
+    writer = FileWriter(journal.files, post=lambda _callback, value: posted.put(value), on_failure=print)
+    journal.log.add(command(21), 21, 1)
+    writer.submit(journal.log.take(), print)
+    assert posted.get(timeout=60) is error
+    deleted = segments(directory)
+    shutil.rmtree(directory)
+    assert writer.held.unlinked() == deleted
+    writer.rewrite_deleted().result(timeout=60)
+    assert writer.held.unlinked() == []
+    writer.close()
+    reopened = open_small(directory)
+    reopened.files.close()
+    assert state(reopened) == written
 
 
 def test_own_renames_and_a_deleted_spare_are_not_reported(tmp_path):

@@ -1,4 +1,4 @@
-"""Covers raft/node/node.py: members that run out of disk space."""
+"""Covers raft/node/node.py: members that run out of disk space or memory."""
 
 import logging
 
@@ -26,6 +26,17 @@ def test_follower_without_disk_space_pauses_and_catches_up_later(loop):
     assert full.data == leader.data
     info = leader.node.peer_infos()[full.me]
     assert (info.space, info.headroom_mib) == (SpaceLevel.OK, 48)
+
+
+def test_leader_learns_each_followers_memory_usage(loop):
+    """B486."""
+    nodes = Nodes(loop, "abc")
+    leader = nodes.leader()
+    limited, unlimited = nodes.followers(leader)
+    limited.node.set_memory(256, 200)
+    nodes.move(1)
+    reports = {member: (one.memory_limit_mib, one.memory_used_mib) for member, one in leader.node.peer_infos().items()}
+    assert reports == {limited.me: (256, 200), unlimited.me: (0, 0)}
 
 
 def test_follower_with_a_full_disk_applies_its_entries_but_accepts_no_more(loop):
