@@ -40,9 +40,9 @@ class Voters(NamedTuple):
     @property
     def round_trip_s(self) -> float:
         """The time in which a quorum responds, or 0 if that is unknown."""
-        found = sorted(one.round_trip_s for one in self.progress if one.round_trip_s)
+        times_s = sorted(one.round_trip_s for one in self.progress if one.round_trip_s)
         needed = self.majority - self.is_member
-        return found[needed - 1] if 0 < needed <= len(found) else 0.0
+        return times_s[needed - 1] if 0 < needed <= len(times_s) else 0.0
 
 
 def confirmed_until(confirmed_s: Iterable[float], *, majority: int, is_member: bool, lease_s: float) -> float:

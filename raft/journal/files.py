@@ -128,9 +128,9 @@ def open_journal(  # noqa: PLR0913  # keyword-only settings
     except BaseException:
         os.close(lock)
         raise
-    found = recovery.log
+    recovered = recovery.log
     if recovery.torn_bytes:
-        last = found.next_index - 1
+        last = recovered.next_index - 1
         logger.warning(
             "discarded an incomplete write at the end of the journal bytes=%d last_index=%d", recovery.torn_bytes, last
         )
@@ -141,10 +141,10 @@ def open_journal(  # noqa: PLR0913  # keyword-only settings
     if recovery.has_discarded_frames:
         logger.warning(
             "truncated the journal: its end had not reached the disk when the machine stopped last_index=%d",
-            found.next_index - 1,
+            recovered.next_index - 1,
         )
     return OpenJournal(
-        log=found.to_log(), files=files, identity=identity, is_new=is_new, torn_bytes=recovery.torn_bytes
+        log=recovered.to_log(), files=files, identity=identity, is_new=is_new, torn_bytes=recovery.torn_bytes
     )
 
 

@@ -130,12 +130,12 @@ def write_identity(
 
 def check_identity(directory: Path, identity: JournalIdentity, *, cluster_id: str, node_id: str) -> None:
     """Raise IdentityError unless `identity`, read from `directory`, has the given cluster ID and node ID."""
-    for field, expected, found in (
+    for field, expected, actual in (
         ("cluster ID", cluster_id, identity.cluster_id),
         ("node ID", node_id, identity.node_id),
     ):
-        if expected != found:
-            raise IdentityError(directory, field=field, expected=expected, found=found)
+        if expected != actual:
+            raise IdentityError(directory, field=field, expected=expected, found=actual)
 
 
 def _checksum_line(line: bytes) -> bytes:

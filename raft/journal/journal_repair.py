@@ -57,36 +57,38 @@ def repair_journal(
         return False
     lock = lock_directory(directory)
     salvage = Salvage(identity.incarnation, applied_index, applied_term)
-    found = read_journal(directory, cipher, salvage=salvage, loaded_max_bytes=0)
+    recovery = read_journal(directory, cipher, salvage=salvage, loaded_max_bytes=0)
     if not salvage.losses:
         os.close(lock)
         return False
     log = Log()
     if applied_index:
         log.reset(applied_index, applied_term, applied_term)
-    entries = [load(entry) for entry in salvage.unapplied(found.log)]
+    entries = [load(entry) for entry in salvage.unapplied(recovery.log)]
     if rescue is not None and salvage.stranded:
         entries += rescue(entries, salvage)
     for entry in entries:
         log.add(*entry)
-    log.setCurrentTerm(max(1, found.log.term, *(entry.term for entry in log)), None)
+    log.setCurrentTerm(max(1, recovery.log.term, *(entry.term for entry in log)), None)
     for loss in salvage.losses:
         logger.error("%s", loss)
     numbers = segment_numbers(directory)
-    _write(directory, lock, found, log, max([found.extent.segment, *numbers]) + 1)
+    _write(directory, lock, recovery, log, max([recovery.extent.segment, *numbers]) + 1)
     for number in numbers:
         segment_file(directory, number).unlink()
         sync_directory(directory)
     return True
 
 
-def _write(directory: Path, lock: int, found: JournalRecovery, log: Log, number: int) -> None:
+def _write(directory: Path, lock: int, recovery: JournalRecovery, log: Log, number: int) -> None:
     """Write `log` durably to a new segment with the given number, and close the `lock` descriptor."""
     file = segment_file(directory, number)
     file.touch(mode=0o600)
     # The new frame must not continue the old segments, so that an interrupted repair is noticed.
-    sequence = 0 if number == 1 else found.sequence + 1
-    begin = JournalRecovery(found.seed, segments=[LiveSegment(number, file)], sequence=sequence, cipher=found.cipher)
+    sequence = 0 if number == 1 else recovery.sequence + 1
+    begin = JournalRecovery(
+        recovery.seed, segments=[LiveSegment(number, file)], sequence=sequence, cipher=recovery.cipher
+    )
     # With this size, all spares are deleted. Their old frames may be newer than the last readable one.
     files = JournalFiles(directory, begin, lock=lock, segment_bytes=1)
     try:

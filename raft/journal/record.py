@@ -245,5 +245,5 @@ def _decode_name(length: int, encoded: bytes, file: Path, offset: int) -> str | 
         raise CorruptionError(file, offset, expected="a node ID in UTF-8", found=repr(encoded)) from error
 
 
-def _truncated_record_error(file: Path, offset: int, expected: int, found: int) -> CorruptionError:
-    return CorruptionError(file, offset, expected=f"a record of {expected} bytes", found=f"{found} bytes")
+def _truncated_record_error(file: Path, offset: int, expected: int, actual: int) -> CorruptionError:
+    return CorruptionError(file, offset, expected=f"a record of {expected} bytes", found=f"{actual} bytes")

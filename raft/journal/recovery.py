@@ -161,8 +161,8 @@ class JournalRecovery:
             return None
         header = frame.header
         if header.previous != self.checksum:
-            expected, found = f"a frame that follows checksum {self.checksum:08x}", f"{header.previous:08x}"
-            self.report(CorruptionError(file, at, expected=expected, found=found))
+            expected, actual = f"a frame that follows checksum {self.checksum:08x}", f"{header.previous:08x}"
+            self.report(CorruptionError(file, at, expected=expected, found=actual))
         self._lost_end = None
         self.sequence, self.checksum, self.torn_bytes = header.sequence, header.checksum, 0
         return frame
@@ -212,10 +212,10 @@ class JournalRecovery:
             if newer_at == 0 and self._stopped_at is not None:
                 # This segment starts with a valid header, so the frame was lost at the end of the previous segment.
                 file, at = self._stopped_at
-                found = f"frame {header.sequence} in a later segment"
+                actual = f"frame {header.sequence} in a later segment"
             else:
-                found = f"{_describe_header(data, at)}, and frame {header.sequence} at byte {newer_at}"
-            self.report(CorruptionError(file, at, expected=f"frame {missing}", found=found))
+                actual = f"{_describe_header(data, at)}, and frame {header.sequence} at byte {newer_at}"
+            self.report(CorruptionError(file, at, expected=f"frame {missing}", found=actual))
             self.sequence, self.checksum = header.sequence - 1, header.previous
             return newer_at
         if at or self._stopped_at is None:

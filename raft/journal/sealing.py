@@ -55,9 +55,9 @@ def decrypt_record(record: Record, cipher: EntryCipher | None, *, file: Path, of
     """Return `record` with its command decrypted, or unchanged if it is not encrypted. Raises CorruptionError."""
     if not isinstance(record, EntryRecord) or not record.is_sealed:
         return record
-    found = f"entry {record.index} of term {record.term}, encrypted"
+    actual = f"entry {record.index} of term {record.term}, encrypted"
     if cipher is None:
-        raise CorruptionError(file, offset, expected="unencrypted entries, as the key file is missing", found=found)
+        raise CorruptionError(file, offset, expected="unencrypted entries, as the key file is missing", found=actual)
     try:
         command = cipher.open(record.command, encode_index_term(record.index, record.term))
     except ValueError as error:

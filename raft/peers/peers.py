@@ -119,8 +119,8 @@ class Peers:
 
     def peer_infos(self) -> dict[Member, NodeInfo]:
         """Return the latest `NodeInfo` of every reachable node, including the ignored ones."""
-        found = ((member, self._links.peer_info(member)) for member in self._links.up_members())
-        return {member: info for member, info in found if info is not None}
+        infos = ((member, self._links.peer_info(member)) for member in self._links.up_members())
+        return {member: info for member, info in infos if info is not None}
 
     def feature_levels(self) -> dict[Member, int]:
         """Return the feature level of every other member and reachable node. It is 0 for an unreachable member."""
