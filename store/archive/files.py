@@ -196,7 +196,7 @@ def unfinished_slices(directory: Path, fence: Fence = NO_FENCE) -> list[Archived
     Those whose data file the script has already removed are omitted. Raises OSError.
     """
     due = directory / DIRECTORY / DUE_DIRECTORY
-    found = []
+    slices = []
     markers = due.iterdir() if due.exists() else ()
     for marker in sorted(markers, key=lambda marker: [int(number) for number in marker.name.split("-")]):
         _, channel, name = marker.readlink().parts
@@ -204,13 +204,13 @@ def unfinished_slices(directory: Path, fence: Fence = NO_FENCE) -> list[Archived
         archive_slice = ArchivedSlice(channel, data_file, index_file, marker, fence=fence)
         _rename_files(archive_slice)
         if data_file.exists():
-            found.append(archive_slice)
+            slices.append(archive_slice)
         else:
             archive_slice.done()
     for subdirectory in due.parent.glob("*"):
         if subdirectory.is_dir() and not any(subdirectory.iterdir()):
             subdirectory.rmdir()
-    return found
+    return slices
 
 
 def _rename_files(archive_slice: ArchivedSlice) -> None:

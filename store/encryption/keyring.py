@@ -171,10 +171,10 @@ def open_keyring(wrapped: bytes | None, given: OperatorKey | None) -> Keyring | 
         return Keyring.new(given.cipher, given.new_wrapping()) if given is not None and given.must_encrypt else None
     if given is None:
         raise EncryptionKeyError(KEY_REQUIRED_TEXT)
-    found = given.unwrap(wrapped)
-    if found is None:
+    unwrapped = given.unwrap(wrapped)
+    if unwrapped is None:
         raise EncryptionKeyError(WRONG_KEY_TEXT)
-    content, wrapping = found
+    content, wrapping = unwrapped
     return Keyring(
         _decode_keys(content[1:]),
         cipher=given.cipher,

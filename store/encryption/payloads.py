@@ -95,12 +95,12 @@ class PayloadCipher:
         raise DecryptionError(f"a payload of {len(payload)} bytes in channel {channel}")
 
     def _channel_cipher(self, channel: str, code: int) -> AESGCM | ChaCha20Poly1305:
-        found = self._ciphers.get((channel, code))
-        if found is None:
+        aead = self._ciphers.get((channel, code))
+        if aead is None:
             salted = b"".join((self._master_key, b".", channel.encode()))
             # The leading zeros reproduce a bug in the original, on which all its encrypted stores depend.
             key = sha256(bytes(len(salted)) + salted).digest()
             if len(self._ciphers) >= CIPHER_CACHE_MAX:
                 self._ciphers.clear()
-            found = self._ciphers[channel, code] = create_aead(Cipher(code), key)
-        return found
+            aead = self._ciphers[channel, code] = create_aead(Cipher(code), key)
+        return aead

@@ -172,9 +172,9 @@ def verify(block: bytes | memoryview) -> tuple[int, int]:
         raise CorruptionError("block", f"at least {HEADER.size} bytes", f"{size}")
     number, checksum = HEADER.unpack_from(block)
     body = memoryview(block)[HEADER.size :]
-    found = _checksum(body)
-    if found != checksum:
-        raise CorruptionError("block", f"checksum {checksum:08x}", f"{found:08x}")
+    actual = _checksum(body)
+    if actual != checksum:
+        raise CorruptionError("block", f"checksum {checksum:08x}", f"{actual:08x}")
     begin = HEADER.size + LENGTH_BYTES * number
     if not number or size < begin:
         raise CorruptionError("block", f"lengths of {number} messages, at least 1", f"{size} bytes")

@@ -218,15 +218,15 @@ class Holders:
 
     def held_by(self, slots: Collection[int]) -> defaultdict[int, list[int]]:
         """Return the pending sequences of each of `slots`, in ascending order."""
-        found: defaultdict[int, list[int]] = defaultdict(list)
+        by_slot: defaultdict[int, list[int]] = defaultdict(list)
         if len(slots) > SEARCH_MAX:
             wanted = set(slots)
             for base, page in self.pages():
                 for seq, slot in compress(enumerate(page, base), map(wanted.__contains__, page)):
-                    found[slot].append(seq)
-            return found
+                    by_slot[slot].append(seq)
+            return by_slot
         for slot in slots:
-            seqs, needle = found[slot], array("H", [slot]).tobytes()
+            seqs, needle = by_slot[slot], array("H", [slot]).tobytes()
             for number, page in self._pages.items():
                 data = page.tobytes()
                 if needle not in data:
@@ -235,7 +235,7 @@ class Holders:
                     seqs += compress(count(number * PAGE), map(slot.__eq__, page))
                 else:
                     seqs += [number * PAGE + index for index in _indexes(data, needle)]
-        return found
+        return by_slot
 
     def counts(self) -> dict[int, int]:
         return Counter(filter(None, chain.from_iterable(self._pages.values())))

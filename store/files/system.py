@@ -328,10 +328,10 @@ else:
 
     def descriptors_writing(path: Path) -> list[int]:
         """Return the descriptors with which this process has `path` open for writing. Linux only."""
-        wanted, found = path.stat(), []
+        wanted, descriptors = path.stat(), []
         for descriptor in (int(entry.name) for entry in Path("/proc/self/fd").iterdir()):
             with suppress(OSError):  # it has been closed since it was listed
                 is_writing = fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
                 if is_writing and os.path.samestat(os.fstat(descriptor), wanted):
-                    found.append(descriptor)
-        return found
+                    descriptors.append(descriptor)
+        return descriptors

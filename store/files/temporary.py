@@ -33,9 +33,9 @@ class TemporaryDirectory:
     def __init__(self, prefix: str, parent: Path | None = None) -> None:
         """Remove abandoned directories with the same `prefix`, then create the new directory."""
         parent = default_parent() if parent is None else parent
-        for found in parent.glob(f"{prefix}*"):
-            if is_abandoned(found / OWNER_FILE):
-                shutil.rmtree(found, ignore_errors=True)
+        for sibling in parent.glob(f"{prefix}*"):
+            if is_abandoned(sibling / OWNER_FILE):
+                shutil.rmtree(sibling, ignore_errors=True)
         self.path = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
         self._lock = _lock_owner_file(self.path)
 

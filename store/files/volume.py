@@ -130,13 +130,13 @@ def mount_of(directory: Path) -> Mount | None:
 
 def _innermost(directory: Path, table: str) -> Mount | None:
     """Return the deepest mount in the mount `table` that contains `directory`. Of equal ones, the last listed wins."""
-    found: Mount | None = None
+    mount: Mount | None = None
     for line in table.splitlines():
         _, point, file_system, options, *_ = line.split(" ")
         place = Path(_unescaped(point))
-        if directory.is_relative_to(place) and (found is None or len(place.parts) >= len(found.point.parts)):
-            found = Mount(place, file_system, tuple(options.split(",")))
-    return found
+        if directory.is_relative_to(place) and (mount is None or len(place.parts) >= len(mount.point.parts)):
+            mount = Mount(place, file_system, tuple(options.split(",")))
+    return mount
 
 
 def _unescaped(text: str) -> str:

@@ -346,12 +346,14 @@ class Archiver:
                 return
             if not block.is_lost(data):
                 begin = max(current.first_seq, first_seq)
-                found = block.split(data)[begin - first_seq : current.last_seq + 1 - first_seq]
+                messages = block.split(data)[begin - first_seq : current.last_seq + 1 - first_seq]
                 if self._payloads is not None:
                     # The nonce is fully random because a recreated channel reuses its sequences.
                     self._payloads.begin(current.channel, os.urandom(NONCE_BYTES))
-                    found = [with_data(message, partial(self._payloads.seal, current.channel)) for message in found]
-                yield begin, found
+                    messages = [
+                        with_data(message, partial(self._payloads.seal, current.channel)) for message in messages
+                    ]
+                yield begin, messages
 
     def _blocks(self, cursor: "lmdb.Cursor[memoryview]", channel_id: int, seq: int) -> Iterator[tuple[int, bytes]]:
         """Yield (first sequence, data) for the channel's blocks, starting with the block that contains `seq`.

@@ -130,10 +130,10 @@ class LmdbBackend:
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
         """Read for a tool or a repair, which continues with the following blocks. Thread-safe."""
         with self.reading() as view:
-            found = view.intact_block(channel_id, seq, may_wait=False)
-            if found is None:
+            intact = view.intact_block(channel_id, seq, may_wait=False)
+            if intact is None:
                 view.prefetch(channel_id, seq, READ_AHEAD_BYTES)
-            return found or view.block_at(channel_id, seq)
+            return intact or view.block_at(channel_id, seq)
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
         return self.view.lengths_at(channel_id, seq)

@@ -127,6 +127,6 @@ def _read_blocks(
         handle.set_mapsize(handle.info()["map_size"])
 
 
-def _wrong_end(environment: Environment, channel: Channel, found: int) -> CorruptionError:
+def _wrong_end(environment: Environment, channel: Channel, actual: int) -> CorruptionError:
     where = f"{environment.data_path}, channel {channel.name}"
-    return CorruptionError(where, f"blocks up to {channel.last_seq}", f"blocks without a gap up to {found}")
+    return CorruptionError(where, f"blocks up to {channel.last_seq}", f"blocks without a gap up to {actual}")

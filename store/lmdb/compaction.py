@@ -326,12 +326,12 @@ class Compaction:
         """Verify that the copy has as many records as the store, in case a change was not replayed on it."""
         for name in layout.DATABASES:
             expected = reading.stat(self._source.databases[name])["entries"]
-            found = writing.stat(target.databases[name])["entries"]
+            actual = writing.stat(target.databases[name])["entries"]
             if name == layout.MESSAGES:
-                found += self._joined_count
-            if found != expected:
+                actual += self._joined_count
+            if actual != expected:
                 raise StoreError(
-                    f"the copy has {found} records in {name.decode()}, the store has {expected}:"
+                    f"the copy has {actual} records in {name.decode()}, the store has {expected}:"
                     " the compacted copy is inconsistent"
                 )
 

@@ -85,8 +85,8 @@ def copy_bytes(directory: Path) -> int:
     with translate_errors(str(directory / DATA_FILE)), open_handle(directory, is_read_only=True) as handle:
         databases = [handle.open_db(name, create=False) for name in layout.DATABASES]
         with handle.begin() as transaction:
-            found = map(transaction.stat, databases)
-            return sum((stat["overflow_pages"] + stat["leaf_pages"] // 2) * stat["psize"] for stat in found)
+            stats = map(transaction.stat, databases)
+            return sum((stat["overflow_pages"] + stat["leaf_pages"] // 2) * stat["psize"] for stat in stats)
 
 
 def compact(directory: Path, *, is_synced: bool, check_room: Callable[[int], None] = lambda _size: None) -> None:

@@ -112,9 +112,9 @@ class Environment:
     def usage(self, view: "lmdb.Transaction[memoryview] | None" = None) -> Usage:
         """Return the data file's total and used bytes as of `view` or the last commit, in constant time."""
         with nullcontext(view) if view else self.view() as transaction:
-            found = [transaction.stat(database) for database in self.databases.values()]
-        live_pages = sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in found)
-        page_bytes = found[0]["psize"]
+            stats = [transaction.stat(database) for database in self.databases.values()]
+        live_pages = sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
+        page_bytes = stats[0]["psize"]
         return Usage((self.handle.info()["last_pgno"] + 1) * page_bytes, live_pages * page_bytes)
 
     def disk_free_bytes(self) -> int:
@@ -399,21 +399,21 @@ def extend_if_short(handle: lmdb.Environment, data_path: Path, fence: Fence = NO
     If the `with` block raises, the original length is restored so that the next start detects the same problem.
     """
     expected = (handle.info()["last_pgno"] + 1) * handle.stat()["psize"]
-    found = data_path.stat().st_size
-    if found >= expected:
+    actual = data_path.stat().st_size
+    if actual >= expected:
         yield False
         return
     logger.warning(
         "store file is shorter than expected, verifying all of it: file=%s size=%d expected=%d",
         data_path,
-        found,
+        actual,
         expected,
     )
     fence.truncate(data_path, expected)
     try:
         yield True
     except BaseException:
-        fence.truncate(data_path, found)
+        fence.truncate(data_path, actual)
         raise
 
 
@@ -423,9 +423,9 @@ def _open_databases(handle: lmdb.Environment, identity: StoreIdentity, data_path
         if transaction.stat()["entries"]:
             recovered, databases = open_existing(handle, transaction, data_path)
             labels = ("cluster ID", "node ID", "incarnation")
-            for label, given, found in zip(labels, astuple(identity), astuple(recovered), strict=True):
-                if given != found:
-                    raise IdentityError(label, given, found)
+            for label, given, recorded in zip(labels, astuple(identity), astuple(recovered), strict=True):
+                if given != recorded:
+                    raise IdentityError(label, given, recorded)
             return databases
         databases = {name: handle.open_db(name, txn=transaction) for name in layout.DATABASES}
         contents = {

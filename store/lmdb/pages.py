@@ -194,11 +194,11 @@ class PageFile:
 
     def parse(self, page: int, *, is_free_list: bool) -> tuple[bool, list[Node]]:
         """Return whether a page of a tree is a leaf, and its items."""
-        found = TreePage(self.read(page, self.page_bytes), page, self.path)
-        nodes = found.checked_nodes(is_free_list=is_free_list)
+        tree_page = TreePage(self.read(page, self.page_bytes), page, self.path)
+        nodes = tree_page.checked_nodes(is_free_list=is_free_list)
         if not nodes:
             raise self._damaged(page, "ordered records that fill the used space")
-        return found.is_leaf, nodes
+        return tree_page.is_leaf, nodes
 
     def read(self, page: int, size: int) -> bytes:
         offset = page * self.page_bytes

@@ -52,8 +52,8 @@ class CommitReader:
 
     def block_at(self, channel_id: int, seq: int, *, is_only_user: bool = False) -> tuple[int, bytes]:
         """Raise DamagedBlockError on failure. With `is_only_user`, the cursor tries this commit first."""
-        if found := self.intact_block(channel_id, seq, may_wait=True):
-            return found
+        if intact := self.intact_block(channel_id, seq, may_wait=True):
+            return intact
         if is_only_user:
             with suppress(DamagedBlockError):
                 return self._through_cursor(self.transaction, channel_id, seq)
@@ -108,8 +108,8 @@ class CommitReader:
                     messages = block.split(data)
             return timestamp_ns(messages[seq - first_seq]) if seq in seqs else time_ns
 
-        found = search(seqs, time_ns, timestamp_from)
-        return found, found in unreadable
+        result = search(seqs, time_ns, timestamp_from)
+        return result, result in unreadable
 
     # ---- sizes
 
@@ -125,12 +125,12 @@ class CommitReader:
         lengths = array(block.LENGTH_CODE)
         with suppress(DamagedBlockError):
             while not need.is_met:
-                found: Sequence[int] = self.intact_lengths(channel_id, need, may_wait=True)
-                if not found:
-                    first_seq, found = self.lengths_at(channel_id, need.seqs.start)
-                    found = found[need.seqs.start - first_seq :]
-                lengths.extend(found)
-                need = need.after(len(found), sum(found))
+                sizes: Sequence[int] = self.intact_lengths(channel_id, need, may_wait=True)
+                if not sizes:
+                    first_seq, sizes = self.lengths_at(channel_id, need.seqs.start)
+                    sizes = sizes[need.seqs.start - first_seq :]
+                lengths.extend(sizes)
+                need = need.after(len(sizes), sum(sizes))
         return lengths
 
     def intact_lengths(self, channel_id: int, need: Need, *, may_wait: bool) -> "array[int]":

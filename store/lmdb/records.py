@@ -41,9 +41,9 @@ def unseal(key: bytes, record: bytes, where: str) -> bytes:
         raise CorruptionError(where, f"at least {CHECKSUM.size} bytes under key {key.hex()}", f"{len(record)}")
     (expected,) = CHECKSUM.unpack_from(record)
     content = record[CHECKSUM.size :]
-    found = google_crc32c.value(key + content)
-    if found != expected:
-        raise CorruptionError(where, f"checksum {expected:08x} under key {key.hex()}", f"{found:08x}")
+    actual = google_crc32c.value(key + content)
+    if actual != expected:
+        raise CorruptionError(where, f"checksum {expected:08x} under key {key.hex()}", f"{actual:08x}")
     return content
 
 

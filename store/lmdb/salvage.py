@@ -97,9 +97,9 @@ def survey_file(file: FileIO, path: str, on_loss: OnLoss) -> Survey | None:
     for commit in commits:
         with suppress(*PAGE_ERRORS):
             survey = Survey(DamagedFile(file, path, commit.page_bytes), commit)
-            found = _single_records(survey)
-            if layout.APPLIED_KEY in found:
-                usable.append((len(found), commit, survey))
+            singles = _single_records(survey)
+            if layout.APPLIED_KEY in singles:
+                usable.append((len(singles), commit, survey))
     if not usable:
         return None
     _, commit, survey = max(usable, key=lambda candidate: candidate[:2])
@@ -188,10 +188,10 @@ def _search_keys(path: Path) -> bytes:
     node = re.compile(b"(.{4})" + re.escape(struct.pack("=HH", 0, len(layout.KEYS_KEY)) + layout.KEYS_KEY), re.DOTALL)
     versions = set()
     for chunk in read_chunks(path, lambda _: None):
-        for found in node.finditer(chunk):
-            (size,) = struct.unpack("=I", found[1])
+        for match in node.finditer(chunk):
+            (size,) = struct.unpack("=I", match[1])
             with suppress(CorruptionError):
-                versions.add(records.unseal(layout.KEYS_KEY, chunk[found.end() : found.end() + size], str(path)))
+                versions.add(records.unseal(layout.KEYS_KEY, chunk[match.end() : match.end() + size], str(path)))
     if len(versions) != 1:
         raise CorruptionError(str(path), "one version of the data keys", str(len(versions)))
     return versions.pop()

@@ -81,13 +81,13 @@ class _TreeCopier:
     def copy(self, name: bytes, database: Database) -> Iterator[Item]:
         """Copy a database, and yield each record before it is written."""
         self._counts.clear()
-        found = Database()
+        actual = Database()
         if database.root != NO_PAGE and database.depth <= DEPTH_MAX:
             root = yield from self._copy_page(database.root, database.depth, b"", b"")
-            found = Database(depth=database.depth, root=root, **self._counts)
-        if found._replace(root=database.root) != database:
-            raise CorruptionError(f"{self._path}, database {name.decode()}", str(database), str(found))
-        self.copied[name] = found
+            actual = Database(depth=database.depth, root=root, **self._counts)
+        if actual._replace(root=database.root) != database:
+            raise CorruptionError(f"{self._path}, database {name.decode()}", str(database), str(actual))
+        self.copied[name] = actual
 
     def _copy_page(self, page: int, depth: int, low: bytes, high: bytes) -> Generator[Item, None, int]:
         """Copy a subtree with keys from `low`, and below `high` unless that is empty. Return its new page number."""
@@ -115,8 +115,8 @@ class _TreeCopier:
         if page >= self._page_count:
             return []
         self._prefetch_around(page, self._page_bytes)
-        found = TreePage(self._file.read(page * self._page_bytes, self._page_bytes), page, self._path)
-        return found.checked_nodes(is_free_list=False) if found.is_leaf == is_leaf else []
+        tree_page = TreePage(self._file.read(page * self._page_bytes, self._page_bytes), page, self._path)
+        return tree_page.checked_nodes(is_free_list=False) if tree_page.is_leaf == is_leaf else []
 
     def _read_values(self, nodes: list[Node]) -> Iterator[tuple[Node, bytes]]:
         batch, size = [], 0

@@ -79,9 +79,9 @@ def checked_start(key: bytes, start: bytes, size: int, keyring: Keyring | None) 
 
 def check_sequence(key: bytes | memoryview, data: bytes | memoryview) -> None:
     """Raise CorruptionError if the plain block `data` begins with another message than `key` says."""
-    expected, found = int.from_bytes(key[8:]), block.first_seq(data)
-    if found not in (0, expected):
-        raise CorruptionError("block", f"message {expected}", f"message {found}")
+    expected, actual = int.from_bytes(key[8:]), block.first_seq(data)
+    if actual not in (0, expected):
+        raise CorruptionError("block", f"message {expected}", f"message {actual}")
 
 
 def verify(key: bytes, value: bytes, keyring: Keyring | None) -> None:
@@ -97,9 +97,9 @@ def _verify_sealed(value: bytes) -> int:
     if len(value) < HEAD.size:
         raise CorruptionError("block", f"at least {HEAD.size} bytes", f"{len(value)}")
     _, number, checksum = HEAD.unpack_from(value)
-    found = google_crc32c.extend(google_crc32c.value(_encode_count(number)), value[HEAD.size :])
-    if found != checksum:
-        raise CorruptionError("block", f"checksum {checksum:08x}", f"{found:08x}")
+    actual = google_crc32c.extend(google_crc32c.value(_encode_count(number)), value[HEAD.size :])
+    if actual != checksum:
+        raise CorruptionError("block", f"checksum {checksum:08x}", f"{actual:08x}")
     return int(number)
 
 

@@ -111,7 +111,7 @@ def _has_only_spare_pages(problems: list[str]) -> bool:
     LMDB leaves such a record when it shortens one within a transaction. The file is intact if all counts agree.
     """
     matches = [re.fullmatch(_OVERSIZED, text) for text in problems[:-2]]
-    spare = [int(found[1]) - int(found[2]) if found else 0 for found in matches]
+    spare = [int(match[1]) - int(match[2]) if match else 0 for match in matches]
     counts = re.fullmatch(_UNCOUNTED, "\n".join(problems[-2:]))
     if counts is None or min(spare, default=0) <= 0:
         return False

@@ -73,7 +73,7 @@ class Supply:
     def parts(self, wants: Sequence[Want], batch_bytes: int) -> Iterator[list[Found]]:
         """Yield all parts of `wants` in batches. The store may close between two of them."""
         with self._reading() as view:
-            source = batches(self._parts(view, [*wants], batch_bytes), lambda found: len(found[1].data), batch_bytes)
+            source = batches(self._parts(view, [*wants], batch_bytes), lambda part: len(part[1].data), batch_bytes)
         while True:
             with self._reading():
                 batch = next(source, None)

@@ -176,8 +176,8 @@ def add(state: State, want: Want, part: Part) -> None:
 def _verified_bytes(data: bytes, seqs: range, name: str) -> int:
     count, size = block.verify(data)
     if count != len(seqs) or block.first_seq(data) not in (0, seqs.start):
-        found = f"{count} messages from {block.first_seq(data)}"
-        raise CorruptionError(f"a block of channel {name}", f"{len(seqs)} messages from {seqs.start}", found)
+        actual = f"{count} messages from {block.first_seq(data)}"
+        raise CorruptionError(f"a block of channel {name}", f"{len(seqs)} messages from {seqs.start}", actual)
     return size
 
 

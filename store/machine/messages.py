@@ -62,10 +62,10 @@ def append(
             viewed = _large_channels(entry)
         data = view if size >= VIEW_MIN_BYTES and viewed and channel_id in viewed else view.tobytes()
         if not is_own and block.intact_count(data) != count:
-            found, _ = block.verify(data)
+            actual, _ = block.verify(data)
             raise InvariantError(
                 f"entry {index}, channel {channel.name}: "
-                f"block has {found} messages, but its operation specifies {count}"
+                f"block has {actual} messages, but its operation specifies {count}"
             )
         split = operation.messages if channel.subscription_ids else None
         created = Block(channel_id, first_seq, count, size, data, split, index)

@@ -45,7 +45,7 @@ def removals(state: State, operations: Sequence[Operation]) -> list[Removal]:
     A channel with new messages is omitted if the sizes in memory are enough for that next entry too.
     """
     channels = state.channels_by_id
-    found: list[Removal] = []
+    planned: list[Removal] = []
     channel_id = added_bytes = 0
     for operation in operations:  # an entry can have a thousand, so the loop avoids function calls
         if type(operation) is Append:
@@ -66,9 +66,9 @@ def removals(state: State, operations: Sequence[Operation]) -> list[Removal]:
             ):
                 continue
             if first < channel.stored_end:
-                if found and found[-1].channel is channel and found[-1].added:
-                    found.pop()
-                found.append(_excess(channel, limits, end - 1 - channel.last_seq, added_bytes))
+                if planned and planned[-1].channel is channel and planned[-1].added:
+                    planned.pop()
+                planned.append(_excess(channel, limits, end - 1 - channel.last_seq, added_bytes))
         elif isinstance(operation, (Expire, SetLimits)) and (channel := channels.get(operation.channel_id)):
             appended = (
                 [one for one in operations if type(one) is Append and one.channel_id == channel.channel_id]
@@ -77,10 +77,10 @@ def removals(state: State, operations: Sequence[Operation]) -> list[Removal]:
             )
             added = sum(one.count for one in appended)
             if isinstance(operation, SetLimits):
-                found.append(_excess(channel, operation.limits, added, sum(one.size for one in appended)))
+                planned.append(_excess(channel, operation.limits, added, sum(one.size for one in appended)))
             elif operation.first_seq <= channel.last_seq + added:  # emptying a channel needs no sizes
-                found.append(Removal(channel, operation.first_seq - channel.first_seq, 0))
-    return found
+                planned.append(Removal(channel, operation.first_seq - channel.first_seq, 0))
+    return planned
 
 
 def _excess(channel: Channel, limits: Limits, added: int, added_bytes: int) -> Removal:

@@ -162,7 +162,7 @@ class ChannelReader:
         self, channel: Channel, first: int, max_count: int, max_bytes: int, cursor: ReadCursor | None
     ) -> tuple[int, list[bytes]]:
         """Collect the result of `read_messages` block by block."""
-        found: list[bytes] = []
+        messages: list[bytes] = []
         position = first
         last = min(channel.last_seq, first + max_count - 1)
         while position <= last:
@@ -172,13 +172,13 @@ class ChannelReader:
             except GapError as gap:
                 lost = gap.seqs.stop - position
             except (CorruptionError, NotLoadedError):
-                if not found:
+                if not messages:
                     raise
                 if cursor is not None:
                     cursor.cancel()  # the caller does not learn of the load, so it would never release it
                 break
             if lost:
-                if found:
+                if messages:
                     break
                 position += lost
                 first = position
@@ -187,12 +187,12 @@ class ChannelReader:
             size = sum(map(len, taken))
             if size > max_bytes:
                 fitting = sum(1 for end in accumulate(map(len, taken)) if end <= max_bytes)
-                found += taken[: fitting or not found]
+                messages += taken[: fitting or not messages]
                 break
-            found += taken
+            messages += taken
             max_bytes -= size
             position += len(taken)
-        return first, found
+        return first, messages
 
     def _from_block(
         self, channel: Channel, seq: int, last: int, max_bytes: int, cursor: ReadCursor | None
@@ -234,10 +234,10 @@ class ChannelReader:
         end = channel.last_seq + 1
         if channel.last_timestamp_ns < time_ns:
             return end
-        found = search(range(max(channel.first_seq, start), end), time_ns, partial(self._latest_timestamp_ns, channel))
-        if found < end and channel.channel_id in self.unreadable:
-            self.timestamp_of(channel, found)  # raises if the answer lies among unreadable messages
-        return found
+        seq = search(range(max(channel.first_seq, start), end), time_ns, partial(self._latest_timestamp_ns, channel))
+        if seq < end and channel.channel_id in self.unreadable:
+            self.timestamp_of(channel, seq)  # raises if the answer lies among unreadable messages
+        return seq
 
     def _latest_timestamp_ns(self, channel: Channel, seq: int) -> int:
         """Return the timestamp of the first readable message from `seq` on, so that damaged messages can expire."""

@@ -100,8 +100,8 @@ class BoltFile:
         except struct.error as error:
             raise self._damaged(position, str(error)) from error
 
-    def _damaged(self, position: int, found: str) -> CorruptionError:
-        return damage(self._name, position, "a B-tree page", found)
+    def _damaged(self, position: int, actual: str) -> CorruptionError:
+        return damage(self._name, position, "a B-tree page", actual)
 
 
 def _branch_key(data: Buffer, position: int, number: int) -> bytes:
@@ -154,7 +154,7 @@ def _add_page(pages: bytearray, flags: int, count: int, content: bytes) -> int:
 
 def fnv64a(data: bytes) -> int:
     """Return the 64-bit FNV-1a hash of `data`, which BoltDB uses as the checksum of a meta page."""
-    found = 0xCBF29CE484222325
+    digest = 0xCBF29CE484222325
     for byte in data:
-        found = (found ^ byte) * 0x100000001B3 & (1 << 64) - 1
-    return found
+        digest = (digest ^ byte) * 0x100000001B3 & (1 << 64) - 1
+    return digest

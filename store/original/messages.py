@@ -104,13 +104,13 @@ class MessageReader:
                 yield Run(first_seq, messages, offset)
                 continue
             try:
-                found = self._read_one(data, offset, name)
+                parsed = self._read_one(data, offset, name)
             except CorruptionError as error:
                 offset = self._resume_offset(error, data, offset, name, index)
                 continue
-            if found is None:
+            if parsed is None:
                 return
-            message, offset = found
+            message, offset = parsed
             for run in self.take(message, name):
                 yield run._replace(offset=offset)
 
@@ -139,17 +139,19 @@ class MessageReader:
             return len(data)
         if not self.is_salvaging:
             raise error
-        found = self._find_next(data, offset)
-        self.losses.append(Loss(error.where, f"{found - offset} bytes: expected {error.expected}, found {error.found}"))
-        return found
+        resume_at = self._find_next(data, offset)
+        self.losses.append(
+            Loss(error.where, f"{resume_at - offset} bytes: expected {error.expected}, found {error.found}")
+        )
+        return resume_at
 
     def _skip_unindexed(self, index: SliceIndex, offset: int, name: str) -> int:
         """Return the offset of the next message according to `index`, and report any bytes skipped after `offset`."""
-        found = index.offset(self.next_seq or index.first_seq)
-        if found is None or found <= offset:
+        indexed = index.offset(self.next_seq or index.first_seq)
+        if indexed is None or indexed <= offset:
             return offset
-        self._note_skipped(name, offset, found)
-        return found
+        self._note_skipped(name, offset, indexed)
+        return indexed
 
     def _note_skipped(self, name: str, begin: int, end: int) -> None:
         what = f"skipped: {end - begin} bytes of an incomplete write, which the original also ignores"
@@ -176,9 +178,9 @@ class MessageReader:
         """
         first_seq = self.next_seq
         count = last_seq + 1 - first_seq
-        found = f"a gap from {first_seq} to {last_seq}"
+        actual = f"a gap from {first_seq} to {last_seq}"
         if not self.is_salvaging or count > FILL_MAX:
-            raise CorruptionError(f'{name}, channel "{self.channel}"', f"a message with sequence {first_seq}", found)
+            raise CorruptionError(f'{name}, channel "{self.channel}"', f"a message with sequence {first_seq}", actual)
         self.losses.append(
             Loss(name, f'messages {first_seq} to {last_seq} of channel "{self.channel}": subscriptions skip them')
         )
@@ -232,12 +234,12 @@ class MessageReader:
         The search looks for the channel's name, which is preceded in a record only by the header and the sequence.
         """
         subject_field = self.subject_field
-        found = find(data, subject_field, offset + 1)
-        while found >= 0:
-            for begin in range(found - 2, max(found - 12, offset + HEAD.size), -1):
+        field_at = find(data, subject_field, offset + 1)
+        while field_at >= 0:
+            for begin in range(field_at - 2, max(field_at - 12, offset + HEAD.size), -1):
                 if data[begin] == 0x08 and _is_intact(data, begin - HEAD.size, self.checksum):
                     return begin - HEAD.size
-            found = find(data, subject_field, found + 1)
+            field_at = find(data, subject_field, field_at + 1)
         return len(data)
 
 

@@ -78,8 +78,8 @@ def read_record(data: Buffer, offset: int, name: str, checksum: Checksum, *, is_
     kind, size = (head >> SIZE_BITS, head & (1 << SIZE_BITS) - 1) if is_typed else (0, head)
     start = offset + HEAD.size
     if size > len(data) - start:
-        found = f"{len(data) - start} bytes to the end of the file"
-        raise damage(name, offset, f"a record of {size} bytes", found)
+        actual = f"{len(data) - start} bytes to the end of the file"
+        raise damage(name, offset, f"a record of {size} bytes", actual)
     payload = data[start : start + size]
     found_sum = checksum(payload)
     if found_sum != expected:
@@ -89,8 +89,8 @@ def read_record(data: Buffer, offset: int, name: str, checksum: Checksum, *, is_
     return Record(offset, kind, payload)
 
 
-def damage(name: str, offset: int, expected: str, found: str) -> CorruptionError:
-    return CorruptionError(f"{name}, byte {offset}", expected, found)
+def damage(name: str, offset: int, expected: str, actual: str) -> CorruptionError:
+    return CorruptionError(f"{name}, byte {offset}", expected, actual)
 
 
 def _check_zeros(data: Buffer, offset: int, name: str) -> None:
@@ -129,9 +129,11 @@ def crc_by_table(polynomial: int, bits: int) -> Checksum:
     return by_table
 
 
-def guess(data: bytes, found: int) -> int | None:
-    """Return the well-known polynomial with which `data` has the checksum `found`, or None."""
-    return next((polynomial for polynomial in (IEEE, CASTAGNOLI, KOOPMAN) if checksum(polynomial)(data) == found), None)
+def guess(data: bytes, expected: int) -> int | None:
+    """Return the well-known polynomial with which `data` has the checksum `expected`, or None."""
+    return next(
+        (polynomial for polynomial in (IEEE, CASTAGNOLI, KOOPMAN) if checksum(polynomial)(data) == expected), None
+    )
 
 
 def _remainder(byte: int, polynomial: int) -> int:

@@ -247,14 +247,14 @@ class Replay:
         channel = self.channels.get(progress.channel, ChannelState())
         if (key := _find(channel, progress.ack_inbox)) is None:
             return
-        found = channel.subscriptions[key]
+        subscription = channel.subscriptions[key]
         if progress.sent and progress.ack_inbox in self._starting_by_time:
             self._starting_by_time.remove(progress.ack_inbox)
-            found.state.last_sent = 0
-        found.state.last_sent = max([found.state.last_sent, *progress.sent])
-        found.pending.update(progress.sent)
-        found.pending.difference_update(progress.acked)
-        if reassignment := self._reassignments.get(progress.channel, {}).get(found.state.queue_group):
+            subscription.state.last_sent = 0
+        subscription.state.last_sent = max([subscription.state.last_sent, *progress.sent])
+        subscription.pending.update(progress.sent)
+        subscription.pending.difference_update(progress.acked)
+        if reassignment := self._reassignments.get(progress.channel, {}).get(subscription.state.queue_group):
             reassignment.note(progress)
 
     def _leave(self, name: str, key: int, *, is_unsubscribe: bool) -> None:

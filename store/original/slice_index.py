@@ -85,10 +85,10 @@ class SliceIndex:
         return end
 
     def _entry(self, position: int) -> tuple[int, int, int, int, int]:
-        found: tuple[int, int, int, int, int] = ENTRY.unpack_from(
+        entry: tuple[int, int, int, int, int] = ENTRY.unpack_from(
             self._entries, VERSION_FIELD.size + position * ENTRY.size
         )
-        return found
+        return entry
 
     def _seq(self, position: int) -> int:
         return self._entry(position)[0]

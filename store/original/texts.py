@@ -14,8 +14,8 @@ NOT_UTF8_REASON: Final = "its name is not valid UTF-8, which this server require
 
 def is_text(message: Message) -> bool:
     """Return whether all string fields of `message` are valid UTF-8."""
-    found = (value for field, value in message.ListFields() if field.type == FieldDescriptor.TYPE_STRING)
-    return all(isinstance(value, str) for value in found)
+    texts = (value for field, value in message.ListFields() if field.type == FieldDescriptor.TYPE_STRING)
+    return all(isinstance(value, str) for value in texts)
 
 
 def file_name(name: str | bytes) -> str:

@@ -128,19 +128,19 @@ class Loader:
         loads = (one.load for one in held if one.load and (seq == one.load.seq or seq in one.load.seqs))
         load = next(loads, None) or self._shared_load(channel.channel_id, seq)
         has_failed = load is not None and load.result is not None and not load.seqs
-        found = self._reader.cached_block(channel, seq) if load is None or has_failed else None
-        if found is None:
+        loaded = self._reader.cached_block(channel, seq) if load is None or has_failed else None
+        if loaded is None:
             if load is None or load.result is None:
                 self._leave(channel.channel_id, seq)
                 size = min(size, self._reader.read_ahead_bytes)
                 if cursor is not None:
                     raise NotLoadedError(self._ticket(channel, seq, size, cursor))
                 raise NotLoadedError(load or self._request(channel, seq, size))
-            found = _block_of(load, seq)
+            loaded = _block_of(load, seq)
             self._use(channel, load, is_sequential=size > 0)
         if cursor is not None:
-            cursor.next_seq = found[0] + block.count(found[1])
-        return found
+            cursor.next_seq = loaded[0] + block.count(loaded[1])
+        return loaded
 
     def _shared_load(self, channel_id: int, seq: int) -> QueryLoad | None:
         return self._memory.find(channel_id, seq) or self._find(channel_id, ("block", seq))

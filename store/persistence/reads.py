@@ -98,10 +98,10 @@ class Reads(ChannelReader):
         with suppress(NotLoadedError):  # expiry usually finds its answer in the oldest block
             if not self._loader.is_searching(channel.channel_id, time_ns):
                 return self.first_at_or_after(channel, time_ns, start)
-        found, is_unreadable = self._loader.first_at_or_after(channel.channel_id, stored, time_ns)
-        if is_unreadable and found in stored:  # otherwise a limit has removed it
-            timestamp_of(found)  # reports the damage
-        return max(found, start)
+        seq, is_unreadable = self._loader.first_at_or_after(channel.channel_id, stored, time_ns)
+        if is_unreadable and seq in stored:  # otherwise a limit has removed it
+            timestamp_of(seq)  # reports the damage
+        return max(seq, start)
 
     def lengths_from(self, channel: Channel, seq: int) -> Sequence[int]:
         """Return the sizes of message `seq` and some of the next, with 0 for damaged ones. Raises StoreError.

@@ -80,13 +80,13 @@ class SearchStep:
             if self._reads.is_closed or self._reads.state.channels.get(channel.name) is not channel:
                 return  # the channel has been deleted, moved or replaced meanwhile
             try:
-                found = self._read()
+                chunk = self._read()
             except NotLoadedError as missing:
                 loads.append(missing.load)
                 yield missing.load
                 continue
-            if found is not None:
-                yield from self._search(*found)
+            if chunk is not None:
+                yield from self._search(*chunk)
             yield None
 
     def _read(self) -> tuple[int, bytes] | None:

@@ -105,11 +105,11 @@ class SqlBackend:
 
     def _load(self) -> tuple[State, int, int]:
         with self._database.transaction() as connection:
-            found = opening.read_info(connection, self.place) or self._initialize(connection)
-            self._check_identity(found)
-            if found.identity is None:
+            stored = opening.read_info(connection, self.place) or self._initialize(connection)
+            self._check_identity(stored)
+            if stored.identity is None:
                 opening.refuse_original(connection, self._database)
-            found = self._open_encryption(connection, found)
+            stored = self._open_encryption(connection, stored)
         with self._database.transaction(is_snapshot=True) as connection:
             driver = self._database.driver
             row_max_bytes = opening.value_max_bytes(connection, driver, "messages", "data")
@@ -117,17 +117,17 @@ class SqlBackend:
             self.cluster_record_max_bytes = opening.value_max_bytes(connection, driver, "serverinfo", "proto")
             self._takes_unicode = opening.takes_unicode(connection, driver)
             rows = opening.read_rows(
-                connection, self.place, found, takes_unicode=self._takes_unicode, must_count=self._must_count
+                connection, self.place, stored, takes_unicode=self._takes_unicode, must_count=self._must_count
             )
-            self._activity_markers = activity_markers(connection) if found.identity is None else None
-        if found.identity is None:
+            self._activity_markers = activity_markers(connection) if stored.identity is None else None
+        if stored.identity is None:
             with self._database.transaction() as connection:
                 rows = opening.fill_gaps(connection, rows)
         state, self._tables = load_tables(rows, is_caching=self._is_caching)
-        self._claim(found.info)
+        self._claim(stored.info)
         self._purge.recover()
         self._start_from(state, rows.uncounted)
-        position = found.info.position
+        position = stored.info.position
         return state, position.applied_index, position.applied_term
 
     def _must_count(self, name: str, stored_max_bytes: int) -> bool:
@@ -152,24 +152,24 @@ class SqlBackend:
     def _initialize(self, connection: Connection) -> opening.StoredInfo:
         info = new_info(self._identity.cluster_id, self._identity.node_id)
         self._claim(info)
-        found = opening.StoredInfo(info, info.SerializeToString())
+        stored = opening.StoredInfo(info, info.SerializeToString())
         columns = ("uniquerow", "id", "proto", "version")
-        connection.insert("ServerInfo", columns, [(1, info.cluster_id, found.info_bytes, VERSION)])
-        return found
+        connection.insert("ServerInfo", columns, [(1, info.cluster_id, stored.info_bytes, VERSION)])
+        return stored
 
-    def _open_encryption(self, connection: Connection, found: opening.StoredInfo) -> opening.StoredInfo:
+    def _open_encryption(self, connection: Connection, stored: opening.StoredInfo) -> opening.StoredInfo:
         """Unwrap the database's encryption keys, and store any change before use. Return the current ServerInfo row."""
-        samples = opening.original_messages(connection, self.place, found)
-        self._encryption = open_encryption(found.info, self._operator_key, samples)
+        samples = opening.original_messages(connection, self.place, stored)
+        self._encryption = open_encryption(stored.info, self._operator_key, samples)
         self.reader.cipher = self._row_cipher
-        info = deepcopy(found.info)
-        if found.identity is None and found.last_position.ByteSize():  # it records the leftovers
-            info.position.CopyFrom(found.last_position)
+        info = deepcopy(stored.info)
+        if stored.identity is None and stored.last_position.ByteSize():  # it records the leftovers
+            info.position.CopyFrom(stored.last_position)
         info_bytes = info.SerializeToString()
-        if self._encryption is None or info_bytes == found.info_bytes:
-            return found
-        connection.execute(REPLACE_INFO, (info_bytes, found.info_bytes))
-        return replace(found, info_bytes=info_bytes)
+        if self._encryption is None or info_bytes == stored.info_bytes:
+            return stored
+        connection.execute(REPLACE_INFO, (info_bytes, stored.info_bytes))
+        return replace(stored, info_bytes=info_bytes)
 
     @property
     def _row_cipher(self) -> RowCipher | None:
@@ -181,10 +181,10 @@ class SqlBackend:
         set_node_id(position, self._identity.node_id)
         position.incarnation, position.is_clustered = self._identity.incarnation, self._is_clustered
 
-    def _check_identity(self, found: opening.StoredInfo) -> None:
-        expected, recovered = self._identity, found.identity
-        if expected.cluster_id != found.info.cluster_id:
-            raise IdentityError("cluster ID", expected.cluster_id, found.info.cluster_id)
+    def _check_identity(self, stored: opening.StoredInfo) -> None:
+        expected, recovered = self._identity, stored.identity
+        if expected.cluster_id != stored.info.cluster_id:
+            raise IdentityError("cluster ID", expected.cluster_id, stored.info.cluster_id)
         if recovered is not None and recovered != expected:
             raise IdentityError("node ID", expected.node_id, recovered.node_id)
 
@@ -278,11 +278,11 @@ class SqlBackend:
 
         def attempt() -> Tables:
             with self._database.transaction() as connection:
-                found = opening.read_info(connection, self.place)
-                assert found is not None
-                found.info.position.bounds.clear()
+                stored = opening.read_info(connection, self.place)
+                assert stored is not None
+                stored.info.position.bounds.clear()
                 tables = Tables(
-                    found.info, found.info_bytes, is_caching=self._is_caching, takes_unicode=self._takes_unicode
+                    stored.info, stored.info_bytes, is_caching=self._is_caching, takes_unicode=self._takes_unicode
                 )
                 replace_all(connection, prepared, tables, self.place, self._row_cipher, first_seqs=first_seqs)
                 self._keeper.lock_row.confirm(connection)

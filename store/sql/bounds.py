@@ -65,8 +65,8 @@ def decode(position: pb.Position, rows: Iterable[PendingRow]) -> dict[int, pb.Bo
 
 def recover(position: pb.Position, state: State, rows: Iterable[PendingRow]) -> dict[int, pb.Bounds]:
     """Return the valid bounds by channel ID, and have the next transaction replace any others."""
-    found = decode(position, rows)
+    bounds = decode(position, rows)
     if 0 < position.bounds_index == position.applied_index:
-        return found
-    state.changes.channels.update(found)
+        return bounds
+    state.changes.channels.update(bounds)
     return {}

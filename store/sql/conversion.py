@@ -57,10 +57,10 @@ def convert(
 def _update_info(database: Database, lock: LockRow, change: Callable[[pb.ServerInfo], T]) -> T:
     """Apply `change` to the ServerInfo record, store the modified record, and return the result of `change`."""
     with database.transaction() as connection:
-        found = opening.read_info(connection, database.place)
-        assert found is not None
-        result = change(found.info)
-        connection.execute(REPLACE_INFO, (found.info.SerializeToString(), found.info_bytes))
+        stored = opening.read_info(connection, database.place)
+        assert stored is not None
+        result = change(stored.info)
+        connection.execute(REPLACE_INFO, (stored.info.SerializeToString(), stored.info_bytes))
         lock.confirm(connection)
         return result
 
@@ -72,15 +72,15 @@ def _convert_chunk(
 
     Return the first sequence of the next chunk, or None if the channel is finished, and the number of bytes processed.
     """
-    found = connection.rows(
+    size_rows = connection.rows(
         "SELECT seq, size FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq LIMIT %s",
         (channel_id, first_seq, CHUNK_ROWS),
     )
-    if not found:
+    if not size_rows:
         return None, 0
-    sizes = [cast("int", size) for _, size in found]
+    sizes = [cast("int", size) for _, size in size_rows]
     count = fitting_count(sizes)
-    last_seq = cast("int", found[count - 1][0])
+    last_seq = cast("int", size_rows[count - 1][0])
     rows = connection.rows(
         "SELECT seq, data FROM Messages WHERE id=%s AND seq>=%s AND seq<=%s", (channel_id, first_seq, last_seq)
     )

@@ -114,19 +114,19 @@ def _encrypted_samples(messages: Iterable[bytes]) -> list[bytes]:
 
     `messages` is always exhausted, because a streamed result must be read to its end.
     """
-    found: list[bytes] = []
+    samples: list[bytes] = []
     for message in messages:
-        if len(found) < SAMPLES_MAX and _looks_encrypted(message):
-            found.append(message)
-    return found
+        if len(samples) < SAMPLES_MAX and _looks_encrypted(message):
+            samples.append(message)
+    return samples
 
 
 def _looks_encrypted(message: bytes) -> bool:
     try:
-        found = Message.FromString(message)
+        decoded = Message.FromString(message)
     except DecodeError:  # the damage is reported when the message is read
         return False
-    return looks_encrypted(found.data, found.sequence)
+    return looks_encrypted(decoded.data, decoded.sequence)
 
 
 def _check_key(encrypted: Iterable[bytes], operator_key: OperatorKey | None) -> None:

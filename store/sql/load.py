@@ -152,20 +152,20 @@ def _load_messages(state: State, channel: Channel, rows: StoredRows, recorded: p
     `seen_seq` is the highest sequence that a subscription may have received. Missing rows are logged. On a cluster node
     they raise CorruptionError instead, because its state would differ from that of the other nodes.
     """
-    found = rows.message_stats.get(channel.channel_id, MessageFigures(0, 0, 0, 0, 0))
-    if found.last_seq > recorded.last_seq or found.last_timestamp_ns > recorded.last_timestamp_ns:
+    stats = rows.message_stats.get(channel.channel_id, MessageFigures(0, 0, 0, 0, 0))
+    if stats.last_seq > recorded.last_seq or stats.last_timestamp_ns > recorded.last_timestamp_ns:
         recorded = pb.Bounds()  # the original has published, so it may also have removed rows or recreated the channel
     leftover = rows.leftovers.get(channel.channel_id)
     kept_seq = 1 if leftover is None else leftover.end_seq
-    first_seq = max(recorded.first_seq or found.first_seq or channel.first_seq, kept_seq)
-    channel.last_seq = max(channel.last_seq, found.last_seq, recorded.last_seq, seen_seq, kept_seq - 1)
-    channel.first_seq = found.first_seq or channel.last_seq + 1
-    channel.total_bytes = found.total_bytes
-    channel.last_timestamp_ns = max(channel.last_timestamp_ns, found.last_timestamp_ns, recorded.last_timestamp_ns)
-    missing = channel.last_seq + 1 - min(first_seq, channel.first_seq) - found.count
+    first_seq = max(recorded.first_seq or stats.first_seq or channel.first_seq, kept_seq)
+    channel.last_seq = max(channel.last_seq, stats.last_seq, recorded.last_seq, seen_seq, kept_seq - 1)
+    channel.first_seq = stats.first_seq or channel.last_seq + 1
+    channel.total_bytes = stats.total_bytes
+    channel.last_timestamp_ns = max(channel.last_timestamp_ns, stats.last_timestamp_ns, recorded.last_timestamp_ns)
+    missing = channel.last_seq + 1 - min(first_seq, channel.first_seq) - stats.count
     if missing and rows.info.position.is_clustered:
         expected = f"all messages from {first_seq} to {channel.last_seq}"
-        raise CorruptionError(f"{rows.place}, channel {channel.name}", expected, f"{found.count} of them")
+        raise CorruptionError(f"{rows.place}, channel {channel.name}", expected, f"{stats.count} of them")
     if missing:
         log_missing(channel.name, missing, first_seq, channel.last_seq)
     if recorded != bounds.of(channel, leftover, rows.info.position):
@@ -212,7 +212,7 @@ def _stored_subscriptions(
 
     Rows that are marked as deleted or whose channel does not exist are omitted, and are deleted later.
     """
-    found: list[_LoadedSubscription] = []
+    loaded: list[_LoadedSubscription] = []
     for channel_id, subscription_id, column_last_sent, proto, is_deleted in sorted(
         subscriptions, key=lambda row: row[1]
     ):
@@ -232,8 +232,8 @@ def _stored_subscriptions(
         if is_deleted:
             state.changes.subscriptions.add(subscription_id)
         else:
-            found.append(_LoadedSubscription(record, channel, last_sent, pending))
-    return found
+            loaded.append(_LoadedSubscription(record, channel, last_sent, pending))
+    return loaded
 
 
 def _add_plain(state: State, stored: _LoadedSubscription, place: str) -> None:

@@ -162,10 +162,10 @@ class LockRow:
         with self._database.transaction() as connection:
             if self._database.driver == "postgres":  # PostgreSQL cannot lock a row that does not exist yet
                 connection.execute("LOCK TABLE StoreLock IN EXCLUSIVE MODE")
-            found = connection.rows("SELECT id, tick FROM StoreLock FOR UPDATE")
-            if found != seen:
+            rows = connection.rows("SELECT id, tick FROM StoreLock FOR UPDATE")
+            if rows != seen:
                 return False
-            self._tick = _last_tick(found) + 1
+            self._tick = _last_tick(rows) + 1
             connection.execute("DELETE FROM StoreLock")
             connection.insert("StoreLock", ("id", "tick"), [(self.owner, self._tick)])
             return True

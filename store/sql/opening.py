@@ -107,10 +107,10 @@ def _find(database: Database) -> StoredInfo | None:
     with database.transaction() as connection:
         if database.driver == "mysql":
             _check_engines(connection, database.place)
-        found = read_info(connection, database.place)
-        if found is None or found.identity is not None:
-            return found
-        return replace(found, blind_spot=refuse_original(connection, database))
+        stored = read_info(connection, database.place)
+        if stored is None or stored.identity is not None:
+            return stored
+        return replace(stored, blind_spot=refuse_original(connection, database))
 
 
 def refuse_original(connection: Connection, database: Database, before: list[list[Row]] | None = None) -> str:
@@ -175,19 +175,19 @@ def _original_has_written(connection: Connection, position: pb.Position) -> bool
 def read_rows(
     connection: Connection,
     place: str,
-    found: StoredInfo,
+    stored: StoredInfo,
     *,
     takes_unicode: bool = True,
     must_count: MustCount = lambda _name, _max_bytes: True,
 ) -> StoredRows:
     """Read the rows of all tables, with only per-channel statistics for Messages. Raises CorruptionError."""
-    channels, pending, survey = _survey(connection, place, found)
+    channels, pending, survey = _survey(connection, place, stored)
     totals = survey.confirmed_totals({number for number, name, _, _, limit in channels if not must_count(name, limit)})
     (max_channel_id,) = connection.rows("SELECT COALESCE(MAX(id), 0) FROM Channels")[0]
     return StoredRows(
         place=place,
-        info=found.info,
-        info_bytes=found.info_bytes,
+        info=stored.info,
+        info_bytes=stored.info_bytes,
         clients=cast("Iterable[tuple[str, str, bytes | None]]", connection.rows(CLIENTS)),
         channels=channels,
         message_stats=survey.figures(totals),
@@ -201,20 +201,20 @@ def read_rows(
 
 
 def _survey(
-    connection: Connection, place: str, found: StoredInfo
+    connection: Connection, place: str, stored: StoredInfo
 ) -> tuple[list[ChannelColumns], list[PendingRow], Survey]:
     channels = cast("list[ChannelColumns]", connection.rows(CHANNELS))
     pending = cast("list[PendingRow]", connection.rows(PENDING))
     try:
-        records = bounds.decode(found.last_position, pending)
+        records = bounds.decode(stored.last_position, pending)
     except DecodeError as error:
         raise CorruptionError(place, "valid protobuf records", str(error)) from error
     return channels, pending, Survey(connection, {number: max_seq for number, _, max_seq, _, _ in channels}, records)
 
 
-def original_messages(connection: Connection, place: str, found: StoredInfo) -> Iterator[bytes]:
+def original_messages(connection: Connection, place: str, stored: StoredInfo) -> Iterator[bytes]:
     """Yield the first and last stored message of each channel, as samples for checking the original's encryption."""
-    _, _, survey = _survey(connection, place, found)
+    _, _, survey = _survey(connection, place, stored)
     keys = [(number, row.seq) for rows in (survey.oldest, survey.newest) for number, row in rows.items()]
     for statement, values in unions("SELECT data FROM Messages WHERE id=%s AND seq=%s", keys):
         for (data,) in connection.stream(statement, values):
@@ -286,11 +286,11 @@ def fill_gaps(connection: Connection, rows: StoredRows) -> StoredRows:
     """
     named = {channel_id: (name, limit) for channel_id, name, _, limit, _ in rows.channels}
     stats = dict(rows.message_stats)
-    for channel_id, found in rows.message_stats.items():
-        count = found.last_seq + 1 - found.first_seq
-        if found.count < count:
+    for channel_id, figures in rows.message_stats.items():
+        count = figures.last_seq + 1 - figures.first_seq
+        if figures.count < count:
             name, limit = named[channel_id]
-            stats[channel_id] = _fill_channel(connection, channel_id, name, found)
+            stats[channel_id] = _fill_channel(connection, channel_id, name, figures)
             if 0 < limit < count:
                 logger.warning(
                     "channel %s counts %d messages including the missing ones, above its max_msgs of %d:"
@@ -305,23 +305,23 @@ def fill_gaps(connection: Connection, rows: StoredRows) -> StoredRows:
 def _fill_channel(connection: Connection, channel_id: int, name: str, figures: MessageFigures) -> MessageFigures:
     seq, time_ns, count, size = figures.first_seq, 0, figures.count, figures.total_bytes
     while rows := cast("list[tuple[int, int]]", connection.rows(NEXT_MESSAGES, (channel_id, seq, CHUNK_ROWS))):
-        for found, found_ns in rows:
-            if seq < found <= seq + FILL_MAX:
+        for row_seq, found_ns in rows:
+            if seq < row_seq <= seq + FILL_MAX:
                 logger.warning(
                     "messages %d to %d of channel %s are not in the database: subscriptions skip them",
                     seq,
-                    found - 1,
+                    row_seq - 1,
                     quote(name),
                 )
                 data = lost(time_ns)
-                count, size = count + found - seq, size + (found - seq) * len(data)
-                for begin in range(seq, found, CHUNK_ROWS):
-                    missing = range(begin, min(begin + CHUNK_ROWS, found))
+                count, size = count + row_seq - seq, size + (row_seq - seq) * len(data)
+                for begin in range(seq, row_seq, CHUNK_ROWS):
+                    missing = range(begin, min(begin + CHUNK_ROWS, row_seq))
                     connection.insert(
                         "Messages",
                         MESSAGE_COLUMNS,
                         [(channel_id, lost_seq, time_ns, len(data), data) for lost_seq in missing],
                     )
-            seq, time_ns = found + 1, found_ns
+            seq, time_ns = row_seq + 1, found_ns
     count = min(count, figures.last_seq + 1 - figures.first_seq)  # stored totals count their gaps already
     return replace(figures, count=count, total_bytes=size)

@@ -160,8 +160,8 @@ class PostgresSession:
         known = self._known_types.get((table, names))
         if known is None:
             statement = f"SELECT {names} FROM {table} LIMIT 0"  # noqa: S608  schema names only
-            found = self._connection.execute(_query(statement)).description or []
-            known = self._known_types[table, names] = [column.type_code for column in found]
+            described = self._connection.execute(_query(statement)).description or []
+            known = self._known_types[table, names] = [column.type_code for column in described]
         return known
 
     def close(self) -> None:
@@ -201,10 +201,8 @@ class _Connection(psycopg.Connection[Row]):
         if not events:
             self.pgconn.finish()  # a late reply would be mistaken for that of the next statement
             raise psycopg.OperationalError(f"i/o timeout: the server did not respond for {timeout_s:g} s")
-        ((_, found),) = events
-        return Ready(
-            (Ready.R if found & selectors.EVENT_READ else 0) | (Ready.W if found & selectors.EVENT_WRITE else 0)
-        )
+        ((_, mask),) = events
+        return Ready((Ready.R if mask & selectors.EVENT_READ else 0) | (Ready.W if mask & selectors.EVENT_WRITE else 0))
 
 
 def _arguments(source: Source) -> dict[str, str | int]:

@@ -75,11 +75,11 @@ class Purge:
         """Delete the next chunk of the channel's rows, and return True if none are left."""
         first_seq = self._first_seqs.get(channel_id, 0)
         with self._database.transaction() as connection:
-            found = connection.rows(
+            selected = connection.rows(
                 "SELECT seq, size FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq LIMIT %s",
                 (channel_id, max(first_seq - 1, 0), STEP_ROWS),
             )
-        rows = cast("list[tuple[int, int]]", found)
+        rows = cast("list[tuple[int, int]]", selected)
         if rows and rows[0][0] < first_seq:  # a failover to a lagging standby has brought rows back
             self._first_seqs[channel_id] = 0
             return False

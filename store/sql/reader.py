@@ -89,7 +89,7 @@ class TableReader:
         is_gap = is_lost(messages[0])  # a block never mixes placeholders and real messages
         end = next((number for number, message in enumerate(messages) if is_lost(message) != is_gap), len(messages))
         if not is_gap:  # an operator can renumber rows, and a damaged index can return the wrong one
-            end = next((at for at, found in enumerate(map(seq_of, messages[:end])) if found != seq + at), end)
+            end = next((at for at, row_seq in enumerate(map(seq_of, messages[:end])) if row_seq != seq + at), end)
         if not end:
             raise CorruptionError(
                 f"channel {channel_id}, sequence {seq}", "that message", f"message {seq_of(messages[0])}"
@@ -142,8 +142,8 @@ class TableReader:
 
 
 def _next_seq(connection: Connection, channel_id: int, seq: int) -> int:
-    ((found,),) = connection.rows("SELECT MIN(seq) FROM Messages WHERE id=%s AND seq>%s", (channel_id, seq))
-    return cast("int | None", found) or 0
+    ((next_seq,),) = connection.rows("SELECT MIN(seq) FROM Messages WHERE id=%s AND seq>%s", (channel_id, seq))
+    return cast("int | None", next_seq) or 0
 
 
 def _sizes(connection: Connection, channel_id: int, seq: int, max_bytes: int) -> list[int]:
@@ -152,7 +152,7 @@ def _sizes(connection: Connection, channel_id: int, seq: int, max_bytes: int) ->
         "SELECT seq, size FROM Messages WHERE id=%s AND seq>=%s AND seq<%s ORDER BY seq",
         (channel_id, seq, seq + max(READ_MAX_COUNT * max_bytes // READ_MAX_BYTES, 1)),
     )
-    return [cast("int", size) for number, (found, size) in enumerate(rows) if found == seq + number]
+    return [cast("int", size) for number, (row_seq, size) in enumerate(rows) if row_seq == seq + number]
 
 
 def fitting_count(sizes: list[int], max_bytes: int = READ_MAX_BYTES) -> int:

@@ -175,10 +175,10 @@ class Sizes:
         run = known.runs.get(number, b"")
         sizes = run if isinstance(run, array) else array(SIZE_CODE, zlib.decompress(run) if run else b"")
         # A negative run may lack its start, so it is indexed from the end.
-        found = (known.balanced(number, sizes)[offset - length :] if number < 0 else sizes[offset:])[:RETURNED_MAX]
-        if not found:
+        result = (known.balanced(number, sizes)[offset - length :] if number < 0 else sizes[offset:])[:RETURNED_MAX]
+        if not result:
             raise CorruptionError(f"channel {channel_id}, sequence {seq}", "a message", "none")
-        return found
+        return result
 
     def close(self) -> None:
         """Stop the background thread after its current statement, without waiting for it."""
@@ -237,9 +237,9 @@ class Sizes:
         """Load the sizes of `runs`. One with missing rows needs a slower query, which runs only to verify totals."""
         with self._database.transaction() as connection:
             query = f"SELECT MIN(id), MIN(seq), {connection.packed_sizes} {chunked.IN_SPAN}"
-            found = {(number, seq): packed for number, seq, packed in chunked.query_each(connection, query, runs)}
+            by_run = {(number, seq): packed for number, seq, packed in chunked.query_each(connection, query, runs)}
         for channel_id, first_seq, end_seq in runs:
-            known, packed = self._channels.get(channel_id), cast("bytes", found.get((channel_id, first_seq), b""))
+            known, packed = self._channels.get(channel_id), cast("bytes", by_run.get((channel_id, first_seq), b""))
             if known is None:
                 continue
             number = (first_seq - known.end_seq) // chunked.CHUNK_ROWS

@@ -246,7 +246,7 @@ def _parse_postgres(text: str) -> Source:
 
 
 def _postgres_items(text: str) -> dict[str, str]:
-    found: dict[str, str] = {}
+    items: dict[str, str] = {}
     position, end = 0, len(text.rstrip())
     while position < end:
         match = _LIBPQ_ITEM.match(text, position)
@@ -255,9 +255,9 @@ def _postgres_items(text: str) -> dict[str, str]:
                 "invalid connection string: expected space-separated name=value pairs; quote values that contain spaces"
             )
         name, quoted, plain = match.groups()
-        found[name] = re.sub(r"\\(.)", r"\1", quoted if quoted is not None else plain, flags=re.DOTALL)
+        items[name] = re.sub(r"\\(.)", r"\1", quoted if quoted is not None else plain, flags=re.DOTALL)
         position = match.end()
-    return found
+    return items
 
 
 def _postgres_url(text: str) -> dict[str, str]:
@@ -280,15 +280,15 @@ def _postgres_url(text: str) -> dict[str, str]:
             " password written as %2F %3F %23 and %40"
         )
     addresses = [_host_and_port(server) for server in servers.split(",")]
-    found = {
+    settings = {
         "user": user,
         "password": password,
         "dbname": database,
         "host": ",".join(host for host, _ in addresses),
         "port": ",".join(port for _, port in addresses),
     }
-    found = {name: unquote(value) for name, value in found.items() if value.strip(",")}
-    return found | {unquote_plus(name): unquote_plus(value) for name, _, value in items}
+    settings = {name: unquote(value) for name, value in settings.items() if value.strip(",")}
+    return settings | {unquote_plus(name): unquote_plus(value) for name, _, value in items}
 
 
 def _host_and_port(address: str) -> tuple[str, str]:

@@ -54,15 +54,15 @@ class Survey:
     def _find_oldest(self, max_seqs: Mapping[int, int]) -> dict[int, Stamp]:
         starts = {number: max(each.first_seq - 1, 0) for number, each in self._records.items()}
         starts |= {number: each.end_seq for number, each in self.leftovers.items()}
-        found = _look_up(self._connection, starts)
+        stamps = _look_up(self._connection, starts)
         doubtful = [
             number
             for number, record in self._records.items()
             if starts[number]
             and number not in self.leftovers
-            and not _is_oldest(found.get(number), record, max_seqs[number])
+            and not _is_oldest(stamps.get(number), record, max_seqs[number])
         ]
-        return found | _look_up(self._connection, dict.fromkeys(doubtful, 0))
+        return stamps | _look_up(self._connection, dict.fromkeys(doubtful, 0))
 
     def confirmed_totals(self, wanted: Container[int]) -> dict[int, pb.Totals]:
         """Return the totals of the `wanted` channels that still begin with the messages that those totals describe."""
@@ -79,7 +79,7 @@ class Survey:
 
     def figures(self, totals: Mapping[int, pb.Totals]) -> dict[int, MessageFigures]:
         """Return the statistics of every channel that has messages. Only the rows after its `totals` are read."""
-        found = {
+        known = {
             number: MessageFigures(
                 each.last_seq + 1 - each.first_seq, each.first_seq, each.last_seq, each.size, each.last_timestamp_ns
             )
@@ -89,7 +89,7 @@ class Survey:
             (number, totals[number].last_seq + 1 if number in totals else self.oldest[number].seq, newest.seq + 1)
             for number, newest in sorted(self.newest.items())
         ]
-        return _count(self._connection, uncounted, found)
+        return _count(self._connection, uncounted, known)
 
 
 def _is_oldest(row: Stamp | None, record: pb.Bounds, max_seq: int) -> bool:
@@ -116,14 +116,14 @@ def count_all(connection: Connection) -> dict[int, MessageFigures]:
 def _count(
     connection: Connection, uncounted: Iterable[Span], earlier: Mapping[int, MessageFigures]
 ) -> dict[int, MessageFigures]:
-    found = dict(earlier)
+    totals = dict(earlier)
     for chunk in chunks(uncounted):
         for row in query_each(connection, FIGURES, chunk):
             if row[0] is not None:
                 number, *values = (int(cast("int", value)) for value in row)
                 figures = MessageFigures(*values)
-                found[number] = found[number].followed_by(figures) if number in found else figures
-    return found
+                totals[number] = totals[number].followed_by(figures) if number in totals else figures
+    return totals
 
 
 def find_newest(connection: Connection, numbers: Iterable[int]) -> dict[int, Stamp]:

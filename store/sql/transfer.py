@@ -73,11 +73,11 @@ def export(
 def _export(
     connection: Connection, place: str, environment: Environment, encryption: Encryption | None
 ) -> tuple[int, int]:
-    found = opening.read_info(connection, place)
-    if found is None:
+    stored = opening.read_info(connection, place)
+    if stored is None:
         raise StoreError(f"{place} holds no data")
-    state, _ = load_tables(opening.read_rows(connection, place, found), is_caching=True)
-    position = found.info.position
+    state, _ = load_tables(opening.read_rows(connection, place, stored), is_caching=True)
+    position = stored.info.position
     live_rows = _without_gaps(_live_rows(connection, state), state)
     blocks: dict[int, list[lmdb_batch.Stored]] = {}
     size = 0

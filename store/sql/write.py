@@ -83,9 +83,9 @@ def advance_info(connection: Connection, batch: RowBatch, place: str) -> bool:
     if rows and rows[0][0] == batch.info:
         return False
     known = pb.ServerInfo.FromString(batch.info_before).position
-    found = _position(cast("bytes", rows[0][0])) if rows else pb.Position(incarnation=known.incarnation)
-    is_older = (found.applied_index, found.background_steps) < (known.applied_index, known.background_steps)
-    if found.incarnation == known.incarnation and is_older:
+    stored = _position(cast("bytes", rows[0][0])) if rows else pb.Position(incarnation=known.incarnation)
+    is_older = (stored.applied_index, stored.background_steps) < (known.applied_index, known.background_steps)
+    if stored.incarnation == known.incarnation and is_older:
         raise LostCommitsError(place)
     raise OtherWriterError(place)
 
@@ -154,8 +154,10 @@ def message_rows(batch: RowBatch, cipher: RowCipher | None = None) -> Iterator[t
 
 def _timestamps(messages: list[bytes]) -> Sequence[int]:
     """Return the timestamps of `messages`. Parsing them one by one would dominate the cost of their rows."""
-    found = pb.Timestamps.FromString(b"".join(messages)).timestamps
-    return found if len(found) == len(messages) else list(map(timestamp_ns, messages))  # a timestamp of 0 is omitted
+    times_ns = pb.Timestamps.FromString(b"".join(messages)).timestamps
+    return (
+        times_ns if len(times_ns) == len(messages) else list(map(timestamp_ns, messages))
+    )  # a timestamp of 0 is omitted
 
 
 def _delete(  # the table and column names never come from input
