@@ -169,11 +169,11 @@ def verify(
 ) -> None:
     """Check a backup or data directory for corruption. This reads all of it, and prints a summary of its contents."""
     with exit_on_error(), shown_phases(is_logged=True) as begin:
-        found = dataclasses.replace(verify_path(_source(path), operator_key(key), begin), path=str(path))
-    _show(found, as_json=as_json)
-    _show_notes("warning", found.warnings)
-    if (found.journal_last_index or 0) > found.index:
-        typer.echo(UNCOUNTED_TEXT.format(found), err=True)
+        report = dataclasses.replace(verify_path(_source(path), operator_key(key), begin), path=str(path))
+    _show(report, as_json=as_json)
+    _show_notes("warning", report.warnings)
+    if (report.journal_last_index or 0) > report.index:
+        typer.echo(UNCOUNTED_TEXT.format(report), err=True)
 
 
 def restore(  # noqa: PLR0913, PLR0917  options of a command

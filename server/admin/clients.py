@@ -34,8 +34,8 @@ def close_client(
         if dry_run:
             finish_dry_run(effect, {"client": client, "subscriptions": count}, as_json=as_json)
         confirm(f"{effect}. Continue?", yes=yes)
-    found = send_request(address, CloseClient(client=client))
-    show_result({"client": client} | found.document(), f'client "{client}" closed', as_json=as_json)
+    result = send_request(address, CloseClient(client=client))
+    show_result({"client": client} | result.document(), f'client "{client}" closed', as_json=as_json)
 
 
 async def _count_subscriptions(data: DataLink, client: str) -> int | None:

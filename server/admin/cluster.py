@@ -48,8 +48,8 @@ Result = TypeVar("Result")
 @with_connection_options
 def peers(address: ClusterAddress, as_json: AsJson = False) -> None:
     """List the cluster members as the leader sees them. LAG is the number of log entries that a node is missing."""
-    found = run_cluster_request(address, lambda cluster: cluster.members())
-    show(found, as_json=as_json, render=lambda: members_table(found))
+    members = run_cluster_request(address, lambda cluster: cluster.members())
+    show(members, as_json=as_json, render=lambda: members_table(members))
 
 
 @with_connection_options
@@ -142,8 +142,10 @@ def transfer(
         if dry_run:
             finish_dry_run(effect, {"from": now.leader, "leader": node_id or None}, as_json=as_json)
         confirm(f"{effect}. Continue?", yes=yes, changed="the cluster")
-    found = run_cluster_request(address, lambda cluster: cluster.transfer(node_id))
-    show_result({"leader": found.leader, "term": found.term}, f'node "{found.leader}" is the leader', as_json=as_json)
+    members = run_cluster_request(address, lambda cluster: cluster.transfer(node_id))
+    show_result(
+        {"leader": members.leader, "term": members.term}, f'node "{members.leader}" is the leader', as_json=as_json
+    )
 
 
 def _no_member(address: ClusterAddress, node_id: str, members: Collection[str]) -> str:
@@ -253,9 +255,9 @@ class Cluster:
     async def _probe(self) -> Members:
         reply = await request_once(self._link, self._subjects.peers, b"")
         try:
-            found = json.loads(reply)
-            members = Members(found["leader"], found["term"], found["members"])
-            if found.get("refuses_changes"):
+            document = json.loads(reply)
+            members = Members(document["leader"], document["term"], document["members"])
+            if document.get("refuses_changes"):
                 self._refusing.add(members)
         except (ValueError, KeyError, TypeError) as error:
             raise ServerError(
@@ -295,10 +297,10 @@ class Cluster:
         await self._retries.request(send, Effect.IDEMPOTENT)
 
 
-def members_table(found: Members) -> Columns:
+def members_table(members: Members) -> Columns:
     rows = [
         (member["node_id"], member["state"], "-" if member["lag"] is None else short(member["lag"]))
-        for member in found.members
+        for member in members.members
     ]
     row_styles = {number: ALARMING for number, row in enumerate(rows) if row[1] == "unreachable"}
     return Columns(COLUMNS, rows, row_styles=row_styles)

@@ -100,15 +100,15 @@ class ClusterAddress:
         """The URLs in --server. Raises ServerError if one is not a valid NATS URL."""
         if self.server.startswith(local_socket.URL):
             raise ServerError(local_socket.NEEDS_NATS)
-        found = addresses(self.server)
+        urls = addresses(self.server)
         try:
-            for url in found:
+            for url in urls:
                 parse(url)
         except AddressError as error:
             raise ServerError(
                 f"option --server cannot be {error.url!r}, allowed: {ALLOWED}, several separated by commas"
             ) from error
-        return found
+        return urls
 
     def security(self) -> Security:
         """Return the credentials and TLS settings. Raises ConfigError if a file cannot be used."""
@@ -129,8 +129,8 @@ def with_connection_options(
     own = list(inspect.signature(command).parameters.values())[1:]
 
     def run(**values: Any) -> None:
-        found = ClusterAddress(**{parameter.name: values.pop(parameter.name) for parameter in common})
-        command(found, **values)  # type: ignore[call-arg]  # the remaining values are its own options
+        address = ClusterAddress(**{parameter.name: values.pop(parameter.name) for parameter in common})
+        command(address, **values)  # type: ignore[call-arg]  # the remaining values are its own options
 
     parameters = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in (*own, *common)]
     run.__doc__, run.__name__ = command.__doc__, command.__name__

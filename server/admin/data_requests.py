@@ -73,11 +73,11 @@ class DataLink:
             self._retries[channel] = self._new_retries(channel)
 
         async def send(_leader: object) -> Result:
-            found = await self._exchange(request)
-            error = found.get("error")
+            reply = await self._exchange(request)
+            error = reply.get("error")
             if error in responses.LOST or (error == responses.CHANNEL_IS_BEING_DELETED and effect is Effect.IDEMPOTENT):
                 raise AttemptFailedError(error, is_uncertain=error == responses.OUTCOME_UNKNOWN)
-            return _result_of(request, found)
+            return _result_of(request, reply)
 
         return await self._retries[channel].request(send, effect)
 
@@ -85,12 +85,12 @@ class DataLink:
         """Send a request once and return its result, or None if no leader replies within `POLL_TIMEOUT_S`."""
         is_first, self._has_polled = not self._has_polled, True
         try:
-            found = await self._exchange(request, POLL_TIMEOUT_S)
+            reply = await self._exchange(request, POLL_TIMEOUT_S)
         except (TimeoutError, NatsUnavailableError):
             if is_first:
                 await refuse_original(self._link, self._cluster_id, POLL_TIMEOUT_S)
             return None
-        return None if found.get("error") in responses.LOST else _result_of(request, found)
+        return None if reply.get("error") in responses.LOST else _result_of(request, reply)
 
     async def gather(self, request: Request[Result], duration_s: float, *, skips_old: bool = False) -> list[Result]:
         """Broadcast a request and return all results within `duration_s`. `skips_old` ignores outdated servers."""
@@ -110,7 +110,9 @@ class DataLink:
             raise ServerError(f"the leader did not reply within {timeout_s:.0f} s, or is older than 0.4.0") from None
 
     async def _exchange_named(self, request: Request[Any], timeout_s: float) -> dict[str, Any]:
-        replies = await self._request_all(request, timeout_s, lambda found: not _is_unknown(json.loads(found[-1])))
+        replies = await self._request_all(
+            request, timeout_s, lambda received: not _is_unknown(json.loads(received[-1]))
+        )
         known: list[dict[str, Any]] = [reply for reply in map(json.loads, replies) if not _is_unknown(reply)]
         if not known:
             raise TimeoutError
@@ -128,21 +130,21 @@ class DataLink:
         Returns None if the server does not report it, as with release 0.2.0, or if this user may not request it.
         """
         try:
-            found = await self._exchange(ReadLeader(channel=channel)) if self._may_probe else {}
+            reply = await self._exchange(ReadLeader(channel=channel)) if self._may_probe else {}
         except NatsUnavailableError:
             raise
         except ServerError:  # NATS permissions may allow this user the request but not the probe
             self._may_probe = False
             return None
-        return found.get("result")
+        return reply.get("result")
 
     async def _exchange(self, request: Request[Any], timeout_s: float = REQUEST_TIMEOUT_S) -> dict[str, Any]:
         if isinstance(request, CopyRequest):
             return await self._exchange_named(request, timeout_s)
-        found: dict[str, Any] = json.loads(
+        reply: dict[str, Any] = json.loads(
             await request_once(self._link, subject(self._cluster_id, request.verb), self._encode(request), timeout_s)
         )
-        return found
+        return reply
 
     def _encode(self, request: Request[Any]) -> bytes:
         return json.dumps(request.document() | {"from": f"{self._operator} {self._link.connection.client}"}).encode()

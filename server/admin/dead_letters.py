@@ -113,10 +113,10 @@ async def _warn_of_losses(data: DataLink, channel: str, first: int, last: int) -
     backlogs = await read_backlogs(data, {channel: range(first, last + 1)})
     notices, fields = list(backlogs.notices()), backlogs.fields(channel)
     try:
-        for found in (await data.request(ReadChannels(channel=channel))).channels:
-            found.first_kept = last + 1
-            notices += mirror_notices([found], is_deletion=False)
-            fields |= mirror_fields(found, last + 1)
+        for info in (await data.request(ReadChannels(channel=channel))).channels:
+            info.first_kept = last + 1
+            notices += mirror_notices([info], is_deletion=False)
+            fields |= mirror_fields(info, last + 1)
     except ServerError as error:  # NATS permissions may allow only the replay
         notices.append(f"warning: could not check whether a mirror still needs the messages: {error}")
     for line in notices:
@@ -129,9 +129,9 @@ def _refuse_ordinary(address: ClusterAddress, request: ReadMessages) -> None:
     channel, has_messages = request.channel, False
     if request.contains:  # the search should not run twice
         request = request.model_copy(update={"contains": None, "count": DEFAULT_COUNT})
-    for found in Cursor(address, request):
-        if not isinstance(found, Gap):
-            if DeadLetter.decode(found.reply) is not None:
+    for item in Cursor(address, request):
+        if not isinstance(item, Gap):
+            if DeadLetter.decode(item.reply) is not None:
                 return
             has_messages = True
 
@@ -155,14 +155,14 @@ def _check_replayable(address: ClusterAddress, channel: str, first: int, last: i
     A corrupted message, a message that is not a dead letter, or an unreachable channel would stop the replay part way.
     """
     targets: dict[str, int] = {}
-    for found in fetch(address, channel, count=last + 1 - first, first=first) if first <= last else ():
-        if isinstance(found, Gap):
-            if found.damage:
-                fail(f"the replay would stop early, at a message that cannot be read: {found}")
-        elif found.sequence <= last:
-            if (letter := DeadLetter.decode(found.reply)) is None:
-                fail(f"the replay would stop at message {found.sequence}, which is not a dead letter")
-            targets.setdefault(letter.channel, found.sequence)
+    for item in fetch(address, channel, count=last + 1 - first, first=first) if first <= last else ():
+        if isinstance(item, Gap):
+            if item.damage:
+                fail(f"the replay would stop early, at a message that cannot be read: {item}")
+        elif item.sequence <= last:
+            if (letter := DeadLetter.decode(item.reply)) is None:
+                fail(f"the replay would stop at message {item.sequence}, which is not a dead letter")
+            targets.setdefault(letter.channel, item.sequence)
     require_reachable(address, channel, targets)
 
 

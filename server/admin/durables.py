@@ -81,13 +81,13 @@ def remove_durable(  # noqa: PLR0913, PLR0917  options of a command
     if selection is not None:
         remove_all(address, selection, yes=yes, dry_run=dry_run, as_json=as_json)
         return
-    found = run_requests(address, lambda data: find_durable(data, channel, durable, client, group))
-    _warn_of_backlog([found])
+    info = run_requests(address, lambda data: find_durable(data, channel, durable, client, group))
+    _warn_of_backlog([info])
     if dry_run:
-        finish_dry_run(f"This removes {describe_durable(found, channel)}", found.document("refused"), as_json=as_json)
-    confirm(f"Remove {describe_durable(found, channel)}?", yes=yes)
-    send_request(address, removal(channel, found))
-    show_result(found.document("refused"), f"removed: {_full_name(found, channel)}", as_json=as_json)
+        finish_dry_run(f"This removes {describe_durable(info, channel)}", info.document("refused"), as_json=as_json)
+    confirm(f"Remove {describe_durable(info, channel)}?", yes=yes)
+    send_request(address, removal(channel, info))
+    show_result(info.document("refused"), f"removed: {_full_name(info, channel)}", as_json=as_json)
 
 
 @with_connection_options
@@ -118,19 +118,19 @@ def reset_durable(  # noqa: PLR0913, PLR0917  options of a command
 
     async def read_durable(data: DataLink) -> tuple[DurableInfo, int, list[DurableClient]]:
         sequence = await resolve(data, channel, position)
-        found = await _look_up(data, channel, durable, client, group, sequence)
+        info = await _look_up(data, channel, durable, client, group, sequence)
         if close_clients:
             with if_unsupported(NEEDS_NEWER_SERVER):
-                return found, sequence, await data.request(ReadDurableClients(channel=channel, id=found.id))
-        if found.refused:
-            raise ServerError(f"{found.refused}. Stop its clients, or pass --close-clients")
-        return found, sequence, []
+                return info, sequence, await data.request(ReadDurableClients(channel=channel, id=info.id))
+        if info.refused:
+            raise ServerError(f"{info.refused}. Stop its clients, or pass --close-clients")
+        return info, sequence, []
 
-    found, sequence, clients = run_requests(address, read_durable)
-    document = found.document("refused") | {"next": sequence}
-    effect = f"Resetting {_full_name(found, channel)} to message {sequence} {reset_effect(found)}"
+    info, sequence, clients = run_requests(address, read_durable)
+    document = info.document("refused") | {"next": sequence}
+    effect = f"Resetting {_full_name(info, channel)} to message {sequence} {reset_effect(info)}"
     if close_clients:
-        _check_skipping(found, position, sequence)
+        _check_skipping(info, position, sequence)
         document["closed"] = [one.document() for one in clients]
         effect += f". {_closing_effect(clients)}"
     if clients and (not as_json if dry_run else not yes):
@@ -140,8 +140,8 @@ def reset_durable(  # noqa: PLR0913, PLR0917  options of a command
         finish_dry_run(effect, document, as_json=as_json)
     confirm(f"{effect}. Continue?", yes=yes)
     # Sending the resolved sequence keeps messages that arrive during the prompt from being skipped too.
-    done = run_requests(address, lambda data: _reset(data, channel, found, sequence, closes=close_clients))
-    text = f"reset: {_full_name(found, channel)} resumes at message {done.next}"
+    done = run_requests(address, lambda data: _reset(data, channel, info, sequence, closes=close_clients))
+    text = f"reset: {_full_name(info, channel)} resumes at message {done.next}"
     if done.next > sequence:
         warn(f"the messages before {done.next} were removed from the channel in the meantime")
     if isinstance(done, ClosedAndReset):
@@ -151,22 +151,22 @@ def reset_durable(  # noqa: PLR0913, PLR0917  options of a command
 
 
 async def _reset(
-    data: DataLink, channel: str, found: DurableInfo, sequence: int, *, closes: bool
+    data: DataLink, channel: str, info: DurableInfo, sequence: int, *, closes: bool
 ) -> Repositioned | ClosedAndReset:
     if closes:
         with if_unsupported(NEEDS_NEWER_SERVER):
-            return await data.request(CloseAndReset(channel=channel, id=found.id, next=sequence))
-    since_ns = found.offline_since_ns
+            return await data.request(CloseAndReset(channel=channel, id=info.id, next=sequence))
+    since_ns = info.offline_since_ns
     return await data.request(
-        ResetDurable(channel=channel, id=found.id, offline_since_ns=since_ns, to="sequence", value=sequence)
+        ResetDurable(channel=channel, id=info.id, offline_since_ns=since_ns, to="sequence", value=sequence)
     )
 
 
-def _check_skipping(found: DurableInfo, position: "SeekTarget", sequence: int) -> None:
+def _check_skipping(info: DurableInfo, position: "SeekTarget", sequence: int) -> None:
     """Refuse a time that skips messages: an operator who replays the last hour does not mean to drop older jobs."""
-    if not found.skipped:
+    if not info.skipped:
         return
-    text = f"--to {position.text} skips {counted(found.skipped, 'unfinished message')}"
+    text = f"--to {position.text} skips {counted(info.skipped, 'unfinished message')}"
     if position.time_ns:
         fail(f"{text}, so nothing was reset. Choose an earlier time or, to skip on purpose, pass --to {sequence}")
     warn(text)
@@ -193,10 +193,10 @@ def _warn_of_unaware(clients: Sequence[DurableClient]) -> None:
 
 async def find_durable(data: DataLink, channel: str, durable: str, client: str, group: str) -> DurableInfo:
     """Return the one durable that the arguments identify. Raises ServerError, also if the durable is online."""
-    found = await _look_up(data, channel, durable, client, group)
-    if found.refused:  # fail before prompting for a change that the server would refuse
-        raise ServerError(found.refused)
-    return found
+    info = await _look_up(data, channel, durable, client, group)
+    if info.refused:  # fail before prompting for a change that the server would refuse
+        raise ServerError(info.refused)
+    return info
 
 
 async def _look_up(
@@ -208,15 +208,15 @@ async def _look_up(
     """
     if client and group:
         raise ServerError("--client and --group are mutually exclusive: a durable queue group belongs to no client")
-    found = await data.request(
+    matches = await data.request(
         ReadDurables(channel=channel, durable=durable, client=client or None, group=group or None, next=reset_to)
     )
-    if not found:
+    if not matches:
         raise ServerError(f"channel {quote(channel)} has no durable {quote(durable)}{_owner_text(client, group)}")
-    if len(found) > 1:
-        options = [f"--group {info.group}" if info.group else f"--client {info.client}" for info in found]
-        raise ServerError(f"{len(found)} durables are named {quote(durable)}: pass {' or '.join(options[:5])}")
-    return found[0]
+    if len(matches) > 1:
+        options = [f"--group {info.group}" if info.group else f"--client {info.client}" for info in matches]
+        raise ServerError(f"{len(matches)} durables are named {quote(durable)}: pass {' or '.join(options[:5])}")
+    return matches[0]
 
 
 def _warn_of_backlog(durables: Sequence[DurableInfo]) -> None:
@@ -228,13 +228,13 @@ def _owner_text(client: str, group: str) -> str:
     return "".join(f" of {name} {quote(value)}" for name, value in (("client", client), ("group", group)) if value)
 
 
-def _full_name(found: DurableInfo, channel: str) -> str:
-    owner = f'queue group "{found.group}"' if found.group else f'client "{found.client}"'
-    return f'durable "{found.durable}" of {owner} on channel "{channel}"'
+def _full_name(info: DurableInfo, channel: str) -> str:
+    owner = f'queue group "{info.group}"' if info.group else f'client "{info.client}"'
+    return f'durable "{info.durable}" of {owner} on channel "{channel}"'
 
 
-def describe_durable(found: DurableInfo, channel: str) -> str:
-    return f"{_full_name(found, channel)} (not acknowledged: {found.unacked}, not sent: {found.unsent})"
+def describe_durable(info: DurableInfo, channel: str) -> str:
+    return f"{_full_name(info, channel)} (not acknowledged: {info.unacked}, not sent: {info.unsent})"
 
 
 # ---- removal by pattern and age
@@ -259,9 +259,9 @@ class Selection:
     kept: dict[str, int]
 
 
-def removal(channel: str, found: DurableInfo) -> RemoveDurable:
-    """Return the request to remove `found`. The server refuses it if a client has used the durable since the lookup."""
-    return RemoveDurable(channel=channel, id=found.id, offline_since_ns=found.offline_since_ns)
+def removal(channel: str, info: DurableInfo) -> RemoveDurable:
+    """Return the request to remove `info`. The server refuses it if a client has used the durable since the lookup."""
+    return RemoveDurable(channel=channel, id=info.id, offline_since_ns=info.offline_since_ns)
 
 
 async def select(data: DataLink, criteria: Criteria) -> Selection | None:
@@ -446,12 +446,12 @@ async def resolve(data: DataLink, channel: str, position: SeekTarget) -> int:
     return max(position.sequence, first)
 
 
-def reset_effect(found: DurableInfo) -> str:
-    if found.skipped is None:
+def reset_effect(info: DurableInfo) -> str:
+    if info.skipped is None:
         return (
             "has an effect that this server version cannot count"
-            f" (not acknowledged: {found.unacked}, not sent: {found.unsent})"
+            f" (not acknowledged: {info.unacked}, not sent: {info.unsent})"
         )
-    skips = [f"skips {counted(found.skipped, 'message')}"] if found.skipped else []
-    repeats = [f"delivers {counted(found.repeated, 'message')} again"] if found.repeated else []
+    skips = [f"skips {counted(info.skipped, 'message')}"] if info.skipped else []
+    repeats = [f"delivers {counted(info.repeated, 'message')} again"] if info.repeated else []
     return " and ".join(skips + repeats) or "skips no messages and delivers none again"

@@ -52,9 +52,9 @@ class Cursor:
             if reply.damage is not None:
                 yield Gap(reply.first, reply.next - 1, reply.damage)
             for encoded in self._complete_messages(reply):
-                found = _decode(encoded)
-                yield found
-                self.next = (found.last if isinstance(found, Gap) else found.sequence) + 1
+                item = _decode(encoded)
+                yield item
+                self.next = (item.last if isinstance(item, Gap) else item.sequence) + 1
             self._advance(reply)
             if self.next > self.end or self._request.count == 0:
                 return

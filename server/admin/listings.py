@@ -134,7 +134,7 @@ def list_subscriptions(
 
     def read(monitor: Monitor) -> list[Entry]:
         channels = _selected(monitor, name, channel)
-        every = (subscription for found in channels for subscription in subscriptions_of(found))
+        every = (subscription for entry in channels for subscription in subscriptions_of(entry))
         return list(islice(every, offset, offset + limit if limit else None))
 
     subscriptions = _read(urls, read)
@@ -151,8 +151,8 @@ def list_durables(
 ) -> None:
     """List online and offline durables, sorted by channel. A durable queue group has one row."""
     every = _read(urls, lambda monitor: consumers_of(_selected(monitor, name, channel)))
-    found = [consumer for consumer in every if consumer["is_durable"]][offset:][: limit or None]
-    show(found, as_json=as_json, render=lambda: durables_table(found))
+    durables = [consumer for consumer in every if consumer["is_durable"]][offset:][: limit or None]
+    show(durables, as_json=as_json, render=lambda: durables_table(durables))
 
 
 def pending(
@@ -169,8 +169,8 @@ def pending(
     messages to the channel's limits. Only the leader measures ACKS/S and DRAIN, the time until the backlog is gone.
     `stan-admin manual slow-consumers` explains the states.
     """
-    found = _read(urls, lambda monitor: pending_of(_selected(monitor, name, channel)))[offset:][: limit or None]
-    show(found, as_json=as_json, render=lambda: subscriptions_table(found, has_rates=True))
+    rows = _read(urls, lambda monitor: pending_of(_selected(monitor, name, channel)))[offset:][: limit or None]
+    show(rows, as_json=as_json, render=lambda: subscriptions_table(rows, has_rates=True))
 
 
 def _selected(monitor: Monitor, argument: str, option: str) -> Iterable[Entry]:
@@ -250,11 +250,11 @@ def read_channel(monitor: Monitor, name: str) -> Entry:
 
 def subscriptions_of(channel: Entry) -> list[Entry]:
     """Return a channel's subscriptions, with the fields `channel` and `lag` added."""
-    found = []
+    entries = []
     for subscription in channel.get("subscriptions") or ():
         sent = max(subscription["last_sent"], channel["first_seq"] - 1)
-        found.append({"channel": channel["name"], **subscription, "lag": max(channel["last_seq"] - sent, 0)})
-    return found
+        entries.append({"channel": channel["name"], **subscription, "lag": max(channel["last_seq"] - sent, 0)})
+    return entries
 
 
 def pending_of(channels: Iterable[Entry]) -> list[Entry]:
@@ -265,7 +265,7 @@ def pending_of(channels: Iterable[Entry]) -> list[Entry]:
 
 def consumers_of(channels: Iterable[Entry]) -> list[Entry]:
     """Return the subscriptions, with the members of a queue group in one row, because they share its messages."""
-    found: list[Entry] = []
+    consumers: list[Entry] = []
     for channel in channels:
         groups: dict[str, Entry] = {}
         for subscription in subscriptions_of(channel):
@@ -273,7 +273,7 @@ def consumers_of(channels: Iterable[Entry]) -> list[Entry]:
             group = groups.get(name) if name else None
             if group is None:
                 groups[name] = subscription | {"members": int(not subscription["is_offline"])}
-                found.append(groups[name])
+                consumers.append(groups[name])
                 continue
             group["members"] += not subscription["is_offline"]
             group["pending_count"] += subscription["pending_count"]
@@ -282,7 +282,7 @@ def consumers_of(channels: Iterable[Entry]) -> list[Entry]:
             group["is_stalled"] = combine((group["is_stalled"], subscription["is_stalled"]))
             group.pop("is_active", None)
             group["client_id"] = ""
-    return found
+    return consumers
 
 
 def channels_table(channels: Sequence[Entry]) -> Columns:

@@ -38,15 +38,15 @@ def find_sockets(url: str) -> list[str]:
         table = SOCKETS.read_text(encoding="utf-8", errors="replace")
     rows = re.findall(rf"(?m) @({re.escape(NAME_PREFIX)}(\d+)\.(\w+)(?:\.(\w+)\.(\w+))?)$", table)
     servers = {one.server_id: one for one in map(_Socket._make, sorted(rows))}.values()  # the name with tags wins
-    found = [one for one in servers if wanted in ("", one.pid, one.cluster_tag)]
-    allowed = ", ".join(URL + pid for pid in sorted((one.pid for one in found or servers), key=int))
-    if not found:
+    matches = [one for one in servers if wanted in ("", one.pid, one.cluster_tag)]
+    allowed = ", ".join(URL + pid for pid in sorted((one.pid for one in matches or servers), key=int))
+    if not matches:
         others = f", available: {allowed}" if servers else ""
         raise ServerError(f"no server here accepts {url}{others}. {NO_SOCKET_ADVICE}")
-    has_copies = len({one.node_tag for one in found}) < len(found)  # a copied data directory has the same tags
-    if has_copies or len({one.cluster_tag for one in found}) > 1:
-        raise ServerError(f"--server {url} matches {len(found)} servers here, select one by process ID: {allowed}")
-    return [one.name for one in found]
+    has_copies = len({one.node_tag for one in matches}) < len(matches)  # a copied data directory has the same tags
+    if has_copies or len({one.cluster_tag for one in matches}) > 1:
+        raise ServerError(f"--server {url} matches {len(matches)} servers here, select one by process ID: {allowed}")
+    return [one.name for one in matches]
 
 
 async def exchange(name: str, cluster_id: str, verb: str, payload: bytes) -> bytes:

@@ -29,17 +29,17 @@ def manual(
     name, section = name.removesuffix(".md"), section or anchor
     if name not in texts:
         fail(f"PAGE cannot be {name!r}, allowed: {', '.join(texts)}")
-    found = sections(texts[name])
-    if section and section not in found:
-        fail(f"SECTION cannot be {section!r}, allowed: {', '.join(found)}")
-    print((found[section] if section else texts[name]).rstrip())
+    by_anchor = sections(texts[name])
+    if section and section not in by_anchor:
+        fail(f"SECTION cannot be {section!r}, allowed: {', '.join(by_anchor)}")
+    print((by_anchor[section] if section else texts[name]).rstrip())
 
 
 def sections(text: str) -> dict[str, str]:
     """Return each section of a Markdown page with its subsections, by the anchor of its heading."""
     headings = [match for match in re.finditer(r"(?m)^```(?s:.*?)^```|^(#+) (.*)", text) if match[1]]
-    found = {}
+    by_anchor = {}
     for number, heading in enumerate(headings, 1):
         end = next((later.start() for later in headings[number:] if len(later[1]) <= len(heading[1])), None)
-        found[re.sub(r"[^\w -]", "", heading[2].lower()).replace(" ", "-")] = text[heading.start() : end]
-    return found
+        by_anchor[re.sub(r"[^\w -]", "", heading[2].lower()).replace(" ", "-")] = text[heading.start() : end]
+    return by_anchor

@@ -142,21 +142,26 @@ def get_message(
         fail("--raw cannot be used with --hex or --json")
     if raw and sys.stdout.isatty():
         fail("standard output is a terminal: redirect it to a file, because --raw may write binary data")
-    (found,) = fetch(address, channel, count=1, first=sequence, to=sequence)
-    if isinstance(found, Gap):
-        fail(str(found))
+    (message,) = fetch(address, channel, count=1, first=sequence, to=sequence)
+    if isinstance(message, Gap):
+        fail(str(message))
     if raw:
-        sys.stdout.buffer.write(found.data)
+        sys.stdout.buffer.write(message.data)
         sys.stdout.buffer.flush()
         return
     if as_json:
-        show(document(found), as_json=True, render=str)
+        show(document(message), as_json=True, render=str)
         return
-    fields = {"sequence": found.sequence, "time": time_text(found), "size": len(found.data), "reply": found.reply}
+    fields = {
+        "sequence": message.sequence,
+        "time": time_text(message),
+        "size": len(message.data),
+        "reply": message.reply,
+    }
     for name, value in fields.items():
         if value != "":
             print(f"{name:<8}  {clean(str(value))}")
-    print(f"\n{full_text(found.data, as_hex=as_hex)}")
+    print(f"\n{full_text(message.data, as_hex=as_hex)}")
 
 
 @with_connection_options

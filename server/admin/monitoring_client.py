@@ -134,26 +134,26 @@ class Monitor:
 
     def samples(self, names: Collection[str]) -> Mapping[str, Sample]:
         """Return those of the single-sample metrics `names` that exist. `/metrics` is long, so reading stops early."""
-        found: dict[str, Sample] = {}
+        by_name: dict[str, Sample] = {}
         with self._response("/metrics", {"subs": 0}) as response:
-            while response.status == HTTPStatus.OK and len(found) < len(names) and (line := response.readline()):
+            while response.status == HTTPStatus.OK and len(by_name) < len(names) and (line := response.readline()):
                 series, _, value = line.decode().rpartition(" ")
                 name, _, labels = series.partition("{")
                 if name in names:
-                    found[name] = Sample(float(value), dict(_LABEL.findall(labels)))
-        return found
+                    by_name[name] = Sample(float(value), dict(_LABEL.findall(labels)))
+        return by_name
 
     def series(self, name: str) -> list[Sample]:
         """Read all samples of one metric that has labels. Reading stops after the last of them."""
-        found: list[Sample] = []
+        samples: list[Sample] = []
         with self._response("/metrics", {"subs": 0}) as response:
             while response.status == HTTPStatus.OK and (line := response.readline().decode()):
                 if line.startswith(f"{name}{{"):
                     labels, _, value = line.removeprefix(name).rpartition(" ")
-                    found.append(Sample(float(value), dict(_LABEL.findall(labels))))
-                elif found:
+                    samples.append(Sample(float(value), dict(_LABEL.findall(labels))))
+                elif samples:
                     break
-        return found
+        return samples
 
     def fetch(self, path: str, **parameters: str | int) -> tuple[int, str]:
         """Return the HTTP status and body of a GET request. Raises MonitorError."""

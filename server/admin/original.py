@@ -60,11 +60,13 @@ def problems(serverz: Document) -> list[Problem]:
     own = NodeFacts(
         id=serverz.get("node_id", ""), version=serverz["version"], unready=reason if verdict == "not ready" else ""
     )
-    found, _ = find_problems(Facts(own=own, has_leader=verdict != "no leader", is_partial=True))
+    detected, _ = find_problems(Facts(own=own, has_leader=verdict != "no leader", is_partial=True))
     more = _NOT_REPORTED_BY_ROLE.get(serverz.get("role") or serverz["state"], "")
     text = f"not checked, because the original server does not report them: {_NEVER_REPORTED}{more}"
     advice = "See its log, and pass all nodes to `--monitor`" if more else "See its log"
-    return [replace(problem, text=text, advice=advice) if problem.kind == "unchecked" else problem for problem in found]
+    return [
+        replace(problem, text=text, advice=advice) if problem.kind == "unchecked" else problem for problem in detected
+    ]
 
 
 def convert_channel(channel: Document) -> Document:

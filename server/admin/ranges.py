@@ -113,9 +113,9 @@ def stored_range(
     """Resolve --from and --to to the first and last stored sequence. The range is empty if the first is greater."""
     low, high = parse_range(address, channel, begin, end)
     first, last = low.as_first(address, channel), high.as_last(address, channel)
-    found = send_request(address, ReadMessages(channel=channel, count=0))
-    first = max(first or 0, found.first)
-    return first, max(found.end if last is None else min(last, found.end), first - 1)
+    page = send_request(address, ReadMessages(channel=channel, count=0))
+    first = max(first or 0, page.first)
+    return first, max(page.end if last is None else min(last, page.end), first - 1)
 
 
 def _first_since(address: ClusterAddress, channel: str, time_ns: int) -> int:

@@ -41,17 +41,17 @@ def searched_bytes(text: str | None, digits: str | None) -> bytes:
     if text is not None and digits is not None:
         fail("--contains cannot be used with --contains-hex")
     if text is not None:
-        option, found = "--contains", os.fsencode(text)
+        option, needle = "--contains", os.fsencode(text)
     elif digits is not None:
         try:
-            option, found = "--contains-hex", bytes.fromhex(digits)
+            option, needle = "--contains-hex", bytes.fromhex(digits)
         except ValueError:
             fail(f"--contains-hex cannot be {format_value(digits)}, allowed: pairs of hexadecimal digits")
     else:
         return b""
-    if not 0 < len(found) <= SEARCH_MAX_BYTES:
+    if not 0 < len(needle) <= SEARCH_MAX_BYTES:
         fail(f"{option} cannot be {format_value(text or digits or '')}, allowed: 1 to {SEARCH_MAX_BYTES} bytes")
-    return found
+    return needle
 
 
 class Selection:
@@ -115,14 +115,14 @@ class Selection:
         return f"continue with --from {self._cursor.next} --to {self._cursor.end}"
 
     def _messages(self) -> Iterator[MsgProto]:
-        for found in self._cursor:
-            if not isinstance(found, Gap):
+        for item in self._cursor:
+            if not isinstance(item, Gap):
                 self._listed += 1
-                yield found
+                yield item
                 continue
-            warn(str(found))
-            if found.damage:  # removals are no error, because a busy channel at its limit always has them
-                self._missed += found.last + 1 - found.first
+            warn(str(item))
+            if item.damage:  # removals are no error, because a busy channel at its limit always has them
+                self._missed += item.last + 1 - item.first
 
     def _oldest(self) -> int:
         return stored_range(self._address, self.request.channel)[0]

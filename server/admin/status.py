@@ -151,20 +151,20 @@ class NodeRow:
 
 
 def read_nodes(monitors: Sequence[Monitor]) -> list[NodeRow]:
-    found = map_in_threads(_read, monitors)
+    readings = map_in_threads(_read, monitors)
     newest: dict[tuple[str | None, str | None], int] = {}
-    for node, committed, _, _ in found:
+    for node, committed, _, _ in readings:
         newest[node.cluster] = max(newest.get(node.cluster, 0), committed)
-    with_leader = [node.cluster for node, *_ in found if node.role == "leader" or node.is_ready]
-    leaders = {node.cluster: node for node, *_ in found if node.role == "leader"}
-    serving = Counter(node.cluster for node, *_ in found if node.role == "leader" and node.is_ready)
+    with_leader = [node.cluster for node, *_ in readings if node.role == "leader" or node.is_ready]
+    leaders = {node.cluster: node for node, *_ in readings if node.role == "leader"}
+    serving = Counter(node.cluster for node, *_ in readings if node.role == "leader" and node.is_ready)
     nodes = []
-    for node, _, applied, donors in found:
+    for node, _, applied, donors in readings:
         responding = {group or "" for cluster_id, group in with_leader if cluster_id == node.cluster_id}
         problems = [*node.problems, *_other_version(node, leaders.get(node.cluster))]
         if node.role == "non-member" and serving[node.cluster]:  # the leader does not contact a removed node
             problems = [problem for problem in problems if problem.kind != "no_quorum"]
-        problems = [_beside_others(problem, node, [other for other, *_ in found]) for problem in problems]
+        problems = [_beside_others(problem, node, [other for other, *_ in readings]) for problem in problems]
         for channel, donor in donors.items():
             texts = lost_donor_warnings(node.cluster_group or "", {channel: donor}, responding)
             problems += (stalled_move(channel, text) for text in texts)
@@ -391,10 +391,10 @@ def read_problems(
 
 def distinct(problems: Iterable[Problem]) -> list[Problem]:
     """Return the most severe problem of each kind for each node, channel or other location, worst first."""
-    found: dict[tuple[str, str], Problem] = {}
+    unique: dict[tuple[str, str], Problem] = {}
     for problem in sorted(problems, key=severity_rank):
-        found.setdefault((problem.kind, problem.place), problem)
-    return list(found.values())
+        unique.setdefault((problem.kind, problem.place), problem)
+    return list(unique.values())
 
 
 def severity_rank(problem: Problem) -> int:

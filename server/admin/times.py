@@ -118,13 +118,13 @@ def time_advice(text: str) -> str:
     return ""
 
 
-def _unique_instant(reading_s: int, found: Sequence[int]) -> int:
-    """Return the one Unix time `found` for the local time `reading_s`. Raises AmbiguousError for none or several."""
-    if len(found) == 1:
-        return found[0]
-    if not found:
+def _unique_instant(reading_s: int, instants: Sequence[int]) -> int:
+    """Return the only one of `instants` for the local time `reading_s`. Raises AmbiguousError for none or several."""
+    if len(instants) == 1:
+        return instants[0]
+    if not instants:
         raise AmbiguousError("a clock change skipped this local time: append its UTC offset, such as Z or +01:00")
-    offsets = [(reading_s - instant_s) // 60 for instant_s in found]
+    offsets = [(reading_s - instant_s) // 60 for instant_s in instants]
     texts = [f"{'-' if minutes < 0 else '+'}{abs(minutes) // 60:02}:{abs(minutes) % 60:02}" for minutes in offsets]
     raise AmbiguousError(f"a clock change made this local time occur twice: append {' or '.join(texts)}")
 
@@ -156,7 +156,7 @@ def past_time_ns(
 
     now = now_ns()
     try:
-        found = parse_time_ns(
+        time_ns = parse_time_ns(
             text,
             now,
             lambda reading_s: run_requests(address, lambda data: query_log_zone(data, reading_s)),
@@ -164,6 +164,6 @@ def past_time_ns(
         )
     except AmbiguousError as error:
         fail(f"{option} cannot be {text!r}, {error}", status)
-    if found is None or not 0 < found <= now:
+    if time_ns is None or not 0 < time_ns <= now:
         fail(f"{option} cannot be {text!r}, allowed: {other_forms}{TIME_FORMS}{time_advice(text)}", status)
-    return found
+    return time_ns

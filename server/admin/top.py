@@ -130,7 +130,7 @@ class RateSampler:
             now_s,
             {channel["name"]: (channel["last_seq"], _sent(channel)) for channel in channels},
         )
-        found = []
+        rates = []
         for channel in channels:
             published = delivered = None
             if channel["name"] in before:
@@ -138,12 +138,12 @@ class RateSampler:
                 last, sent = self._sent[channel["name"]]
                 published = max(last - last_before, 0) / elapsed_s
                 delivered = sum(max(seq - sent_before.get(key, seq), 0) for key, seq in sent.items()) / elapsed_s
-            found.append(
+            rates.append(
                 ChannelRate(
                     channel["name"], published, delivered, channel["msgs"], channel["bytes"], channel["subs_count"]
                 )
             )
-        return found
+        return rates
 
 
 def print_views(sampler: RateSampler, *, interval_s: float, count: int, as_json: bool) -> None:

@@ -199,12 +199,12 @@ class Channels:
         for known in (self.inherited, self.looser, self.by_name, self.by_folded_name, self._limits):
             yield from clear_in_steps(known)
 
-    def corrections(self, found: list[tuple[Channel, Limits]]) -> Iterator[None]:
-        """Append `(channel, configured limits)` to `found` for each channel whose stored limits differ, in steps."""
+    def corrections(self, outdated: list[tuple[Channel, Limits]]) -> Iterator[None]:
+        """Append `(channel, configured limits)` to `outdated` for each channel whose stored limits differ, in steps."""
         for channel in tuple(self.state.channels.values()):
             limits = self.stored_limits(channel.name)
             if channel.limits != limits:
-                found.append((channel, limits))
+                outdated.append((channel, limits))
             yield
 
     def get(self, name: str) -> LiveChannel | None:

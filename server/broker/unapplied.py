@@ -106,10 +106,10 @@ class Unapplied:
 
     def subscriptions_of(self, client: Client) -> list[AnySubscription]:
         """Return the client's subscriptions, including unapplied ones, except those that are already ending."""
-        found: list[AnySubscription] = [self.state.subscriptions[number] for number in client.subscription_ids]
+        records: list[AnySubscription] = [self.state.subscriptions[number] for number in client.subscription_ids]
         for registering in self._registering.values():
-            found += [record for record in registering.values() if record.client_id == client.client_id]
-        return [record for record in found if record.ack_inbox not in self._ending]
+            records += [record for record in registering.values() if record.client_id == client.client_id]
+        return [record for record in records if record.ack_inbox not in self._ending]
 
     # ---- subscriptions
 

@@ -80,8 +80,10 @@ def main(argv: Sequence[str], proc: Path = PROC) -> int:
 
 def _possible_servers(proc: Path) -> list[int]:
     """Return the PIDs of the processes that run this program, except forked children that have not yet called exec."""
-    found = {process.pid: process.parent for process in read_proc(proc) if is_our_program(program_of(process.argv)[0])}
-    return [pid for pid, parent in found.items() if parent not in found]
+    parents = {
+        process.pid: process.parent for process in read_proc(proc) if is_our_program(program_of(process.argv)[0])
+    }
+    return [pid for pid, parent in parents.items() if parent not in parents]
 
 
 def _wait_for_target_files(pids: Sequence[int], proc: Path) -> list[Path]:

@@ -37,18 +37,18 @@ def warnings(limits: StoreLimits, *, is_partitioned: bool, is_cluster_group: boo
         dropped = _with_others(dropping, has_exceptions=not all(map(_drops, entries.values())))
     else:
         dropped = _format_list(map(quote, dropping))
-    found: list[str] = []
+    texts: list[str] = []
     if dropped:
-        found.append(f"Messages are dropped after max_deliveries, because dead_letters is not set for: {dropped}")
+        texts.append(f"Messages are dropped after max_deliveries, because dead_letters is not set for: {dropped}")
     # A cluster group forwards dead letters to the other cluster groups, whose lists are not known here.
     if is_partitioned and not is_cluster_group and (unlisted := _format_list(_unlisted(rules, entries))):
-        found.append(
+        texts.append(
             "Dead letters cannot be stored, because their channel is not in this server's store_limits.channels: "
             f"{unlisted}"
         )
     if unused := _unused_dead_letters(limits, entries):
-        found.append(f"dead_letters is only for term requests, because max_deliveries is not set for: {unused}")
-    return tuple(found)
+        texts.append(f"dead_letters is only for term requests, because max_deliveries is not set for: {unused}")
+    return tuple(texts)
 
 
 def _drops(limits: EffectiveLimits) -> bool:
@@ -112,6 +112,6 @@ def _with_others(names: list[str], *, has_exceptions: bool) -> str:
 
 
 def _format_list(texts: Iterable[str]) -> str:
-    found = list(texts)
-    rest = len(found) - NAMES_MAX
-    return ", ".join(found[:NAMES_MAX]) + (f" and {rest} more" if rest > 0 else "")
+    names = list(texts)
+    rest = len(names) - NAMES_MAX
+    return ", ".join(names[:NAMES_MAX]) + (f" and {rest} more" if rest > 0 else "")

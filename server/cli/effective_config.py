@@ -70,27 +70,27 @@ def document(options: Options) -> Document:
     }
 
 
-def text(found: Document) -> str:
-    cluster, limits = found["cluster"] or {}, found["store_limits"]
+def text(config: Document) -> str:
+    cluster, limits = config["cluster"] or {}, config["store_limits"]
     rows = {
-        "cluster ID": found["cluster_id"],
-        "store": found["store"],
-        "directory": found["dir"],
-        "database": found["database"],
+        "cluster ID": config["cluster_id"],
+        "store": config["store"],
+        "directory": config["dir"],
+        "database": config["database"],
         "cluster group": cluster.get("group"),
         "node ID": cluster and (cluster["node_id"] or "the stored ID, or a random one if none is stored"),
         "peers": ", ".join(cluster.get("peers", ())),
         "cluster log": cluster.get("log_path"),
-        "fault tolerance group": found["ft_group"],
-        "channels mirrored in JetStream": ", ".join(found["jetstream"]["mirror"]),
-        "names of their streams": ", ".join(found["jetstream"]["streams"]),
-        "channels with a stream as source": ", ".join(found["jetstream"]["source"]),
-        "publishes to channels with a source": "refused" if found["jetstream"]["refuse_publishes"] else "",
-        "NATS server": ", ".join(found["nats_servers"]) or "embedded",
-        **{f"address for {purpose}": _format_address(url) for purpose, url in found["listens"].items()},
+        "fault tolerance group": config["ft_group"],
+        "channels mirrored in JetStream": ", ".join(config["jetstream"]["mirror"]),
+        "names of their streams": ", ".join(config["jetstream"]["streams"]),
+        "channels with a stream as source": ", ".join(config["jetstream"]["source"]),
+        "publishes to channels with a source": "refused" if config["jetstream"]["refuse_publishes"] else "",
+        "NATS server": ", ".join(config["nats_servers"]) or "embedded",
+        **{f"address for {purpose}": _format_address(url) for purpose, url in config["listens"].items()},
         "max_channels": _format_limit("max_channels", limits["max_channels"]),
     }
-    others = {} if found["partitioning"] else {"all others" if limits["channels"] else "all": limits}
+    others = {} if config["partitioning"] else {"all others" if limits["channels"] else "all": limits}
     channels = others | limits["channels"]
     names = [
         name
@@ -183,9 +183,9 @@ def _listen_addresses(options: Options) -> Iterator[tuple[str, str]]:
 
 def _address(section: Mapping[str, object]) -> str:
     """Return the listen address in a section of the NATS configuration, or an empty string if it has none."""
-    found = lower_keys(section)
-    listen, port = found.get("listen"), found.get("port")
+    settings = lower_keys(section)
+    listen, port = settings.get("listen"), settings.get("port")
     if isinstance(listen, str):
         return f"{ANY_HOST}{listen}" if listen.startswith(":") else listen
     number = port if listen is None else listen
-    return join(str(found.get("host") or found.get("net") or ANY_HOST), number) if isinstance(number, int) else ""
+    return join(str(settings.get("host") or settings.get("net") or ANY_HOST), number) if isinstance(number, int) else ""

@@ -102,8 +102,8 @@ def evaluate(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Eval
     try:
         value_warnings += typed_values.check({target: values.by_target[target] for target in values.positions})
         value_warnings += tolerated.remove_unusable(values.by_target)
-        found = _build_options(values, files, flags, given, environ)
-        return replace(found, warnings=(*value_warnings, *found.warnings))
+        evaluation = _build_options(values, files, flags, given, environ)
+        return replace(evaluation, warnings=(*value_warnings, *evaluation.warnings))
     except OptionError as error:
         position = _position_of(error.option, values.positions)
         if position is None:
@@ -238,8 +238,8 @@ def _credentials(files: FileSettings, flags: Mapping[str, FlagValue], *, is_exte
     """
     by_flag = {name: flags[f"login.{name}"] for name in _CREDENTIAL_FIELDS if flags.get(f"login.{name}")}
     streaming, nats = (
-        {name: found[prefix + name] for name in _CREDENTIAL_FIELDS if found.get(prefix + name)}
-        for prefix, found in (("login.", files.streaming.values), ("nats_login.", files.nats.own.values))
+        {name: values[prefix + name] for name in _CREDENTIAL_FIELDS if values.get(prefix + name)}
+        for prefix, values in (("login.", files.streaming.values), ("nats_login.", files.nats.own.values))
     )
     in_file = streaming or nats
     demands_login = not files.nats.has_users
@@ -329,8 +329,8 @@ def _inapplicable(targets: Collection[str], options: Options) -> tuple[str, ...]
         (f"with --store {store}", tuple(unused)),
         ("unless --clustered is given", () if is_clustered else ("cluster.",)),
     )
-    found = ((reason, _flag_names(targets, prefixes)) for reason, prefixes in reasons)
-    return tuple(f"Options without effect {reason}: {' '.join(names)}" for reason, names in found if names)
+    by_reason = ((reason, _flag_names(targets, prefixes)) for reason, prefixes in reasons)
+    return tuple(f"Options without effect {reason}: {' '.join(names)}" for reason, names in by_reason if names)
 
 
 def _flag_names(targets: Collection[str], prefixes: tuple[str, ...]) -> list[str]:

@@ -88,9 +88,9 @@ def begin(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Iterato
     runner = asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(loop_timing))
     listeners = None
     try:
-        if not sys.flags.optimize and (found := plan(given, environ)):
+        if not sys.flags.optimize and (planned := plan(given, environ)):
             with suppress(ServerError, OSError):  # the regular start fails in the same way, and can log it
-                listeners = runner.run(_open(found, environ))
+                listeners = runner.run(_open(planned, environ))
         yield HeadStart(runner, loop_timing, listeners)
     finally:
         if listeners is not None:
@@ -151,14 +151,14 @@ def _is_simple(target: str, value: FlagValue) -> bool:
     return target in _SWITCHES + _NATS_SWITCHES + _PATHS
 
 
-async def _open(found: Plan, environ: Mapping[str, str]) -> Listeners | None:
+async def _open(planned: Plan, environ: Mapping[str, str]) -> Listeners | None:
     """Open the monitoring port and start or connect to the NATS server, before the options are validated.
 
     Returns None if the external NATS server is unreachable, requires credentials or TLS, or lacks header support.
     """
-    nats = found.external or binary.find(environ.get(binary.VARIABLE))
-    monitoring = await MonitoringPort.bind(found.child.host, found.http_port, None) if found.http_port else None
-    lobby = Lobby(found.cluster_id, holds_publishes=not (found.external or found.child.settings))
+    nats = planned.external or binary.find(environ.get(binary.VARIABLE))
+    monitoring = await MonitoringPort.bind(planned.child.host, planned.http_port, None) if planned.http_port else None
+    lobby = Lobby(planned.cluster_id, holds_publishes=not (planned.external or planned.child.settings))
     listeners = Listeners(lobby, monitoring)
     if isinstance(nats, Address):
         listeners.use_external(nats)
@@ -167,6 +167,6 @@ async def _open(found: Plan, environ: Mapping[str, str]) -> Listeners | None:
             await listeners.stop()
             return None
     else:
-        listeners.start_child(found.child, nats)
+        listeners.start_child(planned.child, nats)
         await listeners.opened()
     return listeners

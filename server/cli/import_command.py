@@ -135,8 +135,8 @@ def stan_file(  # noqa: PLR0913, PLR0917  options of a command
             (source, _read_options(drop_damaged, key_file, not_encrypted, path, file_crc_poly))
             for source, path in zip(sources, log_paths, strict=True)
         ]
-        found = opened(*nodes[0]) if len(nodes) == 1 else opened_latest(nodes)
-        _run_import(found, directory, node, as_json=as_json)
+        original = opened(*nodes[0]) if len(nodes) == 1 else opened_latest(nodes)
+        _run_import(original, directory, node, as_json=as_json)
 
 
 @app.command("stan-sql")
@@ -202,11 +202,11 @@ def _read_options(
 
 
 def _run_import(
-    found: AbstractContextManager[OriginalData], directory: Path | None, node: Clustered | None, *, as_json: bool
+    source: AbstractContextManager[OriginalData], directory: Path | None, node: Clustered | None, *, as_json: bool
 ) -> None:
     """Import the data into `directory`, or only examine it if `directory` is None, and print the report."""
     with _progress() as progress:
-        report = examine(found, progress) if directory is None else import_data(found, directory, node, progress)
+        report = examine(source, progress) if directory is None else import_data(source, directory, node, progress)
     if as_json:
         show(report, as_json=True, render=str)
     else:

@@ -80,8 +80,8 @@ def _warnings(file: Mapping[str, PlainValue], flags: Mapping[str, FlagValue]) ->
 
 def _section(settings: Mapping[str, PlainValue], name: str) -> dict[str, PlainValue]:
     """Return a copy of the section `name`, matched case-insensitively, so that the parsed file is not modified."""
-    found = next((value for key, value in settings.items() if key.lower() == name), None)
-    return dict(found) if isinstance(found, dict) else {}
+    section = next((value for key, value in settings.items() if key.lower() == name), None)
+    return dict(section) if isinstance(section, dict) else {}
 
 
 def _put(settings: dict[str, PlainValue], path: str, value: "PlainValue | FlagValue") -> None:
@@ -156,19 +156,19 @@ def parse_listen(url: str) -> tuple[str, dict[str, PlainValue]]:
 
     The credentials are empty if the URL has none. Raises OptionError.
     """
-    found = _parse_route(url, LISTEN_OPTION, _LISTEN_ALLOWED)
-    if found.port == 0 or found.port > PORT_MAX:
+    route = _parse_route(url, LISTEN_OPTION, _LISTEN_ALLOWED)
+    if route.port == 0 or route.port > PORT_MAX:
         raise _route_error(url, LISTEN_OPTION, _LISTEN_ALLOWED)
-    return found.address, found.login
+    return route.address, route.login
 
 
 def complete_route(url: str) -> str:
     """Validate a URL of `--routes` and return it in normalised form. Raises OptionError."""
-    found = _parse_route(url, ROUTES_OPTION, _ROUTE_ALLOWED)
-    if not 0 < found.port <= PORT_MAX:
+    route = _parse_route(url, ROUTES_OPTION, _ROUTE_ALLOWED)
+    if not 0 < route.port <= PORT_MAX:
         raise _route_error(url, ROUTES_OPTION, _ROUTE_ALLOWED)
-    login = ":".join(quote(str(part), safe="") for part in found.login.values())
-    return f"nats://{login}{'@' if login else ''}{found.host or 'localhost'}:{found.port}"
+    login = ":".join(quote(str(part), safe="") for part in route.login.values())
+    return f"nats://{login}{'@' if login else ''}{route.host or 'localhost'}:{route.port}"
 
 
 def _parse_route(url: str, option: str, allowed: str) -> _RouteUrl:

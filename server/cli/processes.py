@@ -49,9 +49,9 @@ def read_pid(target: str) -> int:
             pass  # not a readable file either, so report the argument itself
         else:
             shown = shown or f"file {target} is empty"
-    found = re.fullmatch(r"0*([0-9]{1,10})", shown)
-    if found and 0 < int(found[1]) <= PID_MAX:
-        return int(found[1])
+    match = re.fullmatch(r"0*([0-9]{1,10})", shown)
+    if match and 0 < int(match[1]) <= PID_MAX:
+        return int(match[1])
     from server.config.units import quote  # noqa: PLC0415  only this error needs it
 
     raise OptionError(f"invalid pid: {shown if shown.isprintable() else quote(shown)}", option="--signal")
@@ -112,5 +112,5 @@ def _interpreter_option(word: str) -> tuple[str, str]:
     """
     if word == "-" or word.startswith("--"):
         return word, ""
-    found = re.fullmatch(r"-[^cmWX]*([cmWX])(.*)", word, re.DOTALL)
-    return (found[1], found[2]) if found else ("", "")
+    match = re.fullmatch(r"-[^cmWX]*([cmWX])(.*)", word, re.DOTALL)
+    return (match[1], match[2]) if match else ("", "")

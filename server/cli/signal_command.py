@@ -108,8 +108,8 @@ def servers_among(processes: Iterable[Process]) -> list[int]:
 
     A child process with the same command line as a server is excluded. It has been forked and has not yet called exec.
     """
-    found = {process.pid: process.parent for process in processes if is_server_command(process.argv)}
-    return sorted(pid for pid, parent in found.items() if parent not in found)
+    parents = {process.pid: process.parent for process in processes if is_server_command(process.argv)}
+    return sorted(pid for pid, parent in parents.items() if parent not in parents)
 
 
 def running_servers(proc: Path = PROC) -> list[int]:
@@ -131,8 +131,8 @@ def parse_ps(text: str) -> list[Process]:
 
     An argument that contains spaces is split into several, because `ps` does not quote it.
     """
-    found = (re.fullmatch(r"\s*([0-9]+)\s+([0-9]+)\s+(.*)", line) for line in text.splitlines())
-    return [Process(int(line[1]), int(line[2]), tuple(line[3].split())) for line in found if line]
+    matches = (re.fullmatch(r"\s*([0-9]+)\s+([0-9]+)\s+(.*)", line) for line in text.splitlines())
+    return [Process(int(line[1]), int(line[2]), tuple(line[3].split())) for line in matches if line]
 
 
 def _is_foreign_module(proc: Path, process: Process) -> bool:

@@ -128,7 +128,7 @@ def peers_reply(leader_id: str, statistics: NodeStatistics, *, allows_changes: b
     """
     peers = {peer.node_id: peer for peer in statistics.peers}
     members = [*statistics.members, *(node_id for node_id in peers if node_id not in statistics.members)]
-    found: list[dict[str, object]] = []
+    rows: list[dict[str, object]] = []
     for node_id in members:
         peer = peers.get(node_id)
         lag = max(statistics.last_index - peer.match_index, 0) if peer is not None and peer.match_index else None
@@ -138,9 +138,9 @@ def peers_reply(leader_id: str, statistics: NodeStatistics, *, allows_changes: b
             state = "unreachable"
         else:
             state = "follower" if node_id in statistics.members else "joining"
-        found.append({"node_id": node_id, "state": state, "lag": lag})
+        rows.append({"node_id": node_id, "state": state, "lag": lag})
     refusal = {} if allows_changes else {"refuses_changes": True}
-    return json.dumps({"leader": leader_id, "term": statistics.term, "members": found, **refusal}).encode()
+    return json.dumps({"leader": leader_id, "term": statistics.term, "members": rows, **refusal}).encode()
 
 
 def is_node_id(text: str) -> bool:

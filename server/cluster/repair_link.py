@@ -69,9 +69,9 @@ class RepairLink:
         tasks = [asyncio.create_task(self._fetch_from(node_id, channel_id, seq, last)) for node_id in self.others]
         try:
             for task in asyncio.as_completed(tasks):
-                found = await task
-                if isinstance(found, int) or is_block_of(found, seq, last):
-                    return found
+                reply = await task
+                if isinstance(reply, int) or is_block_of(reply, seq, last):
+                    return reply
             return b""
         finally:
             for unfinished in tasks:

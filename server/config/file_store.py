@@ -63,20 +63,20 @@ class FileOptions(Frozen):
 
         `given` holds the names of the fields that were set explicitly.
         """
-        found = [
+        texts = [
             f"Option --file_{_option(name)} has no effect: {reason}"
             for name, reason in _NO_EFFECT.items()
             if name in given and not (reason == _SLICES and self.slice_archive_script)
         ]
         if self.compact_frag > 99:
-            found.append(
+            texts.append(
                 f"Option --file_compact_frag={self.compact_frag} is never reached: expected a percentage from 1 to 99"
             )
         if "sync" in given and is_clustered:
-            found.append("Option --file_sync has no effect: a cluster uses --cluster_sync instead")
+            texts.append("Option --file_sync has no effect: a cluster uses --cluster_sync instead")
         elif not self.sync:
-            found.append("Option --file_sync=false: a power failure may lose acknowledged messages")
-        return tuple(found)
+            texts.append("Option --file_sync=false: a power failure may lose acknowledged messages")
+        return tuple(texts)
 
 
 def _quarter(limit: int, minimum: int) -> int:

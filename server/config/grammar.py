@@ -341,14 +341,14 @@ class _Document:
         if name.startswith(_BCRYPT):
             return ConfigValue("$" + name, position)
         for block in reversed(self.scopes):
-            found = block.entries.get(name)
-            if found is not None:
-                found.is_referenced = True
+            variable = block.entries.get(name)
+            if variable is not None:
+                variable.is_referenced = True
                 break
         else:
-            found = self._environment(name, position)
-        self._count_reference(found, position)
-        return ConfigValue(found.value, position)
+            variable = self._environment(name, position)
+        self._count_reference(variable, position)
+        return ConfigValue(variable.value, position)
 
     def _environment(self, name: str, position: FilePosition) -> ConfigValue:
         """Parse and return the value of the environment variable `name`.
@@ -372,13 +372,15 @@ class _Document:
             raise GrammarError(position, prefix + f"more than {ENVIRONMENT_MAX} variables refer to one another")
         variables = (*self.variables, name)
         try:
-            found = _Document(self.session, Scanner("", text, position), self.depth, variables=variables).single_value()
+            parsed = _Document(
+                self.session, Scanner("", text, position), self.depth, variables=variables
+            ).single_value()
         except GrammarError as error:
             raise GrammarError(position, prefix + error.reason) from error
-        if found is None:
+        if parsed is None:
             raise GrammarError(position, prefix + "a number with an unknown suffix")
-        self.session.from_environ[name] = found
-        return found
+        self.session.from_environ[name] = parsed
+        return parsed
 
     def _count_reference(self, target: ConfigValue, position: FilePosition) -> None:
         """Count the values that a `$name` reference to `target` expands to, and check the total and the nesting depth.

@@ -75,20 +75,20 @@ class JetStreamOptions(Frozen):
 
     def warnings(self) -> tuple[str, ...]:
         """Return a warning for each setting that is valid but probably does not do what the user intends."""
-        found = [
+        texts = [
             f"Entry {quote(name)} of mirror is read as the name of one channel: to name a stream, use the key streams"
             for name in self.mirror
             if "=" in name
         ]
         used = {f"{channel}={stream}" for channel, stream in self.sources().items()}
-        found += (
+        texts += (
             f"Entry {quote(entry)} of source is ignored, because a later entry names the same channel: remove one"
             for entry in self.source_without_subjects()
             if entry not in used
         )
         if self.refuse_publishes and not self.source:
-            found.append("Option refuse_publishes has no effect, because no channel has a source")
-        return tuple(found)
+            texts.append("Option refuse_publishes has no effect, because no channel has a source")
+        return tuple(texts)
 
     def _check_subjects(self) -> None:
         entries: dict[str, str] = {}

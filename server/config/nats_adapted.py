@@ -67,8 +67,8 @@ def _adapted(  # noqa: PLR0911  a table of cases
     """Adapt `value` recursively. `path` is the sequence of keys that leads to it, and array items share one path."""
     match value:
         case dict():
-            found = {key: _adapted((*path, key.lower()), inner, warnings) for key, inner in value.items()}
-            return found | dict(_weak_ciphers(found))
+            adapted = {key: _adapted((*path, key.lower()), inner, warnings) for key, inner in value.items()}
+            return adapted | dict(_weak_ciphers(adapted))
         case list() if path[-1] == _CIPHERS:
             return [f"{name}_SHA256" if _SHORT_CIPHER.fullmatch(str(name)) else name for name in value]
         case list():

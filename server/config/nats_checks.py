@@ -50,10 +50,10 @@ def check_nats_settings(settings: Mapping[str, object]) -> None:
             raise OptionError(f"ping_interval must be positive, got {quote(interval)}", option="ping_interval")
     _check_advertised("client_advertise", settings.get("client_advertise"))
     for name in _LISTENERS:
-        found = lower_keys(settings.get(name))
-        if found.get("port") or found.get("listen"):
+        section = lower_keys(settings.get(name))
+        if section.get("port") or section.get("listen"):
             for key in _ADVERTISE_KEYS:
-                _check_advertised(f"{name}.{key}", found.get(key))
+                _check_advertised(f"{name}.{key}", section.get(key))
 
 
 def _check_sizes(settings: Mapping[str, object]) -> None:

@@ -122,8 +122,8 @@ def _address(name: str, node: ConfigValue) -> tuple[str | None, int]:
     if isinstance(value, int) and not isinstance(value, bool):
         return None, value
     if not isinstance(value, str):
-        found = type_of(node)
-        text = f'parameter "{name}" value is expected to be int64 or string, got {found}'
+        actual = type_of(node)
+        text = f'parameter "{name}" value is expected to be int64 or string, got {actual}'
         raise error_at(node.position, text, name)
     if _INTEGER.fullmatch(value):
         return None, int(value)
@@ -162,10 +162,10 @@ def _read_credentials(block: ConfigBlock, settings: NatsSettings) -> None:
             settings.has_users = True
         elif lower in CREDENTIAL_KEYS and isinstance(node.value, str):
             settings.own.put(CREDENTIAL_KEYS[lower], node.value, node.position)
-    found = settings.own.values
-    if found.get("nats_login.password") and not found.get("nats_login.user"):
+    values = settings.own.values
+    if values.get("nats_login.password") and not values.get("nats_login.user"):
         settings.own.remove("nats_login.password")
-        if not found.get("nats_login.token") and not settings.has_users:
+        if not values.get("nats_login.token") and not settings.has_users:
             settings.own.warnings.append(
                 f"{block.position}: a password without a user is ignored: the NATS server accepts any client"
             )

@@ -80,8 +80,8 @@ class Settings:
 
 def find_section(root: ConfigBlock) -> ConfigValue | None:
     """Return the file's last `streaming` entry, matched case-insensitively, or None if it has none."""
-    found = [node for name, node in root.entries.items() if name.lower() == STREAMING_NAME]
-    return found[-1] if found else None
+    sections = [node for name, node in root.entries.items() if name.lower() == STREAMING_NAME]
+    return sections[-1] if sections else None
 
 
 def read(root: ConfigBlock) -> Settings:
@@ -208,14 +208,14 @@ def _unquoted(wanted: KeyType, value: object) -> int | tuple[str, ...] | None:
     return None
 
 
-def _hint(wanted: KeyType, found: str) -> str:
-    if wanted is KeyType.DURATION and found in ("int64", "float64"):
+def _hint(wanted: KeyType, actual: str) -> str:
+    if wanted is KeyType.DURATION and actual in ("int64", "float64"):
         return _DURATION_HINT
     if wanted is KeyType.DURATIONS:
         return _DURATIONS_HINT
-    if wanted is KeyType.INTEGER and found in ("string", "float64"):
+    if wanted is KeyType.INTEGER and actual in ("string", "float64"):
         return _NUMBER_HINT
-    return _TEXT_HINT if wanted is KeyType.STRING and found in _SCALARS else ""
+    return _TEXT_HINT if wanted is KeyType.STRING and actual in _SCALARS else ""
 
 
 def _duration(name: str, node: ConfigValue) -> int:
@@ -254,8 +254,8 @@ def _unknown(block: ConfigBlock, name: str, where: str, place: unknown_keys.Plac
 
 
 def _wrong_type(name: str, expected: str, node: ConfigValue, hint: str = "") -> OptionError:
-    found = type_of(node)
-    text = f'parameter "{name}" value is expected to be {expected}, got {found}{hint}'
+    actual = type_of(node)
+    text = f'parameter "{name}" value is expected to be {expected}, got {actual}{hint}'
     return error_at(node.position, text, name)
 
 

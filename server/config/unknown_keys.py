@@ -40,10 +40,10 @@ def suggestion(name: str, place: Place, *, is_flat: bool) -> str:
 
     `is_flat` is true if the file has no `streaming` block.
     """
-    found = [(*nearest(name, names), where) for where, names in _NAMES.items()]
+    candidates = [(*nearest(name, names), where) for where, names in _NAMES.items()]
     own = describe_place(place, is_flat=is_flat)
-    here = [(score, known) for score, known, where in found if describe_place(where, is_flat=is_flat) == own]
-    anywhere = [(score, known) for score, known, _ in found if score >= _ELSEWHERE_MIN]
+    here = [(score, known) for score, known, where in candidates if describe_place(where, is_flat=is_flat) == own]
+    anywhere = [(score, known) for score, known, _ in candidates if score >= _ELSEWHERE_MIN]
     # Ties go to the key's own block, and then follow the order of `_NAMES`.
     similarity, key = max((*here, *anywhere), key=lambda candidate: candidate[0])
     if not similarity:
@@ -52,7 +52,7 @@ def suggestion(name: str, place: Place, *, is_flat: bool) -> str:
         return f": did you mean {quote(key)}?"
     # Every key of a channel is also a key of `store_limits`, so naming that block is enough.
     places = " or ".join(
-        describe_place(where, is_flat=is_flat) for _, known, where in found if known == key and where != CHANNEL
+        describe_place(where, is_flat=is_flat) for _, known, where in candidates if known == key and where != CHANNEL
     )
     return f": it belongs {places}" if key == name.lower() else f": did you mean {quote(key)} {places}?"
 

@@ -41,10 +41,10 @@ def keep_for_warnings(limits: StoreLimits) -> Iterator[str]:
     sections = {f"for channel {quote(name)}": own.keep_for for name, own in limits.channels.items()}
     for place, names in {"in store_limits": limits.keep_for, **sections}.items():
         for name in names or ():
-            found = re.search(r"[,\s*>]", name)
-            if found is not None:
+            match = re.search(r"[,\s*>]", name)
+            if match is not None:
                 yield (
-                    f"keep_for {place}: the name {quote(name)} contains {quote(found[0])}, but is neither a list nor a"
+                    f"keep_for {place}: the name {quote(name)} contains {quote(match[0])}, but is neither a list nor a"
                     " pattern: the queue keeps its jobs until a durable with exactly this name acknowledges them"
                 )
 

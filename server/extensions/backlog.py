@@ -49,10 +49,10 @@ def _awaited(port: BrokerPort, channel: Channel) -> list[tuple[str, int]]:
     limits = port.limits_of(channel.name)
     if not limits.is_work_queue:
         return []
-    found = [(hold.name, hold.seq) for hold in holds(port.state, channel, limits, None) if hold.record is None]
+    awaited = [(hold.name, hold.seq) for hold in holds(port.state, channel, limits, None) if hold.record is None]
     positions = recorded_mark(port.state, channel).departures.positions.values()
-    unnamed = [seq for name, seq in found if not name] + [one.floor + 1 for one in positions if one.held_until_s]
-    return [one for one in found if one[0]] + ([("", min(unnamed))] if unnamed else [])
+    unnamed = [seq for name, seq in awaited if not name] + [one.floor + 1 for one in positions if one.held_until_s]
+    return [one for one in awaited if one[0]] + ([("", min(unnamed))] if unnamed else [])
 
 
 def _unprocessed(record: Record, seqs: range) -> Iterator[int]:

@@ -141,12 +141,12 @@ class SnapshotSpace:
 
 def damage(node: NodeStatus) -> str:
     """Describe the node's unreadable messages and other damage, or return an empty string if it has found none."""
-    found = "; ".join(filter(None, (node.damage, node.damage and node.snapshot_status)))
+    details = "; ".join(filter(None, (node.damage, node.damage and node.snapshot_status)))
     if not node.unreadable:
-        return found and f"{UNREADABLE}: {found}"
+        return details and f"{UNREADABLE}: {details}"
     name, others = min(node.unreadable), len(node.unreadable) - 1
     more = f", nor can messages of {others} more {'channel' if others == 1 else 'channels'}" if others else ""
-    more += found and f"; {found}"
+    more += details and f"; {details}"
     return f'{UNREADABLE}: message {node.unreadable[name]} of channel "{name}" cannot be read{more}'
 
 

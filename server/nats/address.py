@@ -94,7 +94,7 @@ def discovered(announced: Iterable[object], source: Address) -> tuple[Address, .
     Malformed entries are skipped, since they come from another program. A server that is announced by IP address must
     present a certificate for the host name of `source`.
     """
-    found = []
+    addresses = []
     for netloc in announced:
         if not isinstance(netloc, str):
             continue
@@ -103,10 +103,10 @@ def discovered(announced: Iterable[object], source: Address) -> tuple[Address, .
         except ConfigError:
             continue
         tls_name = (source.tls_name or source.host) if _is_ip(address.host) else None
-        found.append(replace(address, login=source.login, tls_name=tls_name))
-        if len(found) == DISCOVERED_MAX:
+        addresses.append(replace(address, login=source.login, tls_name=tls_name))
+        if len(addresses) == DISCOVERED_MAX:
             break
-    return tuple(found)
+    return tuple(addresses)
 
 
 def candidates(configured: Iterable[Address], announced: Iterable[Address]) -> list[Address]:

@@ -78,8 +78,8 @@ class ErrorLine:
     @property
     def revoked_queue_sid(self) -> int | None:
         """The ID of the queue subscription that NATS removed when it reloaded its permissions, or None."""
-        found = _ENDS_WITH_QUEUE_AND_SID.search(self.text)
-        return int(found[1]) if found is not None and self.denies_subscription else None
+        match = _ENDS_WITH_QUEUE_AND_SID.search(self.text)
+        return int(match[1]) if match is not None and self.denies_subscription else None
 
     @property
     def denies_publish(self) -> bool:
@@ -106,12 +106,12 @@ def verb(line: bytes) -> Verb:
 def info(line: bytes) -> dict[str, Any]:
     """Return the JSON object of an `INFO {...}` line. Raises ProtocolError if there is none."""
     try:
-        found = json.loads(line[len(b"INFO ") :])
+        document = json.loads(line[len(b"INFO ") :])
     except ValueError:
-        found = None
-    if not isinstance(found, dict):
+        document = None
+    if not isinstance(document, dict):
         raise ProtocolError("INFO line does not contain a JSON object", line=line)
-    return found
+    return document
 
 
 def fault(line: bytes) -> ErrorLine:

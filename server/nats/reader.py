@@ -101,8 +101,8 @@ class Reader:
 
     def feed(self, data: bytes) -> dict[int, Received]:
         """Return the messages that `data` completes, by subscription ID. Raises ProtocolError."""
-        found: dict[int, Received] = {}
-        data, pos = self._resume(data, found) if self._chunks else (data, 0)
+        by_sid: dict[int, Received] = {}
+        data, pos = self._resume(data, by_sid) if self._chunks else (data, 0)
         end = len(data)
         while pos < end:
             line_end = data.find(b"\r\n", pos)
@@ -121,9 +121,9 @@ class Reader:
                 self._keep_message(line, memoryview(data)[pos:], start - pos, stop - pos)
                 break
             pos = stop + 2
-            received = found.get(line.sid)
+            received = by_sid.get(line.sid)
             if received is None:
-                received = found[line.sid] = Received()
+                received = by_sid[line.sid] = Received()
             if line.header_bytes:
                 body = start + line.header_bytes
                 # A stream can store a message that looks like a status, but delivers it with a reply subject.
@@ -136,12 +136,12 @@ class Reader:
             if line.reply:
                 received.replies += [b""] * (len(received.payloads) - len(received.replies) - 1) + [line.reply]
                 received.subjects.append(line.subject)
-        return found
+        return by_sid
 
-    def _resume(self, data: bytes, found: dict[int, Received]) -> tuple[bytes, int]:
+    def _resume(self, data: bytes, by_sid: dict[int, Received]) -> tuple[bytes, int]:
         """Add `data` to the buffered input. Return the bytes that can now be parsed, and the offset to start from.
 
-        If `data` completes a message that was buffered without its MSG line, that message is added directly to `found`.
+        If `data` completes a message that was buffered without its MSG line, that message goes directly into `by_sid`.
         """
         sid, missing_bytes = self._payload_sid, self._missing_bytes
         self._chunks.append(data if sid is None else memoryview(data)[: max(missing_bytes - 2, 0)])  # 2 for the CRLF
@@ -151,7 +151,7 @@ class Reader:
         joined, self._chunks, self._payload_sid = b"".join(self._chunks), [], None
         if sid is None:
             return joined, 0
-        found[sid] = Received([joined])
+        by_sid[sid] = Received([joined])
         return data, missing_bytes
 
     def _keep_message(self, line: _Line, frame: memoryview, start: int, stop: int) -> None:

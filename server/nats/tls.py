@@ -202,10 +202,10 @@ def _refuse_password() -> NoReturn:
 def _version(path: str) -> tuple[int, ...] | None:
     """Return a value that changes when the file is modified or replaced, or None if stat fails."""
     try:
-        found = os.stat(path)  # noqa: PTH116  a Path would turn "" into the working directory
+        stat = os.stat(path)  # noqa: PTH116  a Path would turn "" into the working directory
     except (OSError, ValueError):
         return None
-    return found.st_mtime_ns, found.st_size, found.st_ino, found.st_dev
+    return stat.st_mtime_ns, stat.st_size, stat.st_ino, stat.st_dev
 
 
 def _is_on(value: object) -> bool:

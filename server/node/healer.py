@@ -370,16 +370,16 @@ class Healer:
             last = min(seqs[-1], channel.last_seq)
             if seq > last:
                 break
-            found = b"" if self._link is None else await self._link.fetch(channel.channel_id, seq, last)
+            reply = b"" if self._link is None else await self._link.fetch(channel.channel_id, seq, last)
             state = self._store.state
-            if not found or state.is_incomplete or channel is not state.channels_by_id.get(channel.channel_id):
+            if not reply or state.is_incomplete or channel is not state.channels_by_id.get(channel.channel_id):
                 return blocks or None
-            if isinstance(found, int):  # `max_bytes` can end among the damaged messages, whose sizes this node lacks
-                self._store.remove_before(channel, min(found, last + 1))
+            if isinstance(reply, int):  # `max_bytes` can end among the damaged messages, whose sizes this node lacks
+                self._store.remove_before(channel, min(reply, last + 1))
             else:
-                blocks.append((seq, found))
-                seq += block.count(found)
-                size += len(found)
+                blocks.append((seq, reply))
+                seq += block.count(reply)
+                size += len(reply)
         return blocks
 
     async def _fetch_end(self, channel: Channel, seqs: range) -> list[tuple[int, bytes]] | None:

@@ -49,19 +49,19 @@ def prepare(options: Options) -> StreamStorage:
         if not nats.is_enabled:
             _follow_rotation(Path(nats.store_dir) if nats.store_dir else _default_directory(options), operator_key)
             return StreamStorage()
-        found = StreamStorage(Path(nats.store_dir)) if nats.store_dir else _choose_directory(options)
-        if not found.is_temporary:
-            _check_identity(options, found.directory)
-        if found.directory is not None:
+        storage = StreamStorage(Path(nats.store_dir)) if nats.store_dir else _choose_directory(options)
+        if not storage.is_temporary:
+            _check_identity(options, storage.directory)
+        if storage.directory is not None:
             version = _nats_version(options)
-            key = _open(options, nats, version, found.directory, operator_key)
+            key = _open(options, nats, version, storage.directory, operator_key)
             if (identity := Identity.of(options)) is not None:
-                record_identity(found.directory, identity, nats.domain, is_encrypted=bool(key or nats.key))
-            record_version(found.directory, version)
-            return StreamStorage(found.directory, key=key)
-        if found.is_temporary and options.encryption.is_on and not nats.has_own_key:
+                record_identity(storage.directory, identity, nats.domain, is_encrypted=bool(key or nats.key))
+            record_version(storage.directory, version)
+            return StreamStorage(storage.directory, key=key)
+        if storage.is_temporary and options.encryption.is_on and not nats.has_own_key:
             return StreamStorage(is_temporary=True, key=f"stan{secrets.token_hex(32)}")
-        return found
+        return storage
     finally:
         if operator_key is not None:
             operator_key.forget()

@@ -24,11 +24,11 @@ def interpreter_error(program: str, search_path: str | None = None) -> str:
 
     `search_path` replaces PATH. The result is also empty if `program` is missing, unreadable or not a script.
     """
-    found = shutil.which(program, path=search_path)
-    if found is None or sys.platform == "win32":
+    path = shutil.which(program, path=search_path)
+    if path is None or sys.platform == "win32":
         return ""
     try:
-        with Path(found).open("rb") as file:
+        with Path(path).open("rb") as file:
             shebang = _SHEBANG.match(os.fsdecode(file.readline(_LINE_MAX_BYTES)))
     except OSError:
         return ""

@@ -44,6 +44,6 @@ def _find_zombie() -> int:
     """Return the PID of a zombie child without reaping it, or 0 if there is none."""
     if sys.platform == "linux":  # elsewhere, the server is never the init process
         with suppress(ChildProcessError):
-            found = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-            return found.si_pid if found is not None else 0
+            child = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            return child.si_pid if child is not None else 0
     return 0

@@ -35,7 +35,7 @@ class PortsFile:
 
     def write(self, *, nats: Sequence[str], monitoring: Sequence[str]) -> None:
         """Write or replace the ports file atomically. Raises OptionError."""
-        urls = {kind: list(found) for kind, found in (("nats", nats), ("monitoring", monitoring)) if found}
+        urls = {kind: list(given) for kind, given in (("nats", nats), ("monitoring", monitoring)) if given}
         # The temporary name must not end in `.ports`, because programs search for that suffix.
         draft = self.path.with_name(self.path.name + ".tmp")
         try:

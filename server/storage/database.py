@@ -80,14 +80,14 @@ def open_standalone(
     already locked it. The store takes ownership of it, and it is closed if this function raises.
     """
     if locked is None:
-        locked, found = open_locked(options.sql, callbacks.post_fatal)
+        locked, stored = open_locked(options.sql, callbacks.post_fatal)
     else:
-        found = find(locked.database)
+        stored = find(locked.database)
     try:
-        _reject_clustered_original(found, locked.database.place)
-        if found is not None and found.is_clustered:
+        _reject_clustered_original(stored, locked.database.place)
+        if stored is not None and stored.is_clustered:
             raise DataError(NOT_STANDALONE_TEXT)  # noqa: TRY301
-        identity = _identity(found, options.cluster_id)
+        identity = _identity(stored, options.cluster_id)
     except BaseException:
         locked.close()
         raise
@@ -102,7 +102,7 @@ def open_standalone(
     store = open_store(None, identity, callbacks, database=backend, is_commit_point=True)
     store.read_in_background(backend.reader)
     backend.on_work = store.resume_work
-    return SqlData(identity, found is None, _log_after(*store.last_applied()), store)
+    return SqlData(identity, stored is None, _log_after(*store.last_applied()), store)
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,12 +138,12 @@ def open_clustered(options: Options, on_lost: Callable[[BaseException], None]) -
     """
     cluster = options.cluster
     assert cluster is not None
-    locked, found = open_locked(options.sql, on_lost)
+    locked, existing = open_locked(options.sql, on_lost)
     try:
-        _reject_clustered_original(found, locked.database.place)
-        if found is not None and not found.is_clustered:
+        _reject_clustered_original(existing, locked.database.place)
+        if existing is not None and not existing.is_clustered:
             raise DataError(NOT_CLUSTERED_TEXT)  # noqa: TRY301
-        stored = None if found is None else found.identity
+        stored = None if existing is None else existing.identity
         node_id = (cluster.node_id or random_node_id()) if stored is None else stored.node_id
         directory = Path(options.dir) if options.dir else cluster.log_path_of(options.cluster_id, node_id)
         if stored is not None and read_record(directory) is None:
@@ -153,7 +153,7 @@ def open_clustered(options: Options, on_lost: Callable[[BaseException], None]) -
         raise
     if not cluster.node_id:  # the default log path contains the node ID
         options = options.model_copy(update={"cluster": cluster.model_copy(update={"node_id": node_id})})
-    keys = None if found is None else wrapped_keys(found.info)
+    keys = None if existing is None else wrapped_keys(existing.info)
     return ClusteredDatabase(locked.database, locked.keeper, options, stored, keys, directory)
 
 
@@ -161,8 +161,8 @@ def read_keys(options: SqlOptions) -> bytes | None:
     """Return the wrapped encryption keys in the database, or None if there are none. The database is not locked."""
     database = connect(options)
     try:
-        found = find(database)
-        return None if found is None else wrapped_keys(found.info)
+        stored = find(database)
+        return None if stored is None else wrapped_keys(stored.info)
     finally:
         database.close()
 
@@ -182,29 +182,29 @@ def open_locked(
         raise
 
 
-def _reject_clustered_original(found: StoredInfo | None, place: str) -> None:
+def _reject_clustered_original(stored: StoredInfo | None, place: str) -> None:
     """Raise DataError if a clustered node of the original server wrote the database.
 
     The database then holds only part of that node's data. Also log a warning if it is impossible to check whether the
     original is still using the database.
     """
-    if found is not None and found.blind_spot:
-        logger.warning("%s: cannot check whether the original server is still using it: %s", place, found.blind_spot)
-    if found is not None and found.identity is None and found.info.node_id:
+    if stored is not None and stored.blind_spot:
+        logger.warning("%s: cannot check whether the original server is still using it: %s", place, stored.blind_spot)
+    if stored is not None and stored.identity is None and stored.info.node_id:
         raise DataError(
-            f'{place} belongs to the clustered node "{found.info.node_id}" of the original server, whose subscriptions'
+            f'{place} belongs to the clustered node "{stored.info.node_id}" of the original server, whose subscriptions'
             " are in its replication log: import both with nats-streaming-server import stan-sql"
         )
 
 
-def _identity(found: StoredInfo | None, cluster_id: str) -> StoreIdentity:
+def _identity(stored: StoredInfo | None, cluster_id: str) -> StoreIdentity:
     """Return the stored node identity, or a new one if this server has never used the database.
 
     Raises IdentityError if the database belongs to a different cluster ID.
     """
-    if found is not None and found.info.cluster_id != cluster_id:
-        raise IdentityError("cluster ID", cluster_id, found.info.cluster_id)
-    known = None if found is None else found.identity
+    if stored is not None and stored.info.cluster_id != cluster_id:
+        raise IdentityError("cluster ID", cluster_id, stored.info.cluster_id)
+    known = None if stored is None else stored.identity
     return StoreIdentity(cluster_id, random_node_id(), secrets.token_hex(16)) if known is None else known
 
 

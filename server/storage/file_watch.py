@@ -231,11 +231,11 @@ class FileWatch:
         """Check all files, and return whether the process holds data that it would lose by exiting."""
         store = self._data.store
         try:
-            found = await asyncio.wrap_future(start_in_thread(lambda: self._check(small)))
+            findings = await asyncio.wrap_future(start_in_thread(lambda: self._check(small)))
         except (OSError, RuntimeError) as error:  # the latter if no thread can be started
             logger.debug("cannot check for deleted files: %s", error)
-            found = Findings()
-        if found.is_lock_lost:  # the directory may be another server's
+            findings = Findings()
+        if findings.is_lock_lost:  # the directory may be another server's
             unlinked = self._unlinked()
             self._report([], unlinked, LOCK_LOST_TEXT)
             return bool(unlinked)
@@ -249,22 +249,24 @@ class FileWatch:
         is_journal_unsure = not self._journal_check.done()
         missing, obstacle = writer.held.unwritten
         is_journal_unsure |= bool(missing)
-        missing, obstacles = [*missing, *found.missing], [obstacle, found.obstacle]
-        rewritten = [*writer.held.take_rewritten(), *found.rewritten]
+        missing, obstacles = [*missing, *findings.missing], [obstacle, findings.obstacle]
+        rewritten = [*writer.held.take_rewritten(), *findings.rewritten]
         file = Path(store.place)
-        if found.store is not None and self._is_store_deleted != (found.store in (Fate.DELETED, Fate.REPLACED)):
+        if findings.store is not None and self._is_store_deleted != (findings.store in (Fate.DELETED, Fate.REPLACED)):
             self._is_store_deleted, self._has_compacted = not self._is_store_deleted, False
             self._set_store_deleted(self._is_store_deleted)
             rewritten += [] if self._is_store_deleted else [file]
         if self._is_store_deleted:
             missing.insert(0, file)
-            obstacles.insert(0, LOCK_REPLACED_TEXT if found.is_lock_replaced else self._rewrite_store(found.store))
+            obstacles.insert(
+                0, LOCK_REPLACED_TEXT if findings.is_lock_replaced else self._rewrite_store(findings.store)
+            )
         obstacle = next(filter(None, obstacles), "")
         self._report(rewritten, missing, f"cannot rewrite them yet ({obstacle})" if obstacle else "is rewriting them")
         if isinstance(self._copy_failure, OSError) and self._copy_failure.errno == errno.ESTALE:
             return False  # another machine has deleted the file on NFS, so it is lost already
         # The check may have failed, or may have met a compaction that was replacing the file.
-        return is_journal_unsure or self._is_store_deleted or (found.store is None and bool(self._unlinked()))
+        return is_journal_unsure or self._is_store_deleted or (findings.store is None and bool(self._unlinked()))
 
     def _check(self, small: SmallFiles) -> Findings:
         store = self._data.store

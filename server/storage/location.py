@@ -124,12 +124,12 @@ def write_record(directory: Path, record: ClusterRecord) -> None:
 
 def find_set_aside(directory: Path) -> list[Path]:
     """Return the directories to which this node has moved damaged files (O930), but no operator's of a similar name."""
-    found = []
+    places = []
     for place in sorted(directory.glob("damaged.[0-9]*")):
         with suppress(DataError, OSError):
             if (record := read_record(place)) is not None and record.log_path.name == place.name:
-                found.append(place)
-    return found
+                places.append(place)
+    return places
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -174,8 +174,8 @@ def _with_restored_record(directory: Path, options: Options, stored: StoreIdenti
             return None
     log_path = options.cluster.log_path_of(stored.cluster_id, stored.node_id).absolute()
     record = ClusterRecord(cluster_id=stored.cluster_id, node_id=stored.node_id, log_path=log_path)
-    found = read_identity(journal := record.journal_directory)
-    if found is None or found.incarnation != stored.incarnation:
+    identity = read_identity(journal := record.journal_directory)
+    if identity is None or identity.incarnation != stored.incarnation:
         return None
     logger.warning("rewriting %s, which is missing or damaged: the disk may be failing", directory / RECORD_FILE)
     return DataLocation(node_id=stored.node_id, journal_directory=journal, has_store=True, record=record)
@@ -198,17 +198,17 @@ def random_node_id() -> str:
 
 def _standalone(directory: DataDirectory, cluster_id: str, stored: StoreIdentity | None) -> DataLocation:
     journal = directory.path / JOURNAL_DIRECTORY
-    found = read_identity(journal)
-    if found is None and stored is not None:
+    identity = read_identity(journal)
+    if identity is None and stored is not None:
         raise DataError(
             f'"{directory.path}" holds a store without its journal "{JOURNAL_DIRECTORY}": acknowledged messages may be'
             " missing; restore the journal or use an empty directory"
         )
-    if found is not None:
-        _check_cluster_id(cluster_id, found.cluster_id)
-        _check_same_identity(journal, found, stored)
+    if identity is not None:
+        _check_cluster_id(cluster_id, identity.cluster_id)
+        _check_same_identity(journal, identity, stored)
     return DataLocation(
-        node_id=random_node_id() if found is None else found.node_id,
+        node_id=random_node_id() if identity is None else identity.node_id,
         journal_directory=journal,
         has_store=stored is not None,
     )
@@ -222,10 +222,10 @@ def _formerly_clustered(record: ClusterRecord, stored: StoreIdentity | None) -> 
     if stored is None:
         raise DataError(NOT_STANDALONE_TEXT)
     journal = record.journal_directory
-    found = read_identity(journal)
-    if found is None:
+    identity = read_identity(journal)
+    if identity is None:
         raise DataError(missing_log_text(record.log_path))
-    _check_same_identity(journal, found, stored)
+    _check_same_identity(journal, identity, stored)
     return DataLocation(node_id=stored.node_id, journal_directory=journal, has_store=True, was_clustered=True)
 
 
@@ -242,16 +242,16 @@ def _clustered(
     node_id = record.node_id if record and is_rebuilding else _node_id(cluster_id, cluster, stored, record)
     log_path = cluster.log_path_of(cluster_id, node_id)
     journal = _journal_in(log_path, cluster_id)
-    found = read_identity(journal)
+    identity = read_identity(journal)
     wanted = ClusterRecord(
         cluster_id=cluster_id,
         node_id=node_id,
         log_path=log_path.absolute(),
-        has_joined=found is not None and record is not None and record.has_joined,
+        has_joined=identity is not None and record is not None and record.has_joined,
     )
-    if found is not None:
-        _check_cluster_id(cluster_id, found.cluster_id)
-        _check_same_identity(journal, found, stored)
+    if identity is not None:
+        _check_cluster_id(cluster_id, identity.cluster_id)
+        _check_same_identity(journal, identity, stored)
     elif stored is not None:
         if record is not None and record.log_path != wanted.log_path:
             logger.warning("the cluster log path has changed: it was %s", quote(str(record.log_path)))
@@ -285,9 +285,9 @@ def _node_id(
         return stored.node_id
     if cluster.node_id:
         return cluster.node_id
-    found = read_identity(_journal_in(Path(cluster.log_path), cluster_id)) if cluster.log_path else None
-    if found is not None:
-        return found.node_id
+    identity = read_identity(_journal_in(Path(cluster.log_path), cluster_id)) if cluster.log_path else None
+    if identity is not None:
+        return identity.node_id
     # The store was lost or not yet created. Reuse the recorded ID, because the default log path contains it.
     return random_node_id() if record is None else record.node_id
 
@@ -297,14 +297,16 @@ def _check_cluster_id(given: str, recovered: str) -> None:
         raise IdentityError("cluster ID", given, recovered)
 
 
-def _check_same_identity(journal: Path, found: journal_identity.JournalIdentity, stored: StoreIdentity | None) -> None:
+def _check_same_identity(
+    journal: Path, identity: journal_identity.JournalIdentity, stored: StoreIdentity | None
+) -> None:
     """Raise IdentityError unless the journal and the store were created together."""
     if stored is None:
         return
     for field, given, recovered in (
-        ("cluster ID", found.cluster_id, stored.cluster_id),
-        ("node ID", found.node_id, stored.node_id),
-        ("incarnation", found.incarnation, stored.incarnation),
+        ("cluster ID", identity.cluster_id, stored.cluster_id),
+        ("node ID", identity.node_id, stored.node_id),
+        ("incarnation", identity.incarnation, stored.incarnation),
     ):
         if given != recovered:
             raise IdentityError(f"{field} of the journal in {journal}", given, recovered)
@@ -330,12 +332,12 @@ class DataPaths:
 
     def warnings(self) -> list[str]:
         """Return the reasons why a tool may miss acknowledged messages here, even if all files are intact."""
-        found = []
+        texts = []
         if self.is_diverged:
-            found.append(f'"{self.path}" has diverged from its cluster, and lacks what the cluster has accepted since')
+            texts.append(f'"{self.path}" has diverged from its cluster, and lacks what the cluster has accepted since')
         if release := read_newer_release(self.journal):
-            found.append(newer_release_text(quote(str(self.path)), release))
-        return found
+            texts.append(newer_release_text(quote(str(self.path)), release))
+        return texts
 
 
 def find_data_paths(path: Path, log_path: Path | None = None) -> DataPaths:
@@ -348,9 +350,9 @@ def find_data_paths(path: Path, log_path: Path | None = None) -> DataPaths:
     if not (store / DATA_FILE).exists():
         if (given / FOREIGN_FILE).exists():
             raise ForeignDirectoryError(str(given))
-        found = "no such directory" if not path.is_dir() else "a directory without it"
+        actual = "no such directory" if not path.is_dir() else "a directory without it"
         raise DataError(
-            f'"{path}" is not the data directory of a server: expected "{store / DATA_FILE}", found {found}; specify'
+            f'"{path}" is not the data directory of a server: expected "{store / DATA_FILE}", found {actual}; specify'
             " the server's -dir (a server with -st MEMORY, the default, has no data directory)"
         )
     record = read_record(path)

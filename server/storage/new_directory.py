@@ -139,13 +139,13 @@ class NewDirectory:
 def _check_empty(directory: Path, purpose: str, *, ignore: tuple[str, ...] = ()) -> None:
     if not directory.exists():
         return
-    found = (
+    names = (
         [entry.name for entry in directory.iterdir() if entry.name not in ignore] if directory.is_dir() else ["a file"]
     )
-    if found:
+    if names:
         raise DataError(
             f'"{directory}" cannot become the {purpose}: expected an empty or nonexistent directory,'
-            f" found {', '.join(found[:5])}"
+            f" found {', '.join(names[:5])}"
         )
 
 

@@ -205,16 +205,16 @@ def _open(
         from server.storage.database import DatabaseLock, open_standalone  # noqa: PLC0415  only the SQL store needs it
 
         locked = lock.held if isinstance(lock, DatabaseLock) else None
-        found = open_standalone(options, callbacks, operator_key, locked)
+        sql_data = open_standalone(options, callbacks, operator_key, locked)
         return Data(
-            node_id=found.identity.node_id,
-            incarnation=found.identity.incarnation,
+            node_id=sql_data.identity.node_id,
+            incarnation=sql_data.identity.incarnation,
             directory=None,
             journal_directory=None,
-            recovered_channels=None if found.is_new else len(found.store.state.channels),
-            log=found.log,
+            recovered_channels=None if sql_data.is_new else len(sql_data.store.state.channels),
+            log=sql_data.log,
             writer=MemoryWriter(),
-            store=found.store,
+            store=sql_data.store,
         )
 
     with explain_access_errors():

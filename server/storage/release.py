@@ -36,8 +36,8 @@ def read_newer_release(journal: Path) -> str | None:
 
 
 def is_newer(release: str) -> bool:
-    found, own = ([int(number) for number in re.findall(r"\d+", text)[:3]] for text in (release, VERSION))
-    return found > own
+    other, own = ([int(number) for number in re.findall(r"\d+", text)[:3]] for text in (release, VERSION))
+    return other > own
 
 
 def newer_release_text(subject: str, release: str) -> str:

@@ -147,10 +147,12 @@ def owner_of(journal: Path, *, is_clustered: bool) -> "Owner | None":
     from store.lmdb.salvage import Owner  # noqa: PLC0415  seldom needed
 
     with suppress(raft.errors.CorruptionError):
-        found = read_identity(journal)
-        if found is not None:
-            identity = StoreIdentity(found.cluster_id, found.node_id, found.incarnation)
-            alone = Configuration.of(secrets.token_bytes(GENESIS_BYTES), [Member(found.node_id, found.incarnation)])
+        recorded = read_identity(journal)
+        if recorded is not None:
+            identity = StoreIdentity(recorded.cluster_id, recorded.node_id, recorded.incarnation)
+            alone = Configuration.of(
+                secrets.token_bytes(GENESIS_BYTES), [Member(recorded.node_id, recorded.incarnation)]
+            )
             return Owner(identity, b"" if is_clustered else alone.encode())
     return None
 

@@ -153,18 +153,18 @@ async def move(data: DataLink, name: str, group: str, on_progress: Callable[[Mov
         except UnknownRequestError:  # the donor runs an earlier release
             may_ask = False
         # The donor's settings must be read before the channel leaves it.
-        if not may_ask and (found := await data.poll(MoveChannel(channel=name, to=group))) is not None:
-            if found.state == "here":
+        if not may_ask and (status := await data.poll(MoveChannel(channel=name, to=group))) is not None:
+            if status.state == "here":
                 if before is not None and before.group == group:
                     return False
                 if before is not None:
                     await warn_of_differences(data, name, group, before)
                 return True
-            if before is not None and found.copied is not None:  # the recipient exists, and the operator can cancel
+            if before is not None and status.copied is not None:  # the recipient exists, and the operator can cancel
                 await warn_of_differences(data, name, group, before)
                 before = None
             answered_s = loop.time()
-            on_progress(found)
+            on_progress(status)
         elif loop.time() - answered_s > NO_REPLY_TIMEOUT_S:
             raise UnansweredMoveError(
                 f"no cluster group responds for channel {quote(name)}: no leader, no such channel, or servers started"
@@ -179,11 +179,11 @@ async def move(data: DataLink, name: str, group: str, on_progress: Callable[[Mov
 
 async def check_move(data: DataLink, name: str, group: str, earlier_bytes: int = 0) -> MoveCheck:
     """Ask the donor and the recipient `group` whether they would refuse a move, after moves of `earlier_bytes`."""
-    found = await data.request(ReadMoveOffer(channel=name, to=group))
-    if not found.refusal:
-        request = CheckMoveOffer(server=group, offer=found.offer, earlier_bytes=earlier_bytes)
-        found = await data.request_named(request, REPLY_TIMEOUT_S)
-    return found
+    check = await data.request(ReadMoveOffer(channel=name, to=group))
+    if not check.refusal:
+        request = CheckMoveOffer(server=group, offer=check.offer, earlier_bytes=earlier_bytes)
+        check = await data.request_named(request, REPLY_TIMEOUT_S)
+    return check
 
 
 async def check_plan(data: DataLink, planned: Iterable[dict[str, Any]], group: str) -> None:
@@ -198,11 +198,11 @@ async def check_plan(data: DataLink, planned: Iterable[dict[str, Any]], group: s
                 warn(f"warning: channel {quote(name)} is already moving: see `stan-admin groups ls`")
             elif not (donor.checks_moves and recipient.checks_moves):
                 warn(f"warning: a leader is too old to check the move of channel {quote(name)}")
-            elif (found := await check_move(data, name, group, earlier_bytes)).refusal:
-                refusals.append(found.refusal)
+            elif (check := await check_move(data, name, group, earlier_bytes)).refusal:
+                refusals.append(check.refusal)
                 continue
             else:
-                earlier_bytes += found.needed_bytes
+                earlier_bytes += check.needed_bytes
         except ServerError as error:
             warn(f"warning: the move of channel {quote(name)} was not checked: {error}")
             continue

@@ -35,9 +35,9 @@ def assign_channel(
         if dry_run:
             finish_dry_run(effect, named | plan.document(), as_json=as_json)
         confirm(f"{effect}. Continue?", yes=yes)
-    found = send_request(address, AssignChannel(channel=name, server=to), needs_nats=True)
-    text = f'Channel "{name}" now belongs to group "{to}". This {_loss(found)}.'
-    show_result(named | found.document(), text, as_json=as_json)
+    result = send_request(address, AssignChannel(channel=name, server=to), needs_nats=True)
+    text = f'Channel "{name}" now belongs to group "{to}". This {_loss(result)}.'
+    show_result(named | result.document(), text, as_json=as_json)
 
 
 def _loss(plan: Assignment) -> str:
@@ -82,5 +82,5 @@ def discard_copy(
         if dry_run:
             finish_dry_run(effect, named | copy.document("backlog") | backlogs.fields(name), as_json=as_json)
         confirm(f"{effect}. Continue?", yes=yes)
-    found = send_request(address, DiscardStaleCopy(channel=name, server=group), needs_nats=True)
-    show_result(named | found.document(), f'stale copy of channel "{name}" discarded', as_json=as_json)
+    result = send_request(address, DiscardStaleCopy(channel=name, server=group), needs_nats=True)
+    show_result(named | result.document(), f'stale copy of channel "{name}" discarded', as_json=as_json)

@@ -54,16 +54,16 @@ def delete_channels(
     address: ClusterAddress, names: Names, yes: Yes = False, dry_run: DryRun = False, as_json: AsJson = False
 ) -> None:
     """Delete channels with their messages and subscriptions. Publishing to a deleted channel recreates it."""
-    found = run_requests(address, lambda data: find(data, names))
-    notices, needs = _preview_losses(address, found.channels, is_deletion=True)
+    matched = run_requests(address, lambda data: find(data, names))
+    notices, needs = _preview_losses(address, matched.channels, is_deletion=True)
     if dry_run:
         fields = ("name", "messages", "first", "last", "subscriptions", "online")
-        planned = [{name: getattr(one, name) for name in fields} | needs[one.name] for one in found.channels]
+        planned = [{name: getattr(one, name) for name in fields} | needs[one.name] for one in matched.channels]
         _finish_dry_run_with_table(
-            deletion_table(found.channels), notices, found.deletion_effect, planned, as_json=as_json
+            deletion_table(matched.channels), notices, matched.deletion_effect, planned, as_json=as_json
         )
-    _confirm_with_table(deletion_table(found.channels), notices, found.deletion_effect, yes=yes)
-    results = run_requests(address, lambda data: delete(data, found.channels, only_as_shown=not yes))
+    _confirm_with_table(deletion_table(matched.channels), notices, matched.deletion_effect, yes=yes)
+    results = run_requests(address, lambda data: delete(data, matched.channels, only_as_shown=not yes))
     _report_results([result | needs[result["name"]] for result in results], "deleted", as_json=as_json)
 
 
@@ -97,16 +97,16 @@ def purge_channels(  # noqa: PLR0913, PLR0917  options of a command
             fail("--to cannot be used with --keep, --before or --to-seq")
         _, last = parse_range(address, names[0], None, end, is_strict=True)
         to_seq, before_ns = last.sequence, None if last.time_ns is None else last.time_ns + 1
-    found = run_requests(address, lambda data: find(data, names, keep=keep, before=before_ns))
+    matched = run_requests(address, lambda data: find(data, names, keep=keep, before=before_ns))
     if to_seq is not None:
-        newest = max((channel.first_kept - 1 for channel in found.channels), default=to_seq)
+        newest = max((channel.first_kept - 1 for channel in matched.channels), default=to_seq)
         if end is not None and to_seq > newest:  # it may be a date without dashes, or a Unix time
             fail(f"--to cannot be {end!r}, allowed: a sequence up to {newest}, {TIME_FORMS}{time_advice(end)}")
         if to_seq > newest:
             warn_if_time("--to-seq", str(to_seq))
-        for channel in found.channels:
+        for channel in matched.channels:
             channel.first_kept = max(channel.first, min(channel.first_kept, to_seq + 1))
-    wanted = [channel for channel in found.channels if channel.first_kept > channel.first]
+    wanted = [channel for channel in matched.channels if channel.first_kept > channel.first]
     notices, needs = _preview_losses(address, wanted, is_deletion=False)
     if dry_run:
         planned = [
@@ -119,9 +119,11 @@ def purge_channels(  # noqa: PLR0913, PLR0917  options of a command
             | needs[channel.name]
             for channel in wanted
         ]
-        _finish_dry_run_with_table(purge_table(found.channels), notices, found.purge_effect, planned, as_json=as_json)
+        _finish_dry_run_with_table(
+            purge_table(matched.channels), notices, matched.purge_effect, planned, as_json=as_json
+        )
     if wanted:
-        _confirm_with_table(purge_table(found.channels), notices, found.purge_effect, yes=yes)
+        _confirm_with_table(purge_table(matched.channels), notices, matched.purge_effect, yes=yes)
     results = run_requests(address, lambda data: purge(data, wanted)) if wanted else []
     _report_results([result | needs[result["name"]] for result in results], "purged", as_json=as_json)
 
@@ -219,19 +221,19 @@ async def find(
     To preview a purge, pass its `keep` or `before`. The server then reports the oldest sequence that would remain in
     each channel, as `first_kept`.
     """
-    found: dict[str, ChannelInfo] = {}
+    by_name: dict[str, ChannelInfo] = {}
     wanted = dict.fromkeys(names)
     for name in wanted:
         after, is_cut, count = 0, True, 0
         while is_cut:
             reply = await data.request(ReadChannels(channel=name, after=after, keep=keep, before=before))
-            found |= {channel.name: channel for channel in reply.channels}
+            by_name |= {channel.name: channel for channel in reply.channels}
             count += len(reply.channels)
             is_cut = reply.is_cut
             after = reply.channels[-1].id if is_cut else 0
         if not count:
             raise ServerError(f"no channel matches {quote(name)}")
-    return MatchedChannels(tuple(found.values()), TAIL_WILDCARD in wanted)
+    return MatchedChannels(tuple(by_name.values()), TAIL_WILDCARD in wanted)
 
 
 async def delete(data: DataLink, channels: Iterable[ChannelInfo], *, only_as_shown: bool) -> list[Outcome]:

@@ -72,15 +72,15 @@ def balance(
     stop the other steps. The exit status is 1 unless all steps were completed.
     """
     console = Console(stderr=True)
-    found = run_survey(address, groups, machine)
-    for line in problems(found):
+    surveyed = run_survey(address, groups, machine)
+    for line in problems(surveyed):
         warn(line)
-    if any(group.error for group in found):
+    if any(group.error for group in surveyed):
         fail("nothing was changed: balancing requires that every cluster group responds")
     with console.status(f"Measuring the load for {seconds} s") if console.is_interactive else nullcontext():
-        traffic = run_requests(address, lambda data: measure(data, found, seconds), needs_nats=True)
+        traffic = run_requests(address, lambda data: measure(data, surveyed, seconds), needs_nats=True)
         balancing = run_requests(
-            address, lambda data: propose_checked(data, found, traffic, max_moves), needs_nats=True
+            address, lambda data: propose_checked(data, surveyed, traffic, max_moves), needs_nats=True
         )
     if not as_json:
         show(None, as_json=False, render=balancing.text)

@@ -98,11 +98,11 @@ def list_groups(
     LOAD is the share of the last minute in which the leader was busy. The exit status is 1 if a cluster group does not
     respond.
     """
-    found = run_survey(address, groups, machine)
-    show([group.document() for group in found], as_json=as_json, render=lambda: groups_text(found))
-    for line in problems(found):
+    surveyed = run_survey(address, groups, machine)
+    show([group.document() for group in surveyed], as_json=as_json, render=lambda: groups_text(surveyed))
+    for line in problems(surveyed):
         warn(line)
-    if any(group.error for group in found):
+    if any(group.error for group in surveyed):
         raise typer.Exit(1)
 
 

@@ -21,7 +21,7 @@ def show_key(
 ) -> None:
     """Print the key that your own NATS server needs for the streams of an encrypted server."""
     try:
-        found = read_key(store_dir, operator_key(key))
+        stream_key = read_key(store_dir, operator_key(key))
     except (ServerError, StoreError, OSError) as error:
         fail(str(error))
-    show_result({"key": found}, found, as_json=as_json)
+    show_result({"key": stream_key}, stream_key, as_json=as_json)

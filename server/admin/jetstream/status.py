@@ -173,7 +173,7 @@ def not_running(
     sources = {f"{row.channel}={row.stream}" for row in rows if row.direction == "from"}
     owners = {name: inventory for inventory in inventories for name in inventory.channels}
     patterns = {inventory.server.name: Sublist(inventory.mirror) for inventory in inventories}
-    found, wildcards = list[CopyStatus](), list[CopyStatus]()
+    errors, wildcards = list[CopyStatus](), list[CopyStatus]()
 
     def belongs(channel: str, otherwise: str) -> str:
         row = running.get(channel)
@@ -193,7 +193,7 @@ def not_running(
                 reason = belongs(channel, "is moving it or did not report its status")
             else:
                 reason = belongs(channel, "has no source for it")
-            found.append(_error_row(inventory.server, channel, "from", stream, reason))
+            errors.append(_error_row(inventory.server, channel, "from", stream, reason))
         named = set(inventory.mirror)
         for channel, owner in owners.items():
             if channel in running:  # wildcards skip a channel that has a source
@@ -203,8 +203,8 @@ def not_running(
                 is_missing = is_wanted and patterns[owner.server.name].entry_of(channel) is None
             if is_missing:
                 row = _error_row(inventory.server, channel, "to", "", belongs(channel, "does not mirror it"))
-                (found if channel in named else wildcards).append(row)
-    return found, wildcards
+                (errors if channel in named else wildcards).append(row)
+    return errors, wildcards
 
 
 def _summed_up(rows: Sequence[CopyStatus]) -> Iterator[str]:

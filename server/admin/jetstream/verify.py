@@ -197,8 +197,10 @@ async def _continue(data: DataLink, summary: Summary) -> None:
     except ServerError as error:
         if isinstance(error, UnknownRequestError) or summary.next == start.first:
             raise
-        found = counted(len(summary.differences), "difference")
-        raise ServerError(f"{error}; found {found} before sequence {summary.next}, continue with --from") from error
+        differences = counted(len(summary.differences), "difference")
+        raise ServerError(
+            f"{error}; found {differences} before sequence {summary.next}, continue with --from"
+        ) from error
     for finding, first, last in ranges:
         summary.add(finding, first, last)
         summary.next = last + 1

@@ -68,9 +68,11 @@ class DeadLettering:
         Return those that must be redelivered instead (B278), and those that this step could not read. The caller must
         give the latter a deadline.
         """
-        done, found, messages = self._dispatcher.read_pending(seqs[:GIVE_UP_MAX])
+        done, read_seqs, messages = self._dispatcher.read_pending(seqs[:GIVE_UP_MAX])
         moved: list[int] = []
-        kept = [seq for seq, message in zip(found, messages, strict=True) if not self._give_up_one(seq, message, moved)]
+        kept = [
+            seq for seq, message in zip(read_seqs, messages, strict=True) if not self._give_up_one(seq, message, moved)
+        ]
         self._acknowledge(moved)
         histories = self._pending.histories
         waiting = sorted(set(filter(histories.__contains__, seqs[:done])).difference(kept))

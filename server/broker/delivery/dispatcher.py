@@ -411,7 +411,7 @@ class Dispatcher(ABC):
         except that a database outage does not let new messages overtake those that must precede them.
         """
         seqs: list[int] = []
-        found: list[bytes] = []
+        to_send: list[bytes] = []
         size_max = self.context.max_payload - REDELIVERY_FIELDS_BYTES
         done, budget, is_readable = 0, min(self._step_bytes, self._probes.share_bytes or STEP_MAX_BYTES), True
         while done < len(pending) and budget > 0:
@@ -440,9 +440,9 @@ class Dispatcher(ABC):
                     self.drop(seq)
                 else:
                     seqs.append(seq)
-                    found.append(message)
+                    to_send.append(message)
             done = end
-        return done, seqs, found
+        return done, seqs, to_send
 
     def _is_unsendable(self, seq: int, message: bytes) -> bool:
         """Return whether a message exceeds NATS's max_payload, and log it if so. The caller skips it (B97)."""

@@ -111,12 +111,12 @@ class PendingMessages:
 
     def leave(self, seqs: Iterable[int], state: State, following: State) -> list[int]:
         """Move those of `seqs` that are in `state` to `following`, and return them."""
-        found = []
+        held = []
         for seq in seqs:
             if (history := self.histories.get(seq)) is not None and history.state is state:
                 self.enter(history, following)
-                found.append(seq)
-        return found
+                held.append(seq)
+        return held
 
     def failed(self, seq: int, *, is_attempt: bool) -> None:
         """Make a message DUE after a live subscriber has left it unacknowledged. It is then no longer a suspect."""
@@ -182,7 +182,7 @@ class PendingMessages:
         seqs = list(islice(reversed(self._changed), limit))
         for seq in seqs:
             del self._changed[seq]
-        found = zip(seqs, map(self.histories.__getitem__, seqs), strict=True)
+        pairs = zip(seqs, map(self.histories.__getitem__, seqs), strict=True)
         return tuple(
-            (seq, min(history.attempts, TALLY_ATTEMPTS_MAX) * 4 + history.interruptions) for seq, history in found
+            (seq, min(history.attempts, TALLY_ATTEMPTS_MAX) * 4 + history.interruptions) for seq, history in pairs
         )

@@ -93,12 +93,12 @@ class Redelivery:
             sent_ns = dict.fromkeys(seqs, now_ns if start is Start.MOVED else LONG_AGO_NS)
             unread = seqs if start is Start.RECOVERED else []
             while unread:
-                done, found, messages = dispatcher.read_pending(unread)
+                done, read_seqs, messages = dispatcher.read_pending(unread)
                 # Truncating to a millisecond lets a burst share its entries in the schedule.
                 times_ns = (time_ns - time_ns % 1_000_000 for time_ns in map(timestamp_ns, messages))
                 # Timestamps never decrease (B203), so a clock that was set back must not extend the wait.
                 published_ns = (min(time_ns + offset_ns, now_ns) for time_ns in times_ns)
-                sent_ns.update(zip(found, published_ns, strict=True))
+                sent_ns.update(zip(read_seqs, published_ns, strict=True))
                 if unread := unread[done:]:
                     yield
             if dispatcher.record.delays:  # their promises decide, but overdue messages keep their order

@@ -144,14 +144,14 @@ class AckWindow:
         start = max(first, self.floor) - self.base
         end = min(last + 1, self.next_seq) - self.base
         find = self.is_acked.find
-        found: list[int] = []
+        seqs: list[int] = []
         while start < end:
             start = find(0, start, end)
             if start < 0:
                 break
-            found.append(self.base + start)
+            seqs.append(self.base + start)
             start += 1
-        return found
+        return seqs
 
 
 class MemberWindow(AckWindow):

@@ -272,10 +272,10 @@ class Administration:
     def durable(self, channel_name: str, key: int) -> Durable | None:
         """Return the online or offline durable whose subscription or queue group ID is `key`, or None."""
         channel = self.channel(channel_name)
-        found = self._state.groups.get(key) or self._state.subscriptions.get(key)
-        if found is None or found.channel_id != channel.channel_id or not found.durable_name:
+        record = self._state.groups.get(key) or self._state.subscriptions.get(key)
+        if record is None or record.channel_id != channel.channel_id or not record.durable_name:
             return None
-        return None if isinstance(found, Subscription) and found.queue_group else found
+        return None if isinstance(record, Subscription) and record.queue_group else record
 
     def clients_to_close(self, durable: Durable) -> list[tuple[Client, int]]:
         """Return the durable's clients, each with the number of its other subscriptions.

@@ -219,9 +219,9 @@ class Clients:
 
     def connect_if_missed(self, client_id: str) -> None:
         """Replay the client's missed connect request, if any. It may have reconnected without this leader noticing."""
-        found = None if self.missed is None else self.missed.take_one(client_id)
-        if found is not None:
-            self._replay_connect(Message(0, b"", found[1], b"", found[0]))
+        connect = None if self.missed is None else self.missed.take_one(client_id)
+        if connect is not None:
+            self._replay_connect(Message(0, b"", connect[1], b"", connect[0]))
 
     def _replay_connect(self, message: Message) -> None:
         """Handle a missed connect request, unless its connection is registered or the client is connecting.

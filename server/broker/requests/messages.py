@@ -61,7 +61,7 @@ class MessageRequests:
         client, channel = state.clients.get(request.client), state.channels.get(request.channel)
         numbers = client.subscription_ids.keys() & channel.subscription_ids.keys() if client and channel else set()
         self.parser.charge(len(numbers) // 8 + len(request.sequences) // 4)
-        found: dict[Dispatcher, dict[int, Subscriber]] = {}
+        matches: dict[Dispatcher, dict[int, Subscriber]] = {}
         for number in numbers:
             record = state.subscriptions[number]
             dispatcher = self.dispatchers.get(record.group_id or number)
@@ -71,10 +71,10 @@ class MessageRequests:
             wanted = (request.durable, request.group, request.inbox)
             names = (record.durable_name, record.queue_group, record.inbox)
             if all(given in (None, name) for given, name in zip(wanted, names, strict=True)):
-                found.setdefault(dispatcher, {})[record.slot] = subscriber
-        if len(found) != 1:
+                matches.setdefault(dispatcher, {})[record.slot] = subscriber
+        if len(matches) != 1:
             raise MessageRequestError(
-                f"client {quote(request.client)} has {len(found) or 'no'} matching subscriptions on channel"
-                f" {quote(request.channel)}{': select one with durable, group or inbox' if found else ''}"
+                f"client {quote(request.client)} has {len(matches) or 'no'} matching subscriptions on channel"
+                f" {quote(request.channel)}{': select one with durable, group or inbox' if matches else ''}"
             )
-        return found.popitem()
+        return matches.popitem()

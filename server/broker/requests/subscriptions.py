@@ -322,9 +322,9 @@ class Subscriptions:
         def first_at_or_after(time_ns: int) -> int:
             applied = 0
             if record is not None:
-                found = self.sweeper.arrivals.first_at_or_after(record, time_ns)
-                if found <= record.last_seq:
-                    return found
+                seq = self.sweeper.arrivals.first_at_or_after(record, time_ns)
+                if seq <= record.last_seq:
+                    return seq
                 applied = record.last_seq
             # Search the unproposed batches. Messages of the entry in flight cannot be searched, so they count as
             # being at or after `time_ns` (B128).
@@ -361,14 +361,14 @@ class Subscriptions:
     def _end_request(self, message: Message, kind: str) -> None:
         reply = message.reply
         try:
-            found = self._find(message, kind)
+            match = self._find(message, kind)
         except RequestError as error:
             self.refusal_log.ending(message, "unsub" if kind == UNSUBSCRIBE else "sub close", error.wire_text)
             self._answer(reply, error.wire_text)
             return
-        if found is None:
+        if match is None:
             return
-        subscription, channel = found
+        subscription, channel = match
         is_removed = kind == UNSUBSCRIBE and self.work_queues.release(subscription, channel)
         self._end(
             subscription,
@@ -402,15 +402,15 @@ class Subscriptions:
         if channel is None:
             raise RequestError(responses.UNKNOWN_CHANNEL, field="subject", value=request.subject)
         # Match by ack inbox, or else by delivery inbox. If several subscriptions match, use the latest (B89, B100).
-        found = self._by_ack_inbox(channel.channel_id, request.inbox)
-        if found is None:
+        record = self._by_ack_inbox(channel.channel_id, request.inbox)
+        if record is None:
             self.parser.charge(self.unapplied.count_in(channel.channel_id) // SEARCHED_PER_WORK)
-            found = self.unapplied.latest_with_inbox(channel.channel_id, request.inbox)
-            if found is None:
+            record = self.unapplied.latest_with_inbox(channel.channel_id, request.inbox)
+            if record is None:
                 raise RequestError(responses.INVALID_SUBSCRIPTION, field="inbox", value=request.inbox)
-        if found.client_id != request.clientID:
+        if record.client_id != request.clientID:
             raise RequestError(responses.UNKNOWN_CLIENT_ID, field="clientID", value=request.clientID)
-        return found, channel
+        return record, channel
 
     def close_abandoned(self, channel_id: int, abandoned: AbandonedInboxes) -> Iterator[None]:
         """After a channel has moved here, close the subscriptions whose clients timed out while subscribing (O787)."""
@@ -426,13 +426,13 @@ class Subscriptions:
 
     def _by_ack_inbox(self, channel_id: int, ack_inbox: str) -> AnySubscription | None:
         """Return the subscription with this ack inbox if it is online or being registered, and is not ending."""
-        found: AnySubscription | None = self.unapplied.registering(channel_id, ack_inbox)
-        if found is None:
+        record: AnySubscription | None = self.unapplied.registering(channel_id, ack_inbox)
+        if record is None:
             window = self.parser.ack_subjects.get(ack_inbox.encode())
             if window is None or window.channel.channel_id != channel_id:
                 return None
-            found = self.state.subscriptions[window.subscription_id]
-        return None if self.unapplied.is_ending(found) else found
+            record = self.state.subscriptions[window.subscription_id]
+        return None if self.unapplied.is_ending(record) else record
 
     def _end(
         self, subscription: AnySubscription, operation: Unsubscribe | CloseSubscription, done: Callable[[Result], None]

@@ -111,7 +111,7 @@ class Arrivals:
         Samples override timestamps only if `time_ns` is in the past and the message found is dated in the future.
         Otherwise the subscriber may be resuming from a timestamp that it has received, and must miss nothing after it.
         """
-        found, now_ns = self.store.reads.first_message_at_or_after(channel, time_ns), self.shell.wall_ns()
-        if time_ns > now_ns or (younger := self.first_younger(channel, now_ns - time_ns + 1)) <= found:
-            return found
-        return younger if self.store.reads.timestamp_of(channel, found) > now_ns + AHEAD_MAX_NS else found
+        seq, now_ns = self.store.reads.first_message_at_or_after(channel, time_ns), self.shell.wall_ns()
+        if time_ns > now_ns or (younger := self.first_younger(channel, now_ns - time_ns + 1)) <= seq:
+            return seq
+        return younger if self.store.reads.timestamp_of(channel, seq) > now_ns + AHEAD_MAX_NS else seq

@@ -169,12 +169,14 @@ class Sweeper:
 
     async def wait_for_removal(self) -> None:
         """On a new leader, wait briefly until the messages that `wait_for_reads` found are removed, but no others."""
-        channels, found = self.state.channels_by_id, self._found
+        channels, expired = self.state.channels_by_id, self._found
 
         def is_unfinished() -> bool:
-            while found and ((channel := channels.get(found[-1][0])) is None or channel.first_seq >= found[-1][1]):
-                found.pop()
-            return bool(found)
+            while expired and (
+                (channel := channels.get(expired[-1][0])) is None or channel.first_seq >= expired[-1][1]
+            ):
+                expired.pop()
+            return bool(expired)
 
         await self._wait_while(is_unfinished, REMOVAL_WAIT_NS)
 

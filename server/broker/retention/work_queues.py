@@ -120,9 +120,9 @@ class WorkQueues:
     def first_job(self, channel: Channel) -> int:
         """Return the oldest sequence that a publish must not displace (B475)."""
         self.channels.parser.charge(len(channel.subscription_ids) // SEARCHED_PER_WORK)
-        found = holds(self.state, channel, self.channels.limits_of(channel.name), self.channels, self.flush_acks)
+        held = holds(self.state, channel, self.channels.limits_of(channel.name), self.channels, self.flush_acks)
         starts = (one.last_sent + 1 for one in self.unapplied.new_consumers(channel.channel_id) if one.durable_name)
-        return min(channel.last_seq + 1, *(hold.seq for hold in found), *starts)
+        return min(channel.last_seq + 1, *(hold.seq for hold in held), *starts)
 
     def first_unacked(self, channel: Channel) -> int:
         """Return the oldest sequence that `remove_acked` must keep, for which every subscription counts (B470)."""
@@ -388,25 +388,25 @@ class WorkQueues:
         durable_names = wanted | {one.partition(":")[0] for one in wanted}
         named = [one for one in consumers if one.durable_name in durable_names]
         namesakes: defaultdict[str, list[Record | Subscribe]] = defaultdict(list)
-        found: dict[tuple[str, str], Durable] = {}
+        durables: dict[tuple[str, str], Durable] = {}
         for one in named:
             if not (isinstance(one, Group) or one.queue_group or one.client_id == client_id):
                 namesakes[one.durable_name].append(one)
             elif full_name(one) in wanted:
-                self._collect(live, [one], found)
+                self._collect(live, [one], durables)
         for durable_name, same in namesakes.items():
-            self._collect(live, same, found, needs_sent=durable_name == name and not client_id)
+            self._collect(live, same, durables, needs_sent=durable_name == name and not client_id)
         if name in namesakes and not client_id:
-            self._collect_for_start(live, namesakes[name], found)
+            self._collect_for_start(live, namesakes[name], durables)
         if not mark.keep_for or mark.keeps_for_all:
-            self._collect(live, consumers, found, low_enough=mark.seq)
-        self.channels.parser.charge(len(found) // 4)
-        return list(found.values())
+            self._collect(live, consumers, durables, low_enough=mark.seq)
+        self.channels.parser.charge(len(durables) // 4)
+        return list(durables.values())
 
     def _collect_for_start(
-        self, live: LiveChannel, namesakes: Sequence[Record | Subscribe], found: dict[tuple[str, str], Durable]
+        self, live: LiveChannel, namesakes: Sequence[Record | Subscribe], durables: dict[tuple[str, str], Durable]
     ) -> None:
-        """Add the slowest online namesake and the furthest closed one to `found`."""
+        """Add the slowest online namesake and the furthest closed one to `durables`."""
         online: list[Record | Subscribe] = []
         closed: list[Subscription] = []
         for one in namesakes:
@@ -414,20 +414,20 @@ class WorkQueues:
                 closed.append(one)
             else:
                 online.append(one)
-        self._collect(live, online, found)
+        self._collect(live, online, durables)
         if closed:
-            self._collect(live, [max(closed, key=ack_floor)], found)
+            self._collect(live, [max(closed, key=ack_floor)], durables)
 
     def _collect(
         self,
         live: LiveChannel,
         consumers: Sequence[Record | Subscribe],
-        found: dict[tuple[str, str], Durable],
+        durables: dict[tuple[str, str], Durable],
         *,
         low_enough: int = 0,
         needs_sent: bool = False,
     ) -> None:
-        """Add the slowest durable among `consumers` to `found`, and with `needs_sent` the one that has received most.
+        """Add the slowest durable of `consumers` to `durables`, and with `needs_sent` the one that has received most.
 
         Describing a durable is expensive, so this skips those whose logged floor shows that they are not the slowest.
         """
@@ -442,11 +442,11 @@ class WorkQueues:
             if latest is None:
                 continue
             key = _identity(one)
-            if key not in found:
-                found[key] = self._describe(one, latest, live)
-            sent_to = max(sent_to, found[key].sent_to)
-            if found[key].is_certain or isinstance(one, Subscribe):  # no certain one follows an unapplied one
-                lowest = min(lowest, found[key].floor)
+            if key not in durables:
+                durables[key] = self._describe(one, latest, live)
+            sent_to = max(sent_to, durables[key].sent_to)
+            if durables[key].is_certain or isinstance(one, Subscribe):  # no certain one follows an unapplied one
+                lowest = min(lowest, durables[key].floor)
             if lowest <= low_enough and sent_to >= live.seq:
                 return
 

@@ -180,7 +180,7 @@ def read_parts(supply: Supply, wants: list[Want], batch_bytes: int) -> Iterator[
 def _parts(supply: Supply, call: pb.Call) -> Iterator[bytes]:
     wants = [Want(want.channel_id, range(want.start, want.stop), want.is_backward) for want in call.wants]
     left = sum(len(want.seqs) for want in wants)
-    for batch in batches(read_parts(supply, wants, REPLY_BYTES), lambda found: len(found[1].data), REPLY_BYTES):
+    for batch in batches(read_parts(supply, wants, REPLY_BYTES), lambda numbered: len(numbered[1].data), REPLY_BYTES):
         left -= sum(part.length for _, part in batch)
         answer = pb.Answer(is_last=not left)
         for number, (kind, length, data) in batch:

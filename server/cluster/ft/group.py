@@ -155,15 +155,15 @@ def group_subject(cluster_id: str, group: str) -> str:
 def decode(payload: bytes) -> Heartbeat | None:
     """Decode a heartbeat. Return None if `payload` is malformed or has no server ID."""
     try:
-        found = cluster_pb2.Heartbeat.FromString(payload)
+        decoded = cluster_pb2.Heartbeat.FromString(payload)
     except DecodeError:
         return None
-    if not found.server_id:
+    if not decoded.server_id:
         return None
     return Heartbeat(
-        server_id=found.server_id,
-        activated_ns=found.activated_ns,
-        store_id=found.store_id,
-        is_last=found.is_last,
-        rival_id=found.rival_id,
+        server_id=decoded.server_id,
+        activated_ns=decoded.activated_ns,
+        store_id=decoded.store_id,
+        is_last=decoded.is_last,
+        rival_id=decoded.rival_id,
     )

@@ -106,17 +106,17 @@ class Standby:
     def _is_won(self, outcome: asyncio.Future[_Outcome]) -> bool:
         """Return whether an attempt acquired the lock, and log the reason if not."""
         try:
-            found = outcome.result()
+            result = outcome.result()
         except Exception as error:  # noqa: BLE001  any file system or database error may be temporary
             if self._should_log(str(error)):
                 logger.error("ft: error attempting to get the store lock: %s", error)  # noqa: TRY400  not a bug
             return False
-        if found is _Outcome.OTHER_STORE:
+        if result is _Outcome.OTHER_STORE:
             self._log_other_store()
         # If there is an active server now, another standby was faster and has already sent a heartbeat.
-        if found is _Outcome.TAKEN and not self._watch.has_active and self._should_log("taken"):
+        if result is _Outcome.TAKEN and not self._watch.has_active and self._should_log("taken"):
             logger.info("ft: unable to get store lock at this time, going back to standby")
-        return found is _Outcome.WON
+        return result is _Outcome.WON
 
     def _attempt(self) -> _Outcome:
         """Try to acquire the lock on the shared store. Runs in a thread.
@@ -146,11 +146,11 @@ class Standby:
         """Check ahead of a failover that this standby sees the active server's store, which may not be mounted here."""
         self._is_comparing = True
 
-        def compared(found: asyncio.Future[str | None]) -> None:
+        def compared(future: asyncio.Future[str | None]) -> None:
             self._is_comparing = False
-            if found.cancelled() or found.exception() is not None:
+            if future.cancelled() or future.exception() is not None:
                 return  # the next attempt to acquire the lock reports the error
-            if found.result() in (None, active_id):
+            if future.result() in (None, active_id):
                 self._compared_id = active_id
             elif not self._is_cancelled:
                 self._log_other_store()

@@ -62,8 +62,8 @@ class MissedConnects:
     def take_one(self, client_id: str) -> tuple[bytes, bytes] | None:
         """Remove a client's saved request, and return its payload and reply subject, or None."""
         self._prune()
-        found = self._kept.pop(client_id, None)
-        return None if found is None else found[1:]
+        kept = self._kept.pop(client_id, None)
+        return None if kept is None else kept[1:]
 
     def client_ids(self) -> list[str]:
         """Return the clients that have a saved request, oldest first."""

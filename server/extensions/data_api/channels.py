@@ -54,7 +54,7 @@ def _read(port: BrokerPort, request: ReadChannels, done: Respond[ChannelPage]) -
     wanted = _candidates(port, name, after=request.after)
     first_kept = _first_kept(port, request)
 
-    found: list[ChannelInfo] = []
+    infos: list[ChannelInfo] = []
 
     def steps(start: int) -> Iterator[None]:
         pattern = Sublist((name,))
@@ -63,18 +63,18 @@ def _read(port: BrokerPort, request: ReadChannels, done: Respond[ChannelPage]) -
             is_match = channel.name == name or pattern.entry_of(channel.name) is not None
             if not is_match or channel.channel_id not in port.state.channels_by_id:
                 continue
-            if len(found) == REPLY_MAX_CHANNELS:
-                done(ChannelPage(channels=found, is_cut=True))
+            if len(infos) == REPLY_MAX_CHANNELS:
+                done(ChannelPage(channels=infos, is_cut=True))
                 return
             try:
-                found.append(_describe(port, channel, first_kept(channel)))
+                infos.append(_describe(port, channel, first_kept(channel)))
             except NotLoadedError as missing:
                 after_load(port.shell, missing.load, partial(port.shell.schedule_in_slices, steps(number)))
                 return
             except CorruptionError as error:
                 done(Refusal(f"channel {format_value(channel.name)} cannot be searched: {error}"))
                 return
-        done(ChannelPage(channels=found, is_cut=False))
+        done(ChannelPage(channels=infos, is_cut=False))
 
     port.shell.schedule_in_slices(steps(0))
 

@@ -49,28 +49,28 @@ def _read(port: BrokerPort, request: ReadDurables, done: Respond[list[DurableInf
     name, client_id, group_name = request.durable, request.client, request.group
 
     def entry(durable: Durable) -> DurableInfo:
-        found = _describe(port, channel, durable)
+        info = _describe(port, channel, durable)
         if request.next is not None:
-            found.skipped, found.repeated = _reset_effect(channel, durable, request.next)
-        return found
+            info.skipped, info.repeated = _reset_effect(channel, durable, request.next)
+        return info
 
     def steps() -> Iterator[None]:
-        found: list[DurableInfo] = []
+        infos: list[DurableInfo] = []
         for key in tuple(channel.subscription_ids) if group_name is None else ():
             yield
             record = state.subscriptions.get(key)
             if record is None or record.queue_group or record.durable_name != name:
                 continue
             if client_id in (None, record.client_id):
-                found.append(entry(record))
+                infos.append(entry(record))
         for key in tuple(channel.group_ids) if client_id is None else ():
             yield
             group = state.groups.get(key)
             if group is None or name not in (group.durable_name, f"{group.durable_name}:{group.name}"):
                 continue
             if group.durable_name and group_name in (None, group.name):
-                found.append(entry(group))
-        done(found)
+                infos.append(entry(group))
+        done(infos)
 
     port.shell.schedule_in_slices(steps())
 
@@ -79,16 +79,16 @@ def _read_all(port: BrokerPort, request: ReadAllDurables, done: Respond[DurableP
     channel, state = port.admin.channel(request.channel), port.state
 
     def steps() -> Iterator[None]:
-        found: list[DurableInfo] = []
+        infos: list[DurableInfo] = []
         for key in sorted({*channel.subscription_ids, *channel.group_ids}):
             yield
             durable = state.groups.get(key) or state.subscriptions.get(key)
             is_member = isinstance(durable, Subscription) and durable.queue_group
             if key > request.after and durable is not None and durable.durable_name and not is_member:
-                found.append(_describe(port, channel, durable))
-            if len(found) == REPLY_MAX_DURABLES:
+                infos.append(_describe(port, channel, durable))
+            if len(infos) == REPLY_MAX_DURABLES:
                 break
-        done(DurablePage(durables=found, is_cut=len(found) == REPLY_MAX_DURABLES, now_ns=port.shell.wall_ns()))
+        done(DurablePage(durables=infos, is_cut=len(infos) == REPLY_MAX_DURABLES, now_ns=port.shell.wall_ns()))
 
     port.shell.schedule_in_slices(steps())
 

@@ -90,26 +90,26 @@ def _read(port: BrokerPort, request: ReadMessages) -> MessagePage:
     end = min(request.to, channel.deliverable_seq)
     count = INTEGER_MAX if request.count is None else request.count
     max_bytes = _max_bytes(port)
-    first, found = _start(port, channel, request), list[bytes]()
+    first, stored = _start(port, channel, request), list[bytes]()
     try:
         if count and first <= end:
-            first, found = port.store.reads.read_messages(channel, first, min(count, end - first + 1), max_bytes)
+            first, stored = port.store.reads.read_messages(channel, first, min(count, end - first + 1), max_bytes)
     except UnreadableError as error:
         raise RequestError(str(error), field="channel", value=channel.name) from error
     except CorruptionError as error:
         next_seq = min(port.store.reads.next_block(channel, first), end + 1)
         return MessagePage(end=end, first=first, next=next_seq, messages=[], damage=str(error))
     first = min(first, end + 1)
-    size, messages = _encode(found[: end + 1 - first], request.offset, max_bytes)
+    size, messages = _encode(stored[: end + 1 - first], request.offset, max_bytes)
     return MessagePage(end=end, size=size, first=first, next=first + len(messages), messages=messages)
 
 
-def _encode(found: list[bytes], offset: int, max_bytes: int) -> tuple[int, list[str]]:
+def _encode(messages: list[bytes], offset: int, max_bytes: int) -> tuple[int, list[str]]:
     """Return the `size` and `messages` of a page. Of a message that is too large, it has the fragment at `offset`."""
     size = 0
-    if found and len(found[0]) > max_bytes:
-        size, found = len(found[0]), [found[0][offset : offset + max_bytes]]
-    return size, [b64encode(message).decode() for message in found]
+    if messages and len(messages[0]) > max_bytes:
+        size, messages = len(messages[0]), [messages[0][offset : offset + max_bytes]]
+    return size, [b64encode(message).decode() for message in messages]
 
 
 def _start(port: BrokerPort, channel: Channel, request: ReadMessages) -> int:

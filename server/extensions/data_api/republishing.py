@@ -90,7 +90,7 @@ def handlers(port: BrokerPort) -> Handlers:
     def settings(request: ReadDeadLetterSettings, done: Respond[DeadLetterSettings]) -> None:
         limits = port.configured_limits(request.name)
         target = limits.dead_letter_channel(request.name)
-        found = DeadLetterSettings(
+        reply = DeadLetterSettings(
             max_deliveries=limits.max_deliveries,
             dead_letters=target,
             max_msgs=limits.max_msgs,
@@ -105,7 +105,7 @@ def handlers(port: BrokerPort) -> Handlers:
                 *(f"keep_for {format_value(name)}" for name in limits.keep_for),
             ),
         )
-        done(found)
+        done(reply)
 
     def end() -> None:
         for republisher in tuple(running):
@@ -287,14 +287,14 @@ class Republisher:
         port = self.port
         limit = min(CHUNK_MAX_COUNT, self.last_seq - self._position + 1)
         try:
-            seq, found = port.store.reads.read_messages(self.source, self._position, limit, CHUNK_MAX_BYTES)
+            seq, messages = port.store.reads.read_messages(self.source, self._position, limit, CHUNK_MAX_BYTES)
         except CorruptionError as error:
             self._reason = str(error) if isinstance(error, UnreadableError) or self.is_replay else self._skip(error)
             return 0
         self._position = min(seq, self.last_seq + 1)
         pause_ns = port.shell.monotonic_ns() + TIME_SLICE_NS
         count = 0
-        for message in found[: max(self.last_seq + 1 - seq, 0)]:
+        for message in messages[: max(self.last_seq + 1 - seq, 0)]:
             try:
                 if not self._add(message):
                     self._must_wait = True

@@ -68,9 +68,9 @@ def _compare(seq: int, headers: bytes, payload: bytes, stored: bytes | None) -> 
 
 
 def complete(
-    found: Iterable[Range], first: int, last: int, *, channel_first: int, stream: range, is_limited: bool
+    compared: Iterable[Range], first: int, last: int, *, channel_first: int, stream: range, is_limited: bool
 ) -> list[Range]:
-    """Return the ranges `found`, plus findings for the sequences from `first` to `last` that the stream lacks.
+    """Return the `compared` ranges, plus findings for the sequences from `first` to `last` that the stream lacks.
 
     `channel_first` is the channel's first sequence, and `stream` the channel sequences that the stream spans. Read both
     after comparing, as limits may remove messages. `is_limited` means that limits, not a purge, cut the stream's start.
@@ -89,7 +89,7 @@ def complete(
                 begin = until + 1
 
     ranges: list[Range] = []
-    for finding, begin, end in found:
+    for finding, begin, end in compared:
         ranges += (*gap(first, begin - 1), (finding, begin, end))
         first = end + 1
     return merged((*ranges, *gap(first, last)))

@@ -55,10 +55,10 @@ class Origin:
         return cls(cluster, channel, client, durable.durable_name, queue_group)
 
     @classmethod
-    def read(cls, found: dict[str, Any]) -> "Origin | None":
+    def read(cls, consumer: dict[str, Any]) -> "Origin | None":
         """Return the durable for which a consumer was created, or None if its metadata names none."""
-        values = (metadata_of(found, f"stan_{key}") for key in cls.__match_args__)
-        return cls(*values) if metadata_of(found, STATE) else None
+        values = (metadata_of(consumer, f"stan_{key}") for key in cls.__match_args__)
+        return cls(*values) if metadata_of(consumer, STATE) else None
 
     def consumer_names(self) -> tuple[str, ...]:
         """Return the names for the durable's consumer, in order of preference. The last is unique to the durable."""
@@ -113,13 +113,13 @@ class DurablePosition:
         return before(start) + sum(later)
 
 
-def metadata_of(found: dict[str, Any], key: str) -> str:
-    return str((found["config"].get("metadata") or {}).get(key, ""))
+def metadata_of(consumer: dict[str, Any], key: str) -> str:
+    return str((consumer["config"].get("metadata") or {}).get(key, ""))
 
 
-def next_of(found: dict[str, Any]) -> int:
+def next_of(consumer: dict[str, Any]) -> int:
     """Return the stream sequence at which an existing consumer resumes."""
-    return int(max(found["config"].get("opt_start_seq", 1), found["ack_floor"]["stream_seq"] + 1))
+    return int(max(consumer["config"].get("opt_start_seq", 1), consumer["ack_floor"]["stream_seq"] + 1))
 
 
 def is_declarable(config: Config) -> bool:
@@ -135,7 +135,7 @@ def choose(
     Returns its name, whether it is already finished, and the consumers that interrupted moves of the durable left
     unfinished. Raises ServerError if only the operator can tell which consumer the application should use.
     """
-    own = [name for name, found in existing.items() if Origin.read(found) == origin]
+    own = [name for name, info in existing.items() if Origin.read(info) == origin]
     leftovers = [name for name in own if metadata_of(existing[name], STATE) != FINISHED]
     finished = [name for name in own if name not in leftovers and wanted in (None, name)]
     for name in finished:

@@ -61,20 +61,20 @@ _DISTURBED: Final = (
 
 async def list_consumers(jetstream: JetStream, stream: str) -> Consumers:
     """Return all consumers of `stream`, by name. Raises JetStreamError."""
-    found: Consumers = {}
+    consumers: Consumers = {}
     offset = 0
     while True:
         page = await jetstream.request(f"CONSUMER.LIST.{stream}", offset=offset)
         for name in page.get("missing", ()):  # its server is down, or it has just been deleted
             try:
-                found[name] = await jetstream.request(f"CONSUMER.INFO.{stream}.{name}")
+                consumers[name] = await jetstream.request(f"CONSUMER.INFO.{stream}.{name}")
             except JetStreamError as error:
                 if error.code != CONSUMER_NOT_FOUND:
                     raise JetStreamError(f"cannot read consumer {quote(name)}: {error}", error.code) from error
-        found |= {info["name"]: info for info in page["consumers"] or ()}
+        consumers |= {info["name"]: info for info in page["consumers"] or ()}
         offset += page["limit"]
         if offset >= page["total"]:
-            return found
+            return consumers
 
 
 async def create_consumer(jetstream: JetStream, stream: str, config: Config, position: DurablePosition) -> None:
@@ -128,8 +128,8 @@ async def create_declarable(jetstream: JetStream, stream: str, config: Config) -
         await request("PAUSE")  # without a time, this resumes the consumer
         await wait_until_resumed()
     except JetStreamError as error:
-        if found := await if_found(request("INFO"), CONSUMER_NOT_FOUND):
-            if metadata_of(found, STATE) != state:
+        if existing := await if_found(request("INFO"), CONSUMER_NOT_FOUND):
+            if metadata_of(existing, STATE) != state:
                 raise JetStreamError(f"cannot create consumer {quote(name)}: {error}", error.code) from error
             logger.warning(
                 'Cannot reset consumer "%s" of stream "%s", so it gets a start sequence: %s', name, stream, error
@@ -261,9 +261,9 @@ class _Creation:
 
     async def _check_removed(self, first: int, last: int) -> None:
         """Check that the undelivered messages `first` to `last` are absent from the stream, or raise JetStreamError."""
-        found = await self._request("INFO")
+        info = await self._request("INFO")
         state = (await stream_info(self._jetstream, self._stream))["state"]
-        is_drained = not found["num_pending"] and found["delivered"]["consumer_seq"] == self._delivered
+        is_drained = not info["num_pending"] and info["delivered"]["consumer_seq"] == self._delivered
         holes = last + 1 - max(first, state["first_seq"])
         if holes > 0 and not (is_drained and state["last_seq"] >= last and state.get("num_deleted", 0) >= holes):
             raise JetStreamError(f"JetStream did not deliver the messages {first} to {last}")

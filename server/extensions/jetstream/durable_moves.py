@@ -80,20 +80,20 @@ class Move:
         """Return the consumer with which an earlier attempt replaced the durable."""
         await self._mirror.refresh()
         request, state, stream = self._request, self._port.state, self._mirror.stream
-        for name, found in (await list_consumers(self._jetstream, stream)).items():
+        for name, info in (await list_consumers(self._jetstream, stream)).items():
             if (
-                (origin := Origin.read(found)) is not None
+                (origin := Origin.read(info)) is not None
                 and (origin.cluster, origin.channel) == (self._port.options.cluster_id, request.channel)
-                and metadata_of(found, consumer_plans.DURABLE_ID) == str(request.id)
-                and metadata_of(found, consumer_plans.STATE) == consumer_plans.FINISHED
+                and metadata_of(info, consumer_plans.DURABLE_ID) == str(request.id)
+                and metadata_of(info, consumer_plans.STATE) == consumer_plans.FINISHED
                 and request.consumer in (None, name)
                 # A durable that was reset has a new ID, and has not been replaced.
                 and (origin.client, self._channel.channel_id, origin.durable) not in state.durables
                 and (self._channel.channel_id, origin.durable, origin.queue_group) not in state.groups_by_key
             ):
-                declarable = consumer_plans.is_declarable(found["config"])
+                declarable = consumer_plans.is_declarable(info["config"])
                 return ConsumerInfo(
-                    consumer=name, stream=stream, next=next_of(found), existed=True, declarable=declarable
+                    consumer=name, stream=stream, next=next_of(info), existed=True, declarable=declarable
                 )
         raise RequestError(_VANISHED, field="id", value=request.id)
 
@@ -119,9 +119,9 @@ class Move:
         if request.deliver_subject is not None:
             config |= consumer_plans.push_settings(origin, name, request.deliver_subject)
         if existed:
-            found = consumers[name]
-            self._check_options(name, config, found["config"])
-            config, notes, next_seq, pending = found["config"], [], next_of(found), found["num_ack_pending"]
+            existing = consumers[name]
+            self._check_options(name, config, existing["config"])
+            config, notes, next_seq, pending = existing["config"], [], next_of(existing), existing["num_ack_pending"]
             declarable = consumer_plans.is_declarable(config)
             if whole.starting_at(max(next_seq, stream_first)).first < position.first:
                 raise consumer_plans.outdated(name, "it would deliver messages that the channel has removed")
@@ -173,8 +173,8 @@ class Move:
         """Raise RequestError if a stream captures the deliver subject `subject`, or one of `consumers` uses it."""
         streams = (await self._jetstream.request("STREAM.NAMES", subject=subject))["streams"] or ()
         users = [f"stream {quote(name)}" for name in streams]
-        for name, found in consumers.items():
-            if found["config"].get("deliver_subject") == subject:
+        for name, info in consumers.items():
+            if info["config"].get("deliver_subject") == subject:
                 users.append(f"consumer {quote(name)}")
         if users:
             raise InvalidValueError("deliver_subject", subject, f"an unused subject, but {users[0]} has this one")

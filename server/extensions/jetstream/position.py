@@ -136,16 +136,16 @@ def is_recreated(position: SourcePosition, state: StreamState, last_old: Anchor,
 
 def relocated(position: SourcePosition, state: StreamState, last_old: Anchor, first_new: Anchor) -> SourcePosition:
     """Return the position in a stream that lacks the anchor, given its last old and its first new message, if any."""
-    found = replace(position, anchor=last_old, is_exact=False)
+    moved = replace(position, anchor=last_old, is_exact=False)
     if not is_renumbered(position, state, first_new):
-        return replace(found, passed=max(position.passed, last_old[0]))
+        return replace(moved, passed=max(position.passed, last_old[0]))
     if last_old == NO_ANCHOR and state.created_ns > position.newest_ns:
         passed = 0  # the stream was recreated, so whatever it has already removed is lost
     elif first_new == NO_ANCHOR and state.last_ns <= position.newest_ns:
         passed = state.last
     else:
         passed = max(last_old[0], state.removed_to)
-    return replace(found, passed=passed, holes=0)
+    return replace(moved, passed=passed, holes=0)
 
 
 # ---- moving forward

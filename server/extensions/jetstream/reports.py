@@ -46,8 +46,8 @@ class Reports:
         await self.port.shell.run_in_slices(self._select(request.after or "", selected))
         names = [name for name, _ in selected[:PAGE_MAX]]
         copies = [copy for _, copy in selected[:PAGE_MAX] if copy is not None]
-        found, is_stalled = await self._check(copies, CHECK_TIMEOUT_S if request.check else 0)
-        rows = {row.channel: row for row in found}
+        statuses, is_stalled = await self._check(copies, CHECK_TIMEOUT_S if request.check else 0)
+        rows = {row.channel: row for row in statuses}
         names = names[: _fitting((rows.get(name, name) for name in names), self.port.max_payload)]
         return CopyPage(
             copies=[rows[name] for name in names if name in rows],

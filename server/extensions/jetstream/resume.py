@@ -86,14 +86,14 @@ async def displaced(
     follow. The stream's last message then looks correct. A sequence whose message has been removed is returned only if
     it is below `rejected_below`, the highest sequence that JetStream confirmed after a rejection.
     """
-    found, seqs = [], [seq for seq in seqs if seq >= binding.start + binding.offset]
+    wrong, seqs = [], [seq for seq in seqs if seq >= binding.start + binding.offset]
     if seqs and stream.read_ahead is not None:
         await stream.read_ahead(seqs[0], seqs[-1])
     for seq in seqs:
         stamp = await stream.stamp_of(seq)
         if seq < rejected_below if stamp is None else not _is_copy(binding, channel, seq - binding.offset, stamp, 0):
-            found.append(seq)
-    return found
+            wrong.append(seq)
+    return wrong
 
 
 def _is_copy(binding: Binding, channel: ChannelView, seq: int, stamp: Stamp | None, stored_ns: int) -> bool:
@@ -168,8 +168,8 @@ async def _last_common(binding: Binding, stream: StreamView, channel: ChannelVie
     # The common messages precede all others. The part that the stream still has is better evidence, so it comes first.
     end, kept = min(channel.last_seq, stream.last_seq - offset - 1), stream.first_seq - offset
     for first, top in ((max(binding.start, kept), end), (binding.start, min(end, kept - 1))):
-        if (found := await _bisect(first, top, is_common)) >= first:
-            return found
+        if (common := await _bisect(first, top, is_common)) >= first:
+            return common
     return binding.start - 1
 
 

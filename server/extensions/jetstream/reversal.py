@@ -132,9 +132,9 @@ class Reversal:
         is_known = saved.HasField("confirmed") or (binding_of(self.channel) or binding).is_new
         written = saved.confirmed if is_known else last  # a removed message may be an application's
         channel = ChannelView(last, self._timestamp_of, written, 0, saved.floors.items(), backup_ns)
-        found = await until_loaded(self.shared.port.shell, partial(resume, binding, stream, channel))
-        end = found.blocked_at or stream.last_seq + 1 - found.offset
-        is_writable = not found.blocked_at and found.offset == binding.offset
+        resumed = await until_loaded(self.shared.port.shell, partial(resume, binding, stream, channel))
+        end = resumed.blocked_at or stream.last_seq + 1 - resumed.offset
+        is_writable = not resumed.blocked_at and resumed.offset == binding.offset
         return max(end, binding.start, binding.origin - binding.offset), is_writable
 
     async def _commit(self, binding: Binding) -> None:

@@ -186,9 +186,9 @@ class Source(Runner):
     async def _end_mirror(self, info: Info, before: SourcePosition | None) -> Info:
         """End the mirror if this source has just replaced one, and return the stream's current config and state."""
         remains = remains_of(values_of(self._port.state, self.name))
-        if (found := await checked(self._jetstream, info, remains)) != remains:
+        if (current := await checked(self._jetstream, info, remains)) != remains:
             channel_id = self._port.check_append(self.name, "", b"")
-            await self._shared.record(channel_id, REMAINS_KEY, found.SerializeToString())
+            await self._shared.record(channel_id, REMAINS_KEY, current.SerializeToString())
         if (channel := self._channel) is not None:
 
             async def finish(first: int, last: int) -> None:
@@ -209,8 +209,8 @@ class Source(Runner):
         if end is None or (before and (before.stream != self.stream or before.passed >= end)):
             return await self._locate(before or first, state)
         # The channel has the mirrored messages, so their removal is no loss, but that of any later one is.
-        found = await self._locate(before or replace(first, passed=0), state)
-        return replace(found, passed=max(found.passed, min(end, state.removed_to)))
+        located = await self._locate(before or replace(first, passed=0), state)
+        return replace(located, passed=max(located.passed, min(end, state.removed_to)))
 
     async def _locate(self, position: SourcePosition, state: StreamState) -> SourcePosition:
         """Return `position` if the stream has its anchor, and otherwise the position before the first new message."""
@@ -223,25 +223,25 @@ class Source(Runner):
         search = partial(stream_view.find_boundary, self._jetstream, stream, state)
         search_old = partial(search, lambda message: position.has_taken(message) or is_mirrored(message))
         last_old, first_new = await until_loaded(self._port.shell, search_old)
-        found = positions.relocated(position, state, last_old, first_new)
+        located = positions.relocated(position, state, last_old, first_new)
         record = recreations_of(values_of(self._port.state, self.name), stream)
         if record.created_ns != state.created_ns and positions.is_recreated(position, state, last_old, first_new):
             after = (*record.after, position.passed)[-SHOWN_RANGES_MAX:]
             self._recreations = Recreations(
                 stream=stream, count=record.count + 1, after=after, created_ns=state.created_ns
             )
-            return replace(found, passed=0, holes=0)  # whatever the new stream has already removed is lost too
+            return replace(located, passed=0, holes=0)  # whatever the new stream has already removed is lost too
         if positions.is_renumbered(position, state, first_new):
             logger.warning(
                 'Stream "%s" has lost its last messages or was recreated: channel "%s" was at its sequence %d, and '
-                "continues with the new messages after %d", stream, self.name, position.passed, found.passed,
+                "continues with the new messages after %d", stream, self.name, position.passed, located.passed,
             )  # fmt: skip
         elif position.is_exact:
             logger.info(
                 'Stream "%s" no longer has message %d, the last one copied to channel "%s": continuing after it',
                 stream, position.anchor[0], self.name,
             )  # fmt: skip
-        return found
+        return located
 
     async def _change_stream(self, former: SourcePosition, state: StreamState) -> SourcePosition:
         """Save `former`, the position in the previously configured stream, and return the position in the new one."""

@@ -74,8 +74,10 @@ def view_of(shared: Shared, info: Info, channel: Channel, offset: int) -> Stream
         # connection if that exceeds max_payload.
         if is_large and not 0 < (size := len(stored_message(store, channel, seq - offset))) <= small_bytes:
             if info["config"]["retention"] != "workqueue":
-                found = await probe(jetstream, name, seq)
-                return stamp_of(found.headers, local(found.timestamp_ns)) if found and found.sequence == seq else None
+                probed = await probe(jetstream, name, seq)
+                return (
+                    stamp_of(probed.headers, local(probed.timestamp_ns)) if probed and probed.sequence == seq else None
+                )
             if size:
                 return None
         message = (await if_found(jetstream.request(f"STREAM.MSG.GET.{name}", seq=seq))).get("message")
@@ -114,16 +116,16 @@ async def anchor_in(jetstream: JetStream, stream: str, state: StreamState, ancho
     """Return the anchor of the message that the stream now has at `anchor`'s sequence, or NO_ANCHOR if it has none."""
     if not state.removed_to < anchor[0] <= state.last:
         return NO_ANCHOR
-    found = anchor_of(await probe(jetstream, stream, anchor[0]))
-    return found if found[0] == anchor[0] else NO_ANCHOR
+    current = anchor_of(await probe(jetstream, stream, anchor[0]))
+    return current if current[0] == anchor[0] else NO_ANCHOR
 
 
 async def has_reused_sequences(jetstream: JetStream, position: SourcePosition, state: StreamState) -> bool:
     """Return whether the stream has lost its end or was recreated since a source was at `position`."""
-    found = (state.last, state.last_ns)
-    if found != position.anchor:  # an idle stream needs no probe
-        found = await anchor_in(jetstream, position.stream, state, position.anchor)
-    return is_renumbered(position, state, NO_ANCHOR if found == position.anchor else found)
+    anchor = (state.last, state.last_ns)
+    if anchor != position.anchor:  # an idle stream needs no probe
+        anchor = await anchor_in(jetstream, position.stream, state, position.anchor)
+    return is_renumbered(position, state, NO_ANCHOR if anchor == position.anchor else anchor)
 
 
 async def find_boundary(
@@ -136,11 +138,11 @@ async def find_boundary(
     last_old = first_new = None
     low, high, middle = state.removed_to, state.last, state.removed_to + 1  # most often, no message is old
     while low < high:
-        found = await probe(jetstream, stream, middle)
-        if found is not None and is_old(found):
-            low, last_old = found.sequence, found
+        message = await probe(jetstream, stream, middle)
+        if message is not None and is_old(message):
+            low, last_old = message.sequence, message
         else:
-            high, first_new = middle - 1, found
+            high, first_new = middle - 1, message
         middle = (low + high + 1) // 2
     return anchor_of(last_old), anchor_of(first_new)
 

@@ -84,11 +84,11 @@ class Verification:
             stream, info = await self._span(name, request.offset)
         if max(first, stream.start) < mirror.start:  # only the latest offset is known
             return [("shifted", first, min(last, mirror.start - 1))]
-        found: list[Range] = []
+        compared: list[Range] = []
         if first < stream.stop:
             # The consumer may be placed on a replica that still has messages that the stream's leader removed.
             begin = max(first, stream.start)
-            found, last = await self._read(channel, name, request.offset, begin, min(last, stream.stop - 1))
+            compared, last = await self._read(channel, name, request.offset, begin, min(last, stream.stop - 1))
             stream, info = await self._span(name, request.offset)
         is_limited = False
         if self.port.first_unexpired(channel) < stream.start <= channel.last_seq + 1:
@@ -96,7 +96,12 @@ class Verification:
             is_limited = bool(stored) and limits_exclude(info, stored[0], self.port.shell.wall_ns())
         self._check_unchanged(request, mirror)
         ranges = complete(
-            found, first, last, channel_first=self.port.first_unexpired(channel), stream=stream, is_limited=is_limited
+            compared,
+            first,
+            last,
+            channel_first=self.port.first_unexpired(channel),
+            stream=stream,
+            is_limited=is_limited,
         )
         return ranges[:RANGES_MAX]
 
@@ -136,24 +141,24 @@ class Verification:
         """Compare messages `first` to `last` until time runs out. Return the results, and the last sequence done."""
         shell = self.port.shell
         end_ns = shell.monotonic_ns() + STEP_NS
-        found: list[Range] = []
+        ranges: list[Range] = []
 
         async def compare_rest(copies: list[Copy]) -> None:
-            await shell.run_in_slices(self._compare(channel, copies, found))
+            await shell.run_in_slices(self._compare(channel, copies, ranges))
 
         async with aclosing(read_batches(self.jetstream, stream, first + offset)) as batches:
             async for messages in batches:
                 copies = [(seq - offset, headers, payload) for seq, _, _, headers, payload in messages]
                 await until_loaded(shell, partial(compare_rest, [copy for copy in copies if copy[0] <= last]))
                 if copies[-1][0] >= last:
-                    return found, last
-                found = merged(found)
-                if len(found) >= RANGES_MAX or shell.monotonic_ns() >= end_ns:
+                    return ranges, last
+                ranges = merged(ranges)
+                if len(ranges) >= RANGES_MAX or shell.monotonic_ns() >= end_ns:
                     break
-        return found, found[-1][2] if found else last
+        return ranges, ranges[-1][2] if ranges else last
 
-    def _compare(self, channel: Channel, copies: list[Copy], found: list[Range]) -> Iterator[None]:
-        """Compare the stream messages `copies` with the channel in steps, emptying it and adding results to `found`."""
+    def _compare(self, channel: Channel, copies: list[Copy], ranges: list[Range]) -> Iterator[None]:
+        """Compare the stream messages `copies` with the channel in steps, emptying it and extending `ranges`."""
         while copies:
             seq = copies[0][0]
             first, stored = self._stored(channel, seq)
@@ -161,7 +166,7 @@ class Verification:
             count = min(bisect_right(copies, last, key=itemgetter(0)), READ_MAX)
             part, copies[:count] = copies[:count], []
             is_damaged = self.port.first_unexpired(channel) <= seq < first
-            found += [("unreadable", seq, part[-1][0])] if is_damaged else compare(part, first, stored)
+            ranges += [("unreadable", seq, part[-1][0])] if is_damaged else compare(part, first, stored)
             yield
 
     def _stored(self, channel: Channel, seq: int) -> tuple[int, list[bytes]]:

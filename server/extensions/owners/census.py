@@ -121,7 +121,7 @@ class Census:
         Such a server answers an announced list of channels with one that it also serves, so the list is sent
         repeatedly. Each round waits for the `expected` server IDs to reply, or for the timeout if there are none.
         """
-        found: dict[str, str] = {}
+        listed: dict[str, str] = {}
         subject = f"{lists.PREFIX}.{self._port.options.cluster_id}"
 
         async def ask(payload: bytes) -> dict[str, str]:
@@ -133,7 +133,7 @@ class Census:
                     replies[sender] = common.decode()
 
             await self._gather({"": (subject, payload)}, on_reply, lambda: bool(expected) and {*expected} <= {*replies})
-            return {name: sender for sender, name in replies.items() if name in names and name not in found}
+            return {name: sender for sender, name in replies.items() if name in names and name not in listed}
 
         with suppress(PartitioningError):  # a name that fits into no message is on nobody's list
             for payload in tuple(lists.requests(server_id, names, self._port.max_payload, lists.MOVED)):
@@ -141,9 +141,9 @@ class Census:
                 while remaining and (
                     more := await ask(next(lists.requests(server_id, remaining, self._port.max_payload, lists.MOVED)))
                 ):
-                    found |= more
+                    listed |= more
                     remaining = [name for name in remaining if name not in more]
-        return found
+        return listed
 
     async def _gather(
         self,

@@ -78,7 +78,7 @@ async def _assign(owners: Owners, name: str, *, is_planned: bool) -> Assignment 
 def _read_stale_copy(owners: Owners, request: ReadStaleCopy, done: Respond[StoredCopy]) -> None:
     channel = _stale_copy(owners, request.channel)
     first, last = channel.first_seq, channel.last_seq
-    count_backlog(owners.port, channel, last, lambda found: done(StoredCopy(first=first, last=last, backlog=found)))
+    count_backlog(owners.port, channel, last, lambda backlog: done(StoredCopy(first=first, last=last, backlog=backlog)))
 
 
 def _discard(owners: Owners, request: DiscardStaleCopy, done: Respond[StoredCopy]) -> None:

@@ -126,10 +126,10 @@ class Owners(Extension):
         names = {name for name in self.state.channels if self.port.serves(name)}
         while True:
             with suppress(NatsUnavailableError):
-                found = await self.census.find_listed(CLUSTER_GROUP + self.group, names, older)
+                listed = await self.census.find_listed(CLUSTER_GROUP + self.group, names, older)
                 return [
                     Claim(channel=name, home=home, epoch=self.state.epoch_of(name) + 1, holding=Claim.SERVED)
-                    for name, server_id in found.items()
+                    for name, server_id in listed.items()
                     if (home := server_id.removeprefix(CLUSTER_GROUP)) != server_id
                 ]
 

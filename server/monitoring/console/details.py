@@ -205,10 +205,10 @@ def _page(source: MonitoringSource, channel: Channel, query: Mapping[str, str]) 
                 seq = store.reads.first_message_at_or_after(channel, _number(query, "time_ms") * 1_000_000)
             if (seq := max(seq, channel.first_seq)) > channel.deliverable_seq:
                 break
-            seq, found = store.reads.read_messages(channel, seq, 1, PAYLOAD_MAX_BYTES)
+            seq, stored = store.reads.read_messages(channel, seq, 1, PAYLOAD_MAX_BYTES)
             if seq > channel.deliverable_seq:  # the newest messages are lost
                 break
-            messages.append(message_document(source, channel, MsgProto.FromString(found[0])))
+            messages.append(message_document(source, channel, MsgProto.FromString(stored[0])))
             seq += 1
             yield Fragment("", CHUNK_US)
     except NotLoadedError:

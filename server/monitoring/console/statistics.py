@@ -121,8 +121,8 @@ class History:
         now = read_counters(self._source, internals, self._ever_stored, self._monotonic_ns())
         before, self._last = self._last, now
         if before is not None:
-            found = rates(before, now)
-            self._samples.append((now.at_ns, {name: found[name] for name in SERIES}))
+            current = rates(before, now)
+            self._samples.append((now.at_ns, {name: current[name] for name in SERIES}))
 
     def document(self) -> dict[str, object]:
         now_ns = self._source.now_ns()

@@ -102,8 +102,8 @@ class DiskEndpoint:
         self._has_streams = layout.has_jetstream
         if not layout.has_jetstream:
             return INTERVAL_S
-        found, _ = await _in_thread(partial(measure, None, None, layout.streams))
-        self._streams.sample(start_s, sum(footprint.parts[Part.STREAMS] for footprint in found))
+        footprints, _ = await _in_thread(partial(measure, None, None, layout.streams))
+        self._streams.sample(start_s, sum(footprint.parts[Part.STREAMS] for footprint in footprints))
         return min(_interval_s(self._streams.window_s, self._now_s() - start_s), 6 * INTERVAL_S)
 
     def _current_state(self) -> State | None:

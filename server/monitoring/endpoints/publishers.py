@@ -38,13 +38,15 @@ def rank(state: State, rates: PublishRates, query: Query) -> Generator[Fragment,
     for ids in (connected, closed):
         for start in range(0, len(ids), SLICE_CLIENTS):
             now_ns = rates.now_ns()
-            found = {one: rates.rate_of(one, now_ns) for one in ids[start : start + SLICE_CLIENTS] if one not in seen}
-            seen.update(found)
+            by_client = {
+                one: rates.rate_of(one, now_ns) for one in ids[start : start + SLICE_CLIENTS] if one not in seen
+            }
+            seen.update(by_client)
             if ids is closed:
-                closed_msgs += sum(msgs for msgs, _ in found.values())
-                closed_bytes += sum(size for _, size in found.values())
-            runs.append(sorted((-rate[column], one, rate) for one, rate in found.items()))
-            yield Fragment("", len(found) * RANK_US)
+                closed_msgs += sum(msgs for msgs, _ in by_client.values())
+                closed_bytes += sum(size for _, size in by_client.values())
+            runs.append(sorted((-rate[column], one, rate) for one, rate in by_client.items()))
+            yield Fragment("", len(by_client) * RANK_US)
     page = {}
     for number, (_, client_id, rate) in zip(range(query.offset + query.limit), heapq.merge(*runs), strict=False):
         if number >= query.offset:

@@ -106,10 +106,10 @@ async def bind(host: str, port: int) -> socket.socket:
     if host in WILDCARDS:
         return _bind_all_addresses(host, number)
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(host, number, type=socket.SOCK_STREAM)
+        addresses = await asyncio.get_running_loop().getaddrinfo(host, number, type=socket.SOCK_STREAM)
     except OSError as error:
         raise MonitorPortError(host, port, f"listen tcp: lookup {host}: no such host") from error
-    family, _, _, _, address = min(found, key=lambda info: info[0] != socket.AF_INET)
+    family, _, _, _, address = min(addresses, key=lambda info: info[0] != socket.AF_INET)
     return _bind_socket(host, number, family, (str(address[0]), number))
 
 

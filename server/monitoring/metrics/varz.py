@@ -49,8 +49,8 @@ def varz_lines(varz: Mapping[str, object]) -> str:
 def add_usage(body: bytes, usage: Mapping[str, float]) -> bytes:
     """Add `usage` to the fields of the same names in a `/varz` response, which may be JSON or JSONP."""
     for key, own in usage.items():
-        if found := re.search(rb'"%b": ?(\d{1,20}(\.\d+)?)(?=[,\s}])' % key.encode(), body):
-            body = b"%b%a%b" % (body[: found.start(1)], round(json.loads(found[1]) + own, 1), body[found.end(1) :])
+        if match := re.search(rb'"%b": ?(\d{1,20}(\.\d+)?)(?=[,\s}])' % key.encode(), body):
+            body = b"%b%a%b" % (body[: match.start(1)], round(json.loads(match[1]) + own, 1), body[match.end(1) :])
     return body
 
 

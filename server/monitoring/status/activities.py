@@ -35,7 +35,7 @@ class Activities:
             return STATES[findings[key].kind] if key in findings else default
 
         def unresponsive(key: int) -> str | None:
-            return found.client if key in findings and (found := findings[key].unresponsive) else None
+            return stalled.client if key in findings and (stalled := findings[key].unresponsive) else None
 
         return cls(problem, rates, unresponsive)
 

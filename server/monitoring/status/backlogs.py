@@ -76,13 +76,13 @@ class BacklogSearch:
     def __init__(
         self,
         source: MonitoringSource,
-        found: Callable[[Backlog], None],
+        on_backlog: Callable[[Backlog], None],
         previous: "BacklogSearch | None",
         stuck: StuckSearch,
     ) -> None:
         self._source = source
         self._stuck = stuck
-        self._found = found
+        self._found = on_backlog
         self.timestamps: dict[tuple[int, int], _Timestamp] = {}
         """The publish times of offline durables' oldest messages, by channel ID and sequence."""
         self._known = {} if previous is None else previous.timestamps

@@ -134,26 +134,26 @@ class Problem:
 def find_problems(facts: Facts) -> tuple[list[Problem], int]:
     """Return a limited list of the most severe problems, and the number of problems omitted from it."""
     needs_snapshots = not all(node.copies_messages for node in (facts.own, *facts.peers.values()))
-    found = list(_of_node(facts.own, facts.connection, needs_snapshots=needs_snapshots))
+    problems = list(_of_node(facts.own, facts.connection, needs_snapshots=needs_snapshots))
     omitted = 0
     if not facts.has_leader:
         if not facts.own.is_diverged:  # such a node ignores the leader
-            found = [_no_leader(facts), *(problem for problem in found if problem.text != NO_LEADER)]
+            problems = [_no_leader(facts), *(problem for problem in problems if problem.text != NO_LEADER)]
     elif facts.is_partial or (facts.leader is None and not facts.own.unready):
-        found.append(_unchecked(facts))
+        problems.append(_unchecked(facts))
     if facts.ignored_settings:
-        found.append(_settings_ignored(facts))
-    found += _of_limits(facts)
+        problems.append(_settings_ignored(facts))
+    problems += _of_limits(facts)
     down = set() if facts.leader is None else {member.id for member in facts.leader.members if member.is_up is False}
     for peer in facts.peers.values():
         if peer.id not in down or not peer.is_member or peer.is_diverged:  # a member's replacement has the same ID
-            found += _of_node(peer, facts.connection, needs_snapshots=needs_snapshots)
+            problems += _of_node(peer, facts.connection, needs_snapshots=needs_snapshots)
     if facts.leader is not None:
         of_channels = [*_of_backlogs(facts.leader.backlogs, facts.connection), *_of_channels(facts.leader)]
-        found += (*_of_members(facts, facts.leader), *of_channels)
+        problems += (*_of_members(facts, facts.leader), *of_channels)
         omitted = max(facts.leader.problem_count - len(of_channels), 0)
-    listed = _worst(found)
-    return listed, omitted + len(found) - len(listed)
+    listed = _worst(problems)
+    return listed, omitted + len(problems) - len(listed)
 
 
 def unreachable(url: str, reason: str) -> Problem:
@@ -465,10 +465,10 @@ def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iter
         yield replace(problem, consumer_id=backlog.consumer_id)
 
 
-def _unresponsive(found: Unresponsive) -> tuple[str, str]:
-    duration = format_duration(found.seconds * SECOND_NS)
+def _unresponsive(finding: Unresponsive) -> tuple[str, str]:
+    duration = format_duration(finding.seconds * SECOND_NS)
     return (
-        f'its client "{found.client}" has not answered heartbeats for {duration}, and delays messages',
+        f'its client "{finding.client}" has not answered heartbeats for {duration}, and delays messages',
         "Start that client if it has exited. If it is running, it is blocked or disconnected from NATS, so restart it",
     )
 

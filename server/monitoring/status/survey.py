@@ -142,30 +142,30 @@ class Survey:
         )
 
     def _backlogs(self, state: State) -> Generator[Fragment, None, list[_Worst[Backlog]]]:
-        found = {kind: _Worst[Backlog](SAME_KIND_MAX, lambda backlog: (backlog.count,)) for kind in KINDS}
+        worst = {kind: _Worst[Backlog](SAME_KIND_MAX, lambda backlog: (backlog.count,)) for kind in KINDS}
 
         def add(backlog: Backlog) -> None:
             lost = self._lost.get(backlog.consumer_id) if backlog.kind == "near_limit" else None
             if lost is None or not lost[1].recent(self._monotonic_ns()):  # or it is listed for its losses already
-                found["unresponsive" if backlog.unresponsive else backlog.kind].add(backlog)
+                worst["unresponsive" if backlog.unresponsive else backlog.kind].add(backlog)
 
         search = BacklogSearch(self._source, add, self._search, self._stuck)
         yield from search.run(state)
         self._search = search
-        return list(found.values())
+        return list(worst.values())
 
     def _future_timestamps(self, state: State) -> Generator[Fragment, None, _Worst[FutureTimestamp]]:
-        found, now_ns = _Worst[FutureTimestamp](SAME_KIND_MAX, lambda timestamp: (timestamp.ahead_s,)), 0
+        worst, now_ns = _Worst[FutureTimestamp](SAME_KIND_MAX, lambda timestamp: (timestamp.ahead_s,)), 0
 
         def add(channel: Channel) -> None:
             nonlocal now_ns
             if channel.last_timestamp_ns - now_ns > AHEAD_MAX_NS:
                 now_ns = self._source.now_ns()  # the survey may have paused since the last reading
             if (ahead_ns := channel.last_timestamp_ns - now_ns) > AHEAD_MAX_NS:
-                found.add(FutureTimestamp(channel.name, ahead_ns // SECOND_NS))
+                worst.add(FutureTimestamp(channel.name, ahead_ns // SECOND_NS))
 
         yield from _visit(list(state.channels.values()), add, CHANNEL_US)
-        return found
+        return worst
 
     def _count_losses(self, state: State, *, is_first: bool) -> Fragments:
         cost_us = 0.0
@@ -215,14 +215,14 @@ class Survey:
         now_ns, given_up = self._monotonic_ns(), self._source.given_up()
         existing = (state.subscriptions, state.groups, state.channels, self._source.dispatchers(), given_up)
         kinds = ("lost", "copy_lost", "dropped", "dead_letters", "dead_letters_lost", *REFUSALS)
-        found = {kind: _Worst[Loss](SAME_KIND_MAX, lambda loss: (loss.count,)) for kind in kinds}
+        worst = {kind: _Worst[Loss](SAME_KIND_MAX, lambda loss: (loss.count,)) for kind in kinds}
 
         def add_lost(key: int | str) -> None:
             if key not in self._lost:  # another run has removed it
                 return
             loss, counter = self._lost[key]
             if count := counter.recent(now_ns):
-                found[loss.kind].add(Loss(loss.kind, loss.channel, loss.consumer, count))
+                worst[loss.kind].add(Loss(loss.kind, loss.channel, loss.consumer, count))
             elif not any(key in keys for keys in existing):
                 del self._lost[key]
 
@@ -233,20 +233,20 @@ class Survey:
                 self._note_consumer(key, counts.consumer, counts.lost, is_first=is_first)
             for kind, counter in (("dropped", counts.dropped), ("dead_letters", counts.dead_letters)):
                 if count := counter.recent(now_ns):
-                    found[kind].add(Loss(kind, counts.consumer.channel, describe(counts.consumer), count))
+                    worst[kind].add(Loss(kind, counts.consumer.channel, describe(counts.consumer), count))
 
         yield from _visit(list(given_up), add_given_up, 2 * CONSUMER_US)
         yield from _visit(list(self._lost), add_lost, 2 * CONSUMER_US)
-        self._add_refusals(found, now_ns)
-        return list(found.values())
+        self._add_refusals(worst, now_ns)
+        return list(worst.values())
 
-    def _add_refusals(self, found: dict[str, _Worst[Loss]], now_ns: int) -> None:
+    def _add_refusals(self, worst: dict[str, _Worst[Loss]], now_ns: int) -> None:
         for refusal, counter in self._source.refusals():
             if count := counter.recent(now_ns):
                 is_full = refusal.kind == "publishes_refused" and refusal.reason == FULL_CHANNEL
                 # Release 0.6.0 would advise a higher max_channels for any `publishes_refused` that is reported to it.
                 kind = "channel_full" if is_full else refusal.kind
-                found[kind].add(Loss(kind, refusal.channel, "", count, refusal.reason))
+                worst[kind].add(Loss(kind, refusal.channel, "", count, refusal.reason))
 
 
 def _visit(items: Sequence[Item], visit: Callable[[Item], None], cost_us: float) -> Fragments:

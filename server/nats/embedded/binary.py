@@ -31,13 +31,13 @@ def find(explicit: str | None = None) -> Path:
     whose interpreter is missing.
     """
     if explicit:
-        found = shutil.which(explicit)
-        if found is None:
+        program = shutil.which(explicit)
+        if program is None:
             raise ChildNotFoundError([f"{explicit} (as configured)"])
-        reason = interpreter_error(found)
+        reason = interpreter_error(program)
         if reason:
-            raise ChildError(f"cannot run {found}: {reason}")
-        return Path(found).resolve()
+            raise ChildError(f"cannot run {program}: {reason}")
+        return Path(program).resolve()
     scripts = Path(sysconfig.get_path("scripts"))
     in_scripts = shutil.which(PROGRAM, path=scripts)
     # A virtual environment has the package's program among its scripts, and reading the metadata takes 20 ms.

@@ -157,34 +157,34 @@ def config_text(config: ChildConfig, ports_file_dir: str) -> str:
 
 def _authorization(config: ChildConfig) -> dict[str, PlainValue]:
     """Return the operator's `authorization` section, with its credentials replaced by those in `config`."""
-    found = config.settings.get("authorization")
+    section = config.settings.get("authorization")
     login: dict[str, PlainValue] = (
         {"token": config.token} if config.token else {"user": config.user, "password": config.password}
     )
-    return (without(found, CREDENTIAL_KEYS) if isinstance(found, dict) else {}) | login
+    return (without(section, CREDENTIAL_KEYS) if isinstance(section, dict) else {}) | login
 
 
-def _cluster(config: ChildConfig, found: dict[str, PlainValue]) -> dict[str, PlainValue]:
+def _cluster(config: ChildConfig, section: dict[str, PlainValue]) -> dict[str, PlainValue]:
     """Return the operator's `cluster` section with default ping settings and a cluster name.
 
     No name is added if there is a gateway, because the gateway's name is then the cluster name.
     """
-    is_named = "name" in found or "gateway" in config.settings or not config.cluster_name
+    is_named = "name" in section or "gateway" in config.settings or not config.cluster_name
     name = {} if is_named else {"name": config.cluster_name}
-    return {"ping_interval": f"{ROUTE_PING_S}s", "ping_max": ROUTE_PINGS_MAX, **found, **name}
+    return {"ping_interval": f"{ROUTE_PING_S}s", "ping_max": ROUTE_PINGS_MAX, **section, **name}
 
 
 def keys_by_line(text: str) -> list[str]:
     """Return the dotted configuration key for each line of a generated nats-server.conf, for use in error messages."""
-    found: list[str] = []
+    keys: list[str] = []
     path: list[str] = []
     for line in text.split("\n"):
         match = _ENTRY.match(line)
         assert match is not None  # the pattern also matches the empty string
         depth = len(match[1]) // len(INDENT)
         path = [*path[:depth], match[2] or match[3] or match[4] or ""]
-        found.append(".".join(filter(None, path)))
-    return found
+        keys.append(".".join(filter(None, path)))
+    return keys
 
 
 def replace_positions_with_keys(message: str, keys: Sequence[str]) -> str:

@@ -200,11 +200,13 @@ class LogFile(QueuedHandler):
         """
         try:
             with os.scandir(target.parent) as entries:
-                found = [(entry.stat().st_mtime_ns, entry.name) for entry in entries if _is_backup(entry, target.name)]
+                backups = [
+                    (entry.stat().st_mtime_ns, entry.name) for entry in entries if _is_backup(entry, target.name)
+                ]
         except OSError as error:
             self._log_directly(logging.ERROR, "Cannot list old log files: %s: %s", target.parent, error.strerror)
             return
-        for _, name in sorted(found)[: max(len(found) - (self._files_max - 1), 0)]:
+        for _, name in sorted(backups)[: max(len(backups) - (self._files_max - 1), 0)]:
             backup = target.with_name(name)
             try:
                 backup.unlink()

@@ -261,10 +261,10 @@ def _addresses(receiver: Receiver) -> list[_Address]:
         case SyslogNetwork.UDP | SyslogNetwork.TCP:
             kind = socket.SOCK_STREAM if receiver.network is SyslogNetwork.TCP else socket.SOCK_DGRAM
             try:
-                found = socket.getaddrinfo(receiver.host, receiver.port, type=kind)
+                resolved = socket.getaddrinfo(receiver.host, receiver.port, type=kind)
             except ValueError as error:  # a label of the host name is empty or too long
                 raise OSError(str(error)) from None
-            return [(family, kind, address) for family, _, _, _, address in found]
+            return [(family, kind, address) for family, _, _, _, address in resolved]
         case SyslogNetwork.LOCAL:
             kinds = (socket.SOCK_DGRAM, socket.SOCK_STREAM)
         case SyslogNetwork.UNIX:

@@ -270,8 +270,8 @@ def committed_index(urls: Sequence[str]) -> int:
     futures = [start_in_thread(partial(poll, url)) for url in urls]
     try:
         for future in as_completed(futures):
-            if isinstance(found := future.result(), int):
-                return found
+            if isinstance(result := future.result(), int):
+                return result
     finally:
         finished.set()
     raise UnavailableError(

@@ -68,11 +68,11 @@ def encode_end(manifest: Manifest, checksum: int) -> bytes:
 def read_trailer(trailer: bytes, *, path: str, file_bytes: int) -> tuple[int, int]:
     """Return the manifest length and the checksum from the last bytes of the file `path`. Raises BackupError."""
     if len(trailer) < TRAILER_BYTES or trailer[-len(MAGIC) :] != MAGIC:
-        found = f"{trailer[-len(MAGIC) :]!r}" if trailer else "an empty file"
+        actual = f"{trailer[-len(MAGIC) :]!r}" if trailer else "an empty file"
         raise BackupError(
             path,
             f"the end of a backup, {MAGIC!r}",
-            f"{found}: the file is not a backup, or was truncated or compressed",
+            f"{actual}: the file is not a backup, or was truncated or compressed",
         )
     length, version = SIZES.unpack_from(trailer, len(trailer) - TRAILER_BYTES)
     if version != FORMAT_VERSION:
@@ -89,8 +89,8 @@ def decode(text: bytes, *, path: str) -> Manifest:
     """Parse the manifest of the file `path`, whose checksum has already been verified. Raises BackupError."""
     names = [field.name for field in fields(Manifest) if field.default is MISSING]
     try:
-        found = json.loads(text)
-        return Manifest(**{field.name: found[field.name] for field in fields(Manifest) if field.name in found})
+        document = json.loads(text)
+        return Manifest(**{field.name: document[field.name] for field in fields(Manifest) if field.name in document})
     except (ValueError, TypeError, KeyError) as error:
         raise BackupError(path, f"a manifest with {', '.join(names)}", repr(text[:200])) from error
 
@@ -113,17 +113,17 @@ class BackupReader:
 
     def read(self, write: Callable[[bytes], object]) -> Manifest:
         """Pass the LMDB data to `write`, and return the manifest. After an error, the caller must discard the data."""
-        held, found, data_bytes = self._start, 0, 0
+        held, actual, data_bytes = self._start, 0, 0
         while chunk := self._source.read(CHUNK_BYTES):
             if len(chunk) < MANIFEST_MAX_BYTES + TRAILER_BYTES:  # the manifest may have begun before this chunk
                 held += chunk
                 continue
             write(held)
-            held, found, data_bytes = chunk, google_crc32c.extend(found, held), data_bytes + len(held)
+            held, actual, data_bytes = chunk, google_crc32c.extend(actual, held), data_bytes + len(held)
         length, expected = read_trailer(held[-TRAILER_BYTES:], path=self.name, file_bytes=len(held))
-        found = google_crc32c.extend(found, held[: -CHECKSUM.size - len(MAGIC)])
-        if found != expected:
-            raise BackupError(self.name, f"checksum {expected:08x}", f"{found:08x}")
+        actual = google_crc32c.extend(actual, held[: -CHECKSUM.size - len(MAGIC)])
+        if actual != expected:
+            raise BackupError(self.name, f"checksum {expected:08x}", f"{actual:08x}")
         end = len(held) - TRAILER_BYTES - length
         manifest = decode(held[end:-TRAILER_BYTES], path=self.name)
         if manifest.data_bytes != data_bytes + end:

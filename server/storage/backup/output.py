@@ -61,8 +61,8 @@ def require_backup_room(target: Target, source: DataPaths, size: int) -> None:
 
 def _is_on_volume_of(target: Target, path: Path) -> bool:
     with suppress(OSError):
-        found = target.parent.stat() if isinstance(target, Path) else os.fstat(target.fileno())
-        return found.st_dev == path.stat().st_dev
+        stat = target.parent.stat() if isinstance(target, Path) else os.fstat(target.fileno())
+        return stat.st_dev == path.stat().st_dev
     return False
 
 

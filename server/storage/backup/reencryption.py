@@ -133,15 +133,15 @@ def reencrypt_database(
 
     The JetStream streams in `store_dir` are converted too. Raises DataError, StoreError, OptionError, OSError.
     """
-    locked, found = open_locked(options, lambda _error: None)  # each transaction checks the lock itself
+    locked, stored = open_locked(options, lambda _error: None)  # each transaction checks the lock itself
     database = locked.database
     try:
-        if found is None or found.identity is None:
+        if stored is None or stored.identity is None:
             raise DataError(
                 f"{database.place} has not been used by this server yet: start the server on it, and stop it when it"
                 " is ready. Then run this command again"
             )
-        if found.is_clustered and operator_key.must_encrypt is False:
+        if stored.is_clustered and operator_key.must_encrypt is False:
             raise DataError(
                 f"{database.place} belongs to a clustered node, whose log is also encrypted, so it cannot be"
                 " decrypted in place: restart the node without a key, with empty tables and directories"

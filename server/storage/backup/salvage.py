@@ -231,15 +231,15 @@ def _read_journal(journal: Path, store: Path, salvage: Salvage, operator_key: Op
 
     If `operator_key.must_encrypt` is None, this sets it to whether the store or the journal is encrypted.
     """
-    found, keys, losses = None, None, []
+    identity, keys, losses = None, None, []
     try:
-        found = journal_identity.read_identity(journal)
+        identity = journal_identity.read_identity(journal)
     except raft.errors.CorruptionError as error:
         losses.append(str(error))
-    if found is not None and found.incarnation != salvage.incarnation:
+    if identity is not None and identity.incarnation != salvage.incarnation:
         raise DataError(
             f'the log in "{journal}" does not belong to the store: expected incarnation {salvage.incarnation}, found'
-            f" {found.incarnation}; specify the correct log with --log-path"
+            f" {identity.incarnation}; specify the correct log with --log-path"
         )
     try:
         keys = read_key_file(journal)

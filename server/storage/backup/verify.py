@@ -87,13 +87,13 @@ def _check(file: Path, operator_key: OperatorKey | None, advance: Advance) -> Ch
 def _verify_backup(source: Source, operator_key: OperatorKey | None, begin: BeginPhase) -> Report:
     with open_backup(source) as reader, data_file(source, reader, begin) as (file, manifest):
         checked = _check(file, operator_key, begin(VERIFYING, manifest.data_bytes))
-    for name, expected, found in (
+    for name, expected, actual in (
         ("cluster ID", manifest.cluster_id, checked.identity.cluster_id),
         ("index", manifest.index, checked.index),
         ("term", manifest.term, checked.term),
     ):
-        if expected != found:
-            raise BackupError(reader.name, f"{name} {expected}", str(found))
+        if expected != actual:
+            raise BackupError(reader.name, f"{name} {expected}", str(actual))
     return report(reader.name, checked, manifest)
 
 

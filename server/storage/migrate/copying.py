@@ -50,9 +50,9 @@ class _Decryptor:
     def for_channel(self, channel: str) -> Callable[[bytes], bytes]:
 
         def decrypt(payload: bytes) -> bytes:
-            found = self.cipher.open(channel, payload)
-            self.has_decrypted |= found is not payload
-            return found
+            plaintext = self.cipher.open(channel, payload)
+            self.has_decrypted |= plaintext is not payload
+            return plaintext
 
         return decrypt
 

@@ -36,21 +36,21 @@ def opened(options: SqlOptions, reading: ReadOptions) -> Iterator[OriginalData]:
     """
     database = Database.connect(options.data_source().for_reading)
     try:
-        found = find(database)
-        if found is None or found.identity is not None:
-            reason = "it is empty" if found is None else "this server has already used it, make a backup instead"
+        stored = find(database)
+        if stored is None or stored.identity is not None:
+            reason = "it is empty" if stored is None else "this server has already used it, make a backup instead"
             raise DataError(f"{database.place} is not a database of the original server: {reason}")
         if LockRow(database, "").is_taken():  # the original takes this lock only in an FT group
             raise in_use(database.place)
         with database.transaction(is_snapshot=True) as connection:
-            yield _read(database, connection, found, reading)
+            yield _read(database, connection, stored, reading)
     finally:
         database.close()
 
 
-def _read(database: Database, connection: Connection, found: StoredInfo, reading: ReadOptions) -> OriginalData:
+def _read(database: Database, connection: Connection, stored: StoredInfo, reading: ReadOptions) -> OriginalData:
     place = database.place
-    rows = read_rows(connection, place, found)
+    rows = read_rows(connection, place, stored)
     ids = {name: channel_id for channel_id, name, *_ in rows.channels}
     before = activity_markers(connection)
 
@@ -69,7 +69,7 @@ def _read(database: Database, connection: Connection, found: StoredInfo, reading
         place=place,
         reading=reading,
         checksum=checksum(reading.polynomial),
-        info=ServerInfo.FromString(found.info.SerializeToString()),
+        info=ServerInfo.FromString(stored.info.SerializeToString()),
         slices={name: [] for name in sorted(ids)},
         rows=messages,
         confirm=confirm,
@@ -83,8 +83,8 @@ def _read(database: Database, connection: Connection, found: StoredInfo, reading
         raise CorruptionError(place, "valid server records", str(error)) from error
     if source.info.node_id:
         read_cluster(source)
-    if found.blind_spot:
-        source.warnings.append(f"make sure that no server is using {place}: {found.blind_spot}")
+    if stored.blind_spot:
+        source.warnings.append(f"make sure that no server is using {place}: {stored.blind_spot}")
     return source
 
 

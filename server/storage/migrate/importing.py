@@ -33,9 +33,9 @@ PROGRESS_FILE: Final = "import.json"
 """The file in the staging directory that lets an import resume: it has a hash of the source and the new node's IDs."""
 
 
-def examine(found: AbstractContextManager[OriginalData], progress: Progress) -> ImportReport:
+def examine(original: AbstractContextManager[OriginalData], progress: Progress) -> ImportReport:
     """Read the whole source and return the report, without writing anything. Raises DataError, StoreError, OSError."""
-    with found as source:
+    with original as source:
         survey = Survey()
         copy_messages(source, survey, progress)
         operations, changes = _remaining_operations(source, survey.state)
@@ -44,14 +44,14 @@ def examine(found: AbstractContextManager[OriginalData], progress: Progress) -> 
 
 
 def import_data(
-    found: AbstractContextManager[OriginalData], target: Path, clustered: Clustered | None, progress: Progress
+    original: AbstractContextManager[OriginalData], target: Path, clustered: Clustered | None, progress: Progress
 ) -> ImportReport:
-    """Import the source `found` into `target`, the data directory of a new node, which must be absent or empty.
+    """Import `original` into `target`, the data directory of a new node, which must be absent or empty.
 
     Blocks. Raises DataError, OptionError, StoreError, RaftError, OSError. The next import then resumes the work.
     """
     destination = NewDirectory.at(target, STAGING_SUFFIX)
-    with found as source:
+    with original as source:
         places = (source.place, *source.compared.values())
         if any(destination.directory.is_relative_to(Path(place).resolve()) for place in places):
             text = (

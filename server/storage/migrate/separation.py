@@ -62,8 +62,8 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
         _check_log_is_mounted(shared)
         shared.check(Event.FINISHED if target is None else Event.SEPARATED)
         # These go first, so that `undo` refuses what an interrupted command has left.
-        found = sorted(all_original_files(path), key=lambda file: file.name not in (FOREIGN_FILE, CLIENTS_FILE))
-        places = {file: _store_place(shared) / file.relative_to(path) for file in found}
+        files = sorted(all_original_files(path), key=lambda file: file.name not in (FOREIGN_FILE, CLIENTS_FILE))
+        places = {file: _store_place(shared) / file.relative_to(path) for file in files}
         if (raft := shared.raft_directory) is not None:
             stack.enter_context(locked(raft / RAFT_FILE, raft))
             in_log = filter(Path.is_file, (raft / RAFT_FILE, *raft.glob("snapshots/*/*")))
@@ -77,7 +77,7 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
         for file in (*places, *digest_files(shared.own / STORE_DIRECTORY)):
             file.unlink(missing_ok=True)
         if shared.own != path:  # in a directory that was not taken over, the subdirectories may be this server's
-            _remove_if_empty({file.parent for file in found} - {path, path / LOST_AND_FOUND})
+            _remove_if_empty({file.parent for file in files} - {path, path / LOST_AND_FOUND})
         if raft is not None:
             _remove_if_empty((*raft.glob("snapshots/*"), raft / "snapshots"))
         return result
@@ -125,11 +125,11 @@ def _store_place(shared: SharedDirectory) -> Path:
 
 def _check_journal(journal: Path, cluster: ClusterRecord, shared: SharedDirectory) -> None:
     """Raise DataError unless `journal` has this node's Raft log, and nothing of the original's."""
-    found, record = read_identity(journal), shared.read_record()
-    is_own = found is not None and found.node_id == cluster.node_id and not (journal / RAFT_FILE).exists()
-    if is_own and found and record and not record.is_restored and found.incarnation != record.incarnation:
+    identity, record = read_identity(journal), shared.read_record()
+    is_own = identity is not None and identity.node_id == cluster.node_id and not (journal / RAFT_FILE).exists()
+    if is_own and identity and record and not record.is_restored and identity.incarnation != record.incarnation:
         stored = read_store_identity(shared.own / STORE_DIRECTORY)  # a rebuilt node has a new incarnation (O930)
-        is_own = stored is not None and stored.incarnation == found.incarnation
+        is_own = stored is not None and stored.incarnation == identity.incarnation
     if not is_own:
         raise DataError(
             f"{quote(str(journal))} does not have the Raft log that this server wrote as node {quote(cluster.node_id)}:"

@@ -67,12 +67,12 @@ def find_raft_files(place: str, info: ServerInfo, log_path: Path | None) -> Raft
             " Specify the node's -cluster_log_path"
             f"{'' if directory is None else f'; there is no {directory / RAFT_FILE}'}"
         )
-    found = [
+    candidates = [
         (_snapshot_end(path), path.with_name(STATE_FILE))
         for path in directory.glob(f"snapshots/*/{META_FILE}")
         if path.parent.suffix != UNFINISHED_SUFFIX
     ]
-    end, snapshot = max(found, default=(LogEnd(), None))
+    end, snapshot = max(candidates, default=(LogEnd(), None))
     return RaftFiles(directory / RAFT_FILE, snapshot, end)
 
 
@@ -171,17 +171,17 @@ def read_info(directory: Path, reading: ReadOptions) -> ServerInfo:
     path = directory / FOREIGN_FILE
     if not path.is_file():
         is_native = (directory / STORE_DIRECTORY).is_dir()
-        found = "this server's own format, which needs no import" if is_native else f"no {FOREIGN_FILE}"
-        raise DataError(f'"{directory}" is not a file store of the original server: found {found}')
+        actual = "this server's own format, which needs no import" if is_native else f"no {FOREIGN_FILE}"
+        raise DataError(f'"{directory}" is not a file store of the original server: found {actual}')
     with content(path) as data:
         return read_server(data, str(path), checksum(reading.polynomial))
 
 
-def fingerprint(reading: ReadOptions, *found: object) -> str:
-    """Return a hash that identifies an import: of its read options, and of `found`, which describes the source data."""
+def fingerprint(reading: ReadOptions, *traits: object) -> str:
+    """Return a hash that identifies an import: of its read options, and of `traits`, which describe the source data."""
     key = hashlib.sha256(reading.key).hexdigest()
     how = (reading.polynomial, reading.is_salvaging, reading.is_plain, key, str(reading.log_path))
-    return hashlib.sha256(repr((how, found)).encode()).hexdigest()
+    return hashlib.sha256(repr((how, traits)).encode()).hexdigest()
 
 
 @contextmanager
@@ -226,7 +226,7 @@ def read_data(directory: Path, info: ServerInfo, reading: ReadOptions) -> Origin
 def _find_slices(source: OriginalData, directory: Path) -> None:
     """Register `directory` as a channel with its message files, unless it contains no channel files."""
     names = {entry.name for entry in directory.iterdir()}
-    numbers = sorted(int(found[1]) for found in map(SLICE.fullmatch, names) if found and found[2] == "dat")
+    numbers = sorted(int(match[1]) for match in map(SLICE.fullmatch, names) if match and match[2] == "dat")
     if not numbers and SUBSCRIPTIONS_FILE not in names:
         source.changes.append(Change(str(directory), "left out: not a channel directory"))
         return

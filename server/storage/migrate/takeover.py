@@ -187,11 +187,11 @@ class Takeover:
         """
         with _forgotten(self._operator_key()) as key:
             is_useful = can_compare and digest_files(self._staging)
-            found = _reopened(self._staging, self._info, key) if is_useful else None
-        if found is None:
+            reopened = _reopened(self._staging, self._info, key) if is_useful else None
+        if reopened is None:
             _clear(self._staging)
         else:
-            with closing(found[0]) as target:
+            with closing(reopened[0]) as target:
                 target.end_digests()
         self._commit()
 
@@ -304,18 +304,18 @@ def _staged(
     """Open or create the staging store. A new one is removed if the import is refused."""
     info = source.info
     with _forgotten(key):
-        found = _reopened(staging, info, key)
+        reopened = _reopened(staging, info, key)
         try:
-            if found is None:
+            if reopened is None:
                 _clear(staging)
             identity = StoreIdentity(info.cluster_id, info.node_id or random_node_id(), secrets.token_hex(16))
             is_clustered = bool(info.node_id)
-            target, identity = found or (TargetStore(staging, identity, key, records_digests=is_clustered), identity)
+            target, identity = reopened or (TargetStore(staging, identity, key, records_digests=is_clustered), identity)
             with closing(target):
                 yield target, identity
             sync_directory(staging)
         except (DataError, StoreError, OSError):
-            if found is None:
+            if reopened is None:
                 shutil.rmtree(staging, ignore_errors=True)
             raise
 

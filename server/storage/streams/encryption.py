@@ -55,10 +55,10 @@ def open_streams(
         if not has_key(directory):  # a stored key would make every later start attempt the conversion
             check_version(directory, version)
         ours = _nats_keys(open_key_file(directory / KEY_DIRECTORY, operator_key))
-        found = current_keys(directory, (*ours, nats.previous_key))
+        keys = current_keys(directory, (*ours, nats.previous_key))
         is_ours = bool(ours) and not nats.has_own_key
         wanted = ours[0] if is_ours else nats.key
-        for store, key in found.items():
+        for store, key in keys.items():
             if key == wanted or not (is_ours or key in ours):
                 continue
             check_version(directory, version)

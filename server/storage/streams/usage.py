@@ -35,9 +35,9 @@ def measure_streams(directory: Path, volumes: Iterable[Path]) -> list[StreamSize
     if not directory.is_dir() or directory.stat().st_dev not in {path.stat().st_dev for path in volumes}:
         return []
     volume = read_volume(directory)
-    found = sorted(map(_measure, streams(directory)), key=lambda stream: -stream.size_bytes)
-    is_notable = sum(stream.size_bytes for stream in found) >= SHARE_MIN * (volume.total_bytes - volume.free_bytes)
-    return found if is_notable else []
+    sizes = sorted(map(_measure, streams(directory)), key=lambda stream: -stream.size_bytes)
+    is_notable = sum(stream.size_bytes for stream in sizes) >= SHARE_MIN * (volume.total_bytes - volume.free_bytes)
+    return sizes if is_notable else []
 
 
 def _measure(stream: Path) -> StreamSize:
@@ -49,12 +49,12 @@ def _measure(stream: Path) -> StreamSize:
     return StreamSize(f"{stream.parents[1].name}/{stream.name}".removeprefix("$G/"), size)
 
 
-def describe_streams(found: Sequence[StreamSize]) -> str:
+def describe_streams(sizes: Sequence[StreamSize]) -> str:
     """Return a message for operators that names the largest streams and how to shrink them, or "" if there are none."""
-    if not found:
+    if not sizes:
         return ""
-    named = ", ".join(f"{quote(name)} ({friendly_bytes(size)})" for name, size in found[:NAMED_MAX])
-    if rest := found[NAMED_MAX:]:
+    named = ", ".join(f"{quote(name)} ({friendly_bytes(size)})" for name, size in sizes[:NAMED_MAX])
+    if rest := sizes[NAMED_MAX:]:
         named += f" and {len(rest)} more ({friendly_bytes(sum(stream.size_bytes for stream in rest))})"
     return (
         f"JetStream streams occupy the volume: {named}. Purging or deleting a channel does not shrink its stream: lower"
