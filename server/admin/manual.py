@@ -11,6 +11,15 @@ from server.admin.output import fail
 _INSTALLED: Final = Path(__file__).with_name("pages")
 PAGES: Final = _INSTALLED if _INSTALLED.is_dir() else Path(__file__).parents[2] / "docs" / "operate"
 
+_MERGED_PAGES: Final = {"damage": ("repair", "damaged-data")}
+"""The page and section that replace each former page. Messages and alerts of any release may cite its name."""
+
+_MOVED_SECTIONS: Final = {
+    ("monitor", "stuck-consumers"): "slow-consumers",
+    ("monitor", "unresponsive-consumers"): "slow-consumers",
+}
+"""The new page of each section that has moved."""
+
 
 def manual(
     page: Annotated[str, typer.Argument(metavar="[PAGE]", help="Page to print. Omit it to list the pages.")] = "",
@@ -27,6 +36,10 @@ def manual(
         return
     name, _, anchor = page.partition("#")  # the form of the links between pages
     name, section = name.removesuffix(".md"), section or anchor
+    if name in _MERGED_PAGES:
+        name, whole = _MERGED_PAGES[name]
+        section = section or whole
+    name = _MOVED_SECTIONS.get((name, section), name)
     if name not in texts:
         fail(f"PAGE cannot be {name!r}, allowed: {', '.join(texts)}")
     by_anchor = sections(texts[name])

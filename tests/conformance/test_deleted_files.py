@@ -106,7 +106,7 @@ def used_inodes(disk: Path) -> int:
 
 
 def save_as_in_the_manual(server: ServerProcess, directory: Path) -> None:
-    section = (REPOSITORY / "docs/operate/damage.md").read_text().partition("## Deleted files")[2]
+    section = (REPOSITORY / "docs/operate/repair.md").read_text().partition("## Deleted files")[2]
     script = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)[0] + "stan-admin restore orders.backup --dir restored"
     script = script.replace("stan-admin", f"{sys.executable} -m server.admin")
     environment = {**os.environ, **keys(KEY), "pid": str(server.pid), "PYTHONPATH": str(REPOSITORY)}

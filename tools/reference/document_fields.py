@@ -455,8 +455,8 @@ DOCUMENTS: Final = (
             "is_falling_behind": "whether messages are published faster than they are acknowledged; only with "
             "`acks_per_s`, and absent if the state is `idle`",
             "unresponsive_client": "the client of the subscription, or of a member of its queue group, that "
-            "[does not answer heartbeats](../operate/monitor.md#unresponsive-consumers); only with `progress=1`, and "
-            "absent unless it is listed as a problem",
+            "[does not answer heartbeats](../operate/slow-consumers.md#unresponsive-consumers); "
+            "only with `progress=1`, and absent unless it is listed as a problem",
         },
     ),
     Described(

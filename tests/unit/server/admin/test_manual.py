@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from server.admin.manual import sections
 from tests.architecture.checkout import PACKAGES, files
 from tests.support.admin_process import in_process
@@ -16,6 +18,44 @@ def test_messages_refer_only_to_installed_manual_pages():
     cited = set(re.findall(r"`stan-admin (manual [^`]+)`", code))
     assert cited
     assert [words for words in cited if in_process(*words.split()).status] == []
+
+
+@pytest.mark.parametrize(
+    ("words", "heading"),
+    [
+        ("cluster catching-up", "Catching up"),
+        ("cluster timeouts", "Timeouts"),
+        ("damage", "Damaged data"),
+        ("damage deleted-files", "Deleted files"),
+        ("damage if-it-does-not-heal", "If it does not heal"),
+        ("damage.md#check-now", "Check now"),
+        ("dead-letters", ""),
+        ("groups/README", ""),
+        ("groups/restore", ""),
+        ("jetstream/storage move-streams-to-another-server-or-cluster", "Move streams"),
+        ("jetstream/storage streams-fill-the-disk", "Streams fill the disk"),
+        ("migrate", ""),
+        ("monitor lost-messages", "Lost messages"),
+        ("monitor stuck-consumers", "Stuck consumers"),
+        ("monitor unresponsive-consumers", "Unresponsive consumers"),
+        ("partitioning", ""),
+        ("repair a-diverged-node", "A diverged node"),
+        ("repair a-full-disk", "A full disk"),
+        ("repair damaged-data", "Damaged data"),
+        ("repair pods-without-persistent-volumes", "Pods without persistent volumes"),
+        ("secure leaf-nodes", "Leaf nodes"),
+        ("slow-consumers late-acks", "Late acks"),
+        ("troubleshoot a-slow-disk", "A slow disk"),
+        ("troubleshoot timestamps-in-the-future", "Timestamps in the future"),
+        ("upgrade", ""),
+        ("work-queues change-settings", "Change settings"),
+    ],
+)
+def test_names_that_earlier_releases_cite_keep_working(words: str, heading: str):
+    """O874."""
+    result = in_process("manual", *words.split())
+    assert result.status == 0, result.err
+    assert result.out.lstrip("# ").startswith(heading)
 
 
 def test_a_section_has_its_subsections_and_code():
