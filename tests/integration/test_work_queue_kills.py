@@ -1,7 +1,6 @@
 """Jobs pass through a bounded work queue on three nodes, while Node.js and Python workers and the leader are killed.
 
-TEST_QUEUE_JOBS raises the number of jobs. Run pytest with `-s` to see the statistics that
-docs/reference/sizing.md quotes.
+TEST_QUEUE_JOBS raises the number of jobs. Run pytest with `-s` to see the sizes of the store and the journal.
 """
 
 import asyncio
