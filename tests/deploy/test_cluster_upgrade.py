@@ -47,14 +47,33 @@ ALLOWED = ("no majority confirms this leader", "cannot be reached for", "Options
 
 OURS = Release(COMMIT)
 
-ANNOUNCED_LEVELS = {"e85ccaf": 3, "9ceb8ae": 4, "021a09f": 4, "b5e0044": 5, "8c19e3f": 6, "fd849eb": 6, "92c9f53": 6}
+ANNOUNCED_LEVELS = {
+    "e85ccaf": 3,
+    "9ceb8ae": 4,
+    "021a09f": 4,
+    "b5e0044": 5,
+    "8c19e3f": 6,
+    "fd849eb": 6,
+    "92c9f53": 6,
+    "a3dec12": 6,
+}
 """The feature level of each earlier release that announces one."""
 
-REPORTED_VERSIONS = {"021a09f": "0.5.0", "b5e0044": "0.6.0", "8c19e3f": "0.7.0", "fd849eb": "0.8.0", "92c9f53": "0.9.0"}
+REPORTED_VERSIONS = {
+    "021a09f": "0.5.0",
+    "b5e0044": "0.6.0",
+    "8c19e3f": "0.7.0",
+    "fd849eb": "0.8.0",
+    "92c9f53": "0.9.0",
+    "a3dec12": "0.9.0",
+}
 """The version of each earlier release whose nodes send reports to each other."""
 
-REPRESENTATIVES = ("5f9db2a", "e85ccaf", "b5e0044", NEWEST)
-"""A release without a feature level, one without reports, one with both, and the last. `tools/soak` runs them all."""
+LAST_TWO = (OLDER[-1], NEWEST)
+IS_SOAK = examples(1) > 1
+
+REPRESENTATIVES = ("1a748bf", NEWEST)
+"""A release with neither a feature level nor reports, and the last one. `tools/soak` runs them all."""
 
 
 def is_ready(node: ClusterNode) -> bool:
@@ -120,7 +139,7 @@ def known_to_both(store: Store) -> str:
     return digest(store)
 
 
-@pytest.mark.parametrize("former", ["1a748bf", NEWEST], indirect=True)  # a lower feature level, and the last release
+@pytest.mark.parametrize("former", ["1a748bf", *LAST_TWO] if IS_SOAK else LAST_TWO, indirect=True)
 def test_rolling_upgrade_and_downgrade_lose_no_message(former: Release, tmp_path: Path) -> None:
     """O690, O693: order is preserved, and duplicates are marked as redelivered.
 
@@ -168,7 +187,7 @@ async def bury(nodes: ThreeNodes, *letters: DeadLetter) -> None:
             await grave.publish("dead", b"poison", reply=letter.encode())
 
 
-@pytest.mark.parametrize("former", [*OLDER, NEWEST] if examples(1) > 1 else REPRESENTATIVES, indirect=True)
+@pytest.mark.parametrize("former", [*OLDER, NEWEST] if IS_SOAK else REPRESENTATIVES, indirect=True)
 def test_followers_of_an_older_release_apply_admin_changes_from_an_upgraded_leader(
     former: Release, tmp_path: Path
 ) -> None:

@@ -27,7 +27,6 @@ RECORDED = {
 }
 
 UNRELEASED: dict[str, Parts] = {
-    "incomplete format": {"": bytes.fromhex("e9030000 06000000")},
     "unverified format": {"": bytes.fromhex("ea030000")},
     "range digests": {
         "digests.717f937c": bytes.fromhex(
@@ -37,9 +36,6 @@ UNRELEASED: dict[str, Parts] = {
         )
     },
     "ahead.json": {"ahead.json": b'{"files":{"\'a/msgs.1.dat\'":[1,2,3,4]},"store_bytes":0}'},
-    "queue.departures": {
-        "": bytes.fromhex("01 01 aaaaaaaaaaaa 0000000000000005 00000006 bbbbbbbbbbbb 0000000000000007")
-    },
 }
 """The bytes that the page declares for the samples that no release has recorded yet."""
 
