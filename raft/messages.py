@@ -177,7 +177,7 @@ class SnapshotGone:
 
 
 @dataclass(frozen=True, slots=True)
-class CopyRequest:
+class CatchUpRequest:
     """Lets the leader send up to `wanted` replies, in total, to call `number`. The call's first request has its `body`.
 
     The member has checked the history of `leadership`. It knows that entry (`index`, `term`) is committed, and cannot
@@ -194,7 +194,7 @@ class CopyRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class CopyReply:
+class CatchUpReply:
     """A reply to call `number`, after `position` earlier ones. Without `data`, it only reports that count."""
 
     number: int
@@ -202,7 +202,7 @@ class CopyReply:
     data: bytes = field(default=b"", repr=False)
 
 
-SnapshotMessage: TypeAlias = SnapshotRequest | SnapshotChunk | SnapshotGone | CopyRequest | CopyReply
+SnapshotMessage: TypeAlias = SnapshotRequest | SnapshotChunk | SnapshotGone | CatchUpRequest | CatchUpReply
 
 Message: TypeAlias = (
     AppendEntries

@@ -167,7 +167,7 @@ class GapError(StoreError):
         self.seqs, self.timestamp_ns = seqs, timestamp_ns
 
 
-class Load(Protocol):
+class MessageLoad(Protocol):
     """A background read of old messages or their sizes. Its result stays cached while this object is referenced."""
 
     def when_done(self, callback: Callable[[], object]) -> None:
@@ -180,7 +180,7 @@ class NotLoadedError(StoreError):
     The repeated read can raise this error again, for other messages.
     """
 
-    def __init__(self, load: Load) -> None:
+    def __init__(self, load: MessageLoad) -> None:
         super().__init__()
         self.load = load
 

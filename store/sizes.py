@@ -2,14 +2,14 @@
 
 from store.files.deleted import Fate
 from store.files.directory import DataDirectory
-from store.lmdb.backend import LmdbBackend, Space
+from store.lmdb.backend import DataFileSpace, LmdbBackend
 from store.machine import owners
 from store.machine.state import State
 from store.persistence.backend import Backend
 from store.persistence.writer import Writer
 
 
-class Sizes:
+class BackendSizes:
     """Reports how much the backend holds, and how much more it can take."""
 
     state: State
@@ -79,7 +79,7 @@ class Sizes:
     def pending_bytes(self) -> int:
         return self._writing_bytes + self.state.changes.block_bytes
 
-    def space(self) -> Space | None:
+    def space(self) -> DataFileSpace | None:
         """Return the space usage of the LMDB data file, or None for an SQL database, which manages its own space."""
         return self._backend.space() if isinstance(self._backend, LmdbBackend) else None
 

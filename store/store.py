@@ -41,9 +41,9 @@ from store.lmdb.compaction import STEP_BYTES
 from store.lmdb.completion import PreparedRecords, open_beside
 from store.lmdb.digest_file import DigestFile
 from store.lmdb.environment import Environment
-from store.lmdb.scrub import ScrubPosition, Step
+from store.lmdb.scrub import ScrubPosition, ScrubStep
 from store.lmdb.snapshot import CLOSER_THREAD_NAME
-from store.lmdb.supply import Supply
+from store.lmdb.supply import CatchUpSource
 from store.lmdb.transaction import Patch
 from store.machine import cluster, recounts
 from store.machine.apply import apply_entry
@@ -55,7 +55,7 @@ from store.persistence.loader import SlowReader
 from store.persistence.pacing import FREED_MIN_BYTES, WriteBudget
 from store.persistence.reads import Reads
 from store.persistence.writer import Writer
-from store.sizes import Sizes
+from store.sizes import BackendSizes
 
 logger = logging.getLogger(__name__)
 
@@ -76,7 +76,7 @@ class Callbacks:
         self.post(lambda: self.on_fatal(error))
 
 
-class Store(Sizes):
+class Store(BackendSizes):
     """The Raft state machine: the replicated state together with its backend. Create it with `open_store`.
 
     `install` replaces `state` with a new object, so callers must not keep references into the state across that call.
@@ -306,7 +306,7 @@ class Store(Sizes):
 
     # ---- scrubbing and repair
 
-    def scrub(self, position: ScrubPosition) -> Step | None:
+    def scrub(self, position: ScrubPosition) -> ScrubStep | None:
         """Verify a part of the data file, or return None while it is being replaced. Blocks; thread-safe."""
         assert isinstance(self._backend, LmdbBackend)
         return self._backend.scrub(position)
@@ -361,7 +361,7 @@ class Store(Sizes):
             raise StoreError("a channel with damaged messages is being measured again")
         return self._backend.copy(directory)
 
-    def supply(self) -> Supply:
+    def supply(self) -> CatchUpSource:
         """Return a reader of one commit of a file store, for a cluster member that copies its messages."""
         assert isinstance(self._backend, LmdbBackend)
         return self._backend.supply()

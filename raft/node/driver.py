@@ -28,7 +28,7 @@ from raft.peers.peers import Peers
 from raft.snapshot.exchange import SnapshotExchange
 
 from .follow_ups import FollowUps
-from .wakeup import Scheduler, Wakeup
+from .wakeup import CallScheduler, Wakeup
 
 GATED = (AppendResponse, VoteRequest, VoteResponse)
 """The message types that report this node's log or vote, and so are sent only after the journal's fsync."""
@@ -111,7 +111,7 @@ class Driver:
         peers: Peers | None,
         carrier: Carrier | None,
         exchange: SnapshotExchange | None,
-        loop: Scheduler,
+        loop: CallScheduler,
         follow_ups: FollowUps,
     ) -> None:
         self._node = node

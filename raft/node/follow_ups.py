@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from .wakeup import Scheduler
+from .wakeup import CallScheduler
 
 FOLLOW_UPS_MAX: Final = 4
 """The maximum number of follow-ups that run after one event. A log entry needs two."""
@@ -28,7 +28,7 @@ Later ones wait for the next loop iteration, whose cost is negligible by then.
 class FollowUps:
     """The queue of callbacks that run after the handler of the current event. There is one for each node."""
 
-    def __init__(self, loop: Scheduler) -> None:
+    def __init__(self, loop: CallScheduler) -> None:
         self._loop = loop
         self._queue: deque[Callable[[], object]] = deque()
         self._is_running = False

@@ -8,7 +8,7 @@ from raft.consensus.replica import Replica
 from raft.engine import Timing
 
 from .events import NodeEvents
-from .wakeup import Scheduler, Wakeup
+from .wakeup import CallScheduler, Wakeup
 
 logger = logging.getLogger(__name__)
 
@@ -22,7 +22,7 @@ This avoids recomputing the lease for each of thousands of responses per second.
 class LeaseKeeper:
     """Tracks the lease whenever this node is the leader. One object serves all terms."""
 
-    def __init__(self, replica: Replica, loop: Scheduler, timing: Timing, events: NodeEvents) -> None:
+    def __init__(self, replica: Replica, loop: CallScheduler, timing: Timing, events: NodeEvents) -> None:
         self._replica = replica
         self._loop = loop
         self._renewal_threshold_s = RENEWAL_THRESHOLD * timing.lease_s

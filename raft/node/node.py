@@ -29,9 +29,9 @@ from raft.journal.log import Log, LogEntry
 from raft.journal.trailing import TrailingBounds, TrailingEntries
 from raft.journal.writer import JournalWriter
 from raft.membership import Configuration, Member, decode_optional_configuration
-from raft.messages import AppendResponse, CopyRequest, Message, SnapshotMessage
+from raft.messages import AppendResponse, CatchUpRequest, Message, SnapshotMessage
 from raft.peers.peers import Network, Peers
-from raft.snapshot.exchange import Copier, SnapshotExchange, SnapshotPorts
+from raft.snapshot.exchange import CatchUpCopier, SnapshotExchange, SnapshotPorts
 from raft.space import SpaceLevel
 from raft.state_machine import PreparedSnapshot, StateMachine
 
@@ -42,7 +42,7 @@ from .leader_role import LeaderRole
 from .lease_keeper import LeaseKeeper
 from .proposals import Done, Proposals
 from .queries import Queries
-from .wakeup import Scheduler
+from .wakeup import CallScheduler
 
 logger = logging.getLogger(__name__)
 engine_logger = logging.getLogger("raft.engine")  # for Raft-internal events (O429)
@@ -74,9 +74,9 @@ class RaftNode(Queries):
         events: NodeEvents,
         network: Network | None = None,
         snapshots: SnapshotPorts | None = None,
-        copier: Copier | None = None,
+        copier: CatchUpCopier | None = None,
         trailing: TrailingBounds | None = None,
-        loop: Scheduler | None = None,
+        loop: CallScheduler | None = None,
         random: RandomSource | None = None,
         timing: Timing | None = None,
         is_diverged: bool = False,
@@ -433,7 +433,7 @@ class RaftNode(Queries):
     def _on_snapshot_message(self, member: Member, message: SnapshotMessage) -> None:
         if self._exchange is None:
             return
-        if isinstance(message, CopyRequest):
+        if isinstance(message, CatchUpRequest):
             if message.leadership != self.leadership:  # this node's disk may have reverted since then
                 return
             self._leader_role.commit_reported(message.index, message.term)

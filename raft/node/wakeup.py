@@ -7,34 +7,34 @@ SLACK_S: Final = 0.001
 """The delay added to each deadline. PySyncObj compares times strictly, so a tick exactly on time would do nothing."""
 
 
-class Cancellable(Protocol):
+class CallHandle(Protocol):
     """The handle of a scheduled call, such as `asyncio.Handle`."""
 
     def cancel(self) -> None:
         """Cancel the scheduled call."""
 
 
-class Scheduler(Protocol):
+class CallScheduler(Protocol):
     """The subset of the asyncio event loop that a node uses. The simulation provides its own implementation."""
 
     def time(self) -> float:
         """Return the monotonic time in seconds."""
 
-    def call_soon(self, callback: Callable[[], object], /) -> Cancellable:
+    def call_soon(self, callback: Callable[[], object], /) -> CallHandle:
         """Call `callback` in the next loop iteration."""
 
-    def call_at(self, when: float, callback: Callable[[], object], /) -> Cancellable:
+    def call_at(self, when: float, callback: Callable[[], object], /) -> CallHandle:
         """Call `callback` at time `when`."""
 
 
 class Wakeup:
     """A timer that calls a callback once a deadline has passed, and whose deadline is cheap to postpone repeatedly."""
 
-    def __init__(self, loop: Scheduler, callback: Callable[[], None]) -> None:
+    def __init__(self, loop: CallScheduler, callback: Callable[[], None]) -> None:
         self._loop = loop
         self._callback = callback
         self._deadline: float | None = None
-        self._timer: Cancellable | None = None
+        self._timer: CallHandle | None = None
         self._fires_at = 0.0
 
     def set(self, deadline: float | None) -> None:

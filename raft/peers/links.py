@@ -29,7 +29,7 @@ from typing import Final, Protocol
 from raft.constants import MEMBERS_MAX
 from raft.errors import WireError
 from raft.membership import Member
-from raft.messages import CopyReply, Message
+from raft.messages import CatchUpReply, Message
 
 from .drops import DropReason, Drops
 from .frame import (
@@ -242,7 +242,7 @@ class Links:
         limit = self._body_limit(peer)
         if limit is None:
             return
-        if size > COPY_FRAME_BYTES and isinstance(message, CopyReply):
+        if size > COPY_FRAME_BYTES and isinstance(message, CatchUpReply):
             limit = min(limit, COPY_FRAME_BYTES)
         if size <= limit:
             self._send_frame(peer, FrameKind.DATA, parts)

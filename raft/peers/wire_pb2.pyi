@@ -41,9 +41,9 @@ class MessageHead(_message.Message):
     snapshot_gone: SnapshotGone
     dispute: Dispute
     overruled: Overruled
-    copy_request: CopyRequest
-    copy_reply: CopyReply
-    def __init__(self, version: _Optional[int] = ..., append: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_response: _Optional[_Union[AppendResponse, _Mapping]] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_response: _Optional[_Union[VoteResponse, _Mapping]] = ..., pre_vote_request: _Optional[_Union[PreVoteRequest, _Mapping]] = ..., pre_vote_response: _Optional[_Union[PreVoteResponse, _Mapping]] = ..., term_notice: _Optional[_Union[TermNotice, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., snapshot_offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_gone: _Optional[_Union[SnapshotGone, _Mapping]] = ..., dispute: _Optional[_Union[Dispute, _Mapping]] = ..., overruled: _Optional[_Union[Overruled, _Mapping]] = ..., copy_request: _Optional[_Union[CopyRequest, _Mapping]] = ..., copy_reply: _Optional[_Union[CopyReply, _Mapping]] = ...) -> None: ...
+    copy_request: CatchUpRequest
+    copy_reply: CatchUpReply
+    def __init__(self, version: _Optional[int] = ..., append: _Optional[_Union[AppendEntries, _Mapping]] = ..., append_response: _Optional[_Union[AppendResponse, _Mapping]] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_response: _Optional[_Union[VoteResponse, _Mapping]] = ..., pre_vote_request: _Optional[_Union[PreVoteRequest, _Mapping]] = ..., pre_vote_response: _Optional[_Union[PreVoteResponse, _Mapping]] = ..., term_notice: _Optional[_Union[TermNotice, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., snapshot_offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., snapshot_request: _Optional[_Union[SnapshotRequest, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_gone: _Optional[_Union[SnapshotGone, _Mapping]] = ..., dispute: _Optional[_Union[Dispute, _Mapping]] = ..., overruled: _Optional[_Union[Overruled, _Mapping]] = ..., copy_request: _Optional[_Union[CatchUpRequest, _Mapping]] = ..., copy_reply: _Optional[_Union[CatchUpReply, _Mapping]] = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("term", "commit_index", "previous_index", "previous_term", "round", "terms", "sizes", "leadership", "history", "is_patient")
@@ -199,7 +199,7 @@ class SnapshotGone(_message.Message):
     reason: str
     def __init__(self, snapshot_id: _Optional[bytes] = ..., reason: _Optional[str] = ...) -> None: ...
 
-class CopyRequest(_message.Message):
+class CatchUpRequest(_message.Message):
     __slots__ = ("number", "wanted", "leadership", "body", "index", "term", "holds_log")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     WANTED_FIELD_NUMBER: _ClassVar[int]
@@ -217,7 +217,7 @@ class CopyRequest(_message.Message):
     holds_log: bool
     def __init__(self, number: _Optional[int] = ..., wanted: _Optional[int] = ..., leadership: _Optional[int] = ..., body: _Optional[bytes] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., holds_log: _Optional[bool] = ...) -> None: ...
 
-class CopyReply(_message.Message):
+class CatchUpReply(_message.Message):
     __slots__ = ("number", "position", "data")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]

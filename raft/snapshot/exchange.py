@@ -7,7 +7,15 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from raft.membership import Member
-from raft.messages import CopyReply, CopyRequest, Message, SnapshotChunk, SnapshotGone, SnapshotMessage, SnapshotRequest
+from raft.messages import (
+    CatchUpReply,
+    CatchUpRequest,
+    Message,
+    SnapshotChunk,
+    SnapshotGone,
+    SnapshotMessage,
+    SnapshotRequest,
+)
 from raft.state_machine import PreparedSnapshot
 
 from .holds import LogHolds
@@ -46,7 +54,7 @@ class SnapshotPorts(Protocol):
         """Return whether a snapshot created now might be small enough for a member whose disk is nearly full."""
 
 
-class Copier(Protocol):
+class CatchUpCopier(Protocol):
     """Catches up by copying only the missing messages, and supplies them. `server.cluster.copying` implements it."""
 
     @property
@@ -57,7 +65,7 @@ class Copier(Protocol):
         """Start or continue copying from `leader`, which ends in `install_snapshot`. False if it cannot supply that."""
 
     def stop_fetching(self) -> None: ...
-    def handle(self, member: Member, message: CopyRequest | CopyReply) -> None: ...
+    def handle(self, member: Member, message: CatchUpRequest | CatchUpReply) -> None: ...
 
 
 class ExchangeOwner(Protocol):
@@ -73,7 +81,7 @@ class SnapshotExchange:
     """Combines a node's two roles in snapshot transfer: serving snapshots, and fetching and installing them."""
 
     def __init__(
-        self, ports: SnapshotPorts, node: ExchangeOwner, clock: Callable[[], float], copier: Copier | None
+        self, ports: SnapshotPorts, node: ExchangeOwner, clock: Callable[[], float], copier: CatchUpCopier | None
     ) -> None:
         self.ports = ports
         self.holds = LogHolds(node.match_index, clock)
@@ -124,7 +132,7 @@ class SnapshotExchange:
         self._node.send_now(member, message)
 
     def handle(self, member: Member, message: SnapshotMessage) -> None:
-        if isinstance(message, CopyRequest | CopyReply):
+        if isinstance(message, CatchUpRequest | CatchUpReply):
             if self._copier is not None:
                 self._copier.handle(member, message)
         elif not isinstance(message, SnapshotRequest):

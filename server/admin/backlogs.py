@@ -23,7 +23,7 @@ TOO_OLD: Final = "the server is too old to report them"
 
 
 @dataclass(frozen=True, slots=True)
-class Backlogs:
+class RemovalBacklogs:
     """The backlog in the messages to be removed from each channel, or the reason why it is unknown, by channel name."""
 
     found: Mapping[str, Backlog | str]
@@ -65,7 +65,7 @@ def _name(consumer: ConsumerBacklog) -> str:
     return f"{' of '.join(filter(None, (durable or plain, owner)))} ({consumer.state})"
 
 
-async def read_backlogs(data: DataLink, removed: Mapping[str, range]) -> Backlogs:
+async def read_backlogs(data: DataLink, removed: Mapping[str, range]) -> RemovalBacklogs:
     """Ask who needs the sequences in `removed`, by channel name. A failure is recorded, and never stops a removal."""
     semaphore, outage = asyncio.Semaphore(CONCURRENT_READS_MAX), ""
 
@@ -85,7 +85,7 @@ async def read_backlogs(data: DataLink, removed: Mapping[str, range]) -> Backlog
                 return str(error)
 
     names = [name for name, seqs in removed.items() if seqs]
-    return Backlogs(dict(zip(names, await asyncio.gather(*map(read, names)), strict=True)))
+    return RemovalBacklogs(dict(zip(names, await asyncio.gather(*map(read, names)), strict=True)))
 
 
 def unconfirmed(channel: ChannelInfo, end: int) -> range:

@@ -25,7 +25,7 @@ from server.storage.backup.output import Target
 from server.storage.backup.restore import Restored
 from server.storage.backup.restore import restore as restore_file
 from server.storage.backup.source import Source
-from server.storage.backup.verify import Report
+from server.storage.backup.verify import VerifiedContents
 from server.storage.backup.verify import verify as verify_path
 from server.storage.location import DataPaths, find_data_paths
 from server.storage.new_directory import Clustered
@@ -108,7 +108,7 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
 
     target = _target_of(file)
 
-    def write_backup() -> Report:
+    def write_backup() -> VerifiedContents:
         if survivor:
             from server.storage.backup.salvage import back_up_survivor  # noqa: PLC0415  loads Raft
 
@@ -270,7 +270,7 @@ def _show_notes(label: str, notes: Sequence[str]) -> None:
         typer.echo(clean(f"{label}: {note}"), err=True)
 
 
-def _warn(result: Report | Restored) -> None:
+def _warn(result: VerifiedContents | Restored) -> None:
     _show_notes("warning", result.warnings)
     if result.omitted_streams:
         typer.echo(OMITTED_TEXT.format(result), err=True)

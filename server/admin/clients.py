@@ -8,7 +8,7 @@ from server.admin.connection import ClusterAddress, with_connection_options
 from server.admin.data_requests import DataLink, run_requests, send_request
 from server.admin.output import AsJson, DryRun, Yes, confirm, counted, finish_dry_run, show_result
 from server.protocol.data_api import UnknownRequestError
-from server.protocol.data_requests import CloseClient, ReadClient
+from server.protocol.data_requests import CloseClientRequest, ReadClient
 
 
 @with_connection_options
@@ -34,7 +34,7 @@ def close_client(
         if dry_run:
             finish_dry_run(effect, {"client": client, "subscriptions": count}, as_json=as_json)
         confirm(f"{effect}. Continue?", yes=yes)
-    result = send_request(address, CloseClient(client=client))
+    result = send_request(address, CloseClientRequest(client=client))
     show_result({"client": client} | result.document(), f'client "{client}" closed', as_json=as_json)
 
 

@@ -29,7 +29,7 @@ from server.admin.output import (
     show,
     show_result,
 )
-from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, NoLeaderError, Retries
+from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, LeaderRetries, NoLeaderError
 from server.cluster.subjects import RaftSubjects
 from server.config.units import quote
 from server.errors import ServerError
@@ -173,7 +173,7 @@ class Members:
         return {member["node_id"]: member["state"] for member in self.members}
 
 
-class Cluster:
+class MembershipClient:
     """A client for the membership requests of one cluster. `group` selects a cluster group under partitioning.
 
     A request that is refused or not answered raises ServerError. The leader replies `+OK` even if there was nothing to
@@ -190,7 +190,7 @@ class Cluster:
             )
         self._refusing: set[Members] = set()
         """The leaders, each identified by node ID and term, that are known to have membership changes disabled."""
-        self._retries = Retries(
+        self._retries = LeaderRetries(
             self._probe,
             f'no leader of cluster "{cluster_id}" responds at {link.connection.connected_url}: '
             "wrong cluster ID or cluster group, no quorum, or the server is not clustered",
@@ -306,9 +306,11 @@ def members_table(members: Members) -> Columns:
     return Columns(COLUMNS, rows, row_styles=row_styles)
 
 
-def run_cluster_request(address: ClusterAddress, request: Callable[[Cluster], Awaitable[Result]]) -> Result:
+def run_cluster_request(address: ClusterAddress, request: Callable[[MembershipClient], Awaitable[Result]]) -> Result:
     """Connect to the cluster and return the result of `request`. Any ServerError exits the command."""
-    return run_connected(address, lambda link: request(Cluster(link, address.cluster_id, address.cluster_group)))
+    return run_connected(
+        address, lambda link: request(MembershipClient(link, address.cluster_id, address.cluster_group))
+    )
 
 
 def require_group(address: ClusterAddress, group: str) -> None:

@@ -12,13 +12,13 @@ from typing import Any, Final
 from server.admin import local
 from server.admin.connection import ClusterAddress, refuse_original, request_all, request_once, run_connected
 from server.admin.output import fail
-from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, Retries
+from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, LeaderRetries
 from server.errors import NatsUnavailableError, ServerError
 from server.nats.link import Link
 from server.protocol import local_socket, responses
 from server.protocol.data_api import Request, Result, UnknownRequestError, subject
 from server.protocol.data_requests import ReadLeader, ReadServer, ServerInfo
-from server.protocol.group_requests import CopyRequest
+from server.protocol.group_requests import UnservedChannelRequest
 
 POLL_TIMEOUT_S: Final = 1.0
 
@@ -45,7 +45,7 @@ class DataLink:
         self._operator = f"{_user()}@{socket.gethostname()}"
         self._may_probe = True
         self._has_polled = False
-        self._retries: dict[object, Retries[object]] = {}
+        self._retries: dict[object, LeaderRetries[object]] = {}
         """The object that retries the requests for each channel. With partitioning, channels have different leaders."""
 
     @property
@@ -54,9 +54,9 @@ class DataLink:
             raise ServerError(local_socket.NEEDS_NATS)
         return self._nats
 
-    def _new_retries(self, channel: object) -> Retries[object]:
+    def _new_retries(self, channel: object) -> LeaderRetries[object]:
         advice = ". On a server's machine or in its container, --server local:// works without that option"
-        return Retries(
+        return LeaderRetries(
             lambda: self._probe(channel),
             f'no server of cluster "{self._cluster_id}" accepts data requests: wrong cluster ID, no leader,'
             f" or servers started without -allow_data_requests{'' if self._needs_nats else advice}",
@@ -68,7 +68,7 @@ class DataLink:
         effect = Effect.IDEMPOTENT if request.is_idempotent else Effect.ONCE
         if request.verb.startswith("read."):
             effect = Effect.READ
-        channel = None if isinstance(request, CopyRequest) else getattr(request, "channel", None)
+        channel = None if isinstance(request, UnservedChannelRequest) else getattr(request, "channel", None)
         if channel not in self._retries:
             self._retries[channel] = self._new_retries(channel)
 
@@ -139,7 +139,7 @@ class DataLink:
         return reply.get("result")
 
     async def _exchange(self, request: Request[Any], timeout_s: float = REQUEST_TIMEOUT_S) -> dict[str, Any]:
-        if isinstance(request, CopyRequest):
+        if isinstance(request, UnservedChannelRequest):
             return await self._exchange_named(request, timeout_s)
         reply: dict[str, Any] = json.loads(
             await request_once(self._link, subject(self._cluster_id, request.verb), self._encode(request), timeout_s)
@@ -159,8 +159,8 @@ class LocalDataLink(DataLink):
         self._socket = next(self._sockets)
         """The socket that last replied. Probes try each node in turn, because one may hang or be cut off."""
 
-    def _new_retries(self, channel: object) -> Retries[object]:
-        return Retries(
+    def _new_retries(self, channel: object) -> LeaderRetries[object]:
+        return LeaderRetries(
             lambda: self._probe(channel),
             "the local server has stopped, has no leader, or has a leader of release 0.5.0 or earlier: check"
             " `stan-admin status`. Upgrade such a leader, or pass a NATS URL to --server (needs -allow_data_requests)",

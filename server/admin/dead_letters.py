@@ -25,7 +25,7 @@ from server.admin.output import (
     warn,
 )
 from server.admin.ranges import From, To, stored_range
-from server.admin.selection import DEFAULT_COUNT, Contains, ContainsHex, Count, Last, Selection, searched_bytes
+from server.admin.selection import DEFAULT_COUNT, Contains, ContainsHex, Count, Last, MessageSelection, searched_bytes
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_api import UnknownRequestError
@@ -57,7 +57,7 @@ def list_dead_letters(  # noqa: PLR0913, PLR0917  options of a command
     as_json: AsJson = False,
 ) -> None:
     """List dead letters. Each row shows the original channel, and the subscription that did not acknowledge it."""
-    selection = Selection(address, channel, (begin, end), count, last, searched_bytes(contains, contains_hex))
+    selection = MessageSelection(address, channel, (begin, end), count, last, searched_bytes(contains, contains_hex))
     _refuse_ordinary(address, selection.request)
 
     def as_document(message: MsgProto) -> object:

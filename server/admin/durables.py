@@ -252,7 +252,7 @@ class Criteria:
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
+class DurableSelection:
     """The matching durables: the ones to remove, and the number that are kept for each reason."""
 
     removed: Sequence[Entry]
@@ -264,7 +264,7 @@ def removal(channel: str, info: DurableInfo) -> RemoveDurable:
     return RemoveDurable(channel=channel, id=info.id, offline_since_ns=info.offline_since_ns)
 
 
-async def select(data: DataLink, criteria: Criteria) -> Selection | None:
+async def select(data: DataLink, criteria: Criteria) -> DurableSelection | None:
     """Return the matching durables, or None if the arguments name one durable literally. Raises ServerError."""
     channels = [criteria.channel]
     if not is_literal(criteria.channel):
@@ -299,7 +299,7 @@ async def durable_pages(data: DataLink, channel: str) -> AsyncIterator[DurablePa
         after = page.durables[-1].id if is_cut else 0
 
 
-def choose(durables: Sequence[Entry], criteria: Criteria, now_ns: int) -> Selection:
+def choose(durables: Sequence[Entry], criteria: Criteria, now_ns: int) -> DurableSelection:
     """Decide which `durables` to remove. `criteria.durable` is a pattern only if no durable has exactly that name."""
     named = [
         (channel, durable)
@@ -319,7 +319,7 @@ def choose(durables: Sequence[Entry], criteria: Criteria, now_ns: int) -> Select
             kept[reason] = kept.get(reason, 0) + 1
         else:
             removed.append((channel, durable))
-    return Selection(removed, kept)
+    return DurableSelection(removed, kept)
 
 
 def _name(durable: DurableInfo, criteria: Criteria) -> str:
@@ -342,7 +342,9 @@ def _reason_to_keep(durable: DurableInfo, age_ns: int, now_ns: int) -> str:
     return ""
 
 
-def remove_all(address: ClusterAddress, selection: Selection, *, yes: bool, dry_run: bool, as_json: bool) -> None:
+def remove_all(
+    address: ClusterAddress, selection: DurableSelection, *, yes: bool, dry_run: bool, as_json: bool
+) -> None:
     """Show the selection, prompt, and remove exactly those durables. The first failure stops the command."""
     chosen = selection.removed
     if chosen and dry_run and not as_json:

@@ -25,7 +25,7 @@ from server.admin.monitoring_client import (
     Entry,
     Monitor,
     MonitorError,
-    NotFoundError,
+    UnknownNameError,
     Urls,
     open_monitors,
 )
@@ -194,7 +194,7 @@ def read_from_best(monitors: Sequence[Monitor], read: Callable[[Monitor], Result
             return read(monitor)
         except MonitorError as error:
             remaining.remove(monitor)
-            if not remaining or isinstance(error, NotFoundError):
+            if not remaining or isinstance(error, UnknownNameError):
                 raise
 
 

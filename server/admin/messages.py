@@ -35,7 +35,7 @@ from server.admin.output import (
 )
 from server.admin.ranges import From, To, stored_range
 from server.admin.retries import UnknownOutcomeError
-from server.admin.selection import Contains, ContainsHex, Count, Last, Selection, searched_bytes
+from server.admin.selection import Contains, ContainsHex, Count, Last, MessageSelection, searched_bytes
 from server.config.units import quote
 from server.errors import ServerError
 from server.monitoring.json_text import rfc3339
@@ -43,7 +43,7 @@ from server.protocol import responses
 from server.protocol.data_api import UnknownRequestError
 from server.protocol.data_requests import ReadMessages
 from server.protocol.names import NAME_MAX_BYTES, is_channel
-from server.protocol.republishing_requests import CheckCopy, CopyMessages, ReplayDeadLetters, Republished
+from server.protocol.republishing_requests import CheckRepublish, ReplayDeadLetters, Republished, RepublishMessages
 from server.protocol.stan_pb2 import MsgProto
 from store.files.room import NoRoomError, step_check
 
@@ -82,12 +82,15 @@ def list_messages(  # noqa: PLR0913, PLR0917  options of a command
     def line(message: MsgProto) -> str:
         return f"{len(message.data):>7}  {line_text(message.data, as_hex=as_hex)}"
 
-    selection = Selection(address, channel, (begin, end), count, last, searched_bytes(contains, contains_hex))
+    selection = MessageSelection(address, channel, (begin, end), count, last, searched_bytes(contains, contains_hex))
     print_list(selection, document if as_json else None, f"{'SIZE':>7}  DATA", line)
 
 
 def print_list(
-    selection: Selection, document: Callable[[MsgProto], object] | None, heading: str, line: Callable[[MsgProto], str]
+    selection: MessageSelection,
+    document: Callable[[MsgProto], object] | None,
+    heading: str,
+    line: Callable[[MsgProto], str],
 ) -> None:
     """Print the selected messages as they are fetched. Exit with an error if any cannot be read.
 
@@ -192,18 +195,20 @@ def copy_messages(
     _check_target(address, target)
     effect = f'Copying channel "{source}" to "{target}" publishes {counted_range(first, last)}'
     if dry_run:
-        run_requests(address, partial(_check_room, CheckCopy(channel=source, target=target, first=first, last=last)))
+        run_requests(
+            address, partial(_check_room, CheckRepublish(channel=source, target=target, first=first, last=last))
+        )
         finish_dry_run(effect, {"copied": last + 1 - first, "first": first, "last": last}, as_json=as_json)
     count, is_complete = 0, True
     if first <= last:
-        request = CopyMessages(channel=source, target=target, first=first, last=last)
+        request = RepublishMessages(channel=source, target=target, first=first, last=last)
         count, is_complete = republish(address, request, describe_progress)
     show_result({"copied": count}, f"{count} copied", as_json=as_json)
     if not is_complete:
         raise typer.Exit(1)
 
 
-async def _check_room(request: CheckCopy, data: DataLink) -> None:
+async def _check_room(request: CheckRepublish, data: DataLink) -> None:
     with suppress(UnknownRequestError):  # releases up to 0.9.0 cannot check it
         if text := await data.request(request):
             raise ServerError(text)
@@ -282,7 +287,7 @@ def _readable(data: bytes) -> str | None:
 
 
 def republish(
-    address: ClusterAddress, request: CopyMessages | ReplayDeadLetters, describe_progress: Callable[..., str]
+    address: ClusterAddress, request: RepublishMessages | ReplayDeadLetters, describe_progress: Callable[..., str]
 ) -> tuple[int, bool]:
     """Repeat `request` until the server has republished the whole range of messages.
 

@@ -47,7 +47,7 @@ Urls = Annotated[
 DEFAULT_URLS = ["http://127.0.0.1:8222"]
 
 
-class Sample(NamedTuple):
+class MetricSample(NamedTuple):
     """The value and labels of one Prometheus sample from `/metrics`. Label values are not unescaped."""
 
     value: float
@@ -58,7 +58,7 @@ class MonitorError(ServerError):
     """A monitoring endpoint could not be read. The message includes the node's URL and the reason."""
 
 
-class NotFoundError(MonitorError):
+class UnknownNameError(MonitorError):
     """The requested client or channel does not exist."""
 
 
@@ -88,7 +88,7 @@ class Monitor:
         """Return the JSON document at `path`. Raises MonitorError unless the status is 200."""
         status, text = self.fetch(path, **parameters)
         if status == HTTPStatus.NOT_FOUND and {"client", "channel"} & parameters.keys():
-            raise NotFoundError(text.strip())
+            raise UnknownNameError(text.strip())
         if status == HTTPStatus.NOT_FOUND and path == SERVER_PATH:  # for example, an external NATS server's port
             raise self._not_streaming()
         if status != HTTPStatus.OK:
@@ -132,25 +132,25 @@ class Monitor:
             yield from page.get(field) or ()
             offset += size
 
-    def samples(self, names: Collection[str]) -> Mapping[str, Sample]:
+    def samples(self, names: Collection[str]) -> Mapping[str, MetricSample]:
         """Return those of the single-sample metrics `names` that exist. `/metrics` is long, so reading stops early."""
-        by_name: dict[str, Sample] = {}
+        by_name: dict[str, MetricSample] = {}
         with self._response("/metrics", {"subs": 0}) as response:
             while response.status == HTTPStatus.OK and len(by_name) < len(names) and (line := response.readline()):
                 series, _, value = line.decode().rpartition(" ")
                 name, _, labels = series.partition("{")
                 if name in names:
-                    by_name[name] = Sample(float(value), dict(_LABEL.findall(labels)))
+                    by_name[name] = MetricSample(float(value), dict(_LABEL.findall(labels)))
         return by_name
 
-    def series(self, name: str) -> list[Sample]:
+    def series(self, name: str) -> list[MetricSample]:
         """Read all samples of one metric that has labels. Reading stops after the last of them."""
-        samples: list[Sample] = []
+        samples: list[MetricSample] = []
         with self._response("/metrics", {"subs": 0}) as response:
             while response.status == HTTPStatus.OK and (line := response.readline().decode()):
                 if line.startswith(f"{name}{{"):
                     labels, _, value = line.removeprefix(name).rpartition(" ")
-                    samples.append(Sample(float(value), dict(_LABEL.findall(labels))))
+                    samples.append(MetricSample(float(value), dict(_LABEL.findall(labels))))
                 elif samples:
                     break
         return samples

@@ -78,7 +78,7 @@ def publish_messages(
             f"--server or STAN_SERVER cannot be {address.server!r}, because this command publishes as a client:"
             " pass the target's NATS URL, as in --server nats://host:4222"
         )
-    copy = Copy(channel, _parse_place(resume_after))
+    copy = OrderedPublisher(channel, _parse_place(resume_after))
     try:
         check_channel(channel)
         options = ClientOptions(
@@ -114,7 +114,7 @@ def _parse_place(text: str | None) -> Place:
 
 
 @dataclass(slots=True)
-class Copy:
+class OrderedPublisher:
     """Publishes messages in order, and records how far it has come."""
 
     channel: str
@@ -174,7 +174,7 @@ class Copy:
         )
 
 
-async def _run(copy: Copy, descriptor: int, options: ClientOptions | None) -> str:
+async def _run(copy: OrderedPublisher, descriptor: int, options: ClientOptions | None) -> str:
     """Copy the input, or only check it if `options` is None. Return the reason for an early stop, or ""."""
 
     def interrupt(number: int) -> None:
@@ -205,7 +205,9 @@ async def _run(copy: Copy, descriptor: int, options: ClientOptions | None) -> st
     return ""
 
 
-async def _copy_all(copy: Copy, descriptor: int, options: ClientOptions | None, stack: AsyncExitStack) -> None:
+async def _copy_all(
+    copy: OrderedPublisher, descriptor: int, options: ClientOptions | None, stack: AsyncExitStack
+) -> None:
     """Publish the input. `stack` closes the client, so that a signal does not cancel the close request."""
     messages = _messages(descriptor, copy.confirmed)
     if options is None:

@@ -62,7 +62,7 @@ class AttemptFailedError(ServerError):
         self.is_uncertain = is_uncertain
 
 
-class Retries(Generic[Leader]):
+class LeaderRetries(Generic[Leader]):
     """Sends requests to whichever leader answers `probe`, and retries them across leader changes.
 
     `probe` returns a value that differs from one leadership to the next. `no_leader_error` is the error message for the

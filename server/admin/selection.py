@@ -54,7 +54,7 @@ def searched_bytes(text: str | None, digits: str | None) -> bytes:
     return needle
 
 
-class Selection:
+class MessageSelection:
     """The messages to list. `request` asks for the first of them. Invalid options exit the command."""
 
     def __init__(

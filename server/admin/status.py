@@ -19,7 +19,7 @@ from server.admin.monitoring_client import DEFAULT_URLS, SERVER_PATH, Entry, Mon
 from server.admin.output import AsJson, clean, show
 from server.clock import now_ns
 from server.monitoring.node_status import DIVERGED, NO_LEADER, UNREADABLE
-from server.monitoring.status.facts import Facts, LeaderFacts, Member, NodeFacts
+from server.monitoring.status.facts import Facts, LeaderFacts, MemberStatus, NodeFacts
 from server.monitoring.status.problems import (
     NO_ACTIVE,
     SERVER,
@@ -372,7 +372,7 @@ def read_problems(
         has_leader=metrics.get(HAS_LEADER) != 0 or role in ("ft_active", "standalone"),
         is_standby=role == "ft_standby",
         leader=LeaderFacts(
-            members=[Member(sample.labels["peer"], is_up=bool(sample.value)) for sample in peers],
+            members=[MemberStatus(sample.labels["peer"], is_up=bool(sample.value)) for sample in peers],
             awaited=[sample.labels["peer"] for sample in monitor.series(LEVEL_AWAITED)] if peers else (),
             unowned=unowned,
             stale=stale,

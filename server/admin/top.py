@@ -62,7 +62,7 @@ class ChannelRate:
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class TopRefresh:
     """One refresh of `top`. If the channels could not be read, `error` holds the reason."""
 
     nodes: Sequence[NodeRow]
@@ -111,18 +111,18 @@ class RateSampler:
     _sent: dict[str, tuple[int, Sent]] = field(default_factory=dict)
     """For each channel at the previous sample: its last sequence, and the last one sent to each subscription."""
 
-    def sample(self) -> View:
+    def sample(self) -> TopRefresh:
         nodes = start_in_thread(lambda: read_nodes(self.monitors))
         try:
             now_s = time.monotonic()
             channels = read_from_best(self.monitors, lambda monitor: list(read_channels(monitor)))
         except MonitorError as error:
-            return View(nodes.result(), error=str(error))
+            return TopRefresh(nodes.result(), error=str(error))
         rates = self._rates(channels, now_s)
         rates.sort(
             key=lambda channel: (-(channel.in_per_s or 0) - (channel.out_per_s or 0), -channel.msgs, channel.name)
         )
-        return View(nodes.result(), rates[:ROWS_MAX], pending_of(channels)[:ROWS_MAX])
+        return TopRefresh(nodes.result(), rates[:ROWS_MAX], pending_of(channels)[:ROWS_MAX])
 
     def _rates(self, channels: Sequence[Entry], now_s: float) -> list[ChannelRate]:
         elapsed_s, before = now_s - self._sampled_s, self._sent

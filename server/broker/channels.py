@@ -1,7 +1,7 @@
 """The leader's registry of channels, which creates and deletes them and enforces the rules for new ones.
 
-The JetStream bridge takes part through a `Copier`, whose hooks run when a channel is created, moved or deleted, and
-through *feeds*, each of which declares that a source fills a channel.
+The JetStream bridge takes part through a `ChannelBridge`, whose hooks run when a channel is created, moved or deleted,
+and through *feeds*, each of which declares that a source fills a channel.
 """
 
 import logging
@@ -31,7 +31,7 @@ from store.entries.operations import (
     SetExtensionState,
     SetLimits,
 )
-from store.errors import Load
+from store.errors import MessageLoad
 from store.machine.state import Channel, Refusal, Result, State
 from store.store import Store
 
@@ -58,7 +58,7 @@ def applicable_limits(rules: LimitRules, name: str) -> EffectiveLimits:
     return replace(limits, max_age_ns=0, max_inactivity_ns=0) if limits.refuse_when_full else limits
 
 
-class Copier:
+class ChannelBridge:
     """An extension that copies channels elsewhere. This base class copies nothing; the JetStream bridge extends it."""
 
     def creating(self, _name: str, _channel_id: int, /) -> None:
@@ -136,7 +136,7 @@ class Channels:
     """The first unexpired sequence, by the ID of each channel whose expired messages are still being removed (B328)."""
     unexpiring: set[str] = field(default_factory=set)
     """The names of the channels in which an extension keeps its own data, which must not expire."""
-    copier: Copier = field(default_factory=Copier)
+    copier: ChannelBridge = field(default_factory=ChannelBridge)
     observers: list[Callable[[int], None]] = field(default_factory=list)
     """The extensions' callbacks that receive the ID of each channel that has new messages to read."""
     offline_counts: dict[int, dict[int, int]] = field(default_factory=dict)
@@ -284,7 +284,7 @@ class Channels:
             self.batches.add_sequentially(self._limit_operations(channel, limits), lambda _: None, note)
         self.record_settings(channel)
 
-    def _limit_operations(self, channel: LiveChannel, limits: Limits) -> Iterator[SetLimits | Load]:
+    def _limit_operations(self, channel: LiveChannel, limits: Limits) -> Iterator[SetLimits | MessageLoad]:
         """Yield operations that change `channel` to `limits` gradually, so that none removes too many messages at once.
 
         Nothing more is yielded if the configured limits change again meanwhile.

@@ -6,22 +6,22 @@ from typing import TypeVar
 
 from server.broker.shell import Shell
 from store.entries.operations import Operation
-from store.errors import Load, NotLoadedError
+from store.errors import MessageLoad, NotLoadedError
 from store.store import Store
 
 T = TypeVar("T")
 
 
-def after_load(shell: Shell, load: Load, callback: Callable[[], object]) -> None:
+def after_load(shell: Shell, load: MessageLoad, callback: Callable[[], object]) -> None:
     """Call `callback` when `load` is done, unless the leadership has ended by then."""
 
-    def call(_load: Load) -> None:  # the reference keeps the result in memory
+    def call(_load: MessageLoad) -> None:  # the reference keeps the result in memory
         callback()
 
     load.when_done(partial(shell.call_soon, partial(call, load)))
 
 
-def loads_for(store: Store, operation: Operation) -> Iterator[Load]:
+def loads_for(store: Store, operation: Operation) -> Iterator[MessageLoad]:
     """Yield the loads to wait for, one after the other, so that applying `operation` does not delay others.
 
     The first may be another removal's. Waiting for more than two might never end, as publishes add to a limit's excess.
@@ -32,7 +32,7 @@ def loads_for(store: Store, operation: Operation) -> Iterator[Load]:
         yield load
 
 
-async def wait_for_load(shell: Shell, load: Load) -> None:
+async def wait_for_load(shell: Shell, load: MessageLoad) -> None:
     def begin(done: Callable[[None], None]) -> None:
         load.when_done(partial(done, None))
 
@@ -41,7 +41,7 @@ async def wait_for_load(shell: Shell, load: Load) -> None:
 
 async def until_loaded(shell: Shell, work: Callable[[], Awaitable[T]]) -> T:
     """Repeat `work` until all the messages that it reads are in memory. It must be safe to repeat after any read."""
-    loads: list[Load] = []  # they keep their blocks in memory, so every attempt gets further
+    loads: list[MessageLoad] = []  # they keep their blocks in memory, so every attempt gets further
     while True:
         try:
             return await work()

@@ -33,7 +33,7 @@ Rate = tuple[float, float]
 
 
 @dataclass(slots=True)
-class Meter:
+class PublishMeter:
     """One client's publishes since the monotonic time `since_ns`."""
 
     client_id: str
@@ -46,7 +46,7 @@ class Meter:
         seconds = _span_s(self.since_ns, now_ns)
         return (self.previous_count + self.tally.count) / seconds, (self.previous_size + self.tally.size) / seconds
 
-    def merge(self, other: "Meter") -> None:
+    def merge(self, other: "PublishMeter") -> None:
         self.tally.count += other.tally.count
         self.tally.size += other.tally.size
         self.previous_count += other.previous_count
@@ -64,11 +64,11 @@ class PublishRates:
         self._shell = shell
         self._since_ns = self._period_ns = 0
         """The monotonic times at which the previous and the current period began."""
-        self._connected: dict[str, Meter] = {}
-        self._closed: OrderedDict[str, Meter] = OrderedDict()
+        self._connected: dict[str, PublishMeter] = {}
+        self._closed: OrderedDict[str, PublishMeter] = OrderedDict()
         """The meters of the clients that have not published since they closed, in the order of their close."""
         self._closed_bytes = 0
-        self.unnamed = Meter("", 0)
+        self.unnamed = PublishMeter("", 0)
         """The publishes of the closed clients that exceeded CLOSED_MAX_BYTES."""
 
     def start(self) -> None:
@@ -84,7 +84,9 @@ class PublishRates:
         client_id = client.client_id
         meter = self._connected.get(client_id)
         if meter is None:
-            meter = self._take_closed(client_id) if client_id in self._closed else Meter(client_id, self._since_ns)
+            meter = (
+                self._take_closed(client_id) if client_id in self._closed else PublishMeter(client_id, self._since_ns)
+            )
             self._connected[client_id] = meter
         return meter.tally
 
@@ -115,7 +117,7 @@ class PublishRates:
         yield from clear_in_steps(self._connected)
         yield from clear_in_steps(self._closed)
 
-    def _take_closed(self, client_id: str) -> Meter:
+    def _take_closed(self, client_id: str) -> PublishMeter:
         self._closed_bytes -= METER_BYTES + len(client_id)
         return self._closed.pop(client_id)
 
@@ -123,7 +125,7 @@ class PublishRates:
         self._since_ns, self._period_ns = self._period_ns, self._shell.monotonic_ns()
         self._shell.schedule_in_slices(self._shift([self.unnamed, *self._connected.values(), *self._closed.values()]))
 
-    def _shift(self, meters: list[Meter]) -> Iterator[None]:
+    def _shift(self, meters: list[PublishMeter]) -> Iterator[None]:
         """Make each tally the previous period. Each meter has its own start, so rates are valid between the steps."""
         for meter in meters:
             tally = meter.tally

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from server.protocol import responses
-from store.machine.state import Group, Subscription
+from store.machine.state import QueueGroup, Subscription
 
 RECENT_NS: Final = 300_000_000_000
 """The time for which a loss of messages is reported as a current problem."""
@@ -66,13 +66,13 @@ class RecentRefusals(OrderedDict[RefusedWrite, RecentCount]):
             self.popitem(last=False)
 
 
-def lost_while_offline(record: Subscription | Group, first_seq: int) -> int:
+def lost_while_offline(record: Subscription | QueueGroup, first_seq: int) -> int:
     """Return an offline durable's total of lost messages, if its channel begins at `first_seq` (O342, O900).
 
     The removed messages that are unsent or pending are not in `record.lost`. A dispatcher adds each of them in the log
     operation that also records it as acknowledged, so no message is counted twice.
     """
-    if isinstance(record, Group):
+    if isinstance(record, QueueGroup):
         holders = record.holders
         if first_seq <= holders.floor + 1:
             return record.lost
@@ -82,7 +82,7 @@ def lost_while_offline(record: Subscription | Group, first_seq: int) -> int:
     return record.lost + first_seq - 1 - record.floor - record.acked.count_below(first_seq)
 
 
-class Consumer(NamedTuple):
+class ConsumerNames(NamedTuple):
     """The names that identify a plain subscription or a queue group to an operator. Those that do not apply are ""."""
 
     channel: str
@@ -91,8 +91,8 @@ class Consumer(NamedTuple):
     queue_group: str = ""
 
     @classmethod
-    def of(cls, channel: str, record: Subscription | Group) -> "Consumer":
-        if isinstance(record, Group):
+    def of(cls, channel: str, record: Subscription | QueueGroup) -> "ConsumerNames":
+        if isinstance(record, QueueGroup):
             return cls(channel, "", record.durable_name, record.name)
         return cls(channel, record.client_id, record.durable_name)
 
@@ -101,7 +101,7 @@ class Consumer(NamedTuple):
 class GivenUp:
     """The messages of one consumer that have reached `max_deliveries` under this leader."""
 
-    consumer: Consumer
+    consumer: ConsumerNames
     dead_letters: RecentCount = field(default_factory=RecentCount)
     dropped: RecentCount = field(default_factory=RecentCount)
     lost: int = 0
@@ -111,10 +111,10 @@ class GivenUp:
 class GivenUpCounts(OrderedDict[int, GivenUp]):
     """Each consumer's given-up and lost messages, by subscription or queue group ID, least recently updated first."""
 
-    def of(self, key: int, channel: str, record: Subscription | Group) -> GivenUp:
+    def of(self, key: int, channel: str, record: Subscription | QueueGroup) -> GivenUp:
         """Return the counts of the consumer with the ID `key` for updating, and create them if necessary."""
         if key not in self:
-            self[key] = GivenUp(Consumer.of(channel, record))
+            self[key] = GivenUp(ConsumerNames.of(channel, record))
             if len(self) > CONSUMERS_MAX:
                 self.popitem(last=False)
         self.move_to_end(key)

@@ -14,7 +14,7 @@ from server.config.units import quote
 from server.protocol.data_api import Requester
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from store.entries.operations import Limits
-from store.machine.state import Channel, Group, Subscription
+from store.machine.state import Channel, QueueGroup, Subscription
 
 NAME_MAX_CHARS: Final = 255
 """The longest name that a note has in full. Every channel name fits, but client IDs have no length limit."""
@@ -44,8 +44,8 @@ def of_deletion(channel: Channel, last_seq: int, cause: Cause) -> str:
     return describe(channel, "delete", cause, **span)
 
 
-def of_consumer(channel: Channel, record: Subscription | Group, action: str, cause: Cause, **details: int) -> str:
-    owner = {"group": record.name} if isinstance(record, Group) else {"client": record.client_id}
+def of_consumer(channel: Channel, record: Subscription | QueueGroup, action: str, cause: Cause, **details: int) -> str:
+    owner = {"group": record.name} if isinstance(record, QueueGroup) else {"client": record.client_id}
     return describe(channel, action, cause, durable=record.durable_name, **owner, **details)
 
 

@@ -11,7 +11,7 @@ from itertools import chain
 
 from server.broker.ingest.parser import IngestParser
 from store.entries.operations import Subscribe
-from store.machine.state import Channel, Client, DurableKey, Group, GroupKey, State, Subscription, group_key
+from store.machine.state import Channel, Client, DurableKey, GroupKey, QueueGroup, State, Subscription, group_key
 
 AnySubscription = Subscription | Subscribe
 """An applied subscription, or the operation that is registering one. A client can end either (B127)."""
@@ -164,7 +164,7 @@ class Unapplied:
         members = () if group is None else reversed(group.members.values())
         return any(one.subscription_id != member.subscription_id and not self.is_ending(one) for one in members)
 
-    def lasts(self, group: Group) -> bool:
+    def lasts(self, group: QueueGroup) -> bool:
         """Return whether the queue group is sure to outlast the members that are leaving (B314, B315)."""
         joining = self._by_key.get((group.channel_id, group.durable_name, group.name), ())
         members = chain[AnySubscription](group.members.values(), joining)
@@ -251,7 +251,7 @@ class Unapplied:
         group = self.state.groups_by_key.get(group_key(subscription)) if subscription.queue_group else None
         return None if group is not None and self._keeps_members(group) else _key(subscription)
 
-    def _keeps_members(self, group: Group) -> bool:
+    def _keeps_members(self, group: QueueGroup) -> bool:
         return not all(map(self.is_ending, reversed(group.members.values())))  # a deployment ends the oldest first
 
 

@@ -45,7 +45,7 @@ _NON_SERVING_NAMES: Final = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class SignalRequest:
     """The parsed value of `--signal`. `target` is a PID or the path of a PID file, or None for the only server."""
 
     number: signal.Signals
@@ -76,7 +76,7 @@ def run(argument: str, *, proc: Path = PROC) -> int:
     return EXIT_DONE
 
 
-def parse(argument: str) -> Request:
+def parse(argument: str) -> SignalRequest:
     """Parse the value of `--signal`. Raises OptionError for an unknown signal (O229) or multiple targets (O230)."""
     if not SIGNALS:
         raise _option_error(
@@ -88,7 +88,7 @@ def parse(argument: str) -> Request:
     number = SIGNALS.get(name)
     if number is None:
         raise _option_error(f"unknown signal {quote(name)}")
-    return Request(number, targets[0] if targets else None)
+    return SignalRequest(number, targets[0] if targets else None)
 
 
 def is_server_command(argv: Sequence[str]) -> bool:

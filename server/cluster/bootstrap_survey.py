@@ -29,7 +29,7 @@ Unlike a timeout, this count does not advance while the node is disconnected, st
 """
 
 
-class Survey:
+class BootstrapSurvey:
     """Decides from the hellos that a new node overhears whether its cluster already has members. Pure.
 
     The node listens on a wildcard subject, which also matches other cluster groups and longer cluster IDs, and a frame
@@ -87,7 +87,7 @@ async def may_have_members(connection: RaftConnection, me: Member) -> bool:
             return True
     except NatsUnavailableError:
         return True
-    survey, complete = Survey(me), asyncio.Event()
+    survey, complete = BootstrapSurvey(me), asyncio.Event()
 
     def overhear(payload: bytes, _reply: bytes) -> None:
         node_id = survey.overhear(payload)

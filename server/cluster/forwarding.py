@@ -22,7 +22,7 @@ NONCE_BYTES: Final = 16
 _TOO_LARGE: Final = json.dumps({"error": "too large for NATS max_payload: run the command on the leader"}).encode()
 
 
-class Receiver(Protocol):
+class RequestExecutor(Protocol):
     """Carries out requests while this node is the leader."""
 
     @property
@@ -34,7 +34,7 @@ class Receiver(Protocol):
 class Forwarding:
     """Sends this node's requests to the leader, and passes those of other nodes to `receiver`."""
 
-    def __init__(self, link: RaftConnection, raft: RaftNode, secret: bytes, receiver: Receiver) -> None:
+    def __init__(self, link: RaftConnection, raft: RaftNode, secret: bytes, receiver: RequestExecutor) -> None:
         self._link = link
         self._raft = raft
         self._secret = secret

@@ -25,7 +25,7 @@ from store.original.raft_log import LogEnd
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ballot:
+class TakeoverBallot:
     """The state of one replaced node, with which it answers the polls of the others."""
 
     node_id: str
@@ -39,17 +39,17 @@ class Ballot:
     vote: tuple[str, str] | None = None
     """The node ID and token of the candidate for which the node has voted."""
 
-    def is_quorum(self, supporters: Collection["Ballot"]) -> bool:
+    def is_quorum(self, supporters: Collection["TakeoverBallot"]) -> bool:
         """Return whether this node and `supporters` are a quorum of the cluster that this node knows."""
         node_ids = {self.node_id, *(ballot.node_id for ballot in supporters)}
         return self.node_id in self.voters and 2 * len(node_ids.intersection(self.voters)) > len(self.voters)
 
 
-def has_won(me: Ballot, others: Collection[Ballot]) -> bool:
+def has_won(me: TakeoverBallot, others: Collection[TakeoverBallot]) -> bool:
     return bool(me.token) and me.is_quorum([other for other in others if other.vote == (me.node_id, me.token)])
 
 
-def next_ballot(me: Ballot, others: Collection[Ballot], *, can_import: bool) -> Ballot:
+def next_ballot(me: TakeoverBallot, others: Collection[TakeoverBallot], *, can_import: bool) -> TakeoverBallot:
     """Return this node's next state. `others` must have answered a poll that was sent after its last vote."""
     if me.vote is not None:
         node_id, token = me.vote
@@ -88,7 +88,7 @@ def is_forming(log_end: LogEnd, cluster: Introduction) -> bool:
     return cluster.is_imported and has_quorum and cluster.origin is not None and log_end.term == cluster.origin[0]
 
 
-def other_members(winner: Ballot, others: Collection[Ballot]) -> list[Member]:
+def other_members(winner: TakeoverBallot, others: Collection[TakeoverBallot]) -> list[Member]:
     """Return the new cluster's members besides `winner`.
 
     A node that has not shown that the winner's log covers its own gets no incarnation, so it cannot be part of the

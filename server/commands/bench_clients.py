@@ -13,7 +13,7 @@ from server.clock import monotonic_ns
 from server.config.units import quote
 from server.protocol.stan_pb2 import First, MsgProto, NewOnly
 
-from .bench_report import Latencies, Sample, shares
+from .bench_report import BenchSample, Latencies, shares
 from .command_line import Values
 from .connecting import Connector, disconnect
 
@@ -137,8 +137,8 @@ class BenchPublisher:
             raise ClientError(f"Publisher {quote(self._name)} got following error: {error}") from error
         self._end_ns = monotonic_ns()
 
-    def sample(self) -> Sample:
-        return Sample(
+    def sample(self) -> BenchSample:
+        return BenchSample(
             count=self._share,
             size_bytes=self._share * self._payloads.size,
             start_ns=self._start_ns,
@@ -180,9 +180,9 @@ class BenchSubscriber:
         self._latencies.add(self._last_ns, self._payloads.sent_ns(map(_data_of, messages)))
         self._goal.advance(len(messages))
 
-    def sample(self) -> Sample:
+    def sample(self) -> BenchSample:
         """Return this subscriber's totals, timed from its first message, or from its start if all arrived at once."""
-        return Sample(
+        return BenchSample(
             count=self.count,
             size_bytes=self.count * self._payloads.size,
             start_ns=self._first_ns if self._first_ns < self._last_ns else min(self._start_ns, self._first_ns),

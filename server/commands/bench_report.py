@@ -22,7 +22,7 @@ _PRECISION_BITS: Final = 7
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sample:
+class BenchSample:
     """The messages and bytes that one client, or several together, transferred between `start_ns` and `end_ns`."""
 
     count: int
@@ -88,7 +88,7 @@ def _rounded(latency_ns: int) -> str:
     return format_duration(round(latency_ns / unit) * unit)
 
 
-def report(publishers: Sequence[Sample], subscribers: Sequence[Sample]) -> str:
+def report(publishers: Sequence[BenchSample], subscribers: Sequence[BenchSample]) -> str:
     if not publishers and not subscribers:
         return f"{NO_CLIENTS_TEXT}\n"
     lines = []
@@ -105,7 +105,7 @@ def report(publishers: Sequence[Sample], subscribers: Sequence[Sample]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def table(run_id: str, publishers: Sequence[Sample], subscribers: Sequence[Sample]) -> str:
+def table(run_id: str, publishers: Sequence[BenchSample], subscribers: Sequence[BenchSample]) -> str:
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(COLUMNS)
@@ -129,8 +129,8 @@ def shares(count: int, clients: int) -> list[int]:
     return [count // clients + (number < count % clients) for number in range(clients)]
 
 
-def _total(samples: Sequence[Sample]) -> Sample:
-    return Sample(
+def _total(samples: Sequence[BenchSample]) -> BenchSample:
+    return BenchSample(
         count=sum(sample.count for sample in samples),
         size_bytes=sum(sample.size_bytes for sample in samples),
         start_ns=min(sample.start_ns for sample in samples),

@@ -12,7 +12,17 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
-from .lexer import END, NEW_LINES, FilePosition, GrammarError, IgnoredNumber, Reference, Scalar, Scanner, excerpt
+from .lexer import (
+    END,
+    NEW_LINES,
+    FilePosition,
+    GrammarError,
+    IgnoredNumber,
+    Scalar,
+    Scanner,
+    VariableReference,
+    excerpt,
+)
 
 TEXT_MAX: Final = 16 * 1024 * 1024
 """Maximum number of characters in a file and its includes. A file that is included twice counts twice."""
@@ -253,7 +263,7 @@ class _Document:
             return ConfigValue(self._array(key, position, is_secret=is_secret), position)
         scalar = scanner.scalar(is_secret=is_secret)
         match scalar:
-            case Reference():
+            case VariableReference():
                 return self._reference(scalar.name, position)
             case IgnoredNumber():
                 of_key = f" of {excerpt(key)!r}" if key else ""

@@ -99,7 +99,7 @@ class GrammarError(OptionError):
 
 
 @dataclass(frozen=True, slots=True)
-class Reference:
+class VariableReference:
     """A variable reference, `$name`, used as a value (O142)."""
 
     name: str
@@ -221,7 +221,7 @@ class Scanner:
         self.offset += self.char == "'"
         return path
 
-    def scalar(self, *, is_secret: bool) -> Scalar | Reference | IgnoredNumber:
+    def scalar(self, *, is_secret: bool) -> Scalar | VariableReference | IgnoredNumber:
         """Read a value that is not a map or an array. If `is_secret` is true, errors do not show the value."""
         char = self.char
         if char == "'":
@@ -298,13 +298,13 @@ class Scanner:
         start, self.offset = self.offset + 1, end.end()
         return self.text[start : end.start() + 1]
 
-    def _word(self) -> Scalar | Reference:
+    def _word(self) -> Scalar | VariableReference:
         start = self.offset
         text, is_plain = self._bare(start)
         if not is_plain:
             return text
         if text.startswith("$"):
-            return Reference(text[1:])
+            return VariableReference(text[1:])
         return BOOLEANS.get(text.lower(), text)
 
     def _bare(self, start: int) -> tuple[str, bool]:

@@ -30,7 +30,7 @@ _INVALID_KEY_CHARACTER: Final = re.compile(r"[\x00\ud800-\udfff]")
 _ESCAPES: Final = {"\t": "\\t", "\n": "\\n", "\r": "\\r", '"': '\\"', "\\": "\\\\"}
 
 
-class Reference(str):
+class EnvironmentName(str):
     """An environment variable's name, which is rendered as `$NAME` so that its secret value stays out of the file."""
 
     __slots__ = ()
@@ -126,7 +126,7 @@ def _scalar(value: Scalar) -> str:
             text = format(Decimal(repr(value)), "f")
             return text if "." in text else f"{text}.0"
         case str():
-            return f"${value}" if isinstance(value, Reference) else quoted(value)
+            return f"${value}" if isinstance(value, EnvironmentName) else quoted(value)
         case datetime():
             if value.tzinfo is None or value.microsecond:
                 raise ValueError(

@@ -6,7 +6,7 @@ from pydantic import SecretStr, field_validator
 
 from server.errors import OptionError
 from store.errors import SourceError
-from store.sql.source import DRIVERS, Source, parse_source
+from store.sql.source import DRIVERS, DataSource, parse_source
 
 from .checks import Frozen
 from .option_table import default
@@ -43,7 +43,7 @@ class SqlOptions(Frozen):
         is_used = self.bulk_insert_limit >= BULK_INSERT_LIMIT_MIN and not self.no_caching
         return self.bulk_insert_limit if is_used else 0
 
-    def data_source(self) -> Source:
+    def data_source(self) -> DataSource:
         """Parse and return the connection string. Raises OptionError, worded as in the original."""
         text = self.source.get_secret_value().strip("\r\n")  # secret files usually end with a newline
         if self.driver in DRIVERS and not text:

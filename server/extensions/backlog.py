@@ -7,7 +7,7 @@ from typing import Final
 from server.broker.retention.holds import Record, holds, recorded_mark
 from server.extensions.port import BrokerPort
 from server.protocol.backlog_requests import Backlog, ConsumerBacklog
-from store.machine.state import Channel, Group
+from store.machine.state import Channel, QueueGroup
 
 LISTED_MAX: Final = 100
 NAME_MAX_CHARS: Final = 255
@@ -57,7 +57,7 @@ def _awaited(port: BrokerPort, channel: Channel) -> list[tuple[str, int]]:
 
 def _unprocessed(record: Record, seqs: range) -> Iterator[int]:
     """Yield the number of `seqs` that are pending or unsent, in one or more parts that are each quick to count."""
-    if not isinstance(record, Group):
+    if not isinstance(record, QueueGroup):
         yield sum(high + 1 - low for low, high in record.acked.gaps(max(seqs.start, record.floor + 1), seqs.stop - 1))
         return
     yield len(unsent := _from(seqs, record.holders.last + 1))
@@ -73,7 +73,7 @@ def _from(seqs: range, first: int) -> range:
 def _describe(consumer: Record | str, messages: int) -> ConsumerBacklog:
     if isinstance(consumer, str):
         durable, client, group, state = consumer, "", "", "awaited"
-    elif isinstance(consumer, Group):
+    elif isinstance(consumer, QueueGroup):
         durable, client, group = consumer.durable_name, "", consumer.name
         state = "online" if consumer.members else "offline"
     else:

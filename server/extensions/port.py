@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol, TypeAlias, TypeVar
 
-from server.broker.channels import Channels, Copier, Feed
+from server.broker.channels import ChannelBridge, Channels, Feed
 from server.broker.ingest.batches import Batches, Done
 from server.broker.ingest.open_batch import stored_bytes
 from server.broker.outgoing_requests import OutgoingRequests
@@ -159,10 +159,10 @@ class BrokerPort:
         return self._channels.unexpiring
 
     @property
-    def copier(self) -> Copier:
+    def copier(self) -> ChannelBridge:
         return self._channels.copier
 
-    def set_copier(self, copier: Copier) -> None:
+    def set_copier(self, copier: ChannelBridge) -> None:
         """Register the extension that mirrors channels, which the broker calls as it creates or deletes one."""
         self._channels.copier = copier
 

@@ -6,32 +6,32 @@ from typing import Final
 
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.delivery.promises import Promise, Reason
-from server.broker.recent_counts import Consumer
+from server.broker.recent_counts import ConsumerNames
 from server.broker.retention.holds import Hold
 from server.config.units import SECOND_NS
 from server.monitoring.source import MonitoringSource
-from store.machine.state import Channel, Group, Subscription
+from store.machine.state import Channel, QueueGroup, Subscription
 
-Record = Subscription | Group
+Record = Subscription | QueueGroup
 
 NAME_MAX: Final = 256
 """The length at which a client ID, durable name or queue group name is truncated in the text of a problem."""
 
 
 def id_of(record: Record) -> int:
-    return record.group_id if isinstance(record, Group) else record.subscription_id
+    return record.group_id if isinstance(record, QueueGroup) else record.subscription_id
 
 
 def unsettled(record: Record) -> range:
     """Return the sequences from the oldest pending message to the last one sent. It is empty if none is pending."""
-    if isinstance(record, Group):
+    if isinstance(record, QueueGroup):
         return range(record.holders.floor + 1, record.holders.last + 1)
     return range(record.floor + 1, record.last_sent + 1)
 
 
 def pending(record: Record, first: int = 1) -> Iterator[int]:
     """Yield the sequences from `first` on that are replicated as pending. The record may change between two of them."""
-    if isinstance(record, Group):
+    if isinstance(record, QueueGroup):
         for base, page in record.holders.pages():
             if (skipped := max(first - base, 0)) < len(page):
                 yield from compress(count(base + skipped), page[skipped:] if skipped else page)
@@ -47,14 +47,14 @@ def lag(record: Record, channel: Channel) -> int:
 
 
 def is_online(record: Record) -> bool:
-    return bool(record.members) if isinstance(record, Group) else record.is_online
+    return bool(record.members) if isinstance(record, QueueGroup) else record.is_online
 
 
 def holder_kind(hold: Hold) -> str:
     return hold.kind if hold.record is None else "online" if is_online(hold.record) else "offline"
 
 
-def active_slot(source: MonitoringSource, group: Group) -> int | None:
+def active_slot(source: MonitoringSource, group: QueueGroup) -> int | None:
     """Return the slot of the active queue member, or 0 between two. None if there is no such role, or it is unknown."""
     if (dispatcher := source.dispatchers().get(group.group_id)) is not None:
         role = dispatcher.role
@@ -99,7 +99,7 @@ def shortened(name: str) -> str:
     return name if len(name) <= NAME_MAX else f"{name[:NAME_MAX]}..."
 
 
-def describe(consumer: Consumer) -> str:
+def describe(consumer: ConsumerNames) -> str:
     _, client_id, durable, group = map(shortened, consumer)
     if group:
         return f'queue group "{durable}:{group}"' if durable else f'queue group "{group}"'

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from server.broker.recent_counts import lost_while_offline
-from store.machine.state import Channel, Group, State, Subscription
+from store.machine.state import Channel, QueueGroup, State, Subscription
 
 from .response import Fragment
 from .source import Dispatchers
@@ -50,14 +50,14 @@ def totals(state: State) -> Generator[Fragment, None, Totals]:
     return Totals(msgs, counted_bytes, offline_groups, ever_stored)
 
 
-def lost_count(record: Subscription | Group, channel: Channel | None, dispatchers: Dispatchers) -> int:
+def lost_count(record: Subscription | QueueGroup, channel: Channel | None, dispatchers: Dispatchers) -> int:
     """Return how many messages the channel's limits removed before a consumer acknowledged them.
 
     For an online one, the leader asks its dispatcher, and a follower returns the count that the leader has replicated.
     A follower cannot derive the count from the replicated position: that lags, so busy subscriptions would seem to lose
     messages. `channel` is None if it was deleted after `record` was looked up.
     """
-    if isinstance(record, Group):
+    if isinstance(record, QueueGroup):
         key, is_online = record.group_id, bool(record.members)
     else:
         key, is_online = record.subscription_id, record.is_online

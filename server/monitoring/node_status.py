@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from server.cluster.copying.progress import CopyProgress
+from server.cluster.copying.progress import CatchUpProgress
 from store.files.deleted import DELETED_TEXT
 
 FAILED: Final = "the server has failed, or is shutting down"
@@ -111,7 +111,7 @@ class NodeStatus:
     """True if this cluster node has committed entries that the quorum lacks, and waits for an operator (O656)."""
     snapshot_status: str = ""
     """The progress of the snapshot that this node needs, or what prevents its transfer; empty if it needs none."""
-    copy: CopyProgress | None = None
+    copy: CatchUpProgress | None = None
     """None unless the node is copying messages from the leader."""
     takeover_obstacle: str = ""
     """Why this node may be unable to import the original's data (O811); empty if nothing is known to prevent that."""

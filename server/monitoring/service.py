@@ -14,7 +14,7 @@ from server.runtime import descriptors
 
 from .console import details
 from .console.search import Searches
-from .console.statistics import HISTORY_INTERVAL_S, History, Overview
+from .console.statistics import HISTORY_INTERVAL_S, Overview, RateHistory
 from .disk.endpoint import DiskEndpoint
 from .endpoints.streaming import StreamingEndpoints
 from .http.limits import HttpLimits
@@ -43,7 +43,7 @@ class Monitoring:
         self._source = source
         self._child = child
         self._status = status
-        self._history = History(source, monotonic_ns)
+        self._history = RateHistory(source, monotonic_ns)
         self._usage = OwnUsage(monotonic_ns())
         self._sampler = Periodic("sampling of rates", self._sample)
         self._streaming = StreamingEndpoints(source, self._descriptors, status=status, history=self._history)

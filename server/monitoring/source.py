@@ -55,7 +55,7 @@ class DeliveryStatistics:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Traffic:
+class NodeTraffic:
     """Message counters of this node since the process started. Followers have no client traffic (O322)."""
 
     in_msgs: int = 0
@@ -167,7 +167,7 @@ class MonitoringSource(Protocol):
 
     def status(self) -> NodeStatus: ...
 
-    def traffic(self) -> Traffic: ...
+    def traffic(self) -> NodeTraffic: ...
 
     def internals(self) -> Internals: ...
 

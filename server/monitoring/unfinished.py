@@ -18,7 +18,7 @@ from server.monitoring.node_status import NOT_IN_SYNC, ready
 from server.monitoring.response import Fragment
 from server.monitoring.source import MonitoringSource
 from server.protocol.sublist import Sublist
-from store.machine.state import Channel, Group, State
+from store.machine.state import Channel, QueueGroup, State
 
 GAPS_PER_STEP: Final = 32
 
@@ -35,7 +35,7 @@ def of_consumer(record: Record, channel: Channel) -> Generator[Fragment, None, i
     sent = unsettled(record)  # a message that is sent during the count is already in `count`
     first = max(sent.start, channel.first_seq)
     yield _LOOKUP
-    if isinstance(record, Group):
+    if isinstance(record, QueueGroup):
         for base, page in record.holders.pages():
             slots = page[max(first - base, 0) : max(sent.stop - base, 0)]
             count += len(slots) - slots.count(0)
@@ -53,7 +53,7 @@ def of_consumer(record: Record, channel: Channel) -> Generator[Fragment, None, i
 
 def _of_in_order(record: Record, channel: Channel) -> int | None:
     """Return `of_consumer` in one step, or None if the consumer may have acknowledged messages above its ack floor."""
-    if isinstance(record, Group):
+    if isinstance(record, QueueGroup):
         floor = record.holders.floor
         if floor < record.holders.last:
             return None
@@ -77,7 +77,7 @@ def of_services(state: State, channel: Channel, wanted: str = "") -> Counting:
         for key in list(keys):
             record = records.get(key)
             yield _LOOKUP
-            if record is None or not record.durable_name or (not isinstance(record, Group) and record.group_id):
+            if record is None or not record.durable_name or (not isinstance(record, QueueGroup) and record.group_id):
                 continue
             has_durable = True
             name = full_name(record)

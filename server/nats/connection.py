@@ -1,7 +1,7 @@
 """Maintains one connection to NATS: reconnects indefinitely, resubscribes, and drops writes while disconnected.
 
 A subject is *refused* or *denied* if the NATS server does not let this connection use it. NATS answers a PING after all
-earlier lines, so a PONG confirms that they were processed. Received bytes go unparsed to `Receiver.on_data`, which
+earlier lines, so a PONG confirms that they were processed. Received bytes go unparsed to `InputReceiver.on_data`, which
 passes control lines (such as PING or -ERR) back to `on_control`.
 
 `on_connected` is called after the SUB lines were written and before the first `on_data` of that transport.
@@ -30,7 +30,7 @@ from .dial import NO_SERVERS, DialError, DialResult, Security, dial
 from .lines import frame, pub_head, sub_line
 from .optional_subjects import OptionalSubjects
 from .queue_groups import QueueGroups
-from .wire import Receiver, Wire
+from .wire import InputReceiver, Wire
 
 RECONNECT_WAIT_S: Final = 0.25
 """Seconds to wait before each attempt to reconnect, which tries every known NATS server once (O243)."""
@@ -90,7 +90,7 @@ class NatsConnection:
         *,
         name: str,
         servers: Sequence[str],
-        receiver: Receiver,
+        receiver: InputReceiver,
         on_connected: Callable[[], None],
         on_disconnected: Callable[[str], None],
         on_closed: Callable[[str], None],

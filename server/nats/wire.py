@@ -14,7 +14,7 @@ READ_MAX_BYTES: Final = scaled(1024 * 1024, at_least=256 * 1024)
 """The maximum size of a socket read. With asyncio's 256 KiB, large messages would cost 50 % more CPU time."""
 
 
-class Receiver(Protocol):
+class InputReceiver(Protocol):
     """Parses a connection's input. It is `server.node.routing.ClientRouter` for client traffic, otherwise `Link`."""
 
     def on_data(self, data: bytes, /) -> bool | None:
@@ -24,7 +24,7 @@ class Receiver(Protocol):
         """
 
 
-class Owner(Protocol):
+class TransportOwner(Protocol):
     """Receives the changes in the state of a transport. It is `NatsConnection` in connection.py."""
 
     def writing_paused(self) -> None:
@@ -40,7 +40,7 @@ class Owner(Protocol):
 class Wire(asyncio.BufferedProtocol):
     """The asyncio protocol of one NATS transport, from the end of the handshake until the transport is closed."""
 
-    def __init__(self, transport: asyncio.Transport, receiver: Receiver, owner: Owner) -> None:
+    def __init__(self, transport: asyncio.Transport, receiver: InputReceiver, owner: TransportOwner) -> None:
         self._transport = transport
         self._is_paused = False
         self._continuation: asyncio.Handle | None = None

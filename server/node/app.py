@@ -49,7 +49,7 @@ from store.files.directory import FOREIGN_FILE, awaits_takeover
 if TYPE_CHECKING:
     from server.cluster.ft.group import FtGroup
     from server.cluster.node import ClusterNode
-    from server.cluster.partitioning.exchange import Exchange
+    from server.cluster.partitioning.exchange import ChannelListExchange
     from server.extensions.jetstream.mirrors import JetStreamConnection
     from server.monitoring.status.watch import StatusWatch
 
@@ -295,9 +295,9 @@ class Server:
 
     async def _start_partitioning(
         self, options: Options, nats: NatsAccess, router: ClientRouter, data: Data
-    ) -> "Exchange":
+    ) -> "ChannelListExchange":
         """Start exchanging channel lists with the other servers. Raises PartitioningError if they overlap (O467)."""
-        from server.cluster.partitioning.exchange import CLUSTER_GROUP, Exchange  # noqa: PLC0415  often unused
+        from server.cluster.partitioning.exchange import CLUSTER_GROUP, ChannelListExchange  # noqa: PLC0415  often unused
 
         server_id = f"group {options.ft_group}" if options.ft_group else self._server_id
         if options.cluster is not None:
@@ -306,7 +306,7 @@ class Server:
         def is_outdated() -> bool:
             return bool(options.cluster_group) and data.store.state.is_restored
 
-        exchange = Exchange(
+        exchange = ChannelListExchange(
             Ownership(options.limits.channels, options.cluster_group, lambda: data.store.state.homes),
             cluster_id=options.cluster_id,
             server_id=server_id,

@@ -21,7 +21,7 @@ from enum import IntEnum
 from typing import Final
 
 from raft.node import RaftNode
-from server.broker.ingest.served import Record, guid_of
+from server.broker.ingest.served import ServedRecord, guid_of
 from server.cluster.connection import RaftConnection
 from server.cluster.subjects import signed, verified
 from server.nats.lines import frame, pub_head_or_log
@@ -94,7 +94,9 @@ class Handover:
 
     # ---- the leader
 
-    async def announce(self, candidates: Sequence[str], subscriptions: Sequence[Subscription], record: Record) -> str:
+    async def announce(
+        self, candidates: Sequence[str], subscriptions: Sequence[Subscription], record: ServedRecord
+    ) -> str:
         """Return the first node that holds the requests on `subscriptions` for a whole overlap, or ""."""
         term, timeout_s = self._raft.term, ANNOUNCE_TIMEOUT_S + 2 * self._raft.round_trip_s
         for node_id in candidates:
@@ -111,7 +113,7 @@ class Handover:
                 return node_id
         return ""
 
-    async def complete(self, successor: str, term: int, record: Record) -> bool:
+    async def complete(self, successor: str, term: int, record: ServedRecord) -> bool:
         """Send the record of the ended leadership of `term`. Return whether it arrived."""
         if self._sends_guids:
             served = [one.decode("latin-1") for one in (*map(guid_of, record.publishes), *record.requests)]

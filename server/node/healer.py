@@ -18,7 +18,7 @@ from server.clock import now_ns
 from server.cluster.step_down import StepDown
 from server.config.model import Options
 from server.monitoring.node_status import ScrubStatus
-from server.node.healing import Cluster, Observation, Stage, State, next_state, obstacle
+from server.node.healing import ClusterFacts, HealingStage, HealingState, Observation, next_state, obstacle
 from server.storage.damaged_files import delete_set_aside
 from server.storage.file_watch import FileWatch
 from server.storage.location import find_set_aside
@@ -59,7 +59,7 @@ class Healer:
         step_down: StepDown,
         on_fatal: Callable[[BaseException], None],
     ) -> None:
-        self.state = State()
+        self.state = HealingState()
         self.set_aside = ""
         """The directory with this node's damaged files, until it has been rebuilt."""
         if data.was_rebuilt and data.directory is not None:
@@ -155,9 +155,9 @@ class Healer:
 
     @property
     def _outlook(self) -> str:
-        if self.state.stage is Stage.REPLACING:
+        if self.state.stage is HealingStage.REPLACING:
             return "this node is replacing its store with a snapshot"
-        if self.state.stage is Stage.WAITING and self._can_replace:
+        if self.state.stage is HealingStage.WAITING and self._can_replace:
             return f"this node cannot replace its store yet, because {self.state.obstacle}"
         return ""
 
@@ -233,7 +233,11 @@ class Healer:
         """Return whether a snapshot has replaced a damaged store since the last round."""
         is_replaced = self._replacements != self._store.replacements
         self._examined, self._replacements = self._store.state, self._store.replacements
-        if not is_replaced or self.scrubber is None or self.state.stage in (Stage.INTACT, Stage.REBUILDING):
+        if (
+            not is_replaced
+            or self.scrubber is None
+            or self.state.stage in (HealingStage.INTACT, HealingStage.REBUILDING)
+        ):
             return False
         self.scrubber.damages.clear()
         self._record_repair("replaced its damaged store with a snapshot")
@@ -250,7 +254,7 @@ class Healer:
         facts = self._facts()
         statistics = raft.statistics()
         up = [member.node_id for member in raft.up_members()]
-        cluster = Cluster(statistics.leader_id or "", statistics.members, up, facts)
+        cluster = ClusterFacts(statistics.leader_id or "", statistics.members, up, facts)
         room_bytes = None if raft.is_replacing_store else room_to_receive(self._data.directory)
         return Observation(
             is_damaged=True,
@@ -259,35 +263,35 @@ class Healer:
             obstacle=obstacle(raft.member.node_id, cluster, room_bytes),
         )
 
-    def _enter(self, state: State) -> None:
+    def _enter(self, state: HealingState) -> None:
         former = self.state.stage
         outlook = self._outlook
         self.state = state
         if self._outlook not in ("", outlook):
             logger.warning("%s", self._outlook)
-        if state.stage is Stage.REPLACING:
+        if state.stage is HealingStage.REPLACING:
             self._raft.replace_store()
-        elif former is Stage.REPLACING:
+        elif former is HealingStage.REPLACING:
             self._raft.keep_store()
-        if state.stage is Stage.INTACT and former is not Stage.INTACT and self._can_replace:
+        if state.stage is HealingStage.INTACT and former is not HealingStage.INTACT and self._can_replace:
             self._step_down.reset_backoff()
 
     async def _round(self, seen: Observation) -> bool:
         """Do the work of the current stage, and return whether it has repaired anything."""
         stage = self.state.stage
-        if stage is Stage.INTACT:
+        if stage is HealingStage.INTACT:
             await self._wait_for_damage()
             return False
-        if stage is Stage.REBUILDING:
+        if stage is HealingStage.REBUILDING:
             await self._finish_rebuild()
             return False
-        if stage is Stage.STEPPING_DOWN:
+        if stage is HealingStage.STEPPING_DOWN:
             self._step_down.begin("this node's store is damaged", seen.successor)
-        if stage is Stage.REPAIRING and self.state.failures:
+        if stage is HealingStage.REPAIRING and self.state.failures:
             await asyncio.sleep(ROUND_S)
-        if self.scrubber is not None and stage is not Stage.REPLACING and await self._repair_some(self.scrubber):
+        if self.scrubber is not None and stage is not HealingStage.REPLACING and await self._repair_some(self.scrubber):
             return True
-        if stage is not Stage.REPAIRING:
+        if stage is not HealingStage.REPAIRING:
             await asyncio.sleep(ROUND_S)
         return False
 
@@ -355,7 +359,7 @@ class Healer:
         """Compact the store, so that LMDB can replace a block. A snapshot is preferred, as another node then serves."""
         assert self._data.directory is not None
         now_s = asyncio.get_running_loop().time()
-        if self.state.stage is Stage.WAITING and now_s >= self._rewrite_at_s:
+        if self.state.stage is HealingStage.WAITING and now_s >= self._rewrite_at_s:
             self._rewrite_at_s = now_s + REWRITE_RETRY_S
             with suppress(OSError):
                 self._store.compact(2 * read_volume(self._data.directory).reserve_bytes)

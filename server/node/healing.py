@@ -18,7 +18,7 @@ NO_QUORUM: Final = "the other nodes have no quorum without it"
 NO_LEADER: Final = "no other node is the leader"
 
 
-class Stage(IntEnum):
+class HealingStage(IntEnum):
     """What a node does about damage."""
 
     INTACT = auto()
@@ -50,30 +50,32 @@ class Observation(NamedTuple):
     """Why this node cannot get a copy of the leader's data, or "" if it can."""
 
 
-class State(NamedTuple):
+class HealingState(NamedTuple):
     """A node's stage, and why it is in it."""
 
-    stage: Stage = Stage.INTACT
+    stage: HealingStage = HealingStage.INTACT
     failures: int = 0
     """The number of rounds in a row without a repair, up to `FAILED_ROUNDS`."""
     obstacle: str = ""
 
 
-def next_state(state: State, seen: Observation) -> State:
+def next_state(state: HealingState, seen: Observation) -> HealingState:
     if not seen.is_open:
-        return State(Stage.LOCKED_OUT if seen.obstacle else Stage.REBUILDING, obstacle=seen.obstacle)
+        return HealingState(
+            HealingStage.LOCKED_OUT if seen.obstacle else HealingStage.REBUILDING, obstacle=seen.obstacle
+        )
     if not seen.is_damaged:
-        return State(Stage.REBUILDING if seen.has_set_aside else Stage.INTACT)
-    is_new = state.stage in (Stage.INTACT, Stage.REBUILDING)
+        return HealingState(HealingStage.REBUILDING if seen.has_set_aside else HealingStage.INTACT)
+    is_new = state.stage in (HealingStage.INTACT, HealingStage.REBUILDING)
     failures = 0 if is_new or seen.has_repaired else state.failures + 1
     if failures < FAILED_ROUNDS:
-        return State(Stage.REPAIRING, failures)
+        return HealingState(HealingStage.REPAIRING, failures)
     if seen.successor:
-        return State(Stage.STEPPING_DOWN, FAILED_ROUNDS)
-    return State(Stage.WAITING if seen.obstacle else Stage.REPLACING, FAILED_ROUNDS, seen.obstacle)
+        return HealingState(HealingStage.STEPPING_DOWN, FAILED_ROUNDS)
+    return HealingState(HealingStage.WAITING if seen.obstacle else HealingStage.REPLACING, FAILED_ROUNDS, seen.obstacle)
 
 
-class Cluster(NamedTuple):
+class ClusterFacts(NamedTuple):
     """What a node knows about the other nodes of its cluster."""
 
     leader: str
@@ -84,7 +86,7 @@ class Cluster(NamedTuple):
     """False if the node can get all data from the leader's log, so that the leader's store plays no part."""
 
 
-def obstacle(own: str, cluster: Cluster, room_bytes: int | None) -> str:
+def obstacle(own: str, cluster: ClusterFacts, room_bytes: int | None) -> str:
     """Return why node `own` must not give up its data for the leader's, or "" if it may.
 
     `room_bytes` is its disk space for the copy, or None if the copy has begun and is itself using the space.

@@ -31,11 +31,11 @@ from server.monitoring.source import (
     DeliveryStatistics,
     Dispatchers,
     Internals,
+    NodeTraffic,
     StorageLayout,
     StorageStatistics,
-    Traffic,
 )
-from server.monitoring.status.slow_disk import Sample, SlowDisk
+from server.monitoring.status.slow_disk import DiskSample, SlowDisk
 from server.nats.connection import NatsConnection
 from server.node.healer import Healer
 from server.node.leader.components import Components
@@ -146,8 +146,8 @@ class NodeMonitoringSource:
     def given_up(self) -> Mapping[int, GivenUp]:
         return {} if (broker := self._broker) is None else broker.delivery_context.given_up
 
-    def traffic(self) -> Traffic:
-        return Traffic() if self.router is None else self.router.traffic()
+    def traffic(self) -> NodeTraffic:
+        return NodeTraffic() if self.router is None else self.router.traffic()
 
     def internals(self) -> Internals:
         broker = self._broker
@@ -333,7 +333,7 @@ class NodeMonitoringSource:
         self._lag_ns = max(0, round((now_s - due_s) * 1e9))
         self.load.sample(now_s, self.selector.busy_s)
         if self.data is not None:
-            self._slow_disk.add(Sample(now_s, self.data.writer.totals(), self.selector.busy_s, self._lag_ns / 1e9))
+            self._slow_disk.add(DiskSample(now_s, self.data.writer.totals(), self.selector.busy_s, self._lag_ns / 1e9))
         self._timer = self.loop.call_at(now_s + LAG_SAMPLE_INTERVAL_S, self._sample, now_s + LAG_SAMPLE_INTERVAL_S)
 
 

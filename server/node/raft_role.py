@@ -40,7 +40,7 @@ from store.files.volume import read_volume
 if TYPE_CHECKING:
     from server.cluster.ft.group import FtGroup
     from server.cluster.node import ClusterNode
-    from server.cluster.partitioning.exchange import Exchange
+    from server.cluster.partitioning.exchange import ChannelListExchange
     from server.monitoring.status.watch import StatusWatch
 
 logger = logging.getLogger(__name__)
@@ -67,7 +67,7 @@ class RaftRole:
         router: ClientRouter,
         shutdown: Shutdown,
         extensions: BuildExtensions,
-        exchange: "Exchange | None",
+        exchange: "ChannelListExchange | None",
     ) -> None:
         self._exchange = exchange
         self._extensions = extensions

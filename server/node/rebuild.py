@@ -19,10 +19,10 @@ from server.cluster.subjects import RaftSubjects, verified
 from server.config.cluster import ClusterOptions
 from server.config.units import quote
 from server.monitoring.node_status import UNREADABLE
-from server.monitoring.status.facts import NodeFacts, Report
-from server.monitoring.status.reports import Reports
+from server.monitoring.status.facts import NodeFacts, NodeReport
+from server.monitoring.status.reports import NodeReports
 from server.nats.link import Link, new_inbox
-from server.node.healing import NO_LEADER, Cluster, Observation, Stage, State, next_state, obstacle
+from server.node.healing import NO_LEADER, ClusterFacts, HealingStage, HealingState, Observation, next_state, obstacle
 from server.node.nats_access import NatsAccess
 from server.node.shutdown import Shutdown
 from server.runtime.background import start_in_thread
@@ -48,7 +48,7 @@ def rebuild_obstacle(
         elif own in up:
             reasons.append("another node has its ID")
         else:
-            cluster = Cluster(leader.node_id, leader.members, up, facts, needs_snapshot=leader.is_log_trimmed)
+            cluster = ClusterFacts(leader.node_id, leader.members, up, facts, needs_snapshot=leader.is_log_trimmed)
             reasons.append(obstacle(own, cluster, room_bytes))
     return min(reasons, default=NO_LEADER)
 
@@ -58,18 +58,18 @@ class Rebuild:
 
     def __init__(self, error: DamagedNodeError, cluster: ClusterOptions) -> None:
         self.node_id = error.record.node_id
-        self.state = State(Stage.LOCKED_OUT)
+        self.state = HealingState(HealingStage.LOCKED_OUT)
         self._error = error
         self._secret = cluster.secret.get_secret_value().encode()
         self._subjects = RaftSubjects(error.record.cluster_id, cluster.group)
         self._inbox = new_inbox()
-        self._reports = Reports(self._secret, self._subjects.reports)
+        self._reports = NodeReports(self._secret, self._subjects.reports)
         self._answers: dict[str, tuple[int, Introduction]] = {}
 
     @property
     def damage(self) -> str:
         """The damage and what the node waits for, or "" once the files have been set aside."""
-        if self.state.stage is not Stage.LOCKED_OUT:
+        if self.state.stage is not HealingStage.LOCKED_OUT:
             return ""
         reason = self.state.obstacle and f" They cannot yet, because {self.state.obstacle}."
         return (
@@ -86,7 +86,7 @@ class Rebuild:
             # This shows an empty node with --cluster_bootstrap that a cluster exists (O620).
             link.listen(self._subjects.join, lambda _payload, _reply: None)
             await asyncio.sleep(SILENCE_S)  # the others would mistake an earlier join for a second process with this ID
-            while self.state.stage is Stage.LOCKED_OUT:
+            while self.state.stage is HealingStage.LOCKED_OUT:
                 self._poll(link)
                 await asyncio.sleep(POLL_INTERVAL_S)
                 if shutdown.is_requested:
@@ -104,7 +104,7 @@ class Rebuild:
         link.publish(self._subjects.takeover, POLL_ALL, self._inbox)
         damage = f"{UNREADABLE}: {self.damage}"
         own = NodeFacts(id=self.node_id, version=VERSION, unready=damage, damage=damage, is_member=False)
-        message = self._reports.encode(Report(own, None), link.connection.max_payload)
+        message = self._reports.encode(NodeReport(own, None), link.connection.max_payload)
         if message is not None:
             link.publish(self._subjects.reports, message)
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 from server.broker.ingest.parser import IngestParser
 from server.clock import clock_functions
 from server.config.nats_urls import QueueGroupMode
-from server.monitoring.source import Traffic
+from server.monitoring.source import NodeTraffic
 from server.nats.connection import DEFAULT_MAX_PAYLOAD, ConnectOptions, NatsConnection
 from server.node.leader.leadership import Leadership
 from server.protocol import responses
@@ -45,7 +45,7 @@ class ClientRouter:
         self.stream_sizes: list[StreamSize] = []
         """The sizes of the embedded JetStream's streams, largest first. Empty if they use little of the node's disk."""
         self.connects = 0
-        self._earlier_traffic = Traffic()
+        self._earlier_traffic = NodeTraffic()
         """The client traffic counters accumulated during this process's earlier terms as leader."""
         self._earlier_silent = 0
         self.parser = IngestParser(DEFAULT_MAX_PAYLOAD)
@@ -94,7 +94,7 @@ class ClientRouter:
         """The number of times that delivery to a subscription was found stuck (a bug) since the process started."""
         return self._earlier_silent + (0 if self.leadership is None else self.leadership.stuck_count)
 
-    def traffic(self) -> Traffic:
+    def traffic(self) -> NodeTraffic:
         """Return the client messages and bytes received and sent during all of this process's terms as leader."""
         past = replace(
             self._earlier_traffic,

@@ -33,7 +33,7 @@ from server.node.stream_storage import current_directory
 from server.protocol import responses
 from server.runtime.timer import RepeatingTimer
 from server.storage.compaction import compactor
-from server.storage.disk_watch import COPIES, MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace
+from server.storage.disk_watch import COPIES, MEASURE_INTERVAL_S, DiskSpace, DiskWatch, StorageSpace
 from server.storage.opening import Data
 from server.storage.streams.usage import describe_streams, measure_streams
 from store.files.room import shortage
@@ -274,7 +274,7 @@ class SpaceGuard:
         """Return each reachable member's headroom in MiB. This node is checked separately, and counts as 0 (plenty)."""
         return {member: info.headroom_mib for member, info in self._infos().items()} | {self._raft.member: 0}
 
-    def _quorum_space(self) -> Space:
+    def _quorum_space(self) -> DiskSpace:
         """Estimate the disk space that a quorum of nodes will have left once the waiting publishes are written.
 
         The followers' reports do not include these publishes, because they have not received them yet.
@@ -282,7 +282,7 @@ class SpaceGuard:
         configuration, mib = self._raft.configuration, PLENTY_MIB
         if configuration is not None and self._raft.role is Role.LEADER:
             mib = quorum_headroom_mib(configuration, self._headrooms())
-        return Space(QUORUM_RESERVE_BYTES + (mib << 20) - 2 * self.waiting_bytes(), QUORUM_RESERVE_BYTES)
+        return DiskSpace(QUORUM_RESERVE_BYTES + (mib << 20) - 2 * self.waiting_bytes(), QUORUM_RESERVE_BYTES)
 
     def waiting_bytes(self) -> int:
         leadership = self._router.leadership

@@ -18,7 +18,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from server.cluster.introductions import POLL_ALL, TAKEN_OVER, Introduction, parse_introduction
 from server.cluster.subjects import RaftSubjects, signed, verified
-from server.cluster.takeover_vote import Ballot, has_won, is_forming, may_join, next_ballot, other_members
+from server.cluster.takeover_vote import TakeoverBallot, has_won, is_forming, may_join, next_ballot, other_members
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.config.units import quote
@@ -49,7 +49,7 @@ LEADERLESS_POLLS: Final = 600
 
 PROGRESS_INTERVAL_S: Final = 2.0
 
-_BALLOT: Final = TypeAdapter(Ballot)
+_BALLOT: Final = TypeAdapter(TakeoverBallot)
 _T = TypeVar("_T")
 
 
@@ -137,8 +137,8 @@ class _Election:
         self._status = status
         self._subject = RaftSubjects(cluster_id, cluster.group).takeover
         self._secret = cluster.secret.get_secret_value().encode()
-        self._me: Ballot | None = None
-        self._answers: dict[str, tuple[Ballot, int]] = {}
+        self._me: TakeoverBallot | None = None
+        self._answers: dict[str, tuple[TakeoverBallot, int]] = {}
         """The latest ballot of each other node, with the number of polls that had been sent when it arrived."""
         self._clusters: dict[str, tuple[Introduction, int]] = {}
         """The latest introduction of each node that already has data, with its poll number."""
@@ -191,7 +191,7 @@ class _Election:
                 assert end is not None
                 self._status.takeover_obstacle = ""
                 await _in_thread(self._files.save)  # the winner may make this incarnation a member
-                self._me = Ballot(
+                self._me = TakeoverBallot(
                     node_id=record.node_id,
                     incarnation=record.incarnation,
                     log_end=(end.term, end.index),
@@ -237,7 +237,7 @@ class _Election:
                 advice,
             )
 
-    def _report(self, me: Ballot, others: list[Ballot]) -> None:
+    def _report(self, me: TakeoverBallot, others: list[TakeoverBallot]) -> None:
         text = ""
         if me.vote is not None:
             text = f"Waiting for node {quote(me.vote[0])}, which has the newest log, to import its data"
@@ -252,7 +252,7 @@ class _Election:
             self._reported = text
             logger.info("%s", text)
 
-    async def _import(self, me: Ballot) -> None:
+    async def _import(self, me: TakeoverBallot) -> None:
         logger.info("This node has the newest log of a quorum: importing its data term=%d index=%d", *me.log_end)
         work = partial(
             self._files.import_data,

@@ -10,7 +10,7 @@ Ranges: TypeAlias = Annotated[tuple[Annotated[tuple[int, int], Strict(False)], .
 """Inclusive ranges of sequences, as (first, last) pairs."""
 
 
-class CopyStatus(Reply):
+class BridgeStatus(Reply):
     """The progress of copying between one channel and its stream."""
 
     channel: str

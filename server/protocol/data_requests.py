@@ -10,7 +10,7 @@ from typing import Annotated, Literal, get_args
 
 from pydantic import BeforeValidator, Field, Strict, StrictInt
 
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from server.protocol.data_api import INTEGER_MAX, Flag, Number, Reply, Request, SearchedHex, Text, allowed
 
 # ---- the server
@@ -132,7 +132,7 @@ class Deleted(Reply):
     subscriptions: int
 
 
-class DeleteChannel(Request[Deleted]):
+class DeleteChannelRequest(Request[Deleted]):
     """Deletes a channel with its messages and subscriptions (B336), unless it was recreated and has another `id`."""
 
     verb = "change.channels.delete"
@@ -198,7 +198,7 @@ class ReadClient(Request[ClientInfo]):
     client: Text
 
 
-class CloseClient(Request[ClientInfo]):
+class CloseClientRequest(Request[ClientInfo]):
     """Disconnects a client as if it had missed its heartbeats (B341). It notices at its next ping (B71)."""
 
     verb = "change.clients.close"
@@ -378,16 +378,16 @@ class ResetDurable(Request[Repositioned]):
 # ---- JetStream
 
 
-class ReadJetStream(Request[list[CopyStatus]]):
+class ReadJetStream(Request[list[BridgeStatus]]):
     """Requests the status of all mirrors and sources in one reply, as `stan-admin` did up to release 0.3.0."""
 
     verb = "read.jetstream"
 
 
-class CopyPage(Reply):
+class BridgeStatusPage(Reply):
     """Mirrors and sources in the order of their channels' names. If `is_cut` is set, more follow."""
 
-    copies: list[CopyStatus]
+    copies: list[BridgeStatus]
     unmatched: list[str]
     """The names and patterns in the `mirror` option that match no channel, and that sort within this page."""
     is_cut: bool
@@ -395,7 +395,7 @@ class CopyPage(Reply):
     """Whether JetStream responds so slowly that it is pointless to check further pages."""
 
 
-class ReadCopies(Request[CopyPage]):
+class ReadBridgeStatus(Request[BridgeStatusPage]):
     """Requests the status of the mirrors and sources whose channels' names are above `after`."""
 
     verb = "read.jetstream.status"
@@ -410,7 +410,7 @@ class ComparisonStart(Reply):
     """The channel sequences `first` to `last` that a comparison covers, and the channel's `id`."""
 
     id: int
-    mirror: CopyStatus
+    mirror: BridgeStatus
     first: int
     last: int
     extra: Annotated[tuple[int, int], Strict(False)] | None = None

@@ -56,7 +56,7 @@ class ChannelTraffic(Reply):
     is_movable: bool
 
 
-class Traffic(Reply):
+class GroupTraffic(Reply):
     """The leader's load and message rates during a measurement, and its busiest channels in descending order."""
 
     load: float
@@ -68,7 +68,7 @@ class Traffic(Reply):
 MEASUREMENT_MAX_MS: Final = 60_000
 
 
-class MeasureTraffic(Request[Traffic]):
+class MeasureTraffic(Request[GroupTraffic]):
     """Measures the load and the traffic, and replies after `duration_ms`."""
 
     verb = "read.group.traffic"
@@ -106,14 +106,14 @@ class CheckMoveOffer(Request[MoveCheck]):
     """The `needed_bytes` of the moves to this cluster group that are planned before this one."""
 
 
-class CopyRequest(Request[Result]):
+class UnservedChannelRequest(Request[Result]):
     """Base class of the requests that ask the cluster group `server` about a channel that it does not serve."""
 
     channel: Text
     server: Text
 
 
-class StoredCopy(Reply):
+class StaleCopyRange(Reply):
     """The first and last sequence that a cluster group has stored of a channel that it does not serve."""
 
     first: int
@@ -129,31 +129,31 @@ class Assignment(Reply):
     last_owner: str
     """The cluster group that owned the channel last, or empty if no running group knows."""
     is_last_owner_running: bool
-    kept: StoredCopy | None
+    kept: StaleCopyRange | None
     """The range of messages that the new owner still has, and continues from. If None, it restarts at sequence 1."""
     other_copies: list[str]
     """The other cluster groups that have a stale copy."""
 
 
-class PlanAssignment(CopyRequest[Assignment]):
+class PlanAssignment(UnservedChannelRequest[Assignment]):
     """Previews making a cluster group the owner of a channel that no cluster group serves. This changes nothing."""
 
     verb = "read.channels.assignment"
 
 
-class AssignChannel(CopyRequest[Assignment]):
+class AssignChannel(UnservedChannelRequest[Assignment]):
     """Makes a cluster group the owner of a channel that no group serves."""
 
     verb = "change.channels.assign"
 
 
-class ReadStaleCopy(CopyRequest[StoredCopy]):
+class ReadStaleCopy(UnservedChannelRequest[StaleCopyRange]):
     """Describes the copy that a cluster group keeps of a channel that has another owner."""
 
     verb = "read.channels.stale"
 
 
-class DiscardStaleCopy(CopyRequest[StoredCopy]):
+class DiscardStaleCopy(UnservedChannelRequest[StaleCopyRange]):
     """Deletes the copy that a cluster group keeps of a channel that has another owner."""
 
     verb = "change.channels.discard"

@@ -26,7 +26,7 @@ class Republished(Reply):
     """The name of a full channel for which a replay has had to wait."""
 
 
-class CopyMessages(Request[Republished]):
+class RepublishMessages(Request[Republished]):
     """Republishes messages `first` to `last` to `target`, which may be `channel`. A long range takes many requests."""
 
     verb = "change.messages.copy"
@@ -37,7 +37,7 @@ class CopyMessages(Request[Republished]):
     last: Number | None = None
 
 
-class CheckCopy(Request[str]):
+class CheckRepublish(Request[str]):
     """Requests the reason why a copy of messages `first` to `last` to `target` would not fit on disk, or ""."""
 
     verb = "read.messages.copy"

@@ -7,7 +7,7 @@ from typing import Final
 from server.config.file_store import FileOptions
 from server.storage.disk_watch import StorageSpace
 from store.constants import PENDING_MAX_BYTES
-from store.lmdb.backend import Space
+from store.lmdb.backend import DataFileSpace
 from store.store import Store
 
 LOW_DISK_INTERVAL_S: Final = 3
@@ -30,7 +30,7 @@ COPY_BYTES_S: Final = 100 * 1024 * 1024
 
 
 def is_due(
-    space: Space,
+    space: DataFileSpace,
     options: FileOptions,
     *,
     since_last_s: float,
@@ -59,7 +59,7 @@ def is_due(
     return free_bytes >= share * space.file_bytes and (has_shrunk or free_bytes > WORKING_MAX_BYTES)
 
 
-def repeats_failure(space: Space, attempted_bytes: int) -> bool:
+def repeats_failure(space: DataFileSpace, attempted_bytes: int) -> bool:
     """Return whether the last compaction failed and, with under 1 % of the data deleted since, would fail again. Pure.
 
     `attempted_bytes` is the size of the live data when that compaction started.

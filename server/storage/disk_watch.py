@@ -44,7 +44,7 @@ Small entries, such as acks and deletions, fit in the preallocated journal and i
 
 
 @dataclass(frozen=True, slots=True)
-class Space:
+class DiskSpace:
     """One measurement: the available bytes, and how many of them are the disk reserve."""
 
     available_bytes: int
@@ -73,7 +73,7 @@ class Space:
         )
 
 
-def space_on(volume: Volume, *, promised_bytes: int, reusable_bytes: int, message_max_bytes: int) -> Space:
+def space_on(volume: Volume, *, promised_bytes: int, reusable_bytes: int, message_max_bytes: int) -> DiskSpace:
     """Return the space left on `volume` after `promised_bytes` of accepted data have been written.
 
     `reusable_bytes` is the size of the free pages of a store on the volume. They make up at most half of the result,
@@ -84,7 +84,7 @@ def space_on(volume: Volume, *, promised_bytes: int, reusable_bytes: int, messag
     # Two of the largest messages may be accepted between two measurements, and each is written twice.
     for_messages = min(4 * message_max_bytes, volume.total_bytes // 4, RESERVE_MAX_BYTES)
     counted = min(reusable_bytes, free)
-    return Space(max(free + counted, 0), max(volume.reserve_bytes, for_messages), reusable_bytes - counted)
+    return DiskSpace(max(free + counted, 0), max(volume.reserve_bytes, for_messages), reusable_bytes - counted)
 
 
 class SpaceUser(Protocol):
@@ -112,9 +112,9 @@ class SpaceUser(Protocol):
 class DiskWatch:
     """Periodically measures the free space on one disk volume, or the space left below the store's size limit."""
 
-    measure: Callable[[], Space]
+    measure: Callable[[], DiskSpace]
     loop: asyncio.AbstractEventLoop
-    on_change: Callable[[SpaceLevel, Space], None]
+    on_change: Callable[[SpaceLevel, DiskSpace], None]
     """Called with the previous level and the new measurement when `level`, `headroom_mib` or `is_tight` changes."""
     is_follower: Callable[[], bool] = lambda: False
     level: SpaceLevel = SpaceLevel.OK
@@ -167,7 +167,7 @@ class StorageSpace:
         reserve = RESERVE_MAX_BYTES
         if store_directory is None:  # an in-memory store is still empty here, and its capacity may be small
             reserve = min(reserve, store.free_bytes() // 4)
-        limit = DiskWatch(lambda: Space(store.free_bytes(), reserve), loop, self._store_changed, user.is_follower)
+        limit = DiskWatch(lambda: DiskSpace(store.free_bytes(), reserve), loop, self._store_changed, user.is_follower)
         self._watches: dict[Path | None, DiskWatch] = {None: limit}
         """The space monitor for each directory. The key None stands for the store's own size limit."""
         if store_directory and journal_directory and store_directory.stat().st_dev == journal_directory.stat().st_dev:
@@ -272,7 +272,7 @@ class StorageSpace:
         for watch in self._watches.values():
             watch.timer.stop()
 
-    def _measure(self, directory: Path, *, has_store: bool, has_journal: bool) -> Space:
+    def _measure(self, directory: Path, *, has_store: bool, has_journal: bool) -> DiskSpace:
         waiting = self._user.waiting_bytes()
         return space_on(
             read_volume(directory),
@@ -282,7 +282,7 @@ class StorageSpace:
             message_max_bytes=self._user.message_max_bytes(),
         )
 
-    def _disk_changed(self, directory: Path, before: SpaceLevel, space: Space) -> None:
+    def _disk_changed(self, directory: Path, before: SpaceLevel, space: DiskSpace) -> None:
         free, is_ok = space.available_bytes, self._watches[directory].level is SpaceLevel.OK
         if before is SpaceLevel.OK and not is_ok:
             logger.error("disk space is low, publishes are refused: directory=%s free=%d", directory, free)
@@ -290,7 +290,7 @@ class StorageSpace:
             logger.info("disk space is sufficient, publishes are accepted: directory=%s free=%d", directory, free)
         self._user.update()
 
-    def _store_changed(self, before: SpaceLevel, space: Space) -> None:
+    def _store_changed(self, before: SpaceLevel, space: DiskSpace) -> None:
         is_ok = self._watches[None].level is SpaceLevel.OK
         if before is SpaceLevel.OK and not is_ok:
             logger.error("the store is nearly full, publishes are refused: free=%d", space.available_bytes)

@@ -64,7 +64,7 @@ class Findings(NamedTuple):
     """Whether another file has the lock file's name, so that a new server may be using the directory."""
 
 
-class Listener(Protocol):
+class FileWatchListener(Protocol):
     """The part of a node that acts on the findings."""
 
     def on_rewritten(self, text: str) -> None:
@@ -154,7 +154,7 @@ class FileWatch:
     def __init__(self, data: Data, set_store_deleted: Callable[[bool], None]) -> None:
         self.damage = ""
         """The files that are missing and what the node is doing about them, or "" if there are none."""
-        self.listener: Listener | None = None
+        self.listener: FileWatchListener | None = None
         self.on_waiting: Callable[[], None] = lambda: None
         """Called after each check for as long as deleted files delay a shutdown."""
         self._rewritten: dict[Path, None] = {}

@@ -20,7 +20,7 @@ _SET_ASIDE: Final = re.compile(r"(damaged|diverged)\.([0-9]+|tmp)|.*\.(leftover|
 _ORIGINAL: Final = re.compile(r"(server|clients|subs)\.dat|msgs\.[0-9]+\.(dat|idx)|raft\.log|state\.bin|meta\.json")
 
 
-class Part(StrEnum):
+class DiskPurpose(StrEnum):
     """A purpose for which a node uses disk space. The first three divide the store's file."""
 
     MESSAGES = auto()
@@ -43,25 +43,25 @@ class Footprint:
     directories: list[str] = field(default_factory=list)
     store_bytes: int | None = None
     """The allocated size of the store's file, or None if that is not on this volume."""
-    parts: Counter[Part] = field(default_factory=Counter)
+    parts: Counter[DiskPurpose] = field(default_factory=Counter)
     """The allocated bytes by purpose. A part is present, if only with 0 bytes, if its directory is on this volume."""
 
 
 def measure(data: Path | None, journal: Path | None, streams: Path | None) -> tuple[list[Footprint], str]:
     """Return the footprint on each volume, and the first error or "". `streams` is JetStream's `store_dir`. Blocks."""
-    known: dict[str, Part] = {}
+    known: dict[str, DiskPurpose] = {}
     roots = [own.parent if own.name == OWN_DIRECTORY else own for own in (data, journal) if own is not None]
     if data is not None:
-        known[os.path.realpath(data / STORE_DIRECTORY / DATA_FILE)] = Part.MESSAGES
-        known[os.path.realpath(data / STORE_DIRECTORY / COMPACT_FILE)] = Part.COPIES
-        known[os.path.realpath(data / SNAPSHOT_DIRECTORY)] = Part.COPIES
-        known[os.path.realpath(data / ARCHIVE_DIRECTORY)] = Part.ARCHIVE
+        known[os.path.realpath(data / STORE_DIRECTORY / DATA_FILE)] = DiskPurpose.MESSAGES
+        known[os.path.realpath(data / STORE_DIRECTORY / COMPACT_FILE)] = DiskPurpose.COPIES
+        known[os.path.realpath(data / SNAPSHOT_DIRECTORY)] = DiskPurpose.COPIES
+        known[os.path.realpath(data / ARCHIVE_DIRECTORY)] = DiskPurpose.ARCHIVE
         roots += [data / STORE_DIRECTORY, data / ARCHIVE_DIRECTORY]  # either may be a link to another volume
     if journal is not None:
-        known[os.path.realpath(journal)] = Part.JOURNAL
+        known[os.path.realpath(journal)] = DiskPurpose.JOURNAL
     if streams is not None:  # `store_dir` itself may be shared with anything
         roots.append(streams / layout.SUBDIRECTORY)
-        known[os.path.realpath(roots[-1])] = Part.STREAMS
+        known[os.path.realpath(roots[-1])] = DiskPurpose.STREAMS
     walk = _Walk(known, {os.path.realpath(own) for own in (data, journal) if own is not None})
     resolved = dict.fromkeys(Path(os.path.realpath(root)) for root in roots)
     for root in resolved:
@@ -73,16 +73,18 @@ def measure(data: Path | None, journal: Path | None, streams: Path | None) -> tu
 class _Walk:
     """Adds up directory trees. A file has the purpose of its directory, unless its path or name shows another."""
 
-    def __init__(self, known: dict[str, Part], own_directories: set[str]) -> None:
+    def __init__(self, known: dict[str, DiskPurpose], own_directories: set[str]) -> None:
         self.by_device: dict[int, Footprint] = {}
         self.error = ""
         self._known = known
         self._own_directories = own_directories
-        self._linked: dict[tuple[int, int], Part] = {}
+        self._linked: dict[tuple[int, int], DiskPurpose] = {}
         """The part that includes each file with several hard links, by device and inode. Such a file counts once."""
 
     def add_tree(self, root: str) -> None:
-        waiting: list[tuple[str, Part, Footprint | None]] = [(root, self._known.get(root, Part.OTHER), None)]
+        waiting: list[tuple[str, DiskPurpose, Footprint | None]] = [
+            (root, self._known.get(root, DiskPurpose.OTHER), None)
+        ]
         while waiting:
             path, part, parent = waiting.pop()
             try:
@@ -108,12 +110,12 @@ class _Walk:
             footprint.directories.append(path)
         return footprint
 
-    def _count(self, footprint: Footprint, part: Part, status: os.stat_result) -> None:
+    def _count(self, footprint: Footprint, part: DiskPurpose, status: os.stat_result) -> None:
         size = status.st_size
         if sys.platform != "win32":
             size = status.st_blocks * 512
         inode = status.st_dev, status.st_ino
-        if part is Part.MESSAGES:
+        if part is DiskPurpose.MESSAGES:
             footprint.store_bytes = size
             if inode in self._linked:
                 footprint.parts[self._linked[inode]] -= size
@@ -122,11 +124,11 @@ class _Walk:
         if status.st_nlink > 1 and stat.S_ISREG(status.st_mode):
             self._linked.setdefault(inode, part)
 
-    def _part(self, entry: os.DirEntry[str], directory: str, inherited: Part) -> Part:
+    def _part(self, entry: os.DirEntry[str], directory: str, inherited: DiskPurpose) -> DiskPurpose:
         if entry.path in self._known:
             return self._known[entry.path]
         if directory in self._own_directories and _SET_ASIDE.fullmatch(entry.name):
-            return Part.SET_ASIDE
-        if inherited in (Part.OTHER, Part.JOURNAL) and _ORIGINAL.fullmatch(entry.name):
-            return Part.ORIGINAL
+            return DiskPurpose.SET_ASIDE
+        if inherited in (DiskPurpose.OTHER, DiskPurpose.JOURNAL) and _ORIGINAL.fullmatch(entry.name):
+            return DiskPurpose.ORIGINAL
         return inherited

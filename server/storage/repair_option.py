@@ -31,7 +31,7 @@ from store.lmdb.environment import StoreIdentity, read_store_identity
 from store.lmdb.load import read_channels
 
 if TYPE_CHECKING:
-    from store.lmdb.salvage import Owner
+    from store.lmdb.salvage import StoreOwner
 
 logger = logging.getLogger(__name__)
 
@@ -142,9 +142,9 @@ class Repair:
             journal.files.write(group)
 
 
-def owner_of(journal: Path, *, is_clustered: bool) -> "Owner | None":
+def owner_of(journal: Path, *, is_clustered: bool) -> "StoreOwner | None":
     """Describe the node that owns `journal`, or return None if its identity is unreadable."""
-    from store.lmdb.salvage import Owner  # noqa: PLC0415  seldom needed
+    from store.lmdb.salvage import StoreOwner  # noqa: PLC0415  seldom needed
 
     with suppress(raft.errors.CorruptionError):
         recorded = read_identity(journal)
@@ -153,7 +153,7 @@ def owner_of(journal: Path, *, is_clustered: bool) -> "Owner | None":
             alone = Configuration.of(
                 secrets.token_bytes(GENESIS_BYTES), [Member(recorded.node_id, recorded.incarnation)]
             )
-            return Owner(identity, b"" if is_clustered else alone.encode())
+            return StoreOwner(identity, b"" if is_clustered else alone.encode())
     return None
 
 

@@ -16,7 +16,7 @@ from server.clock import now_ns
 from store.errors import CorruptionError, StoreError
 from store.files.system import open_file, sync_data
 from store.lmdb import records
-from store.lmdb.scrub import ACCOUNTING, Damage, ScrubPosition, Step
+from store.lmdb.scrub import ACCOUNTING, Damage, ScrubPosition, ScrubStep
 from store.store import Store
 
 logger = logging.getLogger(__name__)
@@ -51,7 +51,7 @@ DAMAGES_MAX: Final = 1000
 
 
 @dataclass
-class History:
+class ScrubHistory:
     """What a node knows about its passes and repairs. Times are in Unix nanoseconds, or 0 for never."""
 
     began_ns: int = 0
@@ -63,7 +63,7 @@ class History:
     repair: str = ""
 
 
-def encode_state(history: History, position: ScrubPosition | None, damages: dict[ScrubPosition, Damage]) -> bytes:
+def encode_state(history: ScrubHistory, position: ScrubPosition | None, damages: dict[ScrubPosition, Damage]) -> bytes:
     def encode(place: ScrubPosition) -> tuple[int, str, int]:
         return place.stage, place.key.hex(), place.last_seq
 
@@ -71,7 +71,7 @@ def encode_state(history: History, position: ScrubPosition | None, damages: dict
     return records.seal(b"", json.dumps([vars(history), position and encode(position), texts]).encode())
 
 
-def decode_state(content: bytes) -> tuple[History, ScrubPosition | None, dict[ScrubPosition, Damage]]:
+def decode_state(content: bytes) -> tuple[ScrubHistory, ScrubPosition | None, dict[ScrubPosition, Damage]]:
     """Parse the content of STATE_FILE. Raises CorruptionError, TypeError or ValueError."""
 
     def decode(stage: int, key: str, last_seq: int) -> ScrubPosition:
@@ -79,7 +79,7 @@ def decode_state(content: bytes) -> tuple[History, ScrubPosition | None, dict[Sc
 
     history, position, texts = json.loads(records.unseal(b"", content, STATE_FILE))
     damages = {decode(*place): Damage(decode(*place), text) for place, text in texts}
-    return History(**history), position and decode(*position), damages
+    return ScrubHistory(**history), position and decode(*position), damages
 
 
 def pause_after(busy_s: float, reads: int, allowed_s: float) -> float:
@@ -93,7 +93,7 @@ class Scrubber:
     """Verifies the store in `directory` on a thread, and calls `on_damage` whenever it has added to `damages`."""
 
     def __init__(self, store: Store, directory: Path, interval_ns: int, on_damage: Callable[[], None]) -> None:
-        self.history = History()
+        self.history = ScrubHistory()
         self.damages: dict[ScrubPosition, Damage] = {}
         self.position: ScrubPosition | None = None
         """The place at which the current pass continues, or None between passes."""
@@ -140,7 +140,7 @@ class Scrubber:
             await self.save()
         self._thread.shutdown(wait=False)
 
-    async def check(self, position: ScrubPosition) -> Step:
+    async def check(self, position: ScrubPosition) -> ScrubStep:
         """Verify one step from `position`, and update `damages` and `error`."""
         count = 0
         state = self._store.state
@@ -151,7 +151,7 @@ class Scrubber:
                 if str(error) != self.error:
                     logger.warning("cannot scrub the store, will try again: %s", error)
                 self.error = str(error)
-                return Step(position, self.damages.get(position))
+                return ScrubStep(position, self.damages.get(position))
             self.error = ""
             count += 1
             if step is None or state is not self._store.state:  # the data file was replaced
@@ -212,7 +212,7 @@ class Scrubber:
         logger.log(level, "scrub finished: findings=%d", history.found)
         await self.save()
 
-    def _step(self, position: ScrubPosition) -> Step | None:
+    def _step(self, position: ScrubPosition) -> ScrubStep | None:
         began_s = time.perf_counter()
         step = self._store.scrub(position)
         self._busy_s = time.perf_counter() - began_s

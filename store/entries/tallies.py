@@ -25,7 +25,7 @@ HEAD: Final = struct.Struct("<QI")
 """The header of an encoded page: its number and its length in bytes."""
 
 
-class Pages(dict[int, "array[int]"]):
+class TallyPages(dict[int, "array[int]"]):
     """Nonzero values of sequences, stored as a mapping from page number to page. Subclasses define a page's layout.
 
     The class is a dict so that an empty instance, which most subscriptions have, is cheap to create and to test.
@@ -93,7 +93,7 @@ class Pages(dict[int, "array[int]"]):
         return pages
 
 
-class Tallies(Pages):
+class Tallies(TallyPages):
     """Delivery counts. A page has the item `seq % PAGE << 16 | value` for each message, in ascending order."""
 
     __slots__ = ()
@@ -142,7 +142,7 @@ class Tallies(Pages):
         return begin < end
 
 
-class Delays(Pages):
+class Delays(TallyPages):
     """Redelivery delays. The first half of a page has the sequences in ascending order, and the second their values."""
 
     __slots__ = ()

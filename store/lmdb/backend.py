@@ -24,11 +24,11 @@ from store.lmdb.environment import Environment
 from store.lmdb.load import load
 from store.lmdb.reader import CommitReader
 from store.lmdb.reclaiming import Reclaiming
-from store.lmdb.scrub import ACCOUNTING, Damage, ScrubPosition, Step, scrub_step
+from store.lmdb.scrub import ACCOUNTING, Damage, ScrubPosition, ScrubStep, scrub_step
 from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironment, copy_environment, prepare_copy
-from store.lmdb.supply import Supply
-from store.lmdb.transaction import Notes, Patch, write, write_patch
-from store.machine.needs import Need
+from store.lmdb.supply import CatchUpSource
+from store.lmdb.transaction import Patch, WriterState, write, write_patch
+from store.machine.needs import NeededLengths
 from store.machine.state import Channel, State
 from store.persistence.backend import Prepared, Transaction
 
@@ -44,7 +44,7 @@ RECLAIM_S: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True)
-class Space:
+class DataFileSpace:
     """Current and peak usage of the data file, used to decide when to compact it."""
 
     file_bytes: int
@@ -81,7 +81,7 @@ class LmdbBackend:
         """The newest commit. The writer thread replaces it, as that would block the event loop on a frozen volume."""
         self.may_join = True
         """Whether the disk has room to join blocks. The pages that this frees are not reusable at once."""
-        self._notes = Notes()
+        self._notes = WriterState()
         self._store_directory = store_directory
         self._archiver = archiver
         self._shared = SharedEnvironment(environment)
@@ -147,10 +147,10 @@ class LmdbBackend:
         view.names[channel.channel_id] = channel.name
         return view.intact_block(channel.channel_id, seq, may_wait=False)
 
-    def cached_lengths(self, channel_id: int, need: Need) -> Sequence[int]:
+    def cached_lengths(self, channel_id: int, need: NeededLengths) -> Sequence[int]:
         return self.view.intact_lengths(channel_id, need, may_wait=False)
 
-    def lengths(self, channel_id: int, need: Need) -> Sequence[int]:
+    def lengths(self, channel_id: int, need: NeededLengths) -> Sequence[int]:
         with self.reading() as view:
             return view.lengths(channel_id, need)
 
@@ -221,7 +221,7 @@ class LmdbBackend:
                 self._archiver.begin()  # it finds the files that it has written, as after a crash
         return write(environment, batch, self._archiver, self._notes, has_bad_page=True)
 
-    def scrub(self, position: ScrubPosition) -> Step | None:
+    def scrub(self, position: ScrubPosition) -> ScrubStep | None:
         """Run `scrub_step` on any thread. Return None if the data file is being replaced."""
         shared = self._at_path
         if shared is None:
@@ -241,12 +241,12 @@ class LmdbBackend:
             self._has_bad_page = True
         return step
 
-    def _foreign_file(self, environment: Environment) -> Step | None:
+    def _foreign_file(self, environment: Environment) -> ScrubStep | None:
         """End the pass if another file has the data file's name. Its content says nothing about this store (O929)."""
         if environment.file is None or fate_of(Path(self.place), environment.file.fileno()) is not Fate.REPLACED:
             return None
         damage = Damage(ScrubPosition(), f"another file has taken the place of {self.place}")
-        return Step(ScrubPosition(ACCOUNTING + 1), damage)
+        return ScrubStep(ScrubPosition(ACCOUNTING + 1), damage)
 
     def _awaits_rewrite(self) -> bool:
         """Return whether a compaction will bring back the deleted file. If that fails, a snapshot may still work."""
@@ -358,7 +358,7 @@ class LmdbBackend:
             self._environment, self.view = compaction.result, self._compacted_view
         self._compacted_view = None
         self._peak_bytes = compaction.peak_bytes
-        self._notes = Notes(self._notes.deletions)  # the copy has other block boundaries and free pages
+        self._notes = WriterState(self._notes.deletions)  # the copy has other block boundaries and free pages
         self._has_bad_page = False
         file_bytes = compaction.result.usage(self.view.transaction).file_bytes
 
@@ -382,9 +382,9 @@ class LmdbBackend:
             self._compaction.discard()
             self._compaction = None
 
-    def space(self) -> Space:
+    def space(self) -> DataFileSpace:
         usage = self._environment.usage(self.view.transaction)
-        return Space(
+        return DataFileSpace(
             file_bytes=usage.file_bytes,
             live_bytes=usage.live_bytes,
             peak_bytes=max(self._peak_bytes, usage.live_bytes),
@@ -424,8 +424,8 @@ class LmdbBackend:
         with self.reading() as view:
             return copy_environment(view.environment, directory)
 
-    def supply(self) -> Supply:
-        return Supply(self._shared)
+    def supply(self) -> CatchUpSource:
+        return CatchUpSource(self._shared)
 
     def copy_key(self) -> bytes:
         keyring = self._environment.keyring
@@ -468,7 +468,7 @@ class LmdbBackend:
         except StoreError as error:
             raise WriteError(self.place, error) from error
         self.view = CommitReader(self._environment)
-        self._notes = Notes()
+        self._notes = WriterState()
         self._resume_deleting(prepared.state)
 
     def begin_shutdown(self) -> None:

@@ -45,7 +45,7 @@ from store.lmdb.environment import (
     translate_errors,
 )
 from store.lmdb.joining import JoinedRecord, join_records
-from store.lmdb.pages import Pages
+from store.lmdb.pages import CommitPages
 from store.lmdb.reclaiming import Reclaiming
 from store.lmdb.snapshot import replace_store_files
 from store.lmdb.tree import Tree
@@ -340,7 +340,7 @@ def _raw_blocks(source: Environment, transaction_id: int, first_key: bytes) -> I
     """Yield the blocks from `first_key` on, whatever their page headers say. A cursor would fail at a damaged one."""
     path = source.data_path
     with translate_errors(path), FileIO(open_file(Path(path), os.O_RDONLY)) as file:
-        pages = Pages(file, path, source.handle.stat()["psize"], transaction_id)
+        pages = CommitPages(file, path, source.handle.stat()["psize"], transaction_id)
         for node in pages.nodes(layout.MESSAGES, first_key):
             if node.key >= first_key:
                 yield node.key, pages.overflow_data(node.page, node.size) if node.page else node.data

@@ -18,7 +18,7 @@ from store.errors import CorruptionError
 from store.files.system import open_file
 from store.lmdb import layout, stored
 from store.lmdb.environment import Environment
-from store.lmdb.pages import Pages
+from store.lmdb.pages import CommitPages
 from store.lmdb.placement import Place
 from store.lmdb.tree import IRREGULAR, Tree
 
@@ -118,7 +118,7 @@ def delete_around_damage(
     deleted: list[bytes] = []
     path = environment.data_path
     with FileIO(open_file(Path(path), os.O_RDONLY)) as file:
-        pages = Pages(file, path, environment.handle.stat()["psize"], transaction.id() - 1)
+        pages = CommitPages(file, path, environment.handle.stat()["psize"], transaction.id() - 1)
         for end in ends:
             deleted += _dead_keys(pages, end)
             deleted += [key for key, value in uncommitted if _is_dead(key, value, end)]
@@ -127,7 +127,7 @@ def delete_around_damage(
     return deleted
 
 
-def _dead_keys(pages: Pages, end: Place) -> Iterator[bytes]:
+def _dead_keys(pages: CommitPages, end: Place) -> Iterator[bytes]:
     for node in pages.nodes(layout.MESSAGES, layout.MESSAGE_KEY.pack(end[0], 0)):
         if node.key >= layout.MESSAGE_KEY.pack(*end):
             return

@@ -16,7 +16,7 @@ from store.errors import CorruptionError
 from store.lmdb import layout, placement, stored
 from store.lmdb.environment import Environment
 from store.lmdb.pages import HEADER_BYTES, PageFile
-from store.lmdb.survey import PAGE_ERRORS, Survey
+from store.lmdb.survey import PAGE_ERRORS, PageSurvey
 from store.machine.state import Channel, State
 
 MISSES_MAX: Final = 1000
@@ -32,7 +32,7 @@ class _Orphan(NamedTuple):
     messages: int
 
 
-def restore_orphans(survey: Survey, environment: Environment, state: State) -> None:
+def restore_orphans(survey: PageSurvey, environment: Environment, state: State) -> None:
     """Store the surveyed values without keys that fit the gaps in `environment`."""
     if not survey.orphan_values:
         return
@@ -49,7 +49,7 @@ def restore_orphans(survey: Survey, environment: Environment, state: State) -> N
 class _Orphans:
     """The intact blocks without keys."""
 
-    def __init__(self, survey: Survey, keyring: Keyring | None) -> None:
+    def __init__(self, survey: PageSurvey, keyring: Keyring | None) -> None:
         self._file = survey.file
         self._keyring = keyring
         self._plain: dict[str, dict[int, _Orphan]] = {}

@@ -62,7 +62,7 @@ class Node(NamedTuple):
     data: bytes
 
 
-class Database(NamedTuple):
+class DatabaseRecord(NamedTuple):
     """All fields of a `DATABASE_RECORD`. The defaults describe an empty database."""
 
     padding: int = 0
@@ -75,7 +75,7 @@ class Database(NamedTuple):
     root: int = NO_PAGE
 
     @classmethod
-    def decode(cls, record: bytes | memoryview) -> "Database":
+    def decode(cls, record: bytes | memoryview) -> "DatabaseRecord":
         return cls(*_WHOLE_RECORD.unpack(record))
 
     def encode(self) -> bytes:
@@ -223,7 +223,7 @@ class PageFile:
         return CorruptionError(f"{self.path}, page {page}", expected, "other data")
 
 
-class Pages(PageFile):
+class CommitPages(PageFile):
     """The newest commit in `file`.
 
     The caller must hold the read transaction `transaction_id`, which keeps LMDB from reusing the commit's pages.
@@ -300,7 +300,7 @@ def has_known_layout(path: Path) -> bool:
 def declared_bytes(start: bytes) -> int | None:
     """Return the size that the data file which begins with `start` claims to have, or None if that is unreadable."""
     try:
-        page_bytes = Database.decode(_META.unpack_from(start, _HEADER.size)[3]).padding
+        page_bytes = DatabaseRecord.decode(_META.unpack_from(start, _HEADER.size)[3]).padding
         metas = [_META.unpack_from(start, page * page_bytes + _HEADER.size) for page in range(META_PAGES)]
     except struct.error:
         return None
@@ -312,17 +312,17 @@ def declared_bytes(start: bytes) -> int | None:
 # ---- encoding, for a copy
 
 
-def encode_meta_pages(main: Database, map_bytes: int, page_bytes: int) -> bytes:
+def encode_meta_pages(main: DatabaseRecord, map_bytes: int, page_bytes: int) -> bytes:
     """Return the first pages of a file that has one commit and no free pages, and ends with the root of `main`."""
-    free_list = Database(padding=page_bytes, flags=_INTEGER_KEYS).encode()
+    free_list = DatabaseRecord(padding=page_bytes, flags=_INTEGER_KEYS).encode()
     encoded = []
-    for page, (database, last_page) in enumerate([(Database(), META_PAGES - 1), (main, main.root)]):
+    for page, (database, last_page) in enumerate([(DatabaseRecord(), META_PAGES - 1), (main, main.root)]):
         meta = _META.pack(_MAGIC, 1, map_bytes, free_list, database.encode(), last_page, page)
         encoded.append((_HEADER.pack(page, _META_PAGE, 0, 0) + meta).ljust(page_bytes, b"\0"))
     return b"".join(encoded)
 
 
-def encode_main_page(page: int, databases: dict[bytes, Database], page_bytes: int) -> bytes:
+def encode_main_page(page: int, databases: dict[bytes, DatabaseRecord], page_bytes: int) -> bytes:
     items = [
         _NODE.pack(_WHOLE_RECORD.size, _DATABASE, len(name)) + name + databases[name].encode()
         for name in sorted(databases)

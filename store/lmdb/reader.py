@@ -20,7 +20,7 @@ from store.lmdb import layout, placement, records, stored
 from store.lmdb.environment import Environment, translate_errors
 from store.lmdb.pages import HEADER_BYTES, Node
 from store.lmdb.tree import IRREGULAR, Tree
-from store.machine.needs import Need
+from store.machine.needs import NeededLengths
 from store.machine.reading import search
 
 FIRST_READ_BYTES: Final = 4096 - HEADER_BYTES
@@ -114,13 +114,13 @@ class CommitReader:
     # ---- sizes
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
-        if lengths := self.intact_lengths(channel_id, Need(range(seq, seq + 1), 1, 0), may_wait=True):
+        if lengths := self.intact_lengths(channel_id, NeededLengths(range(seq, seq + 1), 1, 0), may_wait=True):
             return seq, lengths
         self.prefetch(channel_id, seq, 1)
         first_seq, data = self._through_cursor(self.environment.view(), channel_id, seq, needs_payloads=False)
         return first_seq, block.lengths(data).tolist()
 
-    def lengths(self, channel_id: int, need: Need) -> "array[int]":
+    def lengths(self, channel_id: int, need: NeededLengths) -> "array[int]":
         """Return the message sizes that `need` asks for, or fewer if a block is damaged."""
         lengths = array(block.LENGTH_CODE)
         with suppress(DamagedBlockError):
@@ -133,7 +133,7 @@ class CommitReader:
                 need = need.after(len(sizes), sum(sizes))
         return lengths
 
-    def intact_lengths(self, channel_id: int, need: Need, *, may_wait: bool) -> "array[int]":
+    def intact_lengths(self, channel_id: int, need: NeededLengths, *, may_wait: bool) -> "array[int]":
         """Return the sizes of consecutive messages from the start of `need`. They may not be enough to meet it."""
         tree, keyring = self.messages, self.environment.keyring
         lengths = array(block.LENGTH_CODE)
@@ -217,7 +217,7 @@ def _has_damaged_sequence(data: bytes, first_seq: int) -> bool:
     return False
 
 
-def _needed(nodes: Iterator[Node], need: Need) -> Iterator[Node]:
+def _needed(nodes: Iterator[Node], need: NeededLengths) -> Iterator[Node]:
     """Yield the leading blocks that approximately meet `need`, as far as their keys and sizes show."""
     size = 0
     for node in nodes:

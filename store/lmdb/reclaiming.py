@@ -37,7 +37,7 @@ from store.files.system import (
     write_at,
 )
 from store.lmdb.environment import Environment, translate_errors
-from store.lmdb.pages import FREE_LIST, HEADER_BYTES, META_PAGES, NO_PAGE, Pages, has_known_layout, overflow_pages
+from store.lmdb.pages import FREE_LIST, HEADER_BYTES, META_PAGES, NO_PAGE, CommitPages, has_known_layout, overflow_pages
 
 REWRITE_STEP_BYTES: Final = 4 * 1024 * 1024
 """Bytes of data around the holes that are written again in one step, which ends with an fsync."""
@@ -159,7 +159,7 @@ class FreePages:
         with translate_errors(path), FileIO(open_file(Path(path), os.O_RDWR), "r+") as file:
             self._environment.fence.hold(file.fileno())
             with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as mapped:
-                pages = Pages(file, path, page_bytes, info["last_txnid"])
+                pages = CommitPages(file, path, page_bytes, info["last_txnid"])
                 lists = _free_lists(pages, mapped, oldest_id, range(META_PAGES, end))
                 free = sorted(islice(heapq.merge(*lists, reverse=True), STEP_PAGES))
             is_supported = all(
@@ -169,7 +169,7 @@ class FreePages:
         return is_supported and bool(free)
 
 
-def _free_lists(pages: Pages, mapped: mmap.mmap, oldest_id: int, wanted: range) -> Iterator[Iterator[int]]:
+def _free_lists(pages: CommitPages, mapped: mmap.mmap, oldest_id: int, wanted: range) -> Iterator[Iterator[int]]:
     """Yield descending lists of the page numbers in `wanted` that were freed before transaction `oldest_id`.
 
     A long list is searched in the `mapped` file, because each step needs only a small part of it.

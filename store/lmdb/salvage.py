@@ -24,7 +24,7 @@ from store.errors import CorruptionError
 from store.lmdb import layout, records, stored
 from store.lmdb.environment import StoreIdentity
 from store.lmdb.pages import META_PAGES, Commit, PageFile
-from store.lmdb.survey import PAGE_ERRORS, Survey
+from store.lmdb.survey import PAGE_ERRORS, PageSurvey
 from store.machine.state import State
 
 OnLoss = Callable[[str], None]
@@ -37,7 +37,7 @@ BAD_SECTOR_CODES: Final = (errno.EIO, errno.EBADMSG)
 PAGE_SIZES: Final = (4096, 8192, 16384, 32768)
 
 
-class Owner(NamedTuple):
+class StoreOwner(NamedTuple):
     """What is known about a store's node from elsewhere. It replaces the store's own records if they are lost."""
 
     identity: StoreIdentity
@@ -90,13 +90,13 @@ def _read_exactly(file: FileIO, offset: int, size: int) -> bytes:
     return bytes(data)
 
 
-def survey_file(file: FileIO, path: str, on_loss: OnLoss) -> Survey | None:
+def survey_file(file: FileIO, path: str, on_loss: OnLoss) -> PageSurvey | None:
     """Survey the commit from which to copy. Return None if neither says which log entries it contains."""
     commits = _commits(file, path)
     usable = []
     for commit in commits:
         with suppress(*PAGE_ERRORS):
-            survey = Survey(DamagedFile(file, path, commit.page_bytes), commit)
+            survey = PageSurvey(DamagedFile(file, path, commit.page_bytes), commit)
             singles = _single_records(survey)
             if layout.APPLIED_KEY in singles:
                 usable.append((len(singles), commit, survey))
@@ -121,7 +121,7 @@ def _commits(file: FileIO, path: str) -> set[Commit]:
     return commits
 
 
-def _single_records(survey: Survey) -> dict[bytes, bytes]:
+def _single_records(survey: PageSurvey) -> dict[bytes, bytes]:
     """Return the contents of the intact records among `layout.SINGLE_KEYS`."""
     contents = {}
     for key, record in survey.items(layout.META):
@@ -131,7 +131,7 @@ def _single_records(survey: Survey) -> dict[bytes, bytes]:
     return contents
 
 
-def copy_records(survey: Survey, target: lmdb.Environment, owner: Owner | None, on_loss: OnLoss) -> bool:
+def copy_records(survey: PageSurvey, target: lmdb.Environment, owner: StoreOwner | None, on_loss: OnLoss) -> bool:
     """Copy the surveyed records, unverified. Return whether any were lost, apart from blocks of messages."""
     has_lost_records = False
     for name in layout.DATABASES:
@@ -157,7 +157,7 @@ def copy_records(survey: Survey, target: lmdb.Environment, owner: Owner | None, 
     return has_lost_records
 
 
-def _complete(contents: dict[bytes, bytes], survey: Survey, owner: Owner | None) -> None:
+def _complete(contents: dict[bytes, bytes], survey: PageSurvey, owner: StoreOwner | None) -> None:
     """Add the lost records among `layout.SINGLE_KEYS` to `contents`, or raise CorruptionError."""
     if layout.KEYS_KEY not in contents and _has_lost_keys(survey):
         contents[layout.KEYS_KEY] = _search_keys(Path(survey.file.path))
@@ -171,7 +171,7 @@ def _complete(contents: dict[bytes, bytes], survey: Survey, owner: Owner | None)
     contents.setdefault(layout.FORMAT_KEY, records.encode_version(STORE_FORMAT_VERSION, level))
 
 
-def _has_lost_keys(survey: Survey) -> bool:
+def _has_lost_keys(survey: PageSurvey) -> bool:
     """Return whether a store without an intact record of data keys must have had one."""
     if survey.tables[layout.META].is_complete:
         return layout.KEYS_KEY in dict(survey.items(layout.META))
@@ -210,7 +210,7 @@ def _batches(items: Iterator[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes,
     yield batch
 
 
-def _new_cluster_state(survey: Survey, owner: Owner, contents: dict[bytes, bytes]) -> State:
+def _new_cluster_state(survey: PageSurvey, owner: StoreOwner, contents: dict[bytes, bytes]) -> State:
     def next_id(*names: bytes) -> int:
         keys = (key for name in names for key, _ in survey.items(name))
         return int.from_bytes(max(keys, default=b"")[: layout.ID_KEY.size]) + 1

@@ -19,7 +19,7 @@ from store.files.system import open_file, set_direct
 from store.files.volume import wait_until_thawed
 from store.lmdb import layout, placement, records, stored
 from store.lmdb.environment import Environment, translate_errors
-from store.lmdb.pages import FREE_LIST, Pages
+from store.lmdb.pages import FREE_LIST, CommitPages
 from store.lmdb.structure import check_structure
 from store.machine.state import Channel
 
@@ -72,7 +72,7 @@ class Damage:
     """Whether the block's first page is damaged. LMDB cannot replace it then, until the file has been compacted."""
 
 
-class Step(NamedTuple):
+class ScrubStep(NamedTuple):
     """The result of a step, which ends at the first damage. A pass is over when `following` is beyond `ACCOUNTING`."""
 
     following: ScrubPosition
@@ -81,7 +81,7 @@ class Step(NamedTuple):
     reads: int = 0
 
 
-def scrub_step(environment: Environment, position: ScrubPosition) -> Step:
+def scrub_step(environment: Environment, position: ScrubPosition) -> ScrubStep:
     """Verify the next records. Blocks, and raises StoreError or OSError."""
     path, next_stage = environment.data_path, ScrubPosition(position.stage + 1)
     try:
@@ -89,9 +89,9 @@ def scrub_step(environment: Environment, position: ScrubPosition) -> Step:
             try:
                 if position.stage == ACCOUNTING:
                     _check_accounting(Path(path))
-                    return Step(next_stage)
+                    return ScrubStep(next_stage)
                 set_direct(file.fileno(), is_direct=environment.fence.allows_direct_io)
-                pages = Pages(file, path, environment.handle.stat()["psize"], view.id())
+                pages = CommitPages(file, path, environment.handle.stat()["psize"], view.id())
                 check = _check_blocks if _TREES[position.stage] == layout.MESSAGES else _check_records
                 return check(environment, pages, position)._replace(read_bytes=pages.read_bytes, reads=pages.reads)
             finally:
@@ -100,11 +100,11 @@ def scrub_step(environment: Environment, position: ScrubPosition) -> Step:
         # No other process writes to the file, so only a damaged meta page can claim that it has outgrown the map.
         if not (isinstance(error, CorruptionError) or isinstance(error.__cause__, lmdb.MapResizedError)):
             raise
-        return Step(next_stage, Damage(position, str(error)))
+        return ScrubStep(next_stage, Damage(position, str(error)))
     except OSError as error:
         if error.errno not in _DAMAGE_CODES:
             raise
-        return Step(next_stage, Damage(position, f"{path} cannot be read: {error.strerror}"))
+        return ScrubStep(next_stage, Damage(position, f"{path} cannot be read: {error.strerror}"))
 
 
 def _check_accounting(path: Path) -> None:
@@ -117,17 +117,17 @@ def _check_accounting(path: Path) -> None:
             raise
 
 
-def _check_records(environment: Environment, pages: Pages, position: ScrubPosition) -> Step:
+def _check_records(environment: Environment, pages: CommitPages, position: ScrubPosition) -> ScrubStep:
     name = _TREES[position.stage]
     for count, node in enumerate(pages.nodes(name, position.key)):
         if node.key > position.key and (count >= STEP_RECORDS or pages.read_bytes >= STEP_BYTES):
-            return Step(ScrubPosition(position.stage, node.key))
+            return ScrubStep(ScrubPosition(position.stage, node.key))
         if name != FREE_LIST:
             records.unseal(node.key, pages.value(node), environment.data_path)
-    return Step(ScrubPosition(position.stage + 1))
+    return ScrubStep(ScrubPosition(position.stage + 1))
 
 
-def _check_blocks(environment: Environment, pages: Pages, position: ScrubPosition) -> Step:
+def _check_blocks(environment: Environment, pages: CommitPages, position: ScrubPosition) -> ScrubStep:
     """Verify blocks, and that they hold each message that the channels' records promise exactly once."""
     path = environment.data_path
     start = layout.MESSAGE_KEY.unpack(position.key) if position.key else placement.START
@@ -142,8 +142,8 @@ def _check_blocks(environment: Environment, pages: Pages, position: ScrubPositio
             last_seqs[channel_id] = 0 if (channel := _channel(pages, path, channel_id)) is None else channel.last_seq
         if place > start and (count >= STEP_RECORDS or pages.read_bytes >= STEP_BYTES):
             if 0 < last_seqs[channel_id] < seq:
-                return Step(ScrubPosition.of_message(channel_id + 1, 0))
-            return Step(ScrubPosition.of_message(channel_id, seq, last_seqs[channel_id]))
+                return ScrubStep(ScrubPosition.of_message(channel_id + 1, 0))
+            return ScrubStep(ScrubPosition.of_message(channel_id, seq, last_seqs[channel_id]))
         value = None
         try:
             value = pages.value(node)
@@ -154,24 +154,24 @@ def _check_blocks(environment: Environment, pages: Pages, position: ScrubPositio
                 return step
         else:
             end = placement.span(node.key, value).end
-    return _find_missing(pages, path, max(start, end), placement.END) or Step(ScrubPosition(position.stage + 1))
+    return _find_missing(pages, path, max(start, end), placement.END) or ScrubStep(ScrubPosition(position.stage + 1))
 
 
-def _channel(pages: Pages, path: str, channel_id: int) -> Channel | None:
+def _channel(pages: CommitPages, path: str, channel_id: int) -> Channel | None:
     node = next(pages.nodes(layout.CHANNELS, key := layout.ID_KEY.pack(channel_id)), None)
     if node is None or node.key != key:
         return None
     return records.decode_channel(channel_id, records.unseal(key, pages.value(node), path))
 
 
-def _find_missing(pages: Pages, path: str, start: placement.Place, end: placement.Place) -> Step | None:
+def _find_missing(pages: CommitPages, path: str, start: placement.Place, end: placement.Place) -> ScrubStep | None:
     """Report the first retained messages between two places, between which there is no block."""
     for count, node in enumerate(pages.nodes(layout.CHANNELS, layout.ID_KEY.pack(start[0]))):
         (channel_id,) = layout.ID_KEY.unpack(node.key)
         if channel_id > end[0]:
             break
         if count > STEP_RECORDS:
-            return Step(ScrubPosition.of_message(channel_id, 0))
+            return ScrubStep(ScrubPosition.of_message(channel_id, 0))
         channel = records.decode_channel(channel_id, records.unseal(node.key, pages.value(node), path))
         seqs = placement.retained(channel, start, end)
         if seqs:
@@ -179,7 +179,9 @@ def _find_missing(pages: Pages, path: str, start: placement.Place, end: placemen
     return None
 
 
-def _damaged_block(pages: Pages, path: str, key: bytes, error: CorruptionError, *, is_bad_page: bool) -> Step:
+def _damaged_block(
+    pages: CommitPages, path: str, key: bytes, error: CorruptionError, *, is_bad_page: bool
+) -> ScrubStep:
     """Report the block under `key`. Its own count cannot be trusted, so it extends to the next one."""
     channel_id, seq = layout.MESSAGE_KEY.unpack(key)
     channel = _channel(pages, path, channel_id)
@@ -191,8 +193,8 @@ def _damaged_block(pages: Pages, path: str, key: bytes, error: CorruptionError, 
 
 def _damaged_messages(
     channel_id: int, channel: Channel | None, seqs: range, reason: str, *, is_bad_page: bool = False
-) -> Step:
+) -> ScrubStep:
     name = channel_id if channel is None else f'"{channel.name}"'
     text = f"messages {seqs[0]} to {seqs[-1]} of channel {name} are {reason}"
     damage = Damage(ScrubPosition.of_message(channel_id, seqs.start), text, channel_id, seqs, is_bad_page)
-    return Step(ScrubPosition.of_message(channel_id, seqs.stop), damage)
+    return ScrubStep(ScrubPosition.of_message(channel_id, seqs.stop), damage)

@@ -19,7 +19,7 @@ from store.lmdb import layout, pages
 from store.lmdb.check import CheckedFile, check_block_items
 from store.lmdb.environment import Environment, translate_errors
 from store.lmdb.load import StoredRecords, load_records
-from store.lmdb.pages import DEPTH_MAX, META_PAGES, NO_PAGE, Database, Node, TreePage
+from store.lmdb.pages import DEPTH_MAX, META_PAGES, NO_PAGE, DatabaseRecord, Node, TreePage
 from store.lmdb.tree import Tree
 
 BATCH_BYTES: Final = 1024 * 1024
@@ -36,7 +36,7 @@ class SequentialCopy:
         """Verify and load everything except the messages."""
         self._environment = environment
         self._tree = Tree(environment, transaction)
-        self._databases = {bytes(name): Database.decode(record) for name, record in transaction.cursor()}
+        self._databases = {bytes(name): DatabaseRecord.decode(record) for name, record in transaction.cursor()}
         self._last_page = META_PAGES + sum(database.pages for database in self._databases.values())
         if self._last_page > environment.handle.info()["last_pgno"] or layout.DATABASES - self._databases.keys():
             raise CorruptionError(environment.data_path, "all databases, within the file", "other data")
@@ -47,7 +47,7 @@ class SequentialCopy:
     def write_to(self, write: Write) -> None:
         """Pass the `size` bytes of the copy to `write`. If a message is damaged, the last page is never written."""
         environment = self._environment
-        main = Database(depth=1, leaves=1, entries=len(self._databases), root=self._last_page)
+        main = DatabaseRecord(depth=1, leaves=1, entries=len(self._databases), root=self._last_page)
         write(pages.encode_meta_pages(main, environment.handle.info()["map_size"], environment.page_bytes))
         with translate_errors(environment.data_path):
             copier = self._copy_records(write)
@@ -69,7 +69,7 @@ class _TreeCopier:
 
     def __init__(self, environment: Environment, tree: Tree, write: Write) -> None:
         assert environment.file is not None
-        self.copied: dict[bytes, Database] = {}
+        self.copied: dict[bytes, DatabaseRecord] = {}
         self._file, self._path, self._page_bytes = environment.file, environment.data_path, environment.page_bytes
         self._page_count = environment.handle.info()["last_pgno"] + 1
         self._tree = tree
@@ -78,13 +78,13 @@ class _TreeCopier:
         self._next_page = META_PAGES
         self._counts = Counter[str]()
 
-    def copy(self, name: bytes, database: Database) -> Iterator[Item]:
+    def copy(self, name: bytes, database: DatabaseRecord) -> Iterator[Item]:
         """Copy a database, and yield each record before it is written."""
         self._counts.clear()
-        actual = Database()
+        actual = DatabaseRecord()
         if database.root != NO_PAGE and database.depth <= DEPTH_MAX:
             root = yield from self._copy_page(database.root, database.depth, b"", b"")
-            actual = Database(depth=database.depth, root=root, **self._counts)
+            actual = DatabaseRecord(depth=database.depth, root=root, **self._counts)
         if actual._replace(root=database.root) != database:
             raise CorruptionError(f"{self._path}, database {name.decode()}", str(database), str(actual))
         self.copied[name] = actual

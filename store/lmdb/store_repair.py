@@ -43,10 +43,10 @@ from store.lmdb.environment import (
 )
 from store.lmdb.load import load
 from store.lmdb.orphans import restore_orphans
-from store.lmdb.salvage import OnLoss, Owner, copy_records, open_damaged, read_chunks, survey_file
+from store.lmdb.salvage import OnLoss, StoreOwner, copy_records, open_damaged, read_chunks, survey_file
 from store.lmdb.snapshot import replace_store_files
 from store.lmdb.structure import check_structure
-from store.lmdb.survey import Survey
+from store.lmdb.survey import PageSurvey
 from store.machine import clients, queue_groups
 from store.machine.channel_parts import note_all_changed
 from store.machine.state import Channel, State
@@ -70,7 +70,7 @@ def repair_store(
     on_loss: OnLoss = logger.error,
     on_read: Callable[[int], None] = lambda _size: None,
     *,
-    owner: Owner | None = None,
+    owner: StoreOwner | None = None,
     fence: Fence = NO_FENCE,
 ) -> tuple[int, int] | None:
     """Repair the store in `directory`. Return the index and term of its last entry, or None if there is no store.
@@ -148,7 +148,7 @@ def _replacing(directory: Path, fence: Fence) -> Iterator["lmdb.Environment"]:
         remove_compact_files(workspace)
 
 
-def _check_space(survey: Survey, directory: Path) -> None:
+def _check_space(survey: PageSurvey, directory: Path) -> None:
     needed = survey.page_count * survey.file.page_bytes * 11 // 10 + SPARE_BYTES
     advice = "enlarge the volume, or write a backup to another one with stan-admin backup --survivor"
     try:
@@ -161,7 +161,7 @@ def _repair(
     environment: Environment,
     on_loss: OnLoss,
     on_read: Callable[[int], None],
-    survey: Survey | None = None,
+    survey: PageSurvey | None = None,
     *,
     has_lost_records: bool = False,
 ) -> tuple[int, int]:

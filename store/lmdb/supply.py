@@ -16,18 +16,18 @@ from store.lmdb.pages import Node
 from store.lmdb.reader import CommitReader
 from store.lmdb.snapshot import SharedEnvironment
 from store.lmdb.tree import IRREGULAR, Tree
-from store.machine.copying import Kind, Part, Want
+from store.machine.copying import FetchedPart, Kind, MissingRange
 
 T = TypeVar("T")
 
 ITEM_BYTES: Final = 256
 """What a block or a record counts in a batch besides its size, which limits the number of tiny ones."""
 
-Found = tuple[int, Part]
-"""The position of a `Want` in its list, and its next part."""
+Found = tuple[int, FetchedPart]
+"""The position of a `MissingRange` in its list, and its next part."""
 
 
-class Supply:
+class CatchUpSource:
     """The commit that is the newest when it is first read. The methods block, and raise StoreError.
 
     LMDB reuses no page that is freed before `close`. One thread at a time may use it.
@@ -70,7 +70,7 @@ class Supply:
                         tables[name].append((key, record))
         return tables
 
-    def parts(self, wants: Sequence[Want], batch_bytes: int) -> Iterator[list[Found]]:
+    def parts(self, wants: Sequence[MissingRange], batch_bytes: int) -> Iterator[list[Found]]:
         """Yield all parts of `wants` in batches. The store may close between two of them."""
         with self._reading() as view:
             source = batches(self._parts(view, [*wants], batch_bytes), lambda part: len(part[1].data), batch_bytes)
@@ -81,7 +81,7 @@ class Supply:
                 return
             yield batch
 
-    def _parts(self, view: CommitReader, wants: list[Want], batch_bytes: int) -> Iterator[Found]:
+    def _parts(self, view: CommitReader, wants: list[MissingRange], batch_bytes: int) -> Iterator[Found]:
         """Yield the parts roughly in the order of the file, where the blocks of different channels alternate."""
         first_seqs = [_first_seq(view, want) for want in wants]
 
@@ -111,17 +111,21 @@ class Supply:
             while wants[number].seqs:
                 yield take(number)
 
-    def _next_part(self, view: CommitReader, want: Want, first_seq: int, known: tuple[int, bytes] | None) -> Part:
+    def _next_part(
+        self, view: CommitReader, want: MissingRange, first_seq: int, known: tuple[int, bytes] | None
+    ) -> FetchedPart:
         seqs, (seq,) = want.seqs, want.nearest(1)
         if seq < first_seq:
-            return Part(Kind.REMOVED, min(first_seq, seqs.stop) - seqs.start)
+            return FetchedPart(Kind.REMOVED, min(first_seq, seqs.stop) - seqs.start)
         try:
             block_seq, data = known or view.block_at(want.channel_id, seq, is_only_user=True)
         except DamagedBlockError as error:
             self.damaged[want.channel_id] = seq
-            return Part(Kind.DAMAGED, min(error.next_seq if error.next_seq > seq else seqs.stop, seqs.stop) - seq)
+            return FetchedPart(
+                Kind.DAMAGED, min(error.next_seq if error.next_seq > seq else seqs.stop, seqs.stop) - seq
+            )
         common = range(max(block_seq, seqs.start), min(block_seq + block.count(data), seqs.stop))
-        return Part(Kind.BLOCK, len(common), block.cut(data, block_seq, common))
+        return FetchedPart(Kind.BLOCK, len(common), block.cut(data, block_seq, common))
 
 
 def batches(items: Iterable[T], size_of: Callable[[T], int], batch_bytes: int) -> Iterator[list[T]]:
@@ -152,7 +156,7 @@ def _is_supplied(key: bytes, record: bytes, place: str) -> bool:
     return True
 
 
-def _first_seq(view: CommitReader, want: Want) -> int:
+def _first_seq(view: CommitReader, want: MissingRange) -> int:
     """Return the sequence below which the wanted messages have been removed."""
     key = layout.ID_KEY.pack(want.channel_id)
     record = view.transaction.get(key, db=view.environment.databases[layout.CHANNELS])
@@ -164,7 +168,7 @@ def _first_seq(view: CommitReader, want: Want) -> int:
     return channel.first_seq
 
 
-def _nodes(tree: Tree, want: Want) -> Iterator[Node]:
+def _nodes(tree: Tree, want: MissingRange) -> Iterator[Node]:
     end = layout.MESSAGE_KEY.pack(want.channel_id, want.seqs.stop)
     with suppress(*IRREGULAR):
         if want.seqs:

@@ -49,7 +49,7 @@ class Table:
         return self.found == self.expected
 
 
-class Survey:
+class PageSurvey:
     """The readable records of `commit`. Raises one of `PAGE_ERRORS` if its list of databases is unreadable."""
 
     def __init__(self, file: PageFile, commit: Commit) -> None:

@@ -36,7 +36,7 @@ The threshold is above 0 because ext4 cuts writes short while it still reports s
 
 
 @dataclass(slots=True)
-class Notes:
+class WriterState:
     """What the writer remembers between transactions. A restart may forget it."""
 
     deletions: deletion.Deletions = field(default_factory=deletion.Deletions)
@@ -48,7 +48,7 @@ def write(
     environment: Environment,
     batch: Batch,
     archiver: "Archiver | None" = None,
-    notes: Notes | None = None,
+    notes: WriterState | None = None,
     *,
     has_bad_page: bool = False,
     may_join: bool = True,
@@ -59,7 +59,9 @@ def write(
     have removed are kept until their messages are archived. Raises lmdb.Error, or OSError if the disk is full.
     """
     try:
-        return _write(environment, batch, archiver, notes or Notes(), has_bad_page=has_bad_page, may_join=may_join)
+        return _write(
+            environment, batch, archiver, notes or WriterState(), has_bad_page=has_bad_page, may_join=may_join
+        )
     except SystemError as error:  # the binding reports some errors of a cursor this way
         if isinstance(error.__cause__, lmdb.Error):
             raise error.__cause__ from None
@@ -76,7 +78,7 @@ def _write(
     environment: Environment,
     batch: Batch,
     archiver: "Archiver | None",
-    notes: Notes,
+    notes: WriterState,
     *,
     has_bad_page: bool,
     may_join: bool,

@@ -4,8 +4,8 @@ A fault in the map cannot be declined, and reads either one page or the device's
 touches every page of a value that it returns. Here a caller can read the start of a value, prefetch exactly the values
 that it needs, and decline to wait for the disk.
 
-Unlike `Pages`, a tree checks only what it needs to find a record. Callers verify what they read, and leave anything
-that raises one of `IRREGULAR` to LMDB, which alone decides what is damaged.
+Unlike `CommitPages`, a tree checks only what it needs to find a record. Callers verify what they read, and leave
+anything that raises one of `IRREGULAR` to LMDB, which alone decides what is damaged.
 """
 
 from collections import deque

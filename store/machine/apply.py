@@ -24,14 +24,14 @@ from store.machine import (  # noqa: F401  importing a module registers its hand
     subscriptions,
 )
 from store.machine.handlers import HANDLERS
-from store.machine.reading import BlockReader
+from store.machine.reading import LengthReader
 from store.machine.state import Result, State
 
 assert {*HANDLERS, Append} == set(get_args(Operation)), {*HANDLERS, Append} ^ set(get_args(Operation))
 HANDLERS.update({form: HANDLERS[kind] for form, kind in old_forms.MEANINGS.items()})
 
 
-def apply_entry(state: State, entry: Entry, index: int, reader: BlockReader) -> list[Result]:
+def apply_entry(state: State, entry: Entry, index: int, reader: LengthReader) -> list[Result]:
     """Apply the operations of `entry`, which has the log index `index`, and return one result per operation."""
     results: list[Result] = []
     offset = 0

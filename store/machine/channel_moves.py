@@ -27,7 +27,7 @@ from store.machine import channels, clients, refusals, subscribers
 from store.machine import subscribers_pb2 as pb
 from store.machine.channel_parts import PARTS
 from store.machine.handlers import applies
-from store.machine.state import Channel, Group, Refusal, Result, State, Subscription
+from store.machine.state import Channel, QueueGroup, Refusal, Result, State, Subscription
 
 MOVE_KEY: Final = "moves.move"
 """The extension state key under which the donor and the recipient record which move a channel is part of."""
@@ -159,7 +159,7 @@ def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
     return None
 
 
-def _drop_unsupported(state: State, consumers: Iterable[Group | Subscription]) -> None:
+def _drop_unsupported(state: State, consumers: Iterable[QueueGroup | Subscription]) -> None:
     """Drop what needs level 6 unless that is used. Until then, nodes that ignore it may apply the same entry."""
     if state.used_level < SetDelays.level:
         for consumer in consumers:
@@ -168,7 +168,9 @@ def _drop_unsupported(state: State, consumers: Iterable[Group | Subscription]) -
                 consumer.is_active = False
 
 
-def _decode_subscribers(content: pb.Handover, channel_id: int, first_id: int) -> tuple[list[Group], list[Subscription]]:
+def _decode_subscribers(
+    content: pb.Handover, channel_id: int, first_id: int
+) -> tuple[list[QueueGroup], list[Subscription]]:
     """Decode the queue groups and subscriptions, and give them consecutive new IDs from `first_id`."""
     ids = count(first_id)
     groups = [subscribers.decode_group(next(ids), record.content, record.progress) for record in content.groups]

@@ -20,7 +20,7 @@ from store.machine.state import Changes, Channel, State
 from store.machine.subscribers_pb2 import Handover
 
 
-class Part:
+class ChannelPart:
     """One kind of data that belongs to a channel."""
 
     fields: ClassVar[tuple[str, ...]] = ()
@@ -49,7 +49,7 @@ class Part:
         return 0
 
 
-class Subscribers(Part):
+class Subscribers(ChannelPart):
     """A channel's subscriptions and queue groups, with their progress. In a move, AdoptChannel recreates them."""
 
     fields = ("subscription_ids", "group_ids", "offline_groups")
@@ -82,7 +82,7 @@ class Subscribers(Part):
             handover.subscriptions.add(number=subscription.subscription_id, content=content, progress=progress)
 
 
-class ExtensionState(Part):
+class ExtensionState(ChannelPart):
     """A channel's extension state. Values whose keys begin with `kept.` survive the deletion of the channel."""
 
     fields = changes = ("extension_state",)
@@ -106,7 +106,7 @@ class ExtensionState(Part):
         return SetExtensionState.level if channel.extension_state else 0
 
 
-class Limits(Part):
+class LimitsPart(ChannelPart):
     """The channel's limits. They do not move with it: the recipient applies its own configuration."""
 
     fields = changes = ("limits",)
@@ -116,7 +116,7 @@ class Limits(Part):
             state.changes.limits.add(channel.channel_id)
 
 
-class Move(Part):
+class MovePart(ChannelPart):
     """Whether a channel is being moved or is a stale copy. Its owner is not included: that record survives deletion."""
 
     indexes = ("arriving", "offered", "stale")
@@ -127,7 +127,7 @@ class Move(Part):
                 state.changes.is_cluster_changed = True
 
 
-class Messages(Part):
+class Messages(ChannelPart):
     """The channel's own record and its messages. A move copies the messages separately, because of their size."""
 
     fields = (
@@ -160,7 +160,7 @@ class Messages(Part):
         state.changes.deleted.append(channel)
 
 
-PARTS: Final = (Subscribers(), ExtensionState(), Limits(), Move(), Messages())
+PARTS: Final = (Subscribers(), ExtensionState(), LimitsPart(), MovePart(), Messages())
 """The parts in the order of their removal. `Messages` is last, because it removes the channel from the state."""
 
 

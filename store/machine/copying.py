@@ -19,7 +19,7 @@ from store.machine import channels
 from store.machine.state import Channel, Recount, Splice, State
 
 
-class Want(NamedTuple):
+class MissingRange(NamedTuple):
     """Messages to fetch. Those before a channel's first one are fetched newest first, so that no gap arises."""
 
     channel_id: int
@@ -30,8 +30,10 @@ class Want(NamedTuple):
         """Return the `count` sequences that are fetched first."""
         return self.seqs[-count:] if self.is_backward else self.seqs[:count]
 
-    def after(self, count: int) -> "Want":
-        return Want(self.channel_id, self.seqs[:-count] if self.is_backward else self.seqs[count:], self.is_backward)
+    def after(self, count: int) -> "MissingRange":
+        return MissingRange(
+            self.channel_id, self.seqs[:-count] if self.is_backward else self.seqs[count:], self.is_backward
+        )
 
 
 class Kind(IntEnum):
@@ -42,8 +44,8 @@ class Kind(IntEnum):
     DAMAGED = 2
 
 
-class Part(NamedTuple):
-    """The next `length` messages of a `Want`. `data` is their decrypted block, if they are readable."""
+class FetchedPart(NamedTuple):
+    """The next `length` messages of a `MissingRange`. `data` is their decrypted block, if they are readable."""
 
     kind: Kind
     length: int
@@ -73,7 +75,7 @@ def make_room(state: State, own: Channel, catalog: State) -> None:
     _remove_before(state, own, theirs.first_seq)
 
 
-def keep_equal(state: State, own: Channel, equal: Sequence[range]) -> list[Want]:
+def keep_equal(state: State, own: Channel, equal: Sequence[range]) -> list[MissingRange]:
     """Cut an unverified channel to the ascending spans that are `equal` on the leader, and return the gaps between."""
     kept = [seqs for one in equal if (seqs := range(max(one.start, own.first_seq), min(one.stop, own.last_seq + 1)))]
     if not kept:
@@ -81,10 +83,10 @@ def keep_equal(state: State, own: Channel, equal: Sequence[range]) -> list[Want]
         return []
     _remove_after(state, own, kept[-1][-1])
     _discard_before(state, own, kept[0].start)
-    return [Want(own.channel_id, range(before.stop, after.start)) for before, after in pairwise(kept)]
+    return [MissingRange(own.channel_id, range(before.stop, after.start)) for before, after in pairwise(kept)]
 
 
-def replace(state: State, want: Want, part: Part) -> None:
+def replace(state: State, want: MissingRange, part: FetchedPart) -> None:
     """Put the next part of `want`, which must not be damaged, in place of stored messages. Raises CorruptionError."""
     own, seqs = state.channels_by_id[want.channel_id], want.nearest(part.length)
     if part.kind is Kind.REMOVED:
@@ -113,7 +115,7 @@ def must_compare(own: Channel, theirs: Channel) -> bool:
     return own.count > 0 and (own.last_seq, own.last_timestamp_ns) != (theirs.last_seq, theirs.last_timestamp_ns)
 
 
-def compare(state: State, own: Channel, own_newest: Part, their_copy: Part) -> bool:
+def compare(state: State, own: Channel, own_newest: FetchedPart, their_copy: FetchedPart) -> bool:
     """Remove the channel's messages unless the leader has the same newest one. Return whether the two differ.
 
     Damage on either side is no evidence of another history, and this node may have the only readable copies.
@@ -133,19 +135,19 @@ def create(state: State, theirs: Channel, catalog: State) -> None:
     confirm(state, catalog)
 
 
-def wants(own: Channel, theirs: Channel) -> list[Want]:
+def wants(own: Channel, theirs: Channel) -> list[MissingRange]:
     """Return the messages that are missing at either end of the channel."""
-    older = Want(own.channel_id, range(theirs.first_seq, own.first_seq), is_backward=True)
-    newer = Want(own.channel_id, range(own.last_seq + 1, theirs.last_seq + 1))
+    older = MissingRange(own.channel_id, range(theirs.first_seq, own.first_seq), is_backward=True)
+    newer = MissingRange(own.channel_id, range(own.last_seq + 1, theirs.last_seq + 1))
     return [want for want in (older, newer) if want.seqs]
 
 
-def estimated_bytes(want: Want, catalog: State) -> int:
+def estimated_bytes(want: MissingRange, catalog: State) -> int:
     theirs = catalog.channels_by_id[want.channel_id]
     return theirs.total_bytes * len(want.seqs) // theirs.count
 
 
-def add(state: State, want: Want, part: Part) -> None:
+def add(state: State, want: MissingRange, part: FetchedPart) -> None:
     """Verify the next part of `want`, and extend the channel with it. Raises CorruptionError, and changes nothing."""
     own, seqs, changes = state.channels_by_id[want.channel_id], want.nearest(part.length), state.changes
     if part.kind is Kind.REMOVED:

@@ -17,11 +17,11 @@ from store.entries.operations import Expire, SetLimits
 from store.errors import DamagedBlockError
 from store.machine import refusals
 from store.machine.handlers import applies
-from store.machine.reading import BlockReader
+from store.machine.reading import LengthReader
 from store.machine.state import Channel, HeadLengths, Recount, Refusal, Result, State
 
 
-def enforce(state: State, channel: Channel, reader: BlockReader) -> None:
+def enforce(state: State, channel: Channel, reader: LengthReader) -> None:
     """Remove the oldest messages until the channel is within its count and size limits. Cheap if it already is."""
     limits = channel.limits
     count = channel.count
@@ -36,7 +36,7 @@ def enforce(state: State, channel: Channel, reader: BlockReader) -> None:
 
 
 @applies(SetLimits)
-def replace(state: State, operation: SetLimits, reader: BlockReader) -> Result:
+def replace(state: State, operation: SetLimits, reader: LengthReader) -> Result:
     """Replace the channel's limits and enforce them. Raising a limit does not restore removed messages."""
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None:
@@ -50,7 +50,7 @@ def replace(state: State, operation: SetLimits, reader: BlockReader) -> Result:
 
 
 @applies(Expire)
-def expire(state: State, operation: Expire, reader: BlockReader) -> Result:
+def expire(state: State, operation: Expire, reader: LengthReader) -> Result:
     """Remove all messages below `first_seq`, which may empty the channel. Does nothing if they are already removed."""
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None:
@@ -61,7 +61,7 @@ def expire(state: State, operation: Expire, reader: BlockReader) -> Result:
     return None
 
 
-def remove_before(state: State, channel: Channel, first_seq: int, reader: BlockReader) -> None:
+def remove_before(state: State, channel: Channel, first_seq: int, reader: LengthReader) -> None:
     """Remove the messages below `first_seq`, whether or not they are readable."""
     if channel.first_seq <= channel.last_seq < first_seq:
         channel.first_seq = first_seq
@@ -73,7 +73,7 @@ def remove_before(state: State, channel: Channel, first_seq: int, reader: BlockR
 
 
 def remove(
-    state: State, channel: Channel, excess_count: int, excess_bytes: int, last: int, reader: BlockReader
+    state: State, channel: Channel, excess_count: int, excess_bytes: int, last: int, reader: LengthReader
 ) -> None:
     """Remove the oldest messages until at least `excess_count` messages and `excess_bytes` bytes are freed.
 
@@ -147,7 +147,7 @@ def _count_to_free(ends: Sequence[int], begin: int, excess_bytes: int, overhead:
     return 1 + bisect_left(numbers, excess_bytes, key=lambda number: ends[begin + number] - base + overhead * number)
 
 
-def lengths_at(channel: Channel, seq: int, reader: BlockReader) -> tuple[int, Sequence[int]]:
+def lengths_at(channel: Channel, seq: int, reader: LengthReader) -> tuple[int, Sequence[int]]:
     """Return the first sequence and the message sizes of a block that contains `seq`, which may not be written yet."""
     in_tail = channel.tail.find(seq)
     if in_tail is not None:
@@ -155,7 +155,7 @@ def lengths_at(channel: Channel, seq: int, reader: BlockReader) -> tuple[int, Se
     return reader.lengths_at(channel.channel_id, seq)
 
 
-def _head(channel: Channel, reader: BlockReader) -> HeadLengths:
+def _head(channel: Channel, reader: LengthReader) -> HeadLengths:
     """Return the cumulative sizes of the channel's oldest messages, and cache them in the channel."""
     head = channel.head
     if head is None or not head.first_seq <= channel.first_seq <= head.last_seq:

@@ -8,7 +8,7 @@ from store.entries.entry import Entry
 from store.entries.operations import Append
 from store.errors import InvariantError
 from store.machine import limits, refusals
-from store.machine.reading import BlockReader
+from store.machine.reading import LengthReader
 from store.machine.state import Channel, Refusal, Result, State
 from store.machine.tail import Block
 
@@ -32,7 +32,7 @@ def append(
     operations: Iterable[Append],
     offset: int,
     index: int,
-    reader: BlockReader,
+    reader: LengthReader,
     results: list[Result],
 ) -> int:
     """Apply consecutive Append operations of the entry `index`, and then enforce the limits of their channels.

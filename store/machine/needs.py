@@ -13,7 +13,7 @@ AHEAD_BYTES: Final = 32 * 1024
 """A full channel keeps the sizes of this much in memory, or of a sixteenth of it, beyond what an entry removes."""
 
 
-class Need(NamedTuple):
+class NeededLengths(NamedTuple):
     """The first of the messages `seqs`: at least `number` of them, and at least `size` bytes."""
 
     seqs: range
@@ -24,9 +24,9 @@ class Need(NamedTuple):
     def is_met(self) -> bool:
         return not self.seqs or (self.number <= 0 and self.size <= 0)
 
-    def after(self, number: int, size: int) -> "Need":
+    def after(self, number: int, size: int) -> "NeededLengths":
         """Return what is still needed after the first `number` messages, which have `size` bytes."""
-        return Need(self.seqs[number:], self.number - number, self.size - size)
+        return NeededLengths(self.seqs[number:], self.number - number, self.size - size)
 
 
 class Removal(NamedTuple):
@@ -91,12 +91,12 @@ def _excess(channel: Channel, limits: Limits, added: int, added_bytes: int) -> R
     )
 
 
-def unmeasured(channel: Channel, number: int, size: int) -> Need:
+def unmeasured(channel: Channel, number: int, size: int) -> NeededLengths:
     """Return the part of the channel's oldest `number` messages and `size` bytes whose sizes are not in memory."""
     head, first_seq, end = channel.head, channel.first_seq, channel.stored_end
     if head is None or not head.first_seq <= first_seq <= head.last_seq:
-        return Need(range(first_seq, end), number, size)
+        return NeededLengths(range(first_seq, end), number, size)
     seq = head.last_seq + 1
-    return Need(
+    return NeededLengths(
         range(seq, end), number - (seq - first_seq), size - head.ends[-1] + head.ends[first_seq - head.first_seq]
     )

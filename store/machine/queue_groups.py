@@ -11,18 +11,18 @@ from itertools import chain, count, islice
 
 from store.entries.holders import SLOT_MAX, Holders
 from store.entries.operations import GroupProgress, SetActiveMember
-from store.entries.tallies import Pages
+from store.entries.tallies import TallyPages
 from store.machine import refusals
 from store.machine.handlers import applies
-from store.machine.state import Channel, FormerMember, Group, Refusal, Result, State, Subscription, group_key
+from store.machine.state import Channel, FormerMember, QueueGroup, Refusal, Result, State, Subscription, group_key
 
 
-def find_or_create(state: State, channel: Channel, member: Subscription, last_sent: int) -> Group:
+def find_or_create(state: State, channel: Channel, member: Subscription, last_sent: int) -> QueueGroup:
     """Return the queue group that `member` subscribes to. A new queue group starts after `last_sent` (B303)."""
     key = group_key(member)
     group = state.groups_by_key.get(key)
     if group is None:
-        group = Group(
+        group = QueueGroup(
             group_id=member.subscription_id,
             channel_id=channel.channel_id,
             durable_name=member.durable_name,
@@ -36,11 +36,11 @@ def find_or_create(state: State, channel: Channel, member: Subscription, last_se
     return group
 
 
-def is_full(group: Group) -> bool:
+def is_full(group: QueueGroup) -> bool:
     return len(group.members) >= SLOT_MAX
 
 
-def assign_slot(state: State, group: Group, member: Subscription) -> None:
+def assign_slot(state: State, group: QueueGroup, member: Subscription) -> None:
     """Give `member` the queue group's lowest free slot, before it is added to the state.
 
     The first member to join an offline queue group takes over all its pending messages (B316).
@@ -55,7 +55,9 @@ def assign_slot(state: State, group: Group, member: Subscription) -> None:
         state.changes.group_progress.add(group.group_id)
 
 
-def leave(state: State, group: Group, leaving: Sequence[Subscription], *, is_unsubscribe: bool, time_ns: int) -> None:
+def leave(
+    state: State, group: QueueGroup, leaving: Sequence[Subscription], *, is_unsubscribe: bool, time_ns: int
+) -> None:
     """Remove the members in `leaving`, in order, and redistribute their pending messages to the others (B312).
 
     If no member remains, a durable queue group goes offline. The queue group is removed instead if it is not durable or
@@ -85,7 +87,7 @@ def leave(state: State, group: Group, leaving: Sequence[Subscription], *, is_uns
         state.changes.group_progress.add(group.group_id)
 
 
-def remove(state: State, group: Group) -> None:
+def remove(state: State, group: QueueGroup) -> None:
     """Remove a queue group that has no members."""
     channel = state.channels_by_id[group.channel_id]
     channel.offline_groups -= 1
@@ -148,7 +150,7 @@ def advance(state: State, operation: GroupProgress) -> Result:
     return None
 
 
-def _drop_acknowledged(values: Pages, floor: int, operation: GroupProgress) -> bool:
+def _drop_acknowledged(values: TallyPages, floor: int, operation: GroupProgress) -> bool:
     """Remove the values of the messages that `operation` has acknowledged. Return whether there were any."""
     has_dropped = values.drop(0, floor)
     for seq in chain(operation.acked, (seq for seq, slot in operation.moved if not slot)):
@@ -156,7 +158,7 @@ def _drop_acknowledged(values: Pages, floor: int, operation: GroupProgress) -> b
     return has_dropped
 
 
-def _update_counts(state: State, group: Group, operation: GroupProgress) -> None:
+def _update_counts(state: State, group: QueueGroup, operation: GroupProgress) -> None:
     """Store the reported number of lost messages, and the delivery counts of the messages that are still pending."""
     tallies, holders = group.tallies, group.holders
     is_changed = _drop_acknowledged(tallies, holders.floor, operation) | (operation.lost > group.lost)
@@ -168,7 +170,7 @@ def _update_counts(state: State, group: Group, operation: GroupProgress) -> None
         state.changes.counts.add(group.group_id)
 
 
-def _check(state: State, group: Group, operation: GroupProgress) -> Refusal | None:
+def _check(state: State, group: QueueGroup, operation: GroupProgress) -> Refusal | None:
     holders = group.holders
     last_sent = max(holders.last, operation.last_sent)
     if operation.last_sent > state.channels_by_id[group.channel_id].last_seq:
@@ -186,7 +188,7 @@ def _check(state: State, group: Group, operation: GroupProgress) -> Refusal | No
     return None
 
 
-def _remove_and_redistribute(state: State, group: Group, slots: Sequence[int]) -> None:
+def _remove_and_redistribute(state: State, group: QueueGroup, slots: Sequence[int]) -> None:
     """Remove the queue members with these slots, in order, and assign their messages round-robin to the rest.
 
     A slot need not belong to a current member. At least one member must remain.

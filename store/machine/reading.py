@@ -21,7 +21,7 @@ from store.errors import (
     DamagedBlockError,
     GapError,
     InvariantError,
-    Load,
+    MessageLoad,
     NotLoadedError,
     StoreError,
     UnreadableError,
@@ -37,7 +37,7 @@ Split = tuple[int, list[bytes], int]
 BlockAt = Callable[[int, int], tuple[int, bytes]]
 
 
-class Ticket(Load, Protocol):
+class Ticket(MessageLoad, Protocol):
     """A load that waits until the memory has room, and whose result then stays in memory until `release`."""
 
     is_done: bool
@@ -80,7 +80,7 @@ class BlockSource(Protocol):
         """
 
 
-class BlockReader(Protocol):
+class LengthReader(Protocol):
     """Reads message sizes for applying entries. Reads block instead of running in the background."""
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
@@ -285,7 +285,7 @@ class ChannelReader:
         self.unreadable[channel_id] = max(seq, self.unreadable.get(channel_id, 0))
         self._on_damage()
 
-    def forget_readable(self, channels: Mapping[int, Channel]) -> Load | None:
+    def forget_readable(self, channels: Mapping[int, Channel]) -> MessageLoad | None:
         """Forget the unreadable messages that have been removed or can be read again. `channels` is keyed by ID.
 
         A call ends at the first read that fails, and the next call continues with another channel. If it returns a

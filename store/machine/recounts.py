@@ -12,14 +12,14 @@ from typing import Final
 
 from store.errors import DamagedBlockError
 from store.machine import limits
-from store.machine.reading import BlockReader
+from store.machine.reading import LengthReader
 from store.machine.state import Channel, Recount, State
 
 STEP_BYTES: Final = 2 * 1024 * 1024
 STEP_BLOCKS: Final = 128
 
 
-def step(state: State, channel: Channel, reader: BlockReader, measurer: BlockReader) -> bool:
+def step(state: State, channel: Channel, reader: LengthReader, measurer: LengthReader) -> bool:
     """Advance the channel's recount, and return whether a further step has messages to measure.
 
     `measurer` reads those messages' sizes. If it raises NotLoadedError, the step can be repeated.
@@ -43,7 +43,7 @@ def step(state: State, channel: Channel, reader: BlockReader, measurer: BlockRea
     return recount.next_seq <= channel.last_seq
 
 
-def _is_readable(channel: Channel, seq: int, reader: BlockReader) -> bool:
+def _is_readable(channel: Channel, seq: int, reader: LengthReader) -> bool:
     try:
         limits.lengths_at(channel, seq, reader)
     except DamagedBlockError:
@@ -51,7 +51,7 @@ def _is_readable(channel: Channel, seq: int, reader: BlockReader) -> bool:
     return True
 
 
-def _measure(channel: Channel, recount: Recount, reader: BlockReader) -> None:
+def _measure(channel: Channel, recount: Recount, reader: LengthReader) -> None:
     enough_bytes = recount.measured_bytes + STEP_BYTES
     for _ in range(STEP_BLOCKS):
         seq = recount.next_seq

@@ -152,7 +152,7 @@ class Subscription:
     The sequences in (floor, last_sent] that are not in `acked` are pending. Invariants: floor <= last_sent, and `acked`
     is a subset of (floor + 1, last_sent].
 
-    A queue member is always online, and its progress is recorded in its `Group` instead.
+    A queue member is always online, and its progress is recorded in its `QueueGroup` instead.
     """
 
     subscription_id: int
@@ -204,7 +204,7 @@ class FormerMember:
 
 
 @dataclass(slots=True)
-class Group:
+class QueueGroup:
     """A queue group. Its members share one position in the channel (B303). Without members it is offline (B315).
 
     Invariant: while the queue group has members, every slot in `holders` belongs to one of them.
@@ -431,8 +431,8 @@ class State:
     """The former ID of each deleted channel whose extension state survives, by name. No such channel exists now."""
     subscriptions: dict[int, Subscription] = field(default_factory=dict)
     durables: dict[DurableKey, Subscription] = field(default_factory=dict)
-    groups: dict[int, Group] = field(default_factory=dict)
-    groups_by_key: dict[GroupKey, Group] = field(default_factory=dict)
+    groups: dict[int, QueueGroup] = field(default_factory=dict)
+    groups_by_key: dict[GroupKey, QueueGroup] = field(default_factory=dict)
     tail: Tail = field(default_factory=Tail)
     changes: Changes = field(default_factory=Changes)
 
@@ -441,7 +441,7 @@ class State:
         """Whether the messages are those of this node's own unfinished import, and may differ from the cluster's."""
         return self.is_incomplete and bool(self.channels) and not self.cluster_id
 
-    def consumers_of(self, channel: Channel) -> list[Subscription | Group]:
+    def consumers_of(self, channel: Channel) -> list[Subscription | QueueGroup]:
         """Return the channel's queue groups, and its subscriptions that are not in one."""
         plain = [one for one in map(self.subscriptions.__getitem__, channel.subscription_ids) if not one.group_id]
         return [*map(self.groups.__getitem__, channel.group_ids), *plain]
@@ -473,7 +473,7 @@ class State:
         if client.conn_id:  # protocol 0 has no connection ID (B45)
             self.clients_by_conn_id[client.conn_id] = client
 
-    def add_group(self, group: Group) -> None:
+    def add_group(self, group: QueueGroup) -> None:
         """Add a queue group, which has no members yet, to the lookup indexes and to its channel."""
         self.groups[group.group_id] = self.groups_by_key[group.channel_id, group.durable_name, group.name] = group
         channel = self.channels_by_id[group.channel_id]

@@ -14,7 +14,7 @@ from store.entries.holders import Holders
 from store.entries.ranges import Ranges
 from store.entries.tallies import Delays, Tallies
 from store.machine import subscribers_pb2 as pb
-from store.machine.state import Client, Group, State, Subscription
+from store.machine.state import Client, QueueGroup, State, Subscription
 
 PROGRESS: Final = struct.Struct("<QQ")
 CLIENTS_PER_PIECE: Final = 250
@@ -24,7 +24,7 @@ _CLIENT: Final = codec_of(Client, pb.Client, "number")
 _SUBSCRIPTION: Final = codec_of(
     Subscription, pb.Subscription, "subscription_id", "last_sent", "floor", "acked", "tallies", "delays"
 )
-_GROUP: Final = codec_of(Group, pb.Group, "group_id", "holders", "tallies", "delays")
+_GROUP: Final = codec_of(QueueGroup, pb.Group, "group_id", "holders", "tallies", "delays")
 
 
 def encode_client(client: Client) -> bytes:
@@ -88,7 +88,7 @@ def decode_subscription(subscription_id: int, content: bytes, progress: bytes | 
     )
 
 
-def encode_group(group: Group) -> bytes:
+def encode_group(group: QueueGroup) -> bytes:
     """Serialize a queue group for storage, without its delivery state, its members and its ID (the record's key)."""
     record = pb.Group(tallies=group.tallies.encode(), delays=group.delays.encode())
     _GROUP.write(record, group)
@@ -97,11 +97,11 @@ def encode_group(group: Group) -> bytes:
     return record.SerializeToString()
 
 
-def encode_group_progress(group: Group) -> bytes:
+def encode_group_progress(group: QueueGroup) -> bytes:
     return group.holders.encode()
 
 
-def decode_group(group_id: int, content: bytes, progress: bytes) -> Group:
+def decode_group(group_id: int, content: bytes, progress: bytes) -> QueueGroup:
     """Decode a queue group from its two records. Its `members` is left empty."""
     record = pb.Group.FromString(content)
     return _GROUP.read(

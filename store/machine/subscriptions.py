@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 
 from store.entries.operations import CloseSubscription, Progress, SetDelays, Subscribe, Unsubscribe
 from store.entries.ranges import Ranges
-from store.entries.tallies import Pages
+from store.entries.tallies import TallyPages
 from store.machine import queue_groups, refusals
 from store.machine.handlers import applies
 from store.machine.state import Channel, Refusal, Result, State, Subscription
@@ -206,7 +206,7 @@ def _is_pending(subscription: Subscription, seq: int) -> bool:
     return subscription.floor < seq <= subscription.last_sent and seq not in subscription.acked
 
 
-def _drop_acknowledged(values: Pages, floor: int, operation: Progress) -> bool:
+def _drop_acknowledged(values: TallyPages, floor: int, operation: Progress) -> bool:
     """Remove the values of the messages that `operation` has acknowledged. Return whether there were any."""
     has_dropped = values.drop(0, floor)
     for first, last in operation.acked:

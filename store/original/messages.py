@@ -51,7 +51,7 @@ class Run(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Loss:
+class ImportLoss:
     """Data that is missing from the import source or cannot be read. `what` describes it for the import report."""
 
     where: str
@@ -74,7 +74,7 @@ class MessageReader:
     last_timestamp_ns: int = 0
     first_undecryptable: tuple[str, int] | None = None
     """File name and sequence of the first message that the key failed to decrypt."""
-    losses: list[Loss] = field(default_factory=list)
+    losses: list[ImportLoss] = field(default_factory=list)
     changes: list[Change] = field(default_factory=list)
 
     @property
@@ -87,7 +87,7 @@ class MessageReader:
         """Yield the messages of the file `name`, whose content is `data`. Raises CorruptionError."""
         if self.is_salvaging and len(data) < VERSION_FIELD.size:
             self.losses.extend(
-                [Loss(f"{name}, byte 0", f"{len(data)} bytes: the version field is truncated")] * bool(data)
+                [ImportLoss(f"{name}, byte 0", f"{len(data)} bytes: the version field is truncated")] * bool(data)
             )
             return
         offset = max(first_offset(data, name), start)
@@ -141,7 +141,7 @@ class MessageReader:
             raise error
         resume_at = self._find_next(data, offset)
         self.losses.append(
-            Loss(error.where, f"{resume_at - offset} bytes: expected {error.expected}, found {error.found}")
+            ImportLoss(error.where, f"{resume_at - offset} bytes: expected {error.expected}, found {error.found}")
         )
         return resume_at
 
@@ -182,7 +182,7 @@ class MessageReader:
         if not self.is_salvaging or count > FILL_MAX:
             raise CorruptionError(f'{name}, channel "{self.channel}"', f"a message with sequence {first_seq}", actual)
         self.losses.append(
-            Loss(name, f'messages {first_seq} to {last_seq} of channel "{self.channel}": subscriptions skip them')
+            ImportLoss(name, f'messages {first_seq} to {last_seq} of channel "{self.channel}": subscriptions skip them')
         )
         placeholder = lost(time_ns)
         step = BLOCK_MAX_BYTES // encoded_bytes(1, len(placeholder))

@@ -35,7 +35,7 @@ KOOPMAN: Final = 0xEB31D82E
 Checksum = Callable[[bytes], int]
 
 
-class Record(NamedTuple):
+class FileRecord(NamedTuple):
     """One record of a file. `kind` is its type, or 0 if the file has no record types."""
 
     offset: int
@@ -43,7 +43,7 @@ class Record(NamedTuple):
     payload: bytes
 
 
-def read_records(data: Buffer, name: str, checksum: Checksum, *, is_typed: bool) -> Iterator[Record]:
+def read_records(data: Buffer, name: str, checksum: Checksum, *, is_typed: bool) -> Iterator[FileRecord]:
     """Yield all records of the file `name`. Raises CorruptionError at the first truncated or damaged record."""
     offset = first_offset(data, name)
     while offset < len(data):
@@ -66,7 +66,7 @@ def first_offset(data: Buffer, name: str) -> int:
     return VERSION_FIELD.size
 
 
-def read_record(data: Buffer, offset: int, name: str, checksum: Checksum, *, is_typed: bool) -> Record | None:
+def read_record(data: Buffer, offset: int, name: str, checksum: Checksum, *, is_typed: bool) -> FileRecord | None:
     """Return the record at `offset`, or None if only zero padding follows. Raises CorruptionError."""
     left = len(data) - offset
     if left < HEAD.size:
@@ -86,7 +86,7 @@ def read_record(data: Buffer, offset: int, name: str, checksum: Checksum, *, is_
         other = guess(payload, expected)
         hint = "" if other is None else f", which matches with -file_crc_poly {other}"
         raise damage(name, offset, f"a record with checksum {expected:08x}{hint}", f"{found_sum:08x}")
-    return Record(offset, kind, payload)
+    return FileRecord(offset, kind, payload)
 
 
 def damage(name: str, offset: int, expected: str, actual: str) -> CorruptionError:

@@ -19,7 +19,7 @@ from store.original.original_pb2 import (
     SubState,
     SubUpdate,
 )
-from store.original.record import Buffer, Checksum, Record, damage, first_offset, read_record
+from store.original.record import Buffer, Checksum, FileRecord, damage, first_offset, read_record
 from store.original.texts import file_name, is_text
 
 CLIENT_ADDED: Final = 1
@@ -91,7 +91,7 @@ def subjects(info: ServerInfo) -> ClientSubjects:
     )
 
 
-def replay_clients(records: Iterable[Record], clients: dict[str, ClientInfo], name: str) -> None:
+def replay_clients(records: Iterable[FileRecord], clients: dict[str, ClientInfo], name: str) -> None:
     """Apply the records of a client file to `clients`, the registered clients by ID. Raises CorruptionError."""
     for record in records:
         if record.kind == CLIENT_ADDED:
@@ -104,7 +104,7 @@ def replay_clients(records: Iterable[Record], clients: dict[str, ClientInfo], na
             raise _unknown_kind(record, name)
 
 
-def replay_subscriptions(records: Iterable[Record], subscriptions: Subscriptions, name: str) -> None:
+def replay_subscriptions(records: Iterable[FileRecord], subscriptions: Subscriptions, name: str) -> None:
     """Apply the records of a subscription file to `subscriptions` in place.
 
     Raises CorruptionError, in which case the records before the damage remain applied.
@@ -136,7 +136,7 @@ def read_snapshot(data: bytes, name: str) -> tuple[dict[str, ClientInfo], dict[s
     content = data[SNAPSHOT_SIZE_BYTES : SNAPSHOT_SIZE_BYTES + size]
     if len(data) < SNAPSHOT_SIZE_BYTES or len(content) < size:
         raise damage(name, 0, f"{size} bytes after the {SNAPSHOT_SIZE_BYTES}-byte length", f"{len(content)}")
-    snapshot = _decoded(RaftSnapshot, Record(SNAPSHOT_SIZE_BYTES, 0, content), name)
+    snapshot = _decoded(RaftSnapshot, FileRecord(SNAPSHOT_SIZE_BYTES, 0, content), name)
     channels = {
         file_name(channel.name): ChannelState(
             _snapshot_subscriptions(channel), channel.last_seq, channel.first_seq, channel.channel_id
@@ -156,7 +156,7 @@ def _snapshot_subscriptions(channel: ChannelSnapshot) -> Subscriptions:
     return {key: StoredSubscription(sub.state, set(sub.pending)) for key, sub in enumerate(distinct.values(), 1)}
 
 
-def _decoded(kind: type[_M], record: Record, name: str) -> _M:
+def _decoded(kind: type[_M], record: FileRecord, name: str) -> _M:
     try:
         return kind.FromString(record.payload)
     except DecodeError:
@@ -165,5 +165,5 @@ def _decoded(kind: type[_M], record: Record, name: str) -> _M:
         ) from None
 
 
-def _unknown_kind(record: Record, name: str) -> Exception:
+def _unknown_kind(record: FileRecord, name: str) -> Exception:
     return damage(name, record.offset, "a known kind of record", f"kind {record.kind}")

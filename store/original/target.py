@@ -31,7 +31,7 @@ from store.lmdb.digest_file import DigestFile, DigestRecorder
 from store.lmdb.environment import DATA_FILE, StoreIdentity, open_environment, open_handle, translate_errors
 from store.machine import channels
 from store.machine.apply import apply_entry
-from store.machine.reading import BlockReader
+from store.machine.reading import LengthReader
 from store.machine.state import Channel, Refusal, State
 from store.original.messages import Run
 
@@ -147,7 +147,7 @@ class TargetStore:
         self._backend.close()
 
 
-class Survey:
+class DryRunTarget:
     """The target of a dry run. It has the interface of `TargetStore`, but only counts messages and writes nothing."""
 
     def __init__(self) -> None:
@@ -194,7 +194,7 @@ def mark_unverified(directory: Path, identity: StoreIdentity) -> None:
 
 
 def apply_all(
-    state: State, operations: Sequence[Operation], blocks: Sequence[bytes], index: int, reader: BlockReader
+    state: State, operations: Sequence[Operation], blocks: Sequence[bytes], index: int, reader: LengthReader
 ) -> None:
     """Apply `operations` to `state` as the log entry `index`. Raises InvariantError if any of them is refused."""
     entry = Entry(ENTRY_FORMAT_VERSION, 0, list(operations), memoryview(b"".join(blocks)))

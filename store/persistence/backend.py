@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
-from store.machine.reading import BlockReader, BlockSource
+from store.machine.reading import BlockSource, LengthReader
 from store.machine.state import State
 
 
@@ -50,7 +50,7 @@ class Prepared(Protocol):
         """Release the snapshot's resources. Does nothing after it has been installed. May be called from any thread."""
 
 
-class Backend(BlockSource, BlockReader, Protocol):
+class Backend(BlockSource, LengthReader, Protocol):
     """Persistent storage for the replicated state. Methods run on the store's thread unless they say otherwise."""
 
     @property

@@ -23,7 +23,7 @@ from weakref import WeakValueDictionary
 from stan_common.memory_budget import scaled
 from store.constants import BLOCK_MAX_BYTES
 from store.entries import block
-from store.errors import CorruptionError, DamagedBlockError, GapError, Load, NotLoadedError, UnreadableError
+from store.errors import CorruptionError, DamagedBlockError, GapError, MessageLoad, NotLoadedError, UnreadableError
 from store.machine.reading import ReadCursor, Ticket
 from store.machine.state import Channel
 from store.persistence.loads import LoadMemory, QueryLoad, Use
@@ -311,7 +311,7 @@ class Loader:
         self._all_threads.append(Threads(count))
         return self._all_threads[-1]
 
-    def start(self, threads: Threads, query: Callable[[], T], done: Callable[[T | Exception], None]) -> Load:
+    def start(self, threads: Threads, query: Callable[[], T], done: Callable[[T | Exception], None]) -> MessageLoad:
         """Run `query` without keeping its result. `done` receives that before the load's waiters are called."""
         load = QueryLoad()
         threads.submit(partial(self._run, load, query, done))

@@ -9,10 +9,10 @@ from functools import partial
 from typing import Final, Protocol, runtime_checkable
 
 from store.entries.operations import Operation
-from store.errors import Load
+from store.errors import MessageLoad
 from store.machine import limits, recounts
-from store.machine.needs import AHEAD_BYTES, Need, removals, unmeasured
-from store.machine.reading import BlockReader
+from store.machine.needs import AHEAD_BYTES, NeededLengths, removals, unmeasured
+from store.machine.reading import LengthReader
 from store.machine.state import Channel, State
 from store.persistence.loader import Loader
 
@@ -30,26 +30,26 @@ CACHED_READS_MAX: Final = 2
 class SizeReader(Protocol):
     """Reads the sizes of consecutive messages from the start of `need`. `LmdbBackend` implements it."""
 
-    def cached_lengths(self, channel_id: int, need: Need) -> Sequence[int]:
+    def cached_lengths(self, channel_id: int, need: NeededLengths) -> Sequence[int]:
         """Return some that can be read without waiting for the disk, possibly none."""
 
-    def lengths(self, channel_id: int, need: Need) -> Sequence[int]:
+    def lengths(self, channel_id: int, need: NeededLengths) -> Sequence[int]:
         """Return all that are needed, or those before a damaged block. Blocks; thread-safe."""
 
 
 class Measurer:
     """Measures the channels of `state`. A method that returns a load must be called again when that is done."""
 
-    def __init__(self, state: State, reader: SizeReader, backend: BlockReader, loader: Loader) -> None:
+    def __init__(self, state: State, reader: SizeReader, backend: LengthReader, loader: Loader) -> None:
         self._state, self._reader, self._backend, self._loader = state, reader, backend, loader
         self._entry_threads = loader.new_threads(ENTRY_THREADS)
         self._step_thread = loader.new_threads(1)
-        self._loads: dict[tuple[int, bool], Load] = {}
+        self._loads: dict[tuple[int, bool], MessageLoad] = {}
         """The unfinished loads, by channel ID and urgency."""
         self._unreadable: dict[int, int] = {}
         """The sequence at which a load found nothing, by channel ID. The removal itself handles that damage."""
 
-    def prepare(self, operations: Sequence[Operation], *, is_urgent: bool) -> Load | None:
+    def prepare(self, operations: Sequence[Operation], *, is_urgent: bool) -> MessageLoad | None:
         """Return None if `operations` can be applied without waiting for the disk."""
         awaited = None
         for channel, number, size, added in removals(self._state, operations):
@@ -62,7 +62,9 @@ class Measurer:
             awaited = self.measure(channel, number, size, is_urgent=is_urgent) or awaited
         return awaited
 
-    def measure(self, channel: Channel, number: int, size: int, *, is_urgent: bool, load_bytes: int = 0) -> Load | None:
+    def measure(
+        self, channel: Channel, number: int, size: int, *, is_urgent: bool, load_bytes: int = 0
+    ) -> MessageLoad | None:
         """Return None if the sizes of the oldest `number` messages and `size` bytes are in memory, or unreadable.
 
         If that takes a new load, it measures at least `load_bytes`.
@@ -84,13 +86,17 @@ class Measurer:
                 self._loads[key] = self._loader.start(threads, query, partial(self._finish, key, channel, need))
         return None
 
-    def _read(self, channel: Channel, need: Need) -> tuple[int, Sequence[int]]:
+    def _read(self, channel: Channel, need: NeededLengths) -> tuple[int, Sequence[int]]:
         """Run on a thread. A limit may have removed the first messages while the load was queued."""
         need = need.after(max(channel.first_seq - need.seqs.start, 0), 0)
         return need.seqs.start, self._reader.lengths(channel.channel_id, need)
 
     def _finish(
-        self, key: tuple[int, bool], channel: Channel, need: Need, result: tuple[int, Sequence[int]] | Exception
+        self,
+        key: tuple[int, bool],
+        channel: Channel,
+        need: NeededLengths,
+        result: tuple[int, Sequence[int]] | Exception,
     ) -> None:
         del self._loads[key]
         if isinstance(result, Exception) or not result[1]:
@@ -99,10 +105,10 @@ class Measurer:
             limits.extend_head(channel, *result)
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
-        """Read as a `BlockReader` does, for a recount, but raise NotLoadedError instead of waiting for the disk."""
+        """Read as a `LengthReader` does, for a recount, but raise NotLoadedError instead of waiting for the disk."""
         seqs = range(seq, self._state.channels_by_id[channel_id].stored_end)
-        query = partial(self._reader.lengths, channel_id, Need(seqs, 0, recounts.STEP_BYTES))
-        cached = self._reader.cached_lengths(channel_id, Need(seqs, 1, 0))
+        query = partial(self._reader.lengths, channel_id, NeededLengths(seqs, 0, recounts.STEP_BYTES))
+        cached = self._reader.cached_lengths(channel_id, NeededLengths(seqs, 1, 0))
         if lengths := cached or self._loader.result(channel_id, ("sizes", seq), query):
             return seq, lengths
         return self._backend.lengths_at(channel_id, seq)  # the load has brought the damaged block into the page cache

@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import Final
 
 from store.entries.operations import Operation
-from store.errors import DamagedBlockError, Load, NotLoadedError
+from store.errors import DamagedBlockError, MessageLoad, NotLoadedError
 from store.machine.limits import lengths_at
 from store.machine.reading import ChannelReader, ReadCursor, search
 from store.machine.state import Channel, State
@@ -118,13 +118,13 @@ class Reads(ChannelReader):
             return [0] * len(channel.gap_at(seq, error.next_seq))
         return lengths[seq - first_seq :]
 
-    def measure_for(self, operation: Operation) -> Load | None:
+    def measure_for(self, operation: Operation) -> MessageLoad | None:
         """Read the sizes of the messages that `operation` would remove. Call it again after the load that it returns.
 
         A leader does this before it proposes a large removal, because all later entries would wait behind that one.
         """
         return None if self.measurer is None else self.measurer.prepare([operation], is_urgent=False)
 
-    def measure(self, channel: Channel, number: int, size: int) -> Load | None:
+    def measure(self, channel: Channel, number: int, size: int) -> MessageLoad | None:
         """Read the sizes of the oldest `number` messages and `size` bytes. Return the load if that takes one."""
         return None if self.measurer is None else self.measurer.measure(channel, number, size, is_urgent=True)

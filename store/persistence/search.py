@@ -14,7 +14,7 @@ from typing import Final
 
 from store.entries import block
 from store.entries.message import payload
-from store.errors import CorruptionError, GapError, Load, NotLoadedError, UnreadableError
+from store.errors import CorruptionError, GapError, MessageLoad, NotLoadedError, UnreadableError
 from store.machine.reading import bytes_of
 from store.machine.state import Channel
 from store.persistence.reads import Reads
@@ -34,7 +34,7 @@ SLICE_MESSAGES: Final = 128
 
 
 @dataclass(frozen=True, slots=True)
-class Query:
+class PayloadQuery:
     """The bytes to find, and the limits of one step's matches. The first match may exceed `max_bytes`."""
 
     text: bytes
@@ -50,7 +50,7 @@ class SearchStep:
     messages could be read. A step therefore ends before a gap or damage, and leaves it to the next step to report.
     """
 
-    def __init__(self, reads: Reads, channel: Channel, query: Query) -> None:
+    def __init__(self, reads: Reads, channel: Channel, query: PayloadQuery) -> None:
         self.first = self.next = min(query.seqs.start, query.seqs.stop)
         self.matches: list[bytes] = []
         self.damage: str | None = None
@@ -58,7 +58,7 @@ class SearchStep:
         self._searched_bytes = self._matched_bytes = 0
         self._is_over = not query.max_count
 
-    def run(self, monotonic_ns: Callable[[], int]) -> Iterator[Load | None]:
+    def run(self, monotonic_ns: Callable[[], int]) -> Iterator[MessageLoad | None]:
         """Yield each load to wait for, and None after a time slice. Raises StoreError if the store is unavailable."""
         begin_ns = resumed_ns = monotonic_ns()
         slice_ns = SLICE_NS
@@ -73,9 +73,9 @@ class SearchStep:
                 if load is None:
                     slice_ns = min(max((resumed_ns - now_ns) // BUSY_DIVISOR, SLICE_NS), SLICE_MAX_NS)
 
-    def _work(self) -> Iterator[Load | None]:
+    def _work(self) -> Iterator[MessageLoad | None]:
         channel = self._channel
-        loads = deque[Load](maxlen=2)  # they keep a block's error, and the place of the next block, in memory
+        loads = deque[MessageLoad](maxlen=2)  # they keep a block's error, and the place of the next block, in memory
         while not self._is_over and self.next < self._query.seqs.stop:
             if self._reads.is_closed or self._reads.state.channels.get(channel.name) is not channel:
                 return  # the channel has been deleted, moved or replaced meanwhile

@@ -30,7 +30,7 @@ from store.sql.reader import TableReader
 from store.sql.rows import VERSION, new_info, set_node_id
 from store.sql.sealing import ROW_OVERHEAD_BYTES, RowCipher
 from store.sql.sessions import activity_markers
-from store.sql.sizes import Sizes
+from store.sql.sizes import MessageSizes
 from store.sql.transfer import export, load_tables, replace_all
 from store.sql.write import REPLACE_INFO, write, write_at_once
 
@@ -79,7 +79,7 @@ class SqlBackend:
         self._purge = Purge(database)
         self.reader = TableReader(database, keeper, is_clustered=is_clustered)
         self._tables: Tables | None = None
-        self._sizes: Sizes | None = None
+        self._sizes: MessageSizes | None = None
         self.message_max_bytes = self.cluster_record_max_bytes = 0
         self._takes_unicode = False
         """Whether the database can store any Unicode character in a channel name. It is set by `load`."""
@@ -140,7 +140,7 @@ class SqlBackend:
     def _start_from(self, state: State, uncounted: frozenset[int] = frozenset()) -> None:
         if self._sizes is not None:
             self._sizes.close()
-        self._sizes = Sizes(
+        self._sizes = MessageSizes(
             self._database,
             state.channels.values(),
             is_clustered=self._is_clustered,

@@ -10,7 +10,7 @@ from typing import Final
 
 from store.lmdb.batch import PART
 from store.machine import extension_state
-from store.machine.state import Changes, Group, State, Subscription
+from store.machine.state import Changes, QueueGroup, State, Subscription
 from store.sql import bounds
 from store.sql import rows_pb2 as pb
 from store.sql.pending import CountRows, PendingChanges, PendingTable
@@ -244,7 +244,7 @@ class Tables:
         self.subscriptions[subscription_id] = row
         batch.subscriptions.append((row.channel_id, subscription_id, row.last_sent, proto, False))
 
-    def _put_group_pending(self, group: Group) -> None:
+    def _put_group_pending(self, group: QueueGroup) -> None:
         """Prepare the SubsPending rows of each queue member.
 
         Only the first member stores the queue group's last sent sequence, because loading takes the highest of all.

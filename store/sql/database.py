@@ -17,7 +17,7 @@ from store.errors import (
 )
 
 from .dialect import Row, Session
-from .source import Driver, Source
+from .source import DataSource, Driver
 
 if TYPE_CHECKING:
     from .mysql import MysqlSession
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 class Database:
     """A thread-safe pool of connections to the database that `source` describes."""
 
-    def __init__(self, source: Source, *, bulk_insert_limit: int = 0, max_open_conns: int = 0) -> None:
+    def __init__(self, source: DataSource, *, bulk_insert_limit: int = 0, max_open_conns: int = 0) -> None:
         self._source = source
         self.driver, self.place = source.driver, source.place
         self._bulk_insert_limit = bulk_insert_limit
@@ -37,7 +37,7 @@ class Database:
         self._is_closed = False
 
     @classmethod
-    def connect(cls, source: Source, *, bulk_insert_limit: int = 0, max_open_conns: int = 0) -> Self:
+    def connect(cls, source: DataSource, *, bulk_insert_limit: int = 0, max_open_conns: int = 0) -> Self:
         """Create the pool and open one connection to check the address and credentials (O565). Raises DatabaseError.
 
         `bulk_insert_limit` is the maximum number of rows per INSERT. `max_open_conns` is the maximum number of

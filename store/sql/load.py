@@ -14,7 +14,7 @@ from store.entries.holders import Holders
 from store.entries.ranges import Ranges
 from store.errors import CorruptionError
 from store.machine import extension_state
-from store.machine.state import Channel, FormerMember, Group, State, Subscription
+from store.machine.state import Channel, FormerMember, QueueGroup, State, Subscription
 from store.original.original_pb2 import ClientInfo, ServerInfo, SubState
 from store.original.recovery import Recovery, acked_ranges, group_names
 from store.original.stored import ChannelState, StoredSubscription, subjects
@@ -271,11 +271,11 @@ def _load_groups(state: State, stored: list[_LoadedSubscription], place: str) ->
             state.add_subscription(member)
 
 
-def _add_group(state: State, group_id: int, records: list[_LoadedSubscription], held: Mapping[int, int]) -> Group:
+def _add_group(state: State, group_id: int, records: list[_LoadedSubscription], held: Mapping[int, int]) -> QueueGroup:
     first = records[0]
     durable_name, name = group_names(first.record.queue_group, is_durable=first.record.is_durable)
     exact = first.record.holders
-    group = Group(
+    group = QueueGroup(
         group_id=group_id,
         channel_id=first.channel.channel_id,
         durable_name=durable_name,

@@ -15,7 +15,7 @@ from stan_common.tls import client_context, system_context
 from store.original.texts import file_name
 
 from .dialect import CONNECT_TIMEOUT_S, IDLE_TRANSACTION_MAX_S, SESSION_LOCK, Row
-from .source import Source
+from .source import DataSource
 
 STATEMENT_MAX_BYTES: Final = 256 * 1024
 """Maximum size of a multi-row INSERT, in bytes.
@@ -51,7 +51,7 @@ class MysqlSession:
     is_pooled = False
     packed_sizes = "GROUP_CONCAT(UNHEX(LPAD(HEX(size), 8, '0')) ORDER BY seq SEPARATOR '')"
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: DataSource) -> None:
         arguments = source.arguments
         context = _tls_context(source.tls)
         self._connection = pymysql.connect(

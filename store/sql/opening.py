@@ -28,7 +28,7 @@ from store.sql.pending import PendingRow
 from store.sql.rows import VERSION, node_id_of
 from store.sql.sessions import activity_markers, detect_original
 from store.sql.source import Driver
-from store.sql.survey import Survey
+from store.sql.survey import RowSurvey
 from store.sql.write import MESSAGE_COLUMNS
 
 logger = logging.getLogger(__name__)
@@ -202,14 +202,14 @@ def read_rows(
 
 def _survey(
     connection: Connection, place: str, stored: StoredInfo
-) -> tuple[list[ChannelColumns], list[PendingRow], Survey]:
+) -> tuple[list[ChannelColumns], list[PendingRow], RowSurvey]:
     channels = cast("list[ChannelColumns]", connection.rows(CHANNELS))
     pending = cast("list[PendingRow]", connection.rows(PENDING))
     try:
         records = bounds.decode(stored.last_position, pending)
     except DecodeError as error:
         raise CorruptionError(place, "valid protobuf records", str(error)) from error
-    return channels, pending, Survey(connection, {number: max_seq for number, _, max_seq, _, _ in channels}, records)
+    return channels, pending, RowSurvey(connection, {number: max_seq for number, _, max_seq, _, _ in channels}, records)
 
 
 def original_messages(connection: Connection, place: str, stored: StoredInfo) -> Iterator[bytes]:

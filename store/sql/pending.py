@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from itertools import chain, zip_longest
 from typing import Final
 
-from store.machine.state import Group, State, Subscription
+from store.machine.state import QueueGroup, State, Subscription
 
 PendingRow = tuple[int, int, int, int, bytes | None, bytes | None]
 """A row of SubsPending, with the columns subid, row, seq, lastsent, pending and acks."""
@@ -229,7 +229,7 @@ class CountRows:
             for (_, row), (lost, page) in written.items():
                 if row == LOST_ROW:
                     owner.lost = lost
-                    if isinstance(owner, Group):
+                    if isinstance(owner, QueueGroup):
                         owner.peak_in_flight = int(page or 0)
                 else:
                     (owner.delays if is_delays else owner.tallies).decode_page(row - FIRST_PAGE_ROW, page or b"")
@@ -253,7 +253,7 @@ class CountRows:
             ]
 
 
-def _owner(state: State, number: int) -> Subscription | Group | None:
+def _owner(state: State, number: int) -> Subscription | QueueGroup | None:
     """Return the queue group or subscription with this ID, or None.
 
     A queue group shares its ID with its first member. It takes precedence, because queue members have no counters.
@@ -261,13 +261,13 @@ def _owner(state: State, number: int) -> Subscription | Group | None:
     return state.groups.get(number) or state.subscriptions.get(number)
 
 
-def _rows(number: int, owner: Subscription | Group) -> Rows:
+def _rows(number: int, owner: Subscription | QueueGroup) -> Rows:
     rows: Rows = {
         (offset + number, FIRST_PAGE_ROW + page): (0, values.encode_page(page))
         for offset, values in ((COUNTS_SUBID, owner.tallies), (DELAYS_SUBID, owner.delays))
         for page in values
     }
-    peak = owner.peak_in_flight if isinstance(owner, Group) else 0
+    peak = owner.peak_in_flight if isinstance(owner, QueueGroup) else 0
     if owner.lost or peak:
         rows[COUNTS_SUBID + number, LOST_ROW] = owner.lost, b"%d" % peak if peak else None
     return rows

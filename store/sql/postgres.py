@@ -18,7 +18,7 @@ from psycopg.conninfo import make_conninfo
 from psycopg.waiting import Ready, Wait
 
 from .dialect import CONNECT_TIMEOUT_S, IDLE_TRANSACTION_MAX_S, STREAM_ROWS, Row
-from .source import Source
+from .source import DataSource
 
 TIMEOUT: Final = "idle_in_transaction_session_timeout"
 
@@ -56,7 +56,7 @@ class PostgresSession:
     is_pooled = False
     packed_sizes = "string_agg(int4send(size), ''::bytea ORDER BY seq)"
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: DataSource) -> None:
         self._connection = _Connection.connect(make_conninfo("", **_arguments(source)), autocommit=True)
         self._connection.read_timeout_s = source.read_timeout_s
         self._connection.write_timeout_s = source.write_timeout_s
@@ -205,7 +205,7 @@ class _Connection(psycopg.Connection[Row]):
         return Ready((Ready.R if mask & selectors.EVENT_READ else 0) | (Ready.W if mask & selectors.EVENT_WRITE else 0))
 
 
-def _arguments(source: Source) -> dict[str, str | int]:
+def _arguments(source: DataSource) -> dict[str, str | int]:
     """Return the libpq connection parameters, with the Go driver's defaults where they differ from libpq's."""
     arguments: dict[str, str | int] = {
         "gssencmode": "disable",

@@ -8,7 +8,7 @@ from typing import Final
 
 from store.codec import codec_of
 from store.entries.operations import FEATURE_LEVEL, Limits
-from store.machine.state import Channel, Client, Group, State, Subscription
+from store.machine.state import Channel, Client, QueueGroup, State, Subscription
 from store.sql import rows_pb2 as pb
 
 VERSION: Final = 1
@@ -165,7 +165,7 @@ def decode_client(proto: bytes) -> Client:
     return _CLIENT.read(pb.ClientInfo.FromString(proto))
 
 
-def encode_subscription(subscription: Subscription, group: Group | None) -> bytes:
+def encode_subscription(subscription: Subscription, group: QueueGroup | None) -> bytes:
     """Return the `proto` column of a Subscriptions row. A queue member's record includes its group's state."""
     return pb.SubState(
         subscription_id=subscription.subscription_id,
@@ -187,7 +187,7 @@ def encode_subscription(subscription: Subscription, group: Group | None) -> byte
     ).SerializeToString()
 
 
-def encode_offline_group(group: Group) -> bytes:
+def encode_offline_group(group: QueueGroup) -> bytes:
     """Return the `proto` column that stores a durable queue group that currently has no members.
 
     As in the original, the group is stored as a member without a client (B315).

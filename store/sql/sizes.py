@@ -105,7 +105,7 @@ class _ChannelSizes:
             first_seq, sizes = first_seq + length - offset, sizes[length - offset :]
 
 
-class Sizes:
+class MessageSizes:
     """Message sizes in bytes, by channel and sequence. Call its methods only on the store's thread."""
 
     def __init__(

@@ -20,7 +20,7 @@ DRIVERS: Final[tuple[Driver, ...]] = ("mysql", "postgres")
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class DataSource:
     """A parsed data source: the address, credentials and settings of a database. Its `repr` is safe to log."""
 
     driver: Driver
@@ -46,7 +46,7 @@ class Source:
         return replace(self, arguments={"target_session_attrs": "any", **self.arguments})
 
 
-def parse_source(driver: str, text: str) -> Source:
+def parse_source(driver: str, text: str) -> DataSource:
     """Parse the data source `text` for one of `DRIVERS`. Raises SourceError, with the Go driver's text if any."""
     match driver:
         case "mysql":
@@ -90,7 +90,7 @@ _GO_MYSQL_PARAMETERS: Final = frozenset(
 """Ignored parameters of the Go driver. The character set is always utf8mb4, and the server's packet size applies."""
 
 
-def _parse_mysql(text: str) -> Source:
+def _parse_mysql(text: str) -> DataSource:
     """Parse `[user[:password]@][protocol[(address)]]/database[?name=value&…]`. The password can contain anything."""
     head, slash, tail = text.rpartition("/")
     if not slash:
@@ -114,7 +114,7 @@ def _parse_mysql(text: str) -> Source:
     connect_timeout_s = _seconds(parameters.pop("timeout", "0"))
     if connect_timeout_s is not None:
         arguments["connect_timeout"] = max(1, round(connect_timeout_s))
-    return Source(
+    return DataSource(
         driver="mysql",
         place=f"mysql database {quote(database)} at {shown}",
         arguments=arguments,
@@ -217,7 +217,7 @@ _LIBPQ_ITEM = re.compile(
 _URL_SERVER = re.compile(r"(?:\[[^\]]*\]|[\w.%~-]*)(?::[0-9]*)?")
 
 
-def _parse_postgres(text: str) -> Source:
+def _parse_postgres(text: str) -> DataSource:
     """Parse `name=value …` pairs or a URL. Missing values come from the environment (`PGHOST`, `PGPASSWORD`, …)."""
     is_url = text.startswith(("postgres://", "postgresql://"))
     given = _postgres_url(text) if is_url else _postgres_items(text)
@@ -235,7 +235,7 @@ def _parse_postgres(text: str) -> Source:
         for port in str(arguments["port"]).split(","):
             _port(port)
     server = " at " + ":".join(str(arguments[name]) for name in ("host", "port") if name in arguments)
-    return Source(
+    return DataSource(
         driver="postgres",
         place=f"postgres database {quote(given.get('dbname', ''))}{server.removesuffix(' at ')}",
         arguments=arguments,

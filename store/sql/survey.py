@@ -22,14 +22,14 @@ ENDS_MAX: Final = 128
 """The most channels whose first or last row one statement finds. Each can need a few disk reads."""
 
 
-class Stamp(NamedTuple):
+class RowStamp(NamedTuple):
     """The columns that distinguish a message from those of an earlier or later channel with the same ID."""
 
     seq: int
     timestamp_ns: int
 
 
-class Survey:
+class RowSurvey:
     """The oldest and newest message of the channels in `max_seqs`, which has their maxseq columns.
 
     `records` may be outdated or incomplete. All methods can raise DatabaseError.
@@ -51,7 +51,7 @@ class Survey:
             if row.seq < recorded[number].end_seq and row.timestamp_ns <= recorded[number].last_timestamp_ns
         }
 
-    def _find_oldest(self, max_seqs: Mapping[int, int]) -> dict[int, Stamp]:
+    def _find_oldest(self, max_seqs: Mapping[int, int]) -> dict[int, RowStamp]:
         starts = {number: max(each.first_seq - 1, 0) for number, each in self._records.items()}
         starts |= {number: each.end_seq for number, each in self.leftovers.items()}
         stamps = _look_up(self._connection, starts)
@@ -92,7 +92,7 @@ class Survey:
         return _count(self._connection, uncounted, known)
 
 
-def _is_oldest(row: Stamp | None, record: pb.Bounds, max_seq: int) -> bool:
+def _is_oldest(row: RowStamp | None, record: pb.Bounds, max_seq: int) -> bool:
     """Return whether a channel has no rows before `row`, which is its first from sequence `record.first_seq - 1`."""
     was_emptied = max_seq >= record.first_seq - 1
     if row is None:
@@ -126,17 +126,17 @@ def _count(
     return totals
 
 
-def find_newest(connection: Connection, numbers: Iterable[int]) -> dict[int, Stamp]:
+def find_newest(connection: Connection, numbers: Iterable[int]) -> dict[int, RowStamp]:
     return _find_ends(connection, list(numbers), "DESC")
 
 
-def _look_up(connection: Connection, first_seqs: Mapping[int, int]) -> dict[int, Stamp]:
+def _look_up(connection: Connection, first_seqs: Mapping[int, int]) -> dict[int, RowStamp]:
     """Return each channel's first row from the given sequence on."""
     rows = query_each(connection, OLDEST, [(number, seq) for number, seq in first_seqs.items() if seq])
     return _stamps(rows) | _find_ends(connection, [number for number, seq in first_seqs.items() if not seq], "ASC")
 
 
-def _find_ends(connection: Connection, numbers: list[int], order: str) -> dict[int, Stamp]:
+def _find_ends(connection: Connection, numbers: list[int], order: str) -> dict[int, RowStamp]:
     """Return each channel's first row in that order. Unlike a union, this needs only one query plan."""
     end = f"FROM Messages WHERE Messages.id=Channels.id ORDER BY seq {order} LIMIT 1"
     query = f"SELECT id, (SELECT seq {end}), (SELECT timestamp {end}) FROM Channels WHERE id IN"  # noqa: S608  not from input
@@ -147,6 +147,6 @@ def _find_ends(connection: Connection, numbers: list[int], order: str) -> dict[i
     return _stamps(rows)
 
 
-def _stamps(rows: list[Row]) -> dict[int, Stamp]:
+def _stamps(rows: list[Row]) -> dict[int, RowStamp]:
     columns = cast("list[tuple[int, int | None, int]]", rows)
-    return {number: Stamp(seq, timestamp_ns) for number, seq, timestamp_ns in columns if seq is not None}
+    return {number: RowStamp(seq, timestamp_ns) for number, seq, timestamp_ns in columns if seq is not None}

@@ -12,7 +12,7 @@ from server.admin.connection import connected
 from server.admin.data_requests import DataLink
 from server.admin.retries import UnknownOutcomeError
 from server.nats.dial import Security
-from server.protocol.data_requests import CloseClient, DeleteChannel, ReadChannels
+from server.protocol.data_requests import CloseClientRequest, DeleteChannelRequest, ReadChannels
 from tests.conformance.cluster_steps import publish_again
 from tests.support.admin_process import in_process, stan_admin
 from tests.support.raw_client import RawClient
@@ -72,8 +72,8 @@ async def test_only_idempotent_requests_are_retried_when_the_leader_hangs(nodes)
         link.request_or_raise = pause_before_the_changes
         try:
             deleted, closed = await asyncio.gather(
-                data.request(DeleteChannel(channel="doomed", id=channel.id)),
-                data.request(CloseClient(client="stays")),
+                data.request(DeleteChannelRequest(channel="doomed", id=channel.id)),
+                data.request(CloseClientRequest(client="stays")),
                 return_exceptions=True,
             )
         finally:

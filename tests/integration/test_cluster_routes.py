@@ -17,7 +17,7 @@ from server.admin.connection import connected
 from server.admin.data_requests import DataLink
 from server.nats.dial import Security
 from server.protocol import stan_pb2 as pb
-from server.protocol.data_requests import DeleteChannel, ReadChannels
+from server.protocol.data_requests import DeleteChannelRequest, ReadChannels
 from tests.conformance.steps import until
 from tests.support.admin_process import in_process
 from tests.support.compose_file import read_nodes
@@ -218,7 +218,7 @@ async def test_channel_delete_succeeds_if_the_leader_and_its_nats_server_die_bef
         data = DataLink(link, "test-cluster")
         (channel,) = (await data.request(ReadChannels(channel="orders"))).channels
         dying.pause()  # so that the request dies with it
-        changing = asyncio.create_task(data.request(DeleteChannel(channel="orders", id=channel.id)))
+        changing = asyncio.create_task(data.request(DeleteChannelRequest(channel="orders", id=channel.id)))
         await asyncio.sleep(0)  # the task writes
         await link.connection.barrier()
         await asyncio.to_thread(dying.kill)

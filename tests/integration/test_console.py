@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 from server.config.model import Options
-from server.monitoring.console.statistics import SERIES, History
+from server.monitoring.console.statistics import SERIES, RateHistory
 from server.monitoring.service import Monitoring
 from server.monitoring.source import DeliveryStatistics
 from server.protocol import stan_pb2 as pb
@@ -254,7 +254,7 @@ async def test_console_charts_the_last_hour_of_throughput_as_soon_as_it_is_opene
     The chart's time axis ends at "now", even if the server's clock differs from the browser's.
     """
     history = {"now": 3600, "at": list(range(10, 3601, 10)), **{name: [2500] * 360 for name in SERIES}}
-    monkeypatch.setattr(History, "document", lambda _: history)
+    monkeypatch.setattr(RateHistory, "document", lambda _: history)
     async with serving(State()) as url:
         page = await chromium.open(url)
         labels = "[...throughput.querySelectorAll('text')].map((one) => one.textContent)"

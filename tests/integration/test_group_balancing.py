@@ -9,7 +9,7 @@ import pytest
 
 from server.admin import data_requests
 from server.admin.groups import balancing, listing
-from server.protocol.group_requests import ChannelTraffic, Traffic
+from server.protocol.group_requests import ChannelTraffic, GroupTraffic
 from tests.support.admin_process import Done, in_process
 from tests.support.client_builds import c_client
 from tests.support.client_worker import ClientWorker, data_of, publish_all
@@ -32,12 +32,12 @@ def test_groups_balance_moves_leadership_and_channels_off_an_overloaded_machine(
     monkeypatch.setattr(listing, "MACHINES_TIMEOUT_S", 60)
     measure = balancing.measure
 
-    async def overloaded(*arguments: Any) -> dict[str, Traffic]:
+    async def overloaded(*arguments: Any) -> dict[str, GroupTraffic]:
         assert set(await measure(*arguments)) == {"eu", "us"}
         busy = [ChannelTraffic(name=name, in_per_s=1000, out_per_s=0, bytes=1, is_movable=True) for name in CHANNELS]
         return {
-            "eu": Traffic(load=0.9, in_per_s=9000, out_per_s=0, channels=busy),
-            "us": Traffic(load=0, in_per_s=0, out_per_s=0, channels=[]),
+            "eu": GroupTraffic(load=0.9, in_per_s=9000, out_per_s=0, channels=busy),
+            "us": GroupTraffic(load=0, in_per_s=0, out_per_s=0, channels=[]),
         }
 
     monkeypatch.setattr(balancing, "measure", overloaded)

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import NamedTuple
 
 from server.node import healing
-from server.node.healing import Cluster, Observation, Stage, State
+from server.node.healing import ClusterFacts, HealingStage, HealingState, Observation
 
 NAMES = "abc"
 BOTH = 0b11
@@ -28,7 +28,7 @@ class Node(NamedTuple):
     files: int
     is_up: bool = True
     is_leader: bool = False
-    state: State = State()
+    state: HealingState = HealingState()
 
     @property
     def votes(self) -> bool:
@@ -69,7 +69,7 @@ def elect(nodes, at: int) -> list[Node]:
 
 
 def electable(nodes) -> list[int]:
-    return [at for at, node in enumerate(nodes) if node.votes and node.state.stage is not Stage.REPLACING]
+    return [at for at, node in enumerate(nodes) if node.votes and node.state.stage is not HealingStage.REPLACING]
 
 
 def take_round(world, at: int) -> list[Node]:
@@ -78,14 +78,14 @@ def take_round(world, at: int) -> list[Node]:
     node = before = nodes[at]
     stage = node.state.stage
     leader = next((one for one in nodes if one.is_leader), None)
-    ready = [number for number, one in enumerate(nodes) if one.votes and one.state.stage is Stage.INTACT]
-    if stage in (Stage.REPLACING, Stage.REBUILDING):
+    ready = [number for number, one in enumerate(nodes) if one.votes and one.state.stage is HealingStage.INTACT]
+    if stage in (HealingStage.REPLACING, HealingStage.REBUILDING):
         if leader is not None and not leader.is_damaged:  # the receiver verifies a snapshot
             node = changed(node, bad=0, files=SOUND)
-    elif stage in (Stage.REPAIRING, Stage.STEPPING_DOWN, Stage.WAITING):
+    elif stage in (HealingStage.REPAIRING, HealingStage.STEPPING_DOWN, HealingStage.WAITING):
         node = changed(node, bad=damaged_on_all(one for one in nodes if one.votes))
     has_repaired = node != before
-    if stage is Stage.STEPPING_DOWN and node.is_leader and ready:
+    if stage is HealingStage.STEPPING_DOWN and node.is_leader and ready:
         nodes = elect(nodes, ready[0])
         node = changed(node, is_leader=False)
     seen = Observation(
@@ -97,17 +97,17 @@ def take_round(world, at: int) -> list[Node]:
         obstacle=healing.obstacle(NAMES[at], _cluster(nodes), None) if node.is_damaged else "",
     )
     state = healing.next_state(node.state, seen)._replace(obstacle="")
-    nodes[at] = changed(node, state=state, files=SET_ASIDE if state.stage is Stage.REBUILDING else node.files)
+    nodes[at] = changed(node, state=state, files=SET_ASIDE if state.stage is HealingStage.REBUILDING else node.files)
     return nodes
 
 
-def _cluster(nodes: list[Node]) -> Cluster:
+def _cluster(nodes: list[Node]) -> ClusterFacts:
     up = [name for name, node in zip(NAMES, nodes, strict=True) if node.votes]
     for name, node in zip(NAMES, nodes, strict=True):
         if node.is_leader:
-            facts = SimpleNamespace(damage=node.state.stage is not Stage.INTACT, snapshot_space=None)
-            return Cluster(name, NAMES, up, {name: facts})
-    return Cluster("", NAMES, up, {})
+            facts = SimpleNamespace(damage=node.state.stage is not HealingStage.INTACT, snapshot_space=None)
+            return ClusterFacts(name, NAMES, up, {name: facts})
+    return ClusterFacts("", NAMES, up, {})
 
 
 def successors(world: World) -> Iterator[World]:
@@ -157,11 +157,11 @@ def check_end(world: World) -> None:
     voters = [node for node in world if node.votes]
     assert len(voters) < 2 or any(node.is_leader for node in world), f"a quorum has no leader: {world}"
     assert all(node.bad == damaged_on_all(voters) for node in voters), f"a message is not repaired: {world}"
-    assert all(node.state.stage is not Stage.REPLACING for node in world), f"a node applies nothing: {world}"
+    assert all(node.state.stage is not HealingStage.REPLACING for node in world), f"a node applies nothing: {world}"
     assert exception(world) or not any(node.is_damaged for node in world), f"damage remains: {world}"
 
 
-def explore() -> tuple[set[Stage], set[str]]:
+def explore() -> tuple[set[HealingStage], set[str]]:
     """Check every reachable world. Return the stages that occurred, and the reasons for damage that remained."""
     known = starts()
     pending = list(known)

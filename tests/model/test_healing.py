@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from server.node import healing
-from server.node.healing import Stage
+from server.node.healing import HealingStage
 from tests.model.healing import explore
 
 DESIGN = Path(__file__).parents[2] / "internals" / "design" / "damage.md"
@@ -17,10 +17,10 @@ pytestmark = pytest.mark.slow
 def test_damage_remains_only_where_the_design_says_so():
     """O911, O912, O930."""
     stages, reasons = explore()
-    assert stages == set(Stage)
+    assert stages == set(HealingStage)
     assert len(reasons) == 4
     text = DESIGN.read_text()
-    assert [stage for stage in Stage if f"| `{stage.name}` |" not in text] == []
+    assert [stage for stage in HealingStage if f"| `{stage.name}` |" not in text] == []
     assert [reason for reason in reasons if f"| {reason} |" not in text] == []
 
 

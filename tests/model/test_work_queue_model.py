@@ -11,7 +11,7 @@ from server.broker.retention import holds, work_queues
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import Requester
-from store.machine.state import Group
+from store.machine.state import QueueGroup
 from tests.model import work_queue as model
 from tests.support.effort import seeds
 from tests.support.leader_harness import Leader
@@ -59,7 +59,7 @@ class Broker:
 
     def durables(self):
         records = self.leader.store.state.consumers_of(self.leader.channel("jobs"))
-        return {f"{one.durable_name}/{1 if isinstance(one, Group) else one.client_id}": one for one in records}
+        return {f"{one.durable_name}/{1 if isinstance(one, QueueGroup) else one.client_id}": one for one in records}
 
     def perform(self, event, after):
         leader = self.leader

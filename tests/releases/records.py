@@ -44,13 +44,13 @@ from store.entries import block, entry, message
 from store.entries.holders import Holders
 from store.entries.operations import Append, LeaderLimits, Limits
 from store.entries.ranges import Ranges
-from store.entries.tallies import Delays, Pages, Tallies
+from store.entries.tallies import Delays, Tallies, TallyPages
 from store.files.fence import NO_FENCE
 from store.lmdb import layout, records, stored
 from store.lmdb.digest_file import DigestFile, DigestRecorder
 from store.lmdb.scrub import Damage, ScrubPosition
 from store.machine import closed_connections, subscribers
-from store.machine.state import Channel, Group, State
+from store.machine.state import Channel, QueueGroup, State
 from store.original.target import find_or_create
 from store.sql import pending, rows, rows_pb2
 from store.sql.sealing import RowCipher
@@ -185,7 +185,7 @@ def sealed_block(cipher: Cipher) -> Sample:
     )
 
 
-def filled(pages: Pages) -> Any:
+def filled(pages: TallyPages) -> Any:
     for seq, value in PAIRS:
         pages.put(seq, value)
     return pages
@@ -206,8 +206,8 @@ def write_slice(directory: Path, messages: list[bytes]) -> None:
         assert writer.finish() == unfinished_slices(directory)
 
 
-def new_group() -> Group:
-    return Group(group_id=5, channel_id=3, durable_name="work", name="crew", holders=Holders(0))
+def new_group() -> QueueGroup:
+    return QueueGroup(group_id=5, channel_id=3, durable_name="work", name="crew", holders=Holders(0))
 
 
 def write_tally(counts: tuple[int, int]) -> bytes:
@@ -224,7 +224,7 @@ def read_tally(content: bytes) -> object:
     return found.attempts, found.interruptions
 
 
-def write_consumer(origin: consumer_plans.Origin) -> bytes:
+def write_consumer(origin: consumer_plans.DurableIdentity) -> bytes:
     metadata = consumer_plans.finished_metadata(origin, 5, consumer_plans.DurablePosition(7, ((9, 10),)))
     return json.dumps({"config": {"metadata": metadata}}).encode()
 
@@ -240,13 +240,13 @@ def read_channel_row(parts: Parts) -> Channel:
     return replace(channel, tail=CHANNEL.tail)  # tails are compared by identity
 
 
-def write_counters(group: Group) -> Parts:
+def write_counters(group: QueueGroup) -> Parts:
     changes = pending.PendingChanges()
     pending.CountRows().collect(State(groups={5: group}), [5], changes)
     return {" ".join(map(str, row[:4])): row[4] or b"" for row in changes.rows}
 
 
-def read_counters(parts: Parts) -> Group:
+def read_counters(parts: Parts) -> QueueGroup:
     state = State(groups={5: new_group()})
     for columns, content in parts.items():
         subid, row, seq, last_sent = map(int, columns.split())
@@ -382,14 +382,14 @@ SAMPLES = {
         lambda parts: position.position_in(parts, "EVENTS"),
     ),
     "mirrored message": single(
-        frames.Stamp(7, 99),
+        frames.HeaderStamp(7, 99),
         lambda it: frames.Framer(b"", b"JOBS", 10, 1000).frames(it.sequence, MESSAGES)[0],
         frames.stamp_of,
     ),
     "consumer metadata": single(
-        consumer_plans.Origin("prod", "jobs", "", "work", "crew"),
+        consumer_plans.DurableIdentity("prod", "jobs", "", "work", "crew"),
         write_consumer,
-        lambda it: consumer_plans.Origin.read(json.loads(it)),
+        lambda it: consumer_plans.DurableIdentity.read(json.loads(it)),
     ),
     "cluster.json": files(
         location.ClusterRecord(cluster_id="prod", node_id="a", log_path=Path("/data/log"), has_joined=False),
@@ -397,7 +397,7 @@ SAMPLES = {
         location.read_record,
     ),
     "scrub.state": single(
-        (scrubbing.History(1, 2, 3, 4, 5, "repaired"), PLACE, {PLACE: Damage(PLACE, "bad block")}),
+        (scrubbing.ScrubHistory(1, 2, 3, 4, 5, "repaired"), PLACE, {PLACE: Damage(PLACE, "bad block")}),
         lambda it: scrubbing.encode_state(*it),
         scrubbing.decode_state,
     ),

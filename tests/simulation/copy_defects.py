@@ -11,7 +11,7 @@ from raft.snapshot.holds import LogHolds
 from server.cluster.copying.rounds import Rounds
 from server.cluster.copying.supplier import Supplier
 from store.lmdb import records, splicing
-from store.lmdb.supply import Supply
+from store.lmdb.supply import CatchUpSource
 from store.machine import copying
 from store.machine.state import Channel, State
 
@@ -43,7 +43,7 @@ def _abstain(replica: Replica, *request: object) -> None:
         _vote_request(replica, *request)
 
 
-def _supply_newest(supplier: Supplier, *call: object) -> Supply:
+def _supply_newest(supplier: Supplier, *call: object) -> CatchUpSource:
     _supply_for(supplier, *call)
     return supplier._store.supply()
 

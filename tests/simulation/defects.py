@@ -31,9 +31,9 @@ from server.broker.requests.partition import Partition
 from server.extensions.moves.cut import Incoming, Outgoing
 from server.extensions.moves.donor import Donor
 from server.extensions.moves.moves_pb2 import Envelope
-from server.extensions.moves.protocol import Event
+from server.extensions.moves.protocol import MoveEvent
 from server.extensions.outbox.outbox_pb2 import Position
-from server.extensions.outbox.receiver import Receiver
+from server.extensions.outbox.receiver import OutboxReceiver
 from server.nats import connection
 from server.nats.lines import sub_line
 from store.machine import subscribers
@@ -193,7 +193,7 @@ async def _hand_over_early(donor: Donor, request: Envelope) -> None:
     content = donor._read(request.sequence)
     content.subscription_ids, content.subscriptions = donor.transfer.encode(donor.channel)
     content.session = donor._session
-    donor._send_content(Event.HANDOVER, content)
+    donor._send_content(MoveEvent.HANDOVER, content)
 
 
 def _begin_progress_anew(subscription: Subscription) -> bytes:
@@ -456,7 +456,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "forgotten_outbox_position": Defect(
         "the target of an outbox does not remember what it has stored",
-        lambda: [(Receiver, "_position", lambda *_request: Position())],
+        lambda: [(OutboxReceiver, "_position", lambda *_request: Position())],
         "crashes_while_dead_letters_are_forwarded",
         ("O796",),
     ),

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 from server.broker.delivery.context import DeliveryContext
 from store.entries.operations import Operation
-from store.errors import Load
+from store.errors import MessageLoad
 from store.persistence.loader import Loader
 from store.store import Store
 from tests.support.history import Kind, Received
@@ -47,7 +47,7 @@ def _stall_removals(process: Process) -> None:
     """Stall the loads with which a leader prepares a removal, whatever the speed of its other loads."""
     measure_for = process.store.reads.measure_for
 
-    def stalled(operation: Operation) -> Load | None:
+    def stalled(operation: Operation) -> MessageLoad | None:
         with patch.object(process.host, "reads", STALLED):
             return measure_for(operation)
 

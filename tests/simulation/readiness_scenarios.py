@@ -5,7 +5,7 @@ from typing import Final
 from raft.consensus.catch_up import LAG_MAX_TIMEOUTS
 from raft.engine import Timing
 from server.monitoring.node_status import NO_LEADER, NOT_A_MEMBER, NOT_IN_SYNC
-from server.monitoring.status.reports import Reports
+from server.monitoring.status.reports import NodeReports
 from server.monitoring.status.view import StatusView
 
 from .scenarios import Scenario, scenario
@@ -44,7 +44,7 @@ def roll(world: Scenario) -> list[str]:
 def problems(world: Scenario) -> dict[tuple[str, str], str]:
     """Return the problems that the leader's status lists, by kind and node, given the reports of all running nodes."""
     view = StatusView(world.serving()._source, lambda: 0)
-    view.reports = Reports(b"", "reports")
+    view.reports = NodeReports(b"", "reports")
     for process in world.group.running():
         view.reports.receive(view.reports.encode(StatusView(process._source, lambda: 0).report(), 10_000), 0)
     document = view.document()

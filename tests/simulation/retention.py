@@ -7,7 +7,7 @@ from server.broker.queue_mark import DEPARTURES_KEY, Departures
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from store.entries import block
-from store.machine.state import Channel, Group, Result, State
+from store.machine.state import Channel, QueueGroup, Result, State
 from store.machine.state import Subscription as Record
 from store.machine.tail import Block
 from tests.support.history import Kind, Opened, Outcome, Received, Recording
@@ -39,7 +39,7 @@ class Removal(NamedTuple):
     """The inboxes of the channel's subscriptions that were not durable."""
 
 
-def _consumers_of(state: State, channel: Channel) -> tuple[list[Record], list[Group]]:
+def _consumers_of(state: State, channel: Channel) -> tuple[list[Record], list[QueueGroup]]:
     subscriptions = (state.subscriptions[one] for one in channel.subscription_ids)
     return [one for one in subscriptions if not one.group_id], [state.groups[one] for one in channel.group_ids]
 

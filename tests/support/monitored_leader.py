@@ -4,7 +4,7 @@ import json
 
 from server.monitoring.console.details import respond
 from server.monitoring.response import CHUNK_US
-from server.monitoring.status.facts import Loss
+from server.monitoring.status.facts import RecentLoss
 from server.monitoring.status.survey import Survey
 from tests.support.leader_harness import Leader
 from tests.support.monitoring_source import MonitoringSource
@@ -24,7 +24,7 @@ def source_of(leader: Leader) -> MonitoringSource:
     )
 
 
-def losses(survey: Survey) -> list[Loss]:
+def losses(survey: Survey) -> list[RecentLoss]:
     assert all(step.cost_us <= CHUNK_US for step in survey.run())
     return list(survey.latest.losses)
 

@@ -10,12 +10,12 @@ from server.broker.delivery.ages import Ages
 from server.broker.delivery.promises import Promise, Reason
 from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import GivenUpCounts
-from server.cluster.copying.progress import CopyProgress
+from server.cluster.copying.progress import CatchUpProgress
 from server.config.channel_limits import ChannelLimits, EffectiveLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
 from server.monitoring.node_status import NodeStatus, ScrubStatus, ServerState
-from server.monitoring.source import Dispatchers, Internals, StorageLayout, Traffic
+from server.monitoring.source import Dispatchers, Internals, NodeTraffic, StorageLayout
 from store.machine.state import State
 from store.store import Store
 
@@ -39,7 +39,7 @@ STANDALONE = NodeStatus(
     lag_entries=0,
     is_nats_connected=True,
     scrub=ScrubStatus(finished_ns=1_500_000_000, found=3, is_running=True, repairs=2),
-    copy=CopyProgress(remaining_bytes=900, bytes_per_s=30, is_outrun=True),
+    copy=CatchUpProgress(remaining_bytes=900, bytes_per_s=30, is_outrun=True),
 )
 
 CLUSTERED = replace(STANDALONE, state=ServerState.CLUSTERED, role="Leader", node_id="b")
@@ -54,7 +54,7 @@ GROUPED = Options(
 )
 """The options of a node in a cluster group (O474)."""
 
-TRAFFIC = Traffic(
+TRAFFIC = NodeTraffic(
     in_msgs=400,
     in_bytes=51_200,
     out_msgs=800,
@@ -97,7 +97,7 @@ class MonitoringSource:
     """The replicated state, or None until it has been recovered."""
     current: Options = field(default_factory=Options)
     process: NodeStatus = STANDALONE
-    counters: Traffic = TRAFFIC
+    counters: NodeTraffic = TRAFFIC
     rest: Internals = NO_INTERNALS
     served: Dispatchers = field(default_factory=dict)
     abandoned: GivenUpCounts = field(default_factory=GivenUpCounts)
@@ -141,7 +141,7 @@ class MonitoringSource:
     def given_up(self) -> GivenUpCounts:
         return self.abandoned
 
-    def traffic(self) -> Traffic:
+    def traffic(self) -> NodeTraffic:
         return self.counters
 
     def internals(self) -> Internals:

@@ -4,7 +4,7 @@ import hashlib
 from dataclasses import asdict
 from typing import Final
 
-from store.machine.state import Channel, Group, State, Subscription
+from store.machine.state import Channel, QueueGroup, State, Subscription
 from store.store import Store
 
 READ_MAX_COUNT: Final = 1024
@@ -82,7 +82,7 @@ def _subscription(subscription: Subscription) -> tuple[object, ...]:
     )
 
 
-def _group(group: Group) -> tuple[object, ...]:
+def _group(group: QueueGroup) -> tuple[object, ...]:
     return (
         (group.group_id, group.channel_id, group.durable_name, group.name),
         (group.holders.floor, group.holders.encode(), group.maybe_sent_to),

@@ -18,7 +18,7 @@ from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.config.units import SECOND_NS
 from server.extensions.moves.service import RunningMove
-from server.monitoring.console.statistics import SERIES, History
+from server.monitoring.console.statistics import SERIES, RateHistory
 from server.monitoring.endpoints import health
 from server.monitoring.endpoints.channelsz import channel_list_fragments
 from server.monitoring.endpoints.query import read_query
@@ -29,7 +29,7 @@ from server.monitoring.status.activity import Activity
 from server.monitoring.status.problems import PROBLEMS_MAX
 from server.monitoring.status.survey import ROWS_MAX
 from server.monitoring.status.view import StatusView
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from store.machine.state import State
 from tests.support.measured_clients import MeasuredClients
 from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource, stalled_dispatcher
@@ -100,7 +100,7 @@ def pages_of(source: MonitoringSource) -> StreamingEndpoints:
         source,
         lambda: (41, 1024) if source.known is not None and source.known.channels else (0, 0),
         status=StatusView(source, int),
-        history=History(source, int),
+        history=RateHistory(source, int),
     )
 
 
@@ -208,8 +208,8 @@ def _statuses() -> Iterator[Document]:
     """Yield the status of a leader that has every kind of entry, and of a follower without a report from it."""
     node = Node()
     copies = [
-        CopyStatus(channel="a", stream="A", direction="to", last_sequence=7, lag=2, trouble=""),
-        CopyStatus(channel="b", stream="B", direction="from", last_sequence=7, lag=None, trouble="not connected"),
+        BridgeStatus(channel="a", stream="A", direction="to", last_sequence=7, lag=2, trouble=""),
+        BridgeStatus(channel="b", stream="B", direction="from", last_sequence=7, lag=None, trouble="not connected"),
     ]
     node.source.rest = replace(node.source.rest, storage=replace(STORAGE, disk_free_bytes=1))
     node.source.links = [Mock(copy_status=one.model_copy) for one in copies]
@@ -223,7 +223,7 @@ def _statuses() -> Iterator[Document]:
 
 def _histories() -> Iterator[Document]:
     node = Node()
-    history = History(node.source, lambda: node.now_ns)
+    history = RateHistory(node.source, lambda: node.now_ns)
     for writes in (10, 11):
         node.now_ns += SECOND_NS
         node.source.rest = replace(node.source.rest, storage=replace(STORAGE, journal_sync_count=writes))

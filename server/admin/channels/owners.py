@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from server.admin.backlogs import TOO_OLD, Backlogs
+from server.admin.backlogs import TOO_OLD, RemovalBacklogs
 from server.admin.cluster import require_group
 from server.admin.connection import ClusterAddress, with_connection_options
 from server.admin.data_requests import send_request
@@ -76,7 +76,7 @@ def discard_copy(
             f'Discarding the stale copy of channel "{name}" in group "{group}" deletes'
             f" {counted_range(copy.first, copy.last)}, which may exist nowhere else"
         )
-        backlogs = Backlogs({name: copy.backlog or TOO_OLD} if copy.first <= copy.last else {})
+        backlogs = RemovalBacklogs({name: copy.backlog or TOO_OLD} if copy.first <= copy.last else {})
         for line in backlogs.notices():
             warn(line)
         if dry_run:

@@ -31,7 +31,7 @@ from server.admin.retries import UnknownOutcomeError
 from server.admin.times import past_time_ns, time_advice
 from server.config.units import quote
 from server.errors import ServerError
-from server.protocol.data_requests import ChannelInfo, DeleteChannel, PurgeChannel, ReadChannels
+from server.protocol.data_requests import ChannelInfo, DeleteChannelRequest, PurgeChannel, ReadChannels
 from server.protocol.sublist import TAIL_WILDCARD
 
 Names = Annotated[
@@ -244,7 +244,7 @@ async def delete(data: DataLink, channels: Iterable[ChannelInfo], *, only_as_sho
 
     async def delete_channel(channel: ChannelInfo) -> Outcome:
         last = channel.last if only_as_shown else None
-        removed = await data.request(DeleteChannel(channel=channel.name, id=channel.id, last=last))
+        removed = await data.request(DeleteChannelRequest(channel=channel.name, id=channel.id, last=last))
         # The counters are 0 if an earlier attempt, whose reply was lost, has already deleted the channel.
         return {
             "messages": removed.messages or channel.messages,

@@ -15,12 +15,20 @@ from rich.console import Group as Lines
 from rich.text import Text
 
 from server.admin.channels.moves import UnansweredMoveError, check_move, move, move_progress, warn_of_plan
-from server.admin.cluster import Cluster
+from server.admin.cluster import MembershipClient
 from server.admin.columns import Column, Columns, rate, short
 from server.admin.connection import ClusterAddress, Groups, run_connected, with_connection_options
 from server.admin.data_requests import REPLY_TIMEOUT_S, DataLink, run_requests
 from server.admin.groups.listing import GroupStatus, Machines, problems, run_survey
-from server.admin.groups.plan import Move, MovePlan, Placement, Transfer, channel_loads, plan_moves, plan_transfers
+from server.admin.groups.plan import (
+    MovePlan,
+    Placement,
+    PlannedMove,
+    Transfer,
+    channel_loads,
+    plan_moves,
+    plan_transfers,
+)
 from server.admin.output import (
     AsJson,
     DryRun,
@@ -38,9 +46,9 @@ from server.config.units import quote
 from server.errors import ServerError
 from server.nats.link import Link
 from server.protocol.data_requests import ReadChannels
-from server.protocol.group_requests import MeasureTraffic, Traffic
+from server.protocol.group_requests import GroupTraffic, MeasureTraffic
 
-Step = Transfer | Move
+Step = Transfer | PlannedMove
 
 COLUMNS: Final = (
     Column("GROUP"),
@@ -58,7 +66,7 @@ def balance(
     address: ClusterAddress,
     seconds: Annotated[int, typer.Option(min=1, max=60, metavar="N", help="Duration of the measurement.")] = 5,
     max_moves: Annotated[
-        int, typer.Option(min=0, metavar="N", help="Move at most N channels. With 0, only leaders change.")
+        int, typer.Option(min=0, metavar="N", help="PlannedMove at most N channels. With 0, only leaders change.")
     ] = 10,
     groups: Groups = "",
     machine: Machines = None,
@@ -102,7 +110,7 @@ class Balancing:
     """A plan, the measurements that it is based on, and the outcome of the steps that were tried."""
 
     groups: Sequence[GroupStatus]
-    traffic: dict[str, Traffic]
+    traffic: dict[str, GroupTraffic]
     """The measured message rates and load, by cluster group. Groups that cannot report them are missing."""
     transfers: Sequence[Transfer]
     plan: MovePlan
@@ -179,10 +187,10 @@ def _step_document(step: Step) -> dict[str, Any]:
 # ---- planning
 
 
-async def measure(data: DataLink, groups: Sequence[GroupStatus], duration_s: int) -> dict[str, Traffic]:
+async def measure(data: DataLink, groups: Sequence[GroupStatus], duration_s: int) -> dict[str, GroupTraffic]:
     """Measure the message rates and load of all cluster groups that can report them, at once. Raises ServerError."""
 
-    async def measure_group(name: str) -> Traffic:
+    async def measure_group(name: str) -> GroupTraffic:
         request = MeasureTraffic(server=name, duration_ms=duration_s * 1000)
         try:
             return await data.request_named(request, duration_s + REPLY_TIMEOUT_S)
@@ -194,14 +202,14 @@ async def measure(data: DataLink, groups: Sequence[GroupStatus], duration_s: int
 
 
 async def propose_checked(
-    data: DataLink, groups: Sequence[GroupStatus], traffic: dict[str, Traffic], moves_max: int
+    data: DataLink, groups: Sequence[GroupStatus], traffic: dict[str, GroupTraffic], moves_max: int
 ) -> Balancing:
     """Return a plan that has only moves that the donor and the recipient would accept. Raises ServerError.
 
     Both are asked about each move separately, without regard to the earlier moves of the plan.
     """
     checking = {group.name for group in groups if group.info is not None and group.info.checks_moves}
-    refusals: dict[Move, str] = {}
+    refusals: dict[PlannedMove, str] = {}
     while True:
         balancing = propose(groups, traffic, moves_max, {step: text for step, text in refusals.items() if text})
         for step in balancing.plan.moves:
@@ -212,7 +220,7 @@ async def propose_checked(
 
 
 def propose(
-    groups: Sequence[GroupStatus], traffic: dict[str, Traffic], moves_max: int, refused: Mapping[Move, str]
+    groups: Sequence[GroupStatus], traffic: dict[str, GroupTraffic], moves_max: int, refused: Mapping[PlannedMove, str]
 ) -> Balancing:
     """Plan the transfers and at most `moves_max` moves. The `refused` moves are left out, with their errors noted."""
     loads = {name: measured.load for name, measured in traffic.items()}
@@ -232,7 +240,7 @@ def propose(
     return Balancing(groups, traffic, transfers, plan, notes)
 
 
-async def warn_of_moves(data: DataLink, moves: Sequence[Move]) -> None:
+async def warn_of_moves(data: DataLink, moves: Sequence[PlannedMove]) -> None:
     """Print how the recipients' limits and dead-letter settings differ from the donors'. Raises ServerError."""
     for step in moves:
         await warn_of_plan(data, [step.channel.name], step.recipient)
@@ -285,7 +293,7 @@ async def carry_out(link: Link, cluster_id: str, balancing: Balancing, report: C
         state, reason = "done", ""
         try:
             if isinstance(step, Transfer):
-                await Cluster(link, cluster_id, step.group).transfer(step.successor)
+                await MembershipClient(link, cluster_id, step.group).transfer(step.successor)
             elif step.gain(loads) <= 0:
                 state, reason = "skipped", "it would not lower the load without the move that was refused"
             elif reason := await _try_move(data, step):
@@ -300,7 +308,7 @@ async def carry_out(link: Link, cluster_id: str, balancing: Balancing, report: C
             return
 
 
-async def _try_move(data: DataLink, step: Move) -> str:
+async def _try_move(data: DataLink, step: PlannedMove) -> str:
     """Move a channel. Return "" on success, or the error if it stayed with the donor. Otherwise raise ServerError."""
     name = step.channel.name
 

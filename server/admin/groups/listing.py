@@ -11,7 +11,7 @@ from pydantic import BaseModel, ValidationError
 from rich.console import Group as Lines
 from rich.text import Text
 
-from server.admin.cluster import Cluster
+from server.admin.cluster import MembershipClient
 from server.admin.columns import ALARMING, Column, Columns, short
 from server.admin.connection import ClusterAddress, Groups, request_all, run_connected, with_connection_options
 from server.admin.data_requests import REPLY_TIMEOUT_S, ROUND_S, DataLink, find_servers
@@ -122,7 +122,7 @@ async def survey(link: Link, cluster_id: str, expected: Collection[str], stated:
     groups = [GroupStatus(name) for name in sorted(names)]
     await asyncio.gather(
         *(
-            _read(group, Cluster(link, cluster_id, group.name), data if group.name in current else None)
+            _read(group, MembershipClient(link, cluster_id, group.name), data if group.name in current else None)
             for group in groups
         )
     )
@@ -164,7 +164,7 @@ async def _find_groups(
     return names, current
 
 
-async def _read(group: GroupStatus, cluster: Cluster, data: DataLink | None) -> None:
+async def _read(group: GroupStatus, cluster: MembershipClient, data: DataLink | None) -> None:
     """Request a cluster group's members, load and channels, and store them or the error in `group`.
 
     `data` is None if the leader does not accept this release's data requests. Only the members are read then.

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from server.config.units import quote
-from server.protocol.group_requests import Traffic
+from server.protocol.group_requests import GroupTraffic
 
 BUSY_MIN: Final = 0.3
 """The load below which a cluster group gives no channel away."""
@@ -66,7 +66,7 @@ class ChannelLoad:
 
 
 @dataclass(frozen=True, slots=True)
-class Move:
+class PlannedMove:
     """The move of a channel from its cluster group to `recipient`."""
 
     channel: ChannelLoad
@@ -84,7 +84,7 @@ class Move:
 class MovePlan:
     """Moves in the order in which to make them, the expected loads afterwards, and why no further move is proposed."""
 
-    moves: Sequence[Move]
+    moves: Sequence[PlannedMove]
     loads: Mapping[str, float]
     notes: Sequence[str]
 
@@ -134,7 +134,7 @@ def _find_chain(placements: Sequence[Placement], leaders: Mapping[str, str]) -> 
     return []
 
 
-def channel_loads(group: str, traffic: Traffic) -> list[ChannelLoad]:
+def channel_loads(group: str, traffic: GroupTraffic) -> list[ChannelLoad]:
     """Divide a leader's load among its channels, in proportion to the messages that they receive and deliver."""
     total = traffic.in_per_s + traffic.out_per_s
     cost_s = min(traffic.load / total, MESSAGE_COST_MAX_S) if total else 0.0
@@ -147,14 +147,14 @@ def channel_loads(group: str, traffic: Traffic) -> list[ChannelLoad]:
 
 
 def plan_moves(
-    loads: Mapping[str, float], channels: Sequence[ChannelLoad], count_max: int, refused: Container[Move] = ()
+    loads: Mapping[str, float], channels: Sequence[ChannelLoad], count_max: int, refused: Container[PlannedMove] = ()
 ) -> MovePlan:
     """Return at most `count_max` moves that even out the `loads` of the cluster groups. No channel moves twice.
 
     Every move lowers the higher load of its two cluster groups, so the plan can be abandoned after any of them. The
     plan has none of the `refused` moves.
     """
-    moves: list[Move] = []
+    moves: list[PlannedMove] = []
     remaining = list(channels)
     while (move := _best_move(loads, remaining, refused)) is not None:
         if len(moves) == count_max:
@@ -178,12 +178,14 @@ def _overloaded(loads: Mapping[str, float]) -> Iterator[str]:
             yield group
 
 
-def _best_move(loads: Mapping[str, float], channels: Sequence[ChannelLoad], refused: Container[Move]) -> Move | None:
+def _best_move(
+    loads: Mapping[str, float], channels: Sequence[ChannelLoad], refused: Container[PlannedMove]
+) -> PlannedMove | None:
     for donor in _overloaded(loads):
         recipients = [group for group in sorted(loads, key=loads.__getitem__) if loads[donor] >= loads[group] + GAP_MIN]
-        moves: list[Move] = []
+        moves: list[PlannedMove] = []
         for channel in (channel for channel in channels if channel.group == donor and channel.is_movable):
-            moves += [move for recipient in recipients if (move := Move(channel, recipient)) not in refused][:1]
+            moves += [move for recipient in recipients if (move := PlannedMove(channel, recipient)) not in refused][:1]
         moves = [move for move in moves if move.gain(loads) >= max(GAIN_MIN, GAIN_SHARE_MIN * move.channel.load)]
         if moves:
             enough = NEARLY_BEST * max(move.gain(loads) for move in moves)

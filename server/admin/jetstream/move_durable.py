@@ -82,7 +82,7 @@ def move_durable(  # noqa: PLR0913, PLR0917  options of a command
         fail("name the durable to move, or pass --all", status=2)
     if is_all and deliver_subject is not None and "{consumer}" not in deliver_subject:
         fail(f"--deliver-subject cannot be {deliver_subject!r} with --all, allowed: a subject with {{consumer}} in it")
-    options = Options(channel, consumer, deliver_subject, max_ack_pending, keep)
+    options = MoveDurableOptions(channel, consumer, deliver_subject, max_ack_pending, keep)
     if durable is None:
         move_all(address, options, yes=yes, dry_run=dry_run, as_json=as_json)
     else:
@@ -90,7 +90,7 @@ def move_durable(  # noqa: PLR0913, PLR0917  options of a command
 
 
 @dataclass(frozen=True, slots=True)
-class Options:
+class MoveDurableOptions:
     """The arguments of `move-durable` that apply to each durable. None leaves the choice to the server."""
 
     channel: str
@@ -105,7 +105,7 @@ class _Move:
     """The replacement of one durable by a consumer, with the planned consumer and the eventual result or error."""
 
     durable: DurableInfo
-    options: Options
+    options: MoveDurableOptions
     plan: ConsumerPlan | None = None
     result: ConsumerInfo | None = None
     error: str = ""
@@ -146,7 +146,13 @@ class _Move:
 
 
 def move_one(
-    address: ClusterAddress, options: Options, names: tuple[str, str, str], *, yes: bool, dry_run: bool, as_json: bool
+    address: ClusterAddress,
+    options: MoveDurableOptions,
+    names: tuple[str, str, str],
+    *,
+    yes: bool,
+    dry_run: bool,
+    as_json: bool,
 ) -> None:
     """Move the durable that `names` identifies by its name, client and queue group."""
 
@@ -165,7 +171,7 @@ def move_one(
     show_result(result.document("declarable"), _outcome(result, plan), as_json=as_json)
 
 
-def move_all(address: ClusterAddress, options: Options, *, yes: bool, dry_run: bool, as_json: bool) -> None:
+def move_all(address: ClusterAddress, options: MoveDurableOptions, *, yes: bool, dry_run: bool, as_json: bool) -> None:
     """Move every offline durable of a channel. Exit with status 1 if any durable is, or would be, left out."""
     moves = run_requests(address, lambda data: _prepare_all(data, options), needs_nats=True)
     planned = [(move, move.plan) for move in moves if move.plan is not None]
@@ -189,7 +195,7 @@ def move_all(address: ClusterAddress, options: Options, *, yes: bool, dry_run: b
         raise typer.Exit(1)
 
 
-async def _prepare_all(data: DataLink, options: Options) -> list[_Move]:
+async def _prepare_all(data: DataLink, options: MoveDurableOptions) -> list[_Move]:
     """Plan the moves of all durables of the channel, in the order of their IDs. Raises ServerError."""
     moves: list[_Move] = []
     with if_unsupported(OLD_SERVER):

@@ -18,9 +18,9 @@ from server.admin.output import AsJson, counted, show, warn
 from server.admin.retries import REQUEST_TIMEOUT_S
 from server.config.units import quote
 from server.errors import ServerError
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from server.protocol.data_api import Request, Result, UnknownRequestError
-from server.protocol.data_requests import NameKind, ReadCopies, ReadJetStream, ReadNames, ReadServer, ServerInfo
+from server.protocol.data_requests import NameKind, ReadBridgeStatus, ReadJetStream, ReadNames, ReadServer, ServerInfo
 from server.protocol.sublist import Sublist
 
 OLD_SERVER: Final = (
@@ -53,10 +53,10 @@ def status(
 
 
 @dataclass(slots=True)
-class Report:
+class StatusListing:
     """The result of `jetstream status`: a row for each mirror and source, and messages that belong to no single row."""
 
-    rows: list[CopyStatus] = field(default_factory=list)
+    rows: list[BridgeStatus] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
     """The reasons why `rows` may be incomplete or out of date."""
     warnings: list[str] = field(default_factory=list)
@@ -77,16 +77,16 @@ class Inventory:
     channels: Sequence[str] = ()
 
 
-async def collect(data: DataLink, groups: Collection[str]) -> Report:
+async def collect(data: DataLink, groups: Collection[str]) -> StatusListing:
     """Request the status from every server. `groups` are the cluster groups that the user expects, if any."""
     has_old = False
     try:
         servers, silent = await find_servers(data, groups)
     except UnknownRequestError:
         if not await data.gather(ReadServer(), ROUND_S, skips_old=True):
-            return Report(await data.request(ReadJetStream()), [OLD_SERVER])
+            return StatusListing(await data.request(ReadJetStream()), [OLD_SERVER])
         has_old, (servers, silent) = True, await find_servers(data, groups, skips_old=True)
-    report = Report(errors=[OLD_GROUP] if has_old else [])
+    report = StatusListing(errors=[OLD_GROUP] if has_old else [])
     old = " is older than release 0.4.0," if has_old else ""
     report.errors += (
         f"cluster group {quote(group)} does not respond: it has no leader,{old} or runs without -allow_data_requests."
@@ -113,10 +113,10 @@ async def collect(data: DataLink, groups: Collection[str]) -> Report:
     return report
 
 
-async def _read(data: DataLink, server: ServerInfo, report: Report, *, has_old: bool) -> list[str]:
+async def _read(data: DataLink, server: ServerInfo, report: StatusListing, *, has_old: bool) -> list[str]:
     """Add the rows of one server to `report`, and return its `mirror` entries that match none of its channels."""
     unmatched: list[str] = []
-    request = ReadCopies(server=server.name)
+    request = ReadBridgeStatus(server=server.name)
     while True:
         try:
             page = await _request(data, request, has_old=has_old)
@@ -130,14 +130,14 @@ async def _read(data: DataLink, server: ServerInfo, report: Report, *, has_old: 
         if not page.is_cut:
             return unmatched
         after = max((*(row.channel for row in page.copies), *page.unmatched))
-        request = ReadCopies(server=server.name, after=after, check=request.check and not page.is_stalled)
+        request = ReadBridgeStatus(server=server.name, after=after, check=request.check and not page.is_stalled)
 
 
 async def _request(data: DataLink, request: Request[Result], *, has_old: bool) -> Result:
     return await (data.request_named(request, REQUEST_TIMEOUT_S) if has_old else data.request(request))
 
 
-async def _inventory(data: DataLink, server: ServerInfo, report: Report, *, has_old: bool) -> Inventory:
+async def _inventory(data: DataLink, server: ServerInfo, report: StatusListing, *, has_old: bool) -> Inventory:
     """Request a server's configured mirrors and sources, and its channels. A failure is only recorded in `report`."""
 
     async def read(kind: NameKind) -> list[str]:
@@ -161,8 +161,8 @@ async def _inventory(data: DataLink, server: ServerInfo, report: Report, *, has_
 
 
 def not_running(
-    inventories: Sequence[Inventory], rows: Sequence[CopyStatus]
-) -> tuple[list[CopyStatus], list[CopyStatus]]:
+    inventories: Sequence[Inventory], rows: Sequence[BridgeStatus]
+) -> tuple[list[BridgeStatus], list[BridgeStatus]]:
     """Return two lists of rows, errors and warnings, for configured mirrors and sources that are missing from `rows`.
 
     Only a channel's owner runs its mirror or source, so the same setting in other cluster groups is not an error. A
@@ -173,7 +173,7 @@ def not_running(
     sources = {f"{row.channel}={row.stream}" for row in rows if row.direction == "from"}
     owners = {name: inventory for inventory in inventories for name in inventory.channels}
     patterns = {inventory.server.name: Sublist(inventory.mirror) for inventory in inventories}
-    errors, wildcards = list[CopyStatus](), list[CopyStatus]()
+    errors, wildcards = list[BridgeStatus](), list[BridgeStatus]()
 
     def belongs(channel: str, otherwise: str) -> str:
         row = running.get(channel)
@@ -207,7 +207,7 @@ def not_running(
     return errors, wildcards
 
 
-def _summed_up(rows: Sequence[CopyStatus]) -> Iterator[str]:
+def _summed_up(rows: Sequence[BridgeStatus]) -> Iterator[str]:
     """Group the `rows` of mirrors that are not running by their reason, and yield one warning per reason."""
     for trouble in dict.fromkeys(row.trouble for row in rows):
         first, *others = sorted({row.channel for row in rows if row.trouble == trouble})
@@ -215,14 +215,14 @@ def _summed_up(rows: Sequence[CopyStatus]) -> Iterator[str]:
         yield f"the mirror of channel {quote(first)} is {trouble}{more}"
 
 
-def _error_row(server: ServerInfo, channel: str, direction: str, stream: str, reason: str) -> CopyStatus:
+def _error_row(server: ServerInfo, channel: str, direction: str, stream: str, reason: str) -> BridgeStatus:
     trouble, group = f"not running: {reason}", server.group
-    return CopyStatus(
+    return BridgeStatus(
         channel=channel, stream=stream, direction=direction, last_sequence=0, lag=None, trouble=trouble, group=group
     )
 
 
-def _unmatched(entries: Sequence[str], rows: Sequence[CopyStatus]) -> Iterator[str]:
+def _unmatched(entries: Sequence[str], rows: Sequence[BridgeStatus]) -> Iterator[str]:
     """Yield a warning for each `mirror` pattern in `entries` that matches no channel in any cluster group."""
     patterns = Sublist(entries)
     matched = {entry for row in rows for entry in patterns.entries_of(row.channel)}
@@ -233,7 +233,7 @@ def _describe(server: ServerInfo) -> str:
     return f"cluster group {quote(server.group)}" if server.group else "a server without a cluster group"
 
 
-def describe_losses(row: CopyStatus) -> str:
+def describe_losses(row: BridgeStatus) -> str:
     stream, opposite = f"stream {quote(row.stream)}", "from" if row.direction == "to" else "to"
     kinds = (
         (row.lost_sequences, "", f"could not be copied {row.direction} {stream}; stream"),
@@ -265,11 +265,11 @@ def _listed(ranges: Sequence[tuple[int, int]]) -> str:
     return ", ".join(str(first) if first == last else f"{first} to {last}" for first, last in ranges)
 
 
-def _stream_cell(row: CopyStatus) -> str:
+def _stream_cell(row: BridgeStatus) -> str:
     return f"{row.direction} {row.stream or '-'}" + (f"/{row.subject}" if row.subject else "")
 
 
-def table(rows: Sequence[CopyStatus]) -> Columns:
+def table(rows: Sequence[BridgeStatus]) -> Columns:
     """Return a table of mirrors and sources. It has the columns GROUP, OFFSET and LOST only if a row needs them."""
     columns = [
         (Column("CHANNEL"), [row.channel for row in rows], True),

@@ -12,7 +12,7 @@ from server.broker.delivery.schedule import SLACK_NS
 from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
 from server.broker.ingest.ack_windows import GroupWindow
 from store.entries.operations import SetActiveMember
-from store.machine.state import Group, Refusal, Result
+from store.machine.state import QueueGroup, Refusal, Result
 
 PROBED_MAX: Final = 16
 """The number of candidates that are probed together, so that their timeouts overlap."""
@@ -21,7 +21,7 @@ PROBED_MAX: Final = 16
 class QueueGroupPort(Protocol):
     """A queue group, as its `ActiveRole` sees it. `QueueGroupDispatcher` implements it, and documents each member."""
 
-    record: Group
+    record: QueueGroup
     context: DeliveryContext
     subscribers: dict[int, Subscriber]
     role: "ActiveRole | None"

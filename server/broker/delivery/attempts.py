@@ -9,7 +9,7 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import Final
 
-from server.broker.delivery.pending import History
+from server.broker.delivery.pending import DeliveryHistory
 from server.broker.delivery.schedule import SLACK_NS
 from server.broker.delivery.subscriber import LONG_AGO_NS
 
@@ -57,7 +57,7 @@ class Buffer:
         self._highest_acked = max(self._highest_acked, *seqs)
         self._acks.note(min(seqs), now_ns)
 
-    def note_working(self, seq: int, history: History, now_ns: int) -> None:
+    def note_working(self, seq: int, history: DeliveryHistory, now_ns: int) -> None:
         """Note a job in progress. Later deliveries wait behind it, unless an ack shows that they run beside it."""
         (self._acks if self._highest_acked < history.followed_by else self._pending).note(seq, now_ns)
 
@@ -70,12 +70,12 @@ class Buffer:
         self._received_below = max(self._received_below, new_below, seq + 1, self._highest_acked + 1)
         return self._received_below
 
-    def restarted_until_ns(self, history: History) -> int:
+    def restarted_until_ns(self, history: DeliveryHistory) -> int:
         """Return the end of the ack wait that an ack ahead of the delivery has restarted, or LONG_AGO_NS."""
         acked_ns = self._acks.last_below_ns(history.followed_by)
         return acked_ns + self._ack_wait_ns if acked_ns > history.sent_ns else LONG_AGO_NS
 
-    def is_attempt(self, seq: int, history: History, now_ns: int, may_hold_older: Callable[[], bool]) -> bool:
+    def is_attempt(self, seq: int, history: DeliveryHistory, now_ns: int, may_hold_older: Callable[[], bool]) -> bool:
         """Return whether a later message is acknowledged, or this one was the oldest for its whole ack wait.
 
         A short backoff ends an ack wait early, perhaps before an older message's next expiry. The events of a whole ack

@@ -14,7 +14,7 @@ from server.broker.delivery.pending import PendingMessages
 from server.broker.delivery.port import DispatcherPort
 from server.broker.delivery.progress import acknowledgement
 from server.broker.delivery.schedule import BACKOFF_MIN_NS, Deadline
-from server.broker.recent_counts import Consumer
+from server.broker.recent_counts import ConsumerNames
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from store.machine.state import Refusal, Result
@@ -98,7 +98,7 @@ class DeadLettering:
         if DeadLetter.decode(stored.reply) is not None:  # already a dead letter: moving it again could loop
             return False
         deliveries = self._pending.histories[seq].attempts if limits.max_deliveries else self._window.counts[seq] + 1
-        consumer = Consumer.of(name, self._dispatcher.record)
+        consumer = ConsumerNames.of(name, self._dispatcher.record)
         letter = DeadLetter(name, seq, consumer.durable, consumer.queue_group, deliveries, stored.reply)
         if not target:
             self._targets.log_outcome(letter, "is dropped")

@@ -31,7 +31,7 @@ from store.constants import SEND_AHEAD_MAX
 from store.entries.message import redelivered
 from store.errors import CorruptionError, NotLoadedError, UnreachableError
 from store.machine.reading import ReadCursor
-from store.machine.state import Channel, Group, Subscription
+from store.machine.state import Channel, QueueGroup, Subscription
 
 logger = logging.getLogger(__name__)
 
@@ -85,7 +85,7 @@ class Dispatcher(ABC):
         "window",
     )  # fmt: skip
 
-    record: Subscription | Group
+    record: Subscription | QueueGroup
     window: Window
 
     def __init__(self, key: int, channel: Channel, context: DeliveryContext) -> None:

@@ -78,7 +78,7 @@ def follower_share(reports: Iterable[tuple[int, int]], growth_bytes: int, client
 
 
 @dataclass(slots=True)
-class Backlogs:
+class ClientBacklogs:
     """The total of the clients' backlogs, and its recent growth.
 
     The first EVIDENCE_BYTES of each client are left out, because even a healthy client is not asked to confirm them.

@@ -1,7 +1,8 @@
 """Keeps the state of each pending message that was not acknowledged in time, and its counts (B453, B454). Pure.
 
-A message gets a `History` when it is first due, interrupted or named in a request, so messages that are acknowledged in
-time cost nothing. An ack ends any state. The attempts and interruptions are replicated as one integer, the *tally*.
+A message gets a `DeliveryHistory` when it is first due, interrupted or named in a request, so messages that are
+acknowledged in time cost nothing. An ack ends any state. The attempts and interruptions are replicated as one integer,
+the *tally*.
 """
 
 from collections import Counter
@@ -13,7 +14,7 @@ from typing import Final
 
 from server.broker.delivery.promises import stored_promise
 from server.broker.delivery.subscriber import LONG_AGO_NS
-from store.machine.state import Group, Subscription
+from store.machine.state import QueueGroup, Subscription
 
 SUSPECT_AT: Final = 2
 """The number of interruptions that make a message a suspect. It exceeds 1 because most crashes have other causes."""
@@ -22,7 +23,7 @@ TALLY_ATTEMPTS_MAX: Final = 2**14 - 1
 """The most attempts that a 16-bit tally can hold. Larger counts are replicated as this value."""
 
 
-class State(IntEnum):
+class PendingState(IntEnum):
     """What a pending message is waiting for. From DUE on, it is *idle*: no subscriber is expected to work on it."""
 
     IN_FLIGHT = 0
@@ -38,18 +39,18 @@ class State(IntEnum):
 
 
 TRANSITIONS: Final = {
-    State.IN_FLIGHT: {State.UNCONFIRMED, State.DUE},
-    State.UNCONFIRMED: {State.IN_FLIGHT, State.DUE},
-    State.DUE: {State.IN_FLIGHT, State.DELAYED, State.PARKED},
-    State.DELAYED: {State.IN_FLIGHT, State.DUE},
-    State.PARKED: {State.IN_FLIGHT, State.DUE},
+    PendingState.IN_FLIGHT: {PendingState.UNCONFIRMED, PendingState.DUE},
+    PendingState.UNCONFIRMED: {PendingState.IN_FLIGHT, PendingState.DUE},
+    PendingState.DUE: {PendingState.IN_FLIGHT, PendingState.DELAYED, PendingState.PARKED},
+    PendingState.DELAYED: {PendingState.IN_FLIGHT, PendingState.DUE},
+    PendingState.PARKED: {PendingState.IN_FLIGHT, PendingState.DUE},
 }
 """The states that can follow each state. Only a DUE message is redelivered. From every state, an in-progress request
 leads to IN_FLIGHT, and a NAK or the departure of the holder leads to DUE."""
 
 
 @dataclass(slots=True)
-class History:
+class DeliveryHistory:
     """The state and the deliveries of one pending message. Only `PendingMessages` changes it."""
 
     slot: int
@@ -64,7 +65,7 @@ class History:
     """The holder received the sequences from this one on after its first copy of the message. 0 if it may have none."""
     has_failed: bool
     """Whether a live subscriber has left it unacknowledged, so that a redelivery starts a backoff (B275)."""
-    state: State = State.IN_FLIGHT
+    state: PendingState = PendingState.IN_FLIGHT
     is_counted: bool = False
     """Whether the latest delivery has counted as an attempt."""
     blamed_ns: int = LONG_AGO_NS
@@ -80,9 +81,9 @@ class PendingMessages:
 
     __slots__ = ("_changed", "_counts", "_record", "histories", "idle", "waiting_suspects")
 
-    def __init__(self, record: Subscription | Group, counts: dict[int, int]) -> None:
+    def __init__(self, record: Subscription | QueueGroup, counts: dict[int, int]) -> None:
         """Each history adds an entry to the window's `counts`, because it reports acks only while it has some."""
-        self.histories: dict[int, History] = {}
+        self.histories: dict[int, DeliveryHistory] = {}
         self.idle: Counter[int] = Counter()
         """The number of idle messages that each slot holds."""
         self.waiting_suspects = 0
@@ -92,24 +93,24 @@ class PendingMessages:
         self._changed: dict[int, None] = {}
         """The sequences whose tally has yet to be replicated."""
 
-    def history_of(self, seq: int, slot: int, sent_ns: int) -> History:
+    def history_of(self, seq: int, slot: int, sent_ns: int) -> DeliveryHistory:
         """Return the history of a pending message. If it has none, create one that is in flight since `sent_ns`."""
         history = self.histories.get(seq)
         if history is None:
             attempts, interruptions = divmod(self._record.tallies.at(seq), 4)
             has_failed = bool(attempts or stored_promise(self._record, seq))
-            history = History(slot, attempts, interruptions, sent_ns, seq + 1, seq + 1, has_failed)
+            history = DeliveryHistory(slot, attempts, interruptions, sent_ns, seq + 1, seq + 1, has_failed)
             self.histories[seq] = history
             self._counts.setdefault(seq, attempts)
         return history
 
-    def enter(self, history: History, state: State) -> None:
+    def enter(self, history: DeliveryHistory, state: PendingState) -> None:
         assert state is history.state or state in TRANSITIONS[history.state]
         self._add_to_totals(history, -1)
         history.state = state
         self._add_to_totals(history, 1)
 
-    def leave(self, seqs: Iterable[int], state: State, following: State) -> list[int]:
+    def leave(self, seqs: Iterable[int], state: PendingState, following: PendingState) -> list[int]:
         """Move those of `seqs` that are in `state` to `following`, and return them."""
         held = []
         for seq in seqs:
@@ -139,24 +140,24 @@ class PendingMessages:
         history.attempts += is_attempt and not history.is_counted
         history.interruptions = max(min(history.interruptions + interruptions, SUSPECT_AT), 0)
         history.slot = history.slot if slot is None else slot
-        history.state, history.is_counted = State.DUE, history.is_counted or is_attempt
+        history.state, history.is_counted = PendingState.DUE, history.is_counted or is_attempt
         self._add_to_totals(history, 1)
         if (history.attempts, history.interruptions) != before:
             self._changed[seq] = None
 
-    def sent(self, seq: int, slot: int, followed_by: int, now_ns: int) -> History:
+    def sent(self, seq: int, slot: int, followed_by: int, now_ns: int) -> DeliveryHistory:
         """Record the redelivery of a DUE message to the subscriber in `slot`."""
         history = self.histories[seq]
-        assert history.state is State.DUE
+        assert history.state is PendingState.DUE
         self.extended(history, now_ns)
         if slot != history.slot or not history.passed_from:
             history.passed_from = followed_by
         history.slot, history.followed_by, history.is_counted = slot, followed_by, False
         return history
 
-    def extended(self, history: History, now_ns: int) -> None:
+    def extended(self, history: DeliveryHistory, now_ns: int) -> None:
         """Start a new ack wait of the message's latest delivery."""
-        self.enter(history, State.IN_FLIGHT)
+        self.enter(history, PendingState.IN_FLIGHT)
         history.sent_ns = now_ns
 
     def forget(self, seq: int) -> None:
@@ -164,10 +165,10 @@ class PendingMessages:
             self._add_to_totals(history, -1)
             self._changed.pop(seq, None)
 
-    def _add_to_totals(self, history: History, sign: int) -> None:
-        if history.state >= State.DUE:
+    def _add_to_totals(self, history: DeliveryHistory, sign: int) -> None:
+        if history.state >= PendingState.DUE:
             self.idle[history.slot] += sign
-            if history.interruptions >= SUSPECT_AT and history.state is not State.DELAYED:
+            if history.interruptions >= SUSPECT_AT and history.state is not PendingState.DELAYED:
                 self.waiting_suspects += sign
 
     @property

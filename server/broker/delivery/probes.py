@@ -16,7 +16,7 @@ from typing import Final
 
 from server.broker.delivery import pacing
 from server.broker.delivery.alarms import Alarm, Alarms
-from server.broker.delivery.pacing import Backlogs, Memory
+from server.broker.delivery.pacing import ClientBacklogs, Memory
 from server.broker.delivery.subscriber import LONG_AGO_NS, Contact, Probe, Receipts, Subscriber, SubscriberDispatcher
 from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
@@ -73,7 +73,7 @@ class Probes:
     """How often any client has become congested. A queue group looks for congested members when this changes."""
     _probed_bytes: int = 0
     """The bytes in transit from which a client is probed, even if it is not paced."""
-    _backlogs: Backlogs = field(default_factory=Backlogs)
+    _backlogs: ClientBacklogs = field(default_factory=ClientBacklogs)
     _warned_ns: int = LONG_AGO_NS
     _contacts: dict[str, Contact] = field(default_factory=dict)
     _contact_count: int = 0

@@ -18,7 +18,7 @@ from server.broker.delivery.port import DispatcherPort
 from server.broker.delivery.schedule import RANGE_MAX
 from server.protocol.responses import NOT_LEADER, OUTCOME_UNKNOWN
 from store.entries.operations import SetDelays
-from store.machine.state import Group, Refusal, Result, Subscription
+from store.machine.state import QueueGroup, Refusal, Result, Subscription
 
 REASON_MASK: Final = 3
 
@@ -53,11 +53,11 @@ class Promise(NamedTuple):
         return Promise(self.reason, self.until_ns + difference_ns, self.holder)
 
 
-def stored_promise(record: Subscription | Group, seq: int) -> Promise | None:
+def stored_promise(record: Subscription | QueueGroup, seq: int) -> Promise | None:
     """Return a message's replicated promise. A job in progress has no stored time, so `until_ns` is its ack wait."""
     if (stored := Promise.decode(value := record.delays.at(seq))) is None or stored.reason is not Reason.IN_PROGRESS:
         return stored
-    if (holder := record.members.get(record.holders.at(seq)) if isinstance(record, Group) else record) is None:
+    if (holder := record.members.get(record.holders.at(seq)) if isinstance(record, QueueGroup) else record) is None:
         return None
     job = Promise(Reason.IN_PROGRESS, holder.ack_wait_s * 1_000_000_000, holder.ack_inbox)
     return job if job.encode() == value else None

@@ -25,7 +25,7 @@ from server.config.channel_limits import EffectiveLimits
 from server.nats.output_buffer import delivery_frames_to
 from store.entries.holders import Holders
 from store.entries.operations import GroupProgress
-from store.machine.state import Channel, Group, State
+from store.machine.state import Channel, QueueGroup, State
 
 REASSIGNED_PER_REQUEST: Final = 1000
 """The number of pending messages whose reassignment takes about as long to apply as one client request."""
@@ -51,11 +51,11 @@ class QueueMember(Candidate):
 class QueueGroupDispatcher(Dispatcher):
     """Delivers a channel's messages to the online members of one queue group."""
 
-    record: Group
+    record: QueueGroup
     window: GroupWindow
 
     def __init__(
-        self, record: Group, channel: Channel, live: LiveChannel, context: DeliveryContext, state: State
+        self, record: QueueGroup, channel: Channel, live: LiveChannel, context: DeliveryContext, state: State
     ) -> None:
         self.record = record
         self.window = GroupWindow(live, record.holders.copy())

@@ -16,7 +16,7 @@ from server.broker.delivery.schedule import FIRST_EPOCH, RANGE_MAX, SLACK_NS, De
 from server.broker.delivery.scheduler import Scheduler
 from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
 from store.entries.message import redelivered, timestamp_ns
-from store.machine.state import Group
+from store.machine.state import QueueGroup
 
 TRANSFER_NS: Final = 100_000_000
 """The delay before the pending messages of a departed queue member are redelivered (B312, B425)."""
@@ -73,7 +73,7 @@ class Redelivery:
         now_ns = dispatcher.context.monotonic_ns()
         if start is not Start.SUBSCRIBED:
             inherited = Inheritance(window.next_seq - 1, 0, now_ns + self._probes.timeout_ns)
-        elif isinstance(dispatcher.record, Group) or window.held_by(0) > 1:
+        elif isinstance(dispatcher.record, QueueGroup) or window.held_by(0) > 1:
             inherited = Inheritance(window.next_seq - 1, interruptions=1)
         else:  # the trial of a single pending message delays no other
             inherited = Inheritance(window.next_seq - 1, interruptions=SUSPECT_AT)
@@ -186,7 +186,7 @@ class Redelivery:
             self._paused_until_ns = due_ns = NEVER_NS
         else:
             self._paused_until_ns = min(self._paused_until_ns, now_ns)
-            if due := dispatcher.schedule.take_due(now_ns, by_deadline=not isinstance(dispatcher.record, Group)):
+            if due := dispatcher.schedule.take_due(now_ns, by_deadline=not isinstance(dispatcher.record, QueueGroup)):
                 self._handle_due(due, now_ns, role)
             due_ns = dispatcher.schedule.next_due_ns
         if retries is not None:

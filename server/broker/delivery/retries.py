@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from server.broker.delivery.attempts import Buffer
 from server.broker.delivery.dead_lettering import DeadLettering
-from server.broker.delivery.pending import SUSPECT_AT, History, PendingMessages, State
+from server.broker.delivery.pending import SUSPECT_AT, DeliveryHistory, PendingMessages, PendingState
 from server.broker.delivery.port import DispatcherPort
 from server.broker.delivery.promises import Promise, Promises, Reason
 from server.broker.delivery.schedule import MERGE_NS, RANGE_MAX, SLACK_NS, Deadline, backoff_ns
@@ -100,8 +100,8 @@ class Retries:
         (seq, slot, due_ns), pending = deadline, self.pending
         subscriber, is_tracked = self._subscribers.get(slot), seq in pending.histories
         history = pending.history_of(seq, slot, due_ns - (0 if subscriber is None else subscriber.ack_wait_ns))
-        if history.state is not State.IN_FLIGHT:
-            pending.enter(history, State.DUE)
+        if history.state is not PendingState.IN_FLIGHT:
+            pending.enter(history, PendingState.DUE)
         elif seq <= self._inherited.last_seq and not is_tracked:
             self._inherit(seq, slot)
         elif subscriber is None or not self._is_judging:
@@ -111,9 +111,9 @@ class Retries:
             self._buffer_of(subscriber).note_expired(seq, now_ns)  # a newer message ahead of it is not the oldest
         else:
             self._expire(deadline, history, subscriber, now_ns)
-        if history.state is State.DUE:
+        if history.state is PendingState.DUE:
             self.trials.end(seq, slot)
-        return history.state is State.DUE
+        return history.state is PendingState.DUE
 
     def _inherit(self, seq: int, slot: int) -> None:
         if self._is_rejected(seq):  # its subscriber had finished with it
@@ -121,7 +121,7 @@ class Retries:
         else:
             self._interrupt(seq, slot, interruptions=self._inherited.interruptions, is_recent=False)
 
-    def _expire(self, deadline: Deadline, history: History, subscriber: Subscriber, now_ns: int) -> None:
+    def _expire(self, deadline: Deadline, history: DeliveryHistory, subscriber: Subscriber, now_ns: int) -> None:
         (seq, slot, due_ns), probes, buffer = deadline, self._probes, self._buffer_of(subscriber)
         has_arrived = probes.has_arrived(subscriber, history.sent_ns, MERGE_NS)
         if (failed_ns := subscriber.contact.failed_ns) is not None:
@@ -130,7 +130,7 @@ class Retries:
         elif not has_arrived:
             self.pending.lost(seq, slot)
         elif subscriber in self._unconfirmed or not subscriber.has_outlived(history.sent_ns, due_ns - SLACK_NS):
-            self.pending.enter(history, State.UNCONFIRMED)
+            self.pending.enter(history, PendingState.UNCONFIRMED)
             self._unconfirmed.setdefault(subscriber, []).append(deadline)
             probes.request_probe(subscriber)
             return
@@ -150,7 +150,7 @@ class Retries:
         for other in islice(self._dispatcher.pending_seqs(), SEARCH_MAX):
             if other == seq:
                 return False
-            if holder_of(other) == slot and (other not in histories or histories[other].state < State.DUE):
+            if holder_of(other) == slot and (other not in histories or histories[other].state < PendingState.DUE):
                 return True
         return self._dispatcher.in_flight(subscriber, now_ns) > 1
 
@@ -176,7 +176,7 @@ class Retries:
             latest_ns = now_ns + max((holder.ack_wait_ns, *dispatcher.limits.redelivery_backoff_ns))
             if promise.until_ns > latest_ns:  # the operator has shortened the backoff (B275)
                 self.promises.set(seq, promise := Promise(Reason.BACKOFF, latest_ns))
-        self.pending.enter(history, State.DELAYED)
+        self.pending.enter(history, PendingState.DELAYED)
         later.append((seq, slot, promise.until_ns))
         return False
 
@@ -219,7 +219,7 @@ class Retries:
         for start in range(0, len(deadlines), RANGE_MAX):
             step = sorted(deadlines[start : start + RANGE_MAX])
             self._schedule.add_each(
-                one for one in step if self.pending.leave(one[:1], State.UNCONFIRMED, State.IN_FLIGHT)
+                one for one in step if self.pending.leave(one[:1], PendingState.UNCONFIRMED, PendingState.IN_FLIGHT)
             )
             yield
 
@@ -231,7 +231,7 @@ class Retries:
         self._unconfirmed.pop(subscriber, None)
         self._buffers.pop(subscriber, None)
         history = self.pending.histories.get(seq := self.trials.left(subscriber))
-        if history is not None and history.state < State.DUE:
+        if history is not None and history.state < PendingState.DUE:
             has_arrived = self._probes.has_arrived(subscriber, history.sent_ns, MERGE_NS)
             is_attempt = has_arrived and not (is_clean and _may_be_scaled_down(subscriber, history))
             self._interrupt(seq, history.slot, is_attempt=is_attempt, interruptions=1)
@@ -240,12 +240,12 @@ class Retries:
         """Record that messages of departed queue members moved to `slots`. Those in flight count as interrupted."""
         for seq, slot in zip(seqs, slots, strict=True):
             history = self.pending.history_of(seq, slot, LONG_AGO_NS)
-            self._interrupt(seq, slot, interruptions=history.state < State.DUE)
+            self._interrupt(seq, slot, interruptions=history.state < PendingState.DUE)
         self.promises.end(seqs, Reason.IN_PROGRESS)
 
     def undelivered(self, seqs: list[int], slot: int) -> list[int]:
         """Record that the latest deliveries of `seqs` reached nobody. Return those that are DUE as a result."""
-        seqs = [seq for seq in seqs if self.pending.history_of(seq, slot, LONG_AGO_NS).state < State.DUE]
+        seqs = [seq for seq in seqs if self.pending.history_of(seq, slot, LONG_AGO_NS).state < PendingState.DUE]
         for seq in seqs:
             self.pending.lost(seq, slot)
             self.trials.end(seq, slot)
@@ -255,7 +255,7 @@ class Retries:
     def acked_by_other(self, seq: int, slot: int) -> None:
         """Note that the queue member in `slot` had a message pending until another one acknowledged it (B248)."""
         holder, history = self._subscribers.get(slot), self.pending.histories.get(seq)
-        if holder is not None and (history is None or history.state is State.IN_FLIGHT):
+        if holder is not None and (history is None or history.state is PendingState.IN_FLIGHT):
             self._buffer_of(holder).note_expired(seq, self._monotonic_ns())
 
     def forget(self, seq: int) -> None:
@@ -312,12 +312,12 @@ class Retries:
     def review_delays(self, seqs: Sequence[int]) -> Iterator[None]:
         """Check again whether the DELAYED messages among `seqs` have to wait, in steps."""
         for start in range(0, len(seqs), RANGE_MAX):
-            delayed = self.pending.leave(seqs[start : start + RANGE_MAX], State.DELAYED, State.DUE)
+            delayed = self.pending.leave(seqs[start : start + RANGE_MAX], PendingState.DELAYED, PendingState.DUE)
             self._schedule.postpone(sorted(delayed), self._monotonic_ns())
             yield
 
 
-def _may_be_scaled_down(subscriber: Subscriber, history: History) -> bool:
+def _may_be_scaled_down(subscriber: Subscriber, history: DeliveryHistory) -> bool:
     """Return whether a queue member is too old to be the restart of one that the message has stopped.
 
     An excused close must not advance `blamed_ns`. In a pool of restarting workers, the next one has always joined

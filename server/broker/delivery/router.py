@@ -23,7 +23,7 @@ from server.broker.recent_counts import lost_while_offline
 from server.broker.retention.holds import Record, ack_floor
 from server.runtime.time_slices import clear_in_steps
 from store.entries.operations import GroupProgress, Subscribe
-from store.machine.state import Channel, Group, GroupKey, State, Subscription, group_key
+from store.machine.state import Channel, GroupKey, QueueGroup, State, Subscription, group_key
 
 
 class DeliveryRouter:
@@ -279,7 +279,7 @@ class DeliveryRouter:
 
     def flush_acks(self, record: Record) -> int:
         """Return a consumer's latest ack floor, which the log will have before any operation that is added later."""
-        key = record.group_id if isinstance(record, Group) else record.subscription_id
+        key = record.group_id if isinstance(record, QueueGroup) else record.subscription_id
         if (dispatcher := self.dispatchers.get(key)) is None:
             return ack_floor(record)
         if type(dispatcher) is QueueGroupDispatcher:
@@ -289,10 +289,10 @@ class DeliveryRouter:
         return floor
 
     def last_sent(self, record: Record) -> int:
-        dispatcher = self.dispatchers.get(record.group_id if isinstance(record, Group) else record.subscription_id)
+        dispatcher = self.dispatchers.get(record.group_id if isinstance(record, QueueGroup) else record.subscription_id)
         if dispatcher is not None:
             return dispatcher.window.next_seq - 1
-        return record.holders.last if isinstance(record, Group) else record.last_sent
+        return record.holders.last if isinstance(record, QueueGroup) else record.last_sent
 
     def take_progress(self, max_count: int) -> list[AnyProgress]:
         """Return the progress of the urgent dispatchers and of `max_count` others, for the next log entry."""

@@ -15,7 +15,7 @@ from server.broker.delivery.alarms import Alarms
 from server.broker.loading import after_load
 from server.broker.shell import Shell
 from server.runtime.time_slices import TIME_SLICE_NS, run_jobs, run_slice
-from store.errors import Load
+from store.errors import MessageLoad
 
 BACKGROUND_MIN_NS: Final = 1_000_000
 """The minimum time slice of the background queue, whose slice otherwise matches the time spent on other work since its
@@ -36,7 +36,7 @@ class Schedulable(Protocol):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Pause:
-    """The wait before a failed read is repeated, in the form of a `Load`."""
+    """The wait before a failed read is repeated, in the form of a `MessageLoad`."""
 
     shell: Shell
     delay_s: float
@@ -62,7 +62,7 @@ class Scheduler(Generic[S]):
     """The priority queue, by subscription or queue group ID. No dispatcher is both here and in the background queue."""
     _background: OrderedDict[int, S] = field(default_factory=OrderedDict)
     """The background queue, which is served round robin."""
-    _loading: dict[int, set[Load]] = field(default_factory=dict)
+    _loading: dict[int, set[MessageLoad]] = field(default_factory=dict)
     """The reads of the store that each dispatcher waits for. It joins the background queue after each."""
     _is_scheduled: bool = False
     _background_paused_ns: int = 0
@@ -100,7 +100,7 @@ class Scheduler(Generic[S]):
         if not self.is_stopped and dispatcher.key not in self._background and dispatcher.key not in self._loading:
             self._acked[dispatcher.key] = dispatcher
 
-    def wake_after(self, load: Load, dispatcher: S) -> None:
+    def wake_after(self, load: MessageLoad, dispatcher: S) -> None:
         """Suspend the dispatcher while the store's background read `load` runs, and then queue it again.
 
         It gets a step after each of its loads. Otherwise it could hold the memory that its other load waits for.

@@ -9,7 +9,7 @@ from heapq import heappop, heappush
 from typing import Final
 
 from server.broker.delivery.alarms import NEVER_NS
-from server.broker.delivery.pending import PendingMessages, State
+from server.broker.delivery.pending import PendingMessages, PendingState
 from server.broker.delivery.port import DispatcherPort
 from server.broker.delivery.probes import QUIET_NS, Probes
 from server.broker.delivery.reservations import Reservations
@@ -73,7 +73,7 @@ class Trials:
             return due
         for seq, _, _ in due:
             history = self._pending.histories[seq]
-            self._pending.enter(history, State.PARKED)
+            self._pending.enter(history, PendingState.PARKED)
             if history.is_suspect and not self._suspects:
                 self._recheck_all()
             heappush(self._suspects if history.is_suspect else self._others, seq)
@@ -161,7 +161,7 @@ class Trials:
     def _choose(self, subscriber: Subscriber, now_ns: int) -> list[int]:
         """Return the oldest suspects, if the subscriber is ready for them."""
         dispatcher, tried = self._dispatcher, self._pending.histories.get(self.suspect_of(subscriber))
-        if tried is not None and tried.state < State.DUE:
+        if tried is not None and tried.state < PendingState.DUE:
             return []
         self._running.pop(subscriber, None)  # the suspect could not be read
         dispatcher.refresh(subscriber)
@@ -188,7 +188,7 @@ class Trials:
         self._waiting = None if done else subscriber
         if done and self._reservations.holder(subscriber.contact) is subscriber:
             self._running[subscriber] = seqs[0]
-        for seq in self._pending.leave(seqs[done:], State.DUE, State.PARKED):
+        for seq in self._pending.leave(seqs[done:], PendingState.DUE, PendingState.PARKED):
             heappush(self._suspects, seq)
         self.consider(subscriber)
         self._dispatcher.refresh(subscriber)
@@ -214,7 +214,7 @@ class Trials:
         """Unpark and return up to `count` of the lowest sequences in `heap`, examining at most RANGE_MAX entries."""
         taken: list[int] = []
         for _ in range(min(len(heap), RANGE_MAX)):
-            taken += self._pending.leave([heappop(heap)], State.PARKED, State.DUE)
+            taken += self._pending.leave([heappop(heap)], PendingState.PARKED, PendingState.DUE)
             if len(taken) == count:
                 break
         return taken

@@ -22,7 +22,7 @@ from server.protocol import responses
 from stan_common.memory_budget import scaled
 from store.entries.message import timestamp_ns
 from store.entries.operations import CloseClient, ConnectClient, CreateChannel, Operation, ReceiveChannel, Subscribe
-from store.errors import Load
+from store.errors import MessageLoad
 from store.machine.state import Refusal, Result
 
 PROGRESS_INTERVAL_S: Final = 0.02
@@ -181,7 +181,7 @@ class Batches:
         self._operations.append(PendingOperation(operation, done, self.shell.monotonic_ns() / 1e9 + wait_max_s, note))
         self.shell.finish_soon()
 
-    def add_sequentially(self, operations: Iterator[Operation | Load], done: Done, note: str = "") -> None:
+    def add_sequentially(self, operations: Iterator[Operation | MessageLoad], done: Done, note: str = "") -> None:
         """Add each operation only after the previous one is applied, so that other work can run in between.
 
         `done` receives the last result, or the first Refusal. A load among `operations` is waited for. The first

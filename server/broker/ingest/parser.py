@@ -23,7 +23,7 @@ from server.broker.ingest.control_lines import (
     LineParser,
 )
 from server.broker.ingest.open_batch import ENCODING_MARGIN_BYTES, NO_CHANNEL, LiveChannel, OpenBatch
-from server.broker.ingest.served import MESSAGE_OVERHEAD_BYTES, Record, Served, guid_of, publish_id
+from server.broker.ingest.served import MESSAGE_OVERHEAD_BYTES, Served, ServedRecord, guid_of, publish_id
 from server.broker.ingest.tally import Tally
 from server.broker.recent_counts import OTHER_REASON, REFUSAL_REASONS
 from server.errors import ProtocolError, RequestError
@@ -84,7 +84,7 @@ class PublishCheck(Protocol):
 
 
 class RequestHandler(Protocol):
-    """Receives every message that is neither a publish nor an ack. The leader's `Listener` implements it."""
+    """Receives every message that is neither a publish nor an ack. The leader's `RequestListener` implements it."""
 
     def handle(self, message: Message, /) -> None:
         """Handle a message, in order of arrival relative to publishes and acks (B127). It must not raise."""
@@ -139,7 +139,7 @@ class IngestParser(LineParser):
         self.work_left: int = 0
         self._diverted: dict[int, Callable[[Message], None]] = {}
         """The functions that hold the messages of these NATS subscriptions until this node is the leader (B467)."""
-        self._record: Record | None = None
+        self._record: ServedRecord | None = None
         self._served: Served | None = None
 
     def observe(self, observer: Observer, *, is_traced: bool = False) -> None:
@@ -198,9 +198,9 @@ class IngestParser(LineParser):
     def restore(self, hold: Callable[[Message], None]) -> None:
         self._diverted = {sid: other for sid, other in self._diverted.items() if other != hold}
 
-    def record(self) -> Record:
+    def record(self) -> ServedRecord:
         """Return the record to which each further request of this leadership is added."""
-        self._record = self._record or Record()
+        self._record = self._record or ServedRecord()
         self.batch.record = self._record.add_publish
         return self._record
 

@@ -24,7 +24,7 @@ def guid_of(identity: bytes) -> bytes:
 
 
 @dataclass(slots=True)
-class Record:
+class ServedRecord:
     """What the leader has served since it began to look for a successor."""
 
     publishes: list[bytes] = field(default_factory=list)

@@ -34,7 +34,17 @@ from store.entries.operations import (
     Subscribe,
     Unsubscribe,
 )
-from store.machine.state import Channel, Client, FormerMember, Group, GroupKey, Refusal, Result, Subscription, group_key
+from store.machine.state import (
+    Channel,
+    Client,
+    FormerMember,
+    GroupKey,
+    QueueGroup,
+    Refusal,
+    Result,
+    Subscription,
+    group_key,
+)
 
 NAMED_CLIENTS_MAX: Final = 5
 
@@ -43,7 +53,7 @@ CLOSED_PENDING_MAX: Final = 100_000
 """The limits for the clients that a reset closes: their subscriptions, and the pending messages of their other queue
 groups, which are reassigned. One log entry does all this, and the event loop waits while it is applied."""
 
-Durable = Subscription | Group
+Durable = Subscription | QueueGroup
 
 
 class RangeRemoval(NamedTuple):
@@ -210,7 +220,7 @@ class Administration:
 
     # ---- pending messages
 
-    def holder(self, channel_name: str, key: int, seq: int) -> Subscription | Group:
+    def holder(self, channel_name: str, key: int, seq: int) -> Subscription | QueueGroup:
         """Return the subscription or queue group with the ID `key`. Raises RequestError unless `seq` is pending."""
         channel = self.channel(channel_name)
         self.channel_to_change(channel_name, channel.channel_id)
@@ -228,20 +238,20 @@ class Administration:
         text = f"message {seq} is not pending for consumer {key}: it is acknowledged, or has not been sent"
         raise RequestError(text, field="sequence", value=seq)
 
-    def skip(self, record: Subscription | Group, seq: int, requester: Requester, done: Done) -> None:
+    def skip(self, record: Subscription | QueueGroup, seq: int, requester: Requester, done: Done) -> None:
         """Acknowledge the pending message `seq` on behalf of `record`, which may be online (O856)."""
 
         def applied(result: Result) -> None:
             if not isinstance(result, Refusal):
                 self._delivery.drop_pending(
-                    record.group_id if isinstance(record, Group) else record.subscription_id, seq
+                    record.group_id if isinstance(record, QueueGroup) else record.subscription_id, seq
                 )
             done(result)
 
         note = self._note(record, "skip", requester, first=seq, last=seq)
         self._batches.add(acknowledgement(record, [seq]), applied, note=note)
 
-    def _note(self, record: Subscription | Group, action: str, requester: Requester, **details: int) -> str:
+    def _note(self, record: Subscription | QueueGroup, action: str, requester: Requester, **details: int) -> str:
         channel = self._state.channels_by_id[record.channel_id]
         return removal_notes.of_consumer(channel, record, action, requester, **details)
 
@@ -320,7 +330,7 @@ class Administration:
         removal = self._removal_operations(durable, client_id)
         recreated = self._resubscribe(durable, client_id, last_sent)
         self._subscriptions.work_queues.removing(durable, recreated)
-        if clients and isinstance(durable, Group):
+        if clients and isinstance(durable, QueueGroup):
             # Drop the pending messages first, or each close would reassign them to the remaining queue members.
             sent = self._delivery.last_sent(durable)
             self._batches.add(GroupProgress(durable.group_id, sent, floor=sent, acked=(), moved=(), first=0, sent=b""))
@@ -337,7 +347,7 @@ class Administration:
     def require_settled(self, durable: Durable) -> None:
         """Raise RequestError if an unapplied request changes the durable or its users, which rules out a reset."""
         unapplied = self._unapplied
-        if isinstance(durable, Group):
+        if isinstance(durable, QueueGroup):
             is_changing = unapplied.is_joining((durable.channel_id, durable.durable_name, durable.name))
         else:
             is_changing = (
@@ -367,7 +377,7 @@ class Administration:
             inbox=former.inbox,
             ack_inbox=f"{self._subscriptions.ack_inbox_prefix}.{new_token()}",
             durable_name=durable.durable_name,
-            queue_group=durable.name if isinstance(durable, Group) else "",
+            queue_group=durable.name if isinstance(durable, QueueGroup) else "",
             max_in_flight=former.max_in_flight,
             ack_wait_s=former.ack_wait_s,
             last_sent=last_sent,
@@ -398,7 +408,7 @@ class Administration:
             for ack_inbox in endings:
                 unapplied.ended(ack_inbox)
             if not isinstance(result, Refusal):
-                self._delivery.forget(durable.group_id if isinstance(durable, Group) else durable.subscription_id)
+                self._delivery.forget(durable.group_id if isinstance(durable, QueueGroup) else durable.subscription_id)
             done(result)
 
         # These operations share one entry, because a batch is not closed until the next loop iteration.
@@ -426,13 +436,13 @@ class Administration:
 
 def _users(durable: Durable) -> list[Subscription]:
     """Return the durable's online subscriptions."""
-    if isinstance(durable, Group):
+    if isinstance(durable, QueueGroup):
         return list(durable.members.values())
     return [durable] if durable.is_online else []
 
 
 def _floor(durable: Durable) -> int:
-    return durable.holders.floor if isinstance(durable, Group) else durable.floor
+    return durable.holders.floor if isinstance(durable, QueueGroup) else durable.floor
 
 
 def _last_user(durable: Durable) -> Subscription | FormerMember:

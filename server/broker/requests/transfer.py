@@ -34,10 +34,10 @@ from server.protocol import responses
 from server.protocol.stan_pb2 import PubMsg, SubscriptionRequest, UnsubscribeRequest
 from store.entries.operations import AdoptChannel, ReleaseChannel
 from store.machine import channel_moves
-from store.machine.state import Channel, Client, Group, Refusal, Result
+from store.machine.state import Channel, Client, QueueGroup, Refusal, Result
 
 
-class Sender(NamedTuple):
+class RequestSender(NamedTuple):
     """The client that has sent a request."""
 
     conn_id: bytes = b""
@@ -50,14 +50,14 @@ class Sender(NamedTuple):
     guid: bytes = b""
 
 
-def _sender(client: Client | None, conn_id: bytes = b"", guid: bytes = b"") -> Sender:
+def _sender(client: Client | None, conn_id: bytes = b"", guid: bytes = b"") -> RequestSender:
     if client is None:
-        return Sender(conn_id, guid=guid)
-    return Sender(conn_id, client.digest.hex(), client.number, client.heartbeat_inbox, guid)
+        return RequestSender(conn_id, guid=guid)
+    return RequestSender(conn_id, client.digest.hex(), client.number, client.heartbeat_inbox, guid)
 
 
 class SubjectListener(Protocol):
-    """Manages the NATS subscriptions of a leadership. `Listener` implements it."""
+    """Manages the NATS subscriptions of a leadership. `RequestListener` implements it."""
 
     def listen(self, subject: str, handler: Callable[[Message], None]) -> int:
         """Subscribe to `subject`, pass its messages to `handler`, and return the NATS subscription ID."""
@@ -126,7 +126,7 @@ class ChannelTransfer:
         """Pass the channel's client requests to `diversion` instead of serving them. None ends the diversion."""
         self._partition.divert(name, diversion)
 
-    def sender_of(self, request: ChannelRequest) -> Sender:
+    def sender_of(self, request: ChannelRequest) -> RequestSender:
         """Identify the client of a request other than an ack. The result is empty if two connections claim its ID."""
         unapplied = self._unapplied
         try:
@@ -136,7 +136,7 @@ class ChannelTransfer:
                 return _sender(None if client_id in unapplied.contested else unapplied.client(client_id))
             message = PubMsg.FromString(request.payload)
         except DecodeError:
-            return Sender()
+            return RequestSender()
         conn_id = message.connID
         client = unapplied.client_of_connection(conn_id) if conn_id else unapplied.client(message.clientID)
         return _sender(client, conn_id, message.guid.encode())
@@ -145,7 +145,7 @@ class ChannelTransfer:
         """Return whether the connection that has sent `publish` is closed here, or is being closed."""
         return self._clients.is_closed(bytes.fromhex(connection), PubMsg.FromString(publish.payload).clientID)
 
-    def senders(self, numbers: Container[int]) -> Iterator[Sender]:
+    def senders(self, numbers: Container[int]) -> Iterator[RequestSender]:
         """Return the registered clients whose `Client.number` is in `numbers`, including those being closed."""
         return map(_sender, [client for client in self._state.clients.values() if client.number in numbers])
 
@@ -202,7 +202,7 @@ class ChannelTransfer:
             self._partition.request(handlers[request.kind], request, was_registered=was_registered)
         return True
 
-    def ack_for_group(self, group: Group, seq: int) -> None:
+    def ack_for_group(self, group: QueueGroup, seq: int) -> None:
         """Record the ack of a queue member that has left, so that no other member receives the message (B126)."""
         if not group.holders.at(seq):
             return

@@ -22,7 +22,7 @@ from server.broker.retention.room import Room
 from server.broker.retention.work_queues import WorkQueues
 from server.broker.shell import Shell
 from store.entries.operations import Expire, GroupProgress, Progress
-from store.errors import Load, NotLoadedError, StoreError
+from store.errors import MessageLoad, NotLoadedError, StoreError
 from store.machine.state import Channel, Result, State
 from store.store import Store
 
@@ -109,7 +109,7 @@ class AckedRemoval:
             note = self.channels.changed_settings.take(channel, wanted)
             self.batches.add(Expire(channel_id, live.kept_from), partial(self._applied, channel_id), note=note)
 
-    def _repeat_after(self, load: Load, channel_id: int, now_ns: int, most: int) -> None:
+    def _repeat_after(self, load: MessageLoad, channel_id: int, now_ns: int, most: int) -> None:
         self._busy.add(channel_id)
         after_load(self.shell, load, partial(self._remove, channel_id, now_ns, most))
 

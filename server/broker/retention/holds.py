@@ -8,9 +8,9 @@ from server.broker.channels import Channels
 from server.broker.queue_mark import QueueMark
 from server.config.channel_limits import EffectiveLimits
 from store.entries.operations import Subscribe
-from store.machine.state import Channel, Group, State, Subscription
+from store.machine.state import Channel, QueueGroup, State, Subscription
 
-Record = Subscription | Group
+Record = Subscription | QueueGroup
 
 
 class Hold(NamedTuple):
@@ -23,12 +23,12 @@ class Hold(NamedTuple):
 
 
 def ack_floor(record: Record) -> int:
-    return record.holders.floor if isinstance(record, Group) else record.floor
+    return record.holders.floor if isinstance(record, QueueGroup) else record.floor
 
 
 def full_name(record: Record | Subscribe) -> str:
     """Return a durable's name as `keep_for` and the monitoring endpoints spell it, or "" for any other consumer."""
-    group = record.name if isinstance(record, Group) else record.queue_group
+    group = record.name if isinstance(record, QueueGroup) else record.queue_group
     return f"{record.durable_name}:{group}" if record.durable_name and group else record.durable_name
 
 

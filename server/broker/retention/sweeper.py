@@ -30,7 +30,7 @@ from server.protocol.dead_letter import PREFIX, DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from server.runtime.time_slices import run_slice
 from store.entries.operations import Expire
-from store.errors import CorruptionError, Load, NotLoadedError
+from store.errors import CorruptionError, MessageLoad, NotLoadedError
 from store.machine.state import Channel, Result, State
 from store.store import Store
 
@@ -354,7 +354,7 @@ class Sweeper:
         self._schedule_age(channel_id)
         return None
 
-    def _repeat_after(self, load: Load, channel_id: int, step: Callable[[], None]) -> None:
+    def _repeat_after(self, load: MessageLoad, channel_id: int, step: Callable[[], None]) -> None:
         def repeat() -> None:
             self._loading.remove(channel_id)
             if channel_id in self.state.channels_by_id and not self.shell.is_stopping:
@@ -371,7 +371,7 @@ class Sweeper:
         """
         channel_id = channel.channel_id
 
-        def steps() -> Iterator[Expire | Load]:
+        def steps() -> Iterator[Expire | MessageLoad]:
             for seq in ends:
                 yield from loads_for(self.store, Expire(channel_id, seq))
                 if self.shell.is_stopping:

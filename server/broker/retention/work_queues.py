@@ -38,7 +38,7 @@ from server.broker.retention.holds import (
 from server.broker.unapplied import AnySubscription, Unapplied
 from server.config.units import quote
 from store.entries.operations import SetExtensionState, Subscribe
-from store.machine.state import Channel, Group, GroupKey, State, Subscription
+from store.machine.state import Channel, GroupKey, QueueGroup, State, Subscription
 
 logger = logging.getLogger(__name__)
 
@@ -59,7 +59,7 @@ class Durable(NamedTuple):
     """The last sequence that it may have received."""
     is_certain: bool
     """False if its creation may still be refused, or its queue group may be about to be deleted."""
-    latest: AnySubscription | Group
+    latest: AnySubscription | QueueGroup
 
 
 def is_service(name: str, mark: QueueMark) -> bool:
@@ -238,7 +238,7 @@ class WorkQueues:
         if mark is None or not mark.unsubscribed or not self.channels.limits_of(live.name).is_work_queue:
             return None
         for one in self._consumers(live):
-            if one.durable_name == name and not isinstance(one, Group) and not one.queue_group:
+            if one.durable_name == name and not isinstance(one, QueueGroup) and not one.queue_group:
                 latest = self._latest(one)
                 if isinstance(latest, AnySubscription) and mark.is_unsubscribed(latest.ack_inbox):
                     return latest
@@ -390,7 +390,7 @@ class WorkQueues:
         namesakes: defaultdict[str, list[Record | Subscribe]] = defaultdict(list)
         durables: dict[tuple[str, str], Durable] = {}
         for one in named:
-            if not (isinstance(one, Group) or one.queue_group or one.client_id == client_id):
+            if not (isinstance(one, QueueGroup) or one.queue_group or one.client_id == client_id):
                 namesakes[one.durable_name].append(one)
             elif full_name(one) in wanted:
                 self._collect(live, [one], durables)
@@ -450,7 +450,7 @@ class WorkQueues:
             if lowest <= low_enough and sent_to >= live.seq:
                 return
 
-    def _describe(self, one: Record | Subscribe, latest: AnySubscription | Group, live: LiveChannel) -> Durable:
+    def _describe(self, one: Record | Subscribe, latest: AnySubscription | QueueGroup, live: LiveChannel) -> Durable:
         floor = max(self._floor(one), self._removed_to(live))
         return Durable(*_identity(one), floor, self._sent_to(one, live), self._is_certain(one), latest)
 
@@ -458,13 +458,13 @@ class WorkQueues:
         return one.last_sent if isinstance(one, Subscribe) else self.flush_acks(one)
 
     def _is_certain(self, one: Record | Subscribe) -> bool:
-        return self.unapplied.lasts(one) if isinstance(one, Group) else isinstance(one, Subscription)
+        return self.unapplied.lasts(one) if isinstance(one, QueueGroup) else isinstance(one, Subscription)
 
-    def _latest(self, one: Record | Subscribe) -> AnySubscription | Group | None:
+    def _latest(self, one: Record | Subscribe) -> AnySubscription | QueueGroup | None:
         """Return a durable's record or its unapplied subscribe. Return None if it is not durable or being deleted."""
         if not one.durable_name:
             return None
-        if isinstance(one, Group) or one.queue_group:
+        if isinstance(one, QueueGroup) or one.queue_group:
             return one
         latest = self.unapplied.durable((one.client_id, one.channel_id, one.durable_name))
         return latest if latest is not None and latest.subscription_id == one.subscription_id else None
@@ -500,12 +500,12 @@ def _log_missed(live: LiveChannel, position: Position, last_missed: int, reason:
         )  # fmt: skip
 
 
-def _is_closed(latest: AnySubscription | Group) -> bool:
+def _is_closed(latest: AnySubscription | QueueGroup) -> bool:
     return isinstance(latest, Subscription) and not latest.is_online
 
 
 def _identity(one: Record | Subscribe) -> tuple[str, str]:
-    return full_name(one), "" if isinstance(one, Group) or one.queue_group else one.client_id
+    return full_name(one), "" if isinstance(one, QueueGroup) or one.queue_group else one.client_id
 
 
 def _find(durables: Sequence[Durable], wanted: Record | Subscribe) -> Durable:

@@ -16,12 +16,12 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from raft.membership import Member
-from raft.messages import CopyReply, CopyRequest
+from raft.messages import CatchUpReply, CatchUpRequest
 from raft.node import RaftNode
 from server.cluster.copying import copying_pb2 as pb
 from store.lmdb.load import Tables
 from store.lmdb.supply import Found
-from store.machine.copying import Kind, Part, Want
+from store.machine.copying import FetchedPart, Kind, MissingRange
 from store.machine.range_digests import Digests
 
 T = TypeVar("T")
@@ -64,11 +64,11 @@ class Caller:
         self.wants_max = TOGETHER_MAX
         """The most wants that a call may have. The leader can raise it with its catalog."""
         self._raft = raft
-        self._replies: asyncio.Queue[CopyReply] = asyncio.Queue()
+        self._replies: asyncio.Queue[CatchUpReply] = asyncio.Queue()
         self._arrivals_s: deque[float] = deque(maxlen=WINDOW)
         self._clock = asyncio.get_running_loop().time
 
-    def handle(self, member: Member, reply: CopyReply) -> None:
+    def handle(self, member: Member, reply: CatchUpReply) -> None:
         if member == self.leader:
             self._replies.put_nowait(reply)
 
@@ -85,13 +85,13 @@ class Caller:
     async def records(self) -> Tables:
         return await self._tables(pb.Call(topic=pb.Call.RECORDS))
 
-    async def parts(self, wants: Sequence[Want], end_s: float = math.inf) -> AsyncIterator[list[Found]]:
+    async def parts(self, wants: Sequence[MissingRange], end_s: float = math.inf) -> AsyncIterator[list[Found]]:
         """Yield the parts of `wants`, each want's in order. It ends early after a lost reply, or soon after `end_s`."""
         call = pb.Call(topic=pb.Call.PARTS)
         for channel_id, seqs, is_backward in wants:
             call.wants.add(channel_id=channel_id, start=seqs.start, stop=seqs.stop, is_backward=is_backward)
         async for answer in self._answers(call, end_s):
-            yield [(part.want, Part(Kind(part.kind), part.length, part.data)) for part in answer.parts]
+            yield [(part.want, FetchedPart(Kind(part.kind), part.length, part.data)) for part in answer.parts]
 
     async def _tables(self, call: pb.Call) -> Tables:
         is_complete = False
@@ -107,7 +107,7 @@ class Caller:
         call.is_final = self.is_final
         index, term = self._raft.required_entry
         holds_log = self.is_final and call.topic == pb.Call.CATALOG
-        request = CopyRequest(secrets.randbits(63), self._window(), self.leadership)
+        request = CatchUpRequest(secrets.randbits(63), self._window(), self.leadership)
         first = replace(request, body=call.SerializeToString(), index=index, term=term, holds_log=holds_log)
         self._raft.send_now(self.leader, first)
         received = 0
@@ -128,7 +128,7 @@ class Caller:
     def _window(self) -> int:
         return max(sum(arrival_s > self._clock() - QUEUE_S for arrival_s in self._arrivals_s), 1)
 
-    async def _reply(self, request: CopyRequest, position: int) -> bytes:
+    async def _reply(self, request: CatchUpRequest, position: int) -> bytes:
         """Return the reply at `position`, or b"" if it is lost."""
         while True:
             try:

@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import Final
 
 from raft.membership import Member
-from raft.messages import CopyReply, CopyRequest
+from raft.messages import CatchUpReply, CatchUpRequest
 from raft.node import RaftNode
 from server.cluster.copying.calls import Caller, ObstacleError
-from server.cluster.copying.progress import CopyProgress, Meter
+from server.cluster.copying.progress import CatchUpMeter, CatchUpProgress
 from server.cluster.copying.rounds import Rounds
 from server.cluster.copying.supplier import Supplier
-from server.cluster.copying.target import Replacement, Target
+from server.cluster.copying.target import CatchUpTarget, Replacement
 from server.cluster.snapshots import Snapshots
 from server.config.units import quote
 from stan_common.rate_limit import RateLimit
@@ -30,7 +30,7 @@ LOG_INTERVAL_NS: Final = 60 * 10**9
 
 
 class MessageCopier:
-    """Implements `raft.snapshot.exchange.Copier` for a file store. Call `start` before the node receives messages."""
+    """Implements Raft's `CatchUpCopier` for a file store. Call `start` before the node receives messages."""
 
     _raft: RaftNode
 
@@ -40,10 +40,10 @@ class MessageCopier:
         self._snapshots = snapshots
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="copy")
         self._supplier: Supplier | None = None
-        self._target: Target | None = None
+        self._target: CatchUpTarget | None = None
         self._caller: Caller | None = None
         self._task: asyncio.Task[None] | None = None
-        self._meter = Meter()
+        self._meter = CatchUpMeter()
         self._obstacle_log = RateLimit(LOG_INTERVAL_NS)
 
     def start(self, raft: RaftNode) -> None:
@@ -61,12 +61,12 @@ class MessageCopier:
         """Whether the store is flagged, or can be flagged at any moment by a copy that has begun."""
         return self._store.state.is_incomplete or (self._target is not None and self._target.store is self._store)
 
-    def progress(self) -> CopyProgress | None:
+    def progress(self) -> CatchUpProgress | None:
         """Return None unless this node is copying messages."""
         return None if self._task is None else self._meter.progress(self._task.get_loop().time())
 
-    def handle(self, member: Member, message: CopyRequest | CopyReply) -> None:
-        if isinstance(message, CopyRequest):
+    def handle(self, member: Member, message: CatchUpRequest | CatchUpReply) -> None:
+        if isinstance(message, CatchUpRequest):
             assert self._supplier is not None
             self._supplier.handle(member, message)
         elif self._caller is not None:
@@ -83,9 +83,9 @@ class MessageCopier:
         if self._task is not None:
             self._task.cancel()
         if self._target is None and not raft.is_replacing_store:
-            self._target = Target(self._store, self._directory)
+            self._target = CatchUpTarget(self._store, self._directory)
         logger.info("copying missing messages from node %s", quote(leader.node_id))
-        self._caller, self._meter = Caller(raft, leader), Meter()
+        self._caller, self._meter = Caller(raft, leader), CatchUpMeter()
         self._task = asyncio.create_task(self._run(self._caller))
         return True
 

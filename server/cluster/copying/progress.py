@@ -17,7 +17,7 @@ NO_SPACE: Final = "its volume has no room for them"
 
 
 @dataclass(frozen=True, kw_only=True)
-class CopyProgress:
+class CatchUpProgress:
     """The state of a node's copy, for operators."""
 
     remaining_bytes: int | None = None
@@ -46,7 +46,7 @@ class _Sample(NamedTuple):
     copied_bytes: int
 
 
-class Meter:
+class CatchUpMeter:
     """Counts the copied bytes. Only the start of a round shows how much traffic has added."""
 
     def __init__(self) -> None:
@@ -64,12 +64,12 @@ class Meter:
         while len(samples) > 1 and samples[1].time_s <= now_s - WINDOW_S:
             samples.popleft()
 
-    def progress(self, now_s: float) -> CopyProgress:
+    def progress(self, now_s: float) -> CatchUpProgress:
         if not self._samples:
-            return CopyProgress(obstacle=self.obstacle)
+            return CatchUpProgress(obstacle=self.obstacle)
         first, last = self._samples[0], self._samples[-1]
         if self.obstacle or now_s <= first.time_s:
-            return CopyProgress(remaining_bytes=self.missing_bytes, obstacle=self.obstacle)
+            return CatchUpProgress(remaining_bytes=self.missing_bytes, obstacle=self.obstacle)
         span_s = last.time_s - first.time_s
         if span_s >= OUTRUN_S:
             gain_per_s = (first.missing_bytes - last.missing_bytes) / span_s
@@ -77,7 +77,7 @@ class Meter:
             gain_per_s = (first.missing_bytes - self.missing_bytes) / (now_s - first.time_s)
         bytes_per_s = (self.copied_bytes - first.copied_bytes) / (now_s - first.time_s)
         gain_per_s = min(gain_per_s, bytes_per_s)  # a purge shrinks the rest only once
-        return CopyProgress(
+        return CatchUpProgress(
             remaining_bytes=self.missing_bytes,
             bytes_per_s=round(bytes_per_s),
             remaining_s=round(self.missing_bytes / gain_per_s) if gain_per_s > 0 else None,

@@ -16,16 +16,16 @@ from typing import Final, TypeVar
 
 from raft.journal.trailing import SNAPSHOT_HOLD_BYTES
 from server.cluster.copying.calls import TOGETHER_MAX, Caller, ObstacleError, gradually
-from server.cluster.copying.progress import Meter
+from server.cluster.copying.progress import CatchUpMeter
 from server.cluster.copying.supplier import read_parts
-from server.cluster.copying.target import Target
+from server.cluster.copying.target import CatchUpTarget
 from server.cluster.copying.verification import verify_import
 from server.config.units import quote
 from store.constants import READ_AHEAD_BYTES
 from store.lmdb.completion import PreparedRecords
-from store.lmdb.supply import Supply
+from store.lmdb.supply import CatchUpSource
 from store.machine import copying
-from store.machine.copying import Kind, Part, Want
+from store.machine.copying import FetchedPart, Kind, MissingRange
 from store.machine.state import Channel, State
 
 logger = logging.getLogger(__name__)
@@ -59,7 +59,7 @@ def is_little(missing_bytes: int, earlier_bytes: float, *, is_finished: bool) ->
 class Rounds:
     """The rounds of one leadership. The methods raise ObstacleError, StoreError or OSError, and can be repeated."""
 
-    def __init__(self, caller: Caller, target: Target, meter: Meter, thread: Executor) -> None:
+    def __init__(self, caller: Caller, target: CatchUpTarget, meter: CatchUpMeter, thread: Executor) -> None:
         self.accepts_damage = False
         """Whether to continue without the messages that the leader cannot read (O961)."""
         self._caller = caller
@@ -140,7 +140,7 @@ class Rounds:
     async def _compare(self, channels: list[Channel]) -> None:
         while channels:
             some = dict(enumerate(channels[: self._caller.wants_max]))
-            wants = [Want(own.channel_id, range(own.last_seq, own.last_seq + 1)) for own in some.values()]
+            wants = [MissingRange(own.channel_id, range(own.last_seq, own.last_seq + 1)) for own in some.values()]
             reading = self._thread.submit(partial(_digests, self._target.store.supply(), wants))
             async for parts in self._caller.parts(wants):  # both nodes read at the same time
                 ours = await asyncio.wrap_future(reading)
@@ -150,7 +150,7 @@ class Rounds:
                         logger.warning("channel %s differs from the leader's, and is copied whole", quote(own.name))
             channels[: self._caller.wants_max] = some.values()
 
-    async def _plan(self, catalog: State) -> list[Want]:
+    async def _plan(self, catalog: State) -> list[MissingRange]:
         """Create the missing channels, and return what to fetch, largest first: limits soon replace a small channel."""
         await self._target.flush()
         state, wants = self._state, []
@@ -167,7 +167,7 @@ class Rounds:
             self._target.check_fits(sum(theirs.total_bytes for theirs in catalog.channels.values()))
         return sorted(wants, key=sizes.__getitem__, reverse=True)
 
-    async def _copy(self, wants: list[Want], catalog: State, end_s: float) -> list[Want]:
+    async def _copy(self, wants: list[MissingRange], catalog: State, end_s: float) -> list[MissingRange]:
         """Make one call, and return what is left of `wants`."""
         async for parts in self._caller.parts(wants, end_s):
             await self._target.admit(sum(len(part.data) for _, part in parts))
@@ -177,7 +177,7 @@ class Rounds:
             self._meter.obstacle = ""
         return [want for want in wants if want.seqs]
 
-    def _add(self, want: Want, part: Part, catalog: State) -> Want:
+    def _add(self, want: MissingRange, part: FetchedPart, catalog: State) -> MissingRange:
         """Add `part` to the store, and return the rest of `want`."""
         if part.kind is Kind.DAMAGED:
             seqs, name = want.nearest(part.length), catalog.channels_by_id[want.channel_id].name
@@ -197,10 +197,10 @@ class Rounds:
         return await asyncio.wrap_future(self._thread.submit(work))
 
 
-def _digests(supply: Supply, wants: list[Want]) -> dict[int, Part]:
+def _digests(supply: CatchUpSource, wants: list[MissingRange]) -> dict[int, FetchedPart]:
     with closing(supply):
         return {number: _digested(part) for number, part in read_parts(supply, wants, READ_AHEAD_BYTES)}
 
 
-def _digested(part: Part) -> Part:
+def _digested(part: FetchedPart) -> FetchedPart:
     return part._replace(data=hashlib.sha256(part.data).digest())

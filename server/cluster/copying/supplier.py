@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 
 from raft.engine import Role
 from raft.membership import Member
-from raft.messages import CopyReply, CopyRequest
+from raft.messages import CatchUpReply, CatchUpRequest
 from raft.node import RaftNode
 from server.cluster.copying import calls
 from server.cluster.copying import copying_pb2 as pb
@@ -23,8 +23,8 @@ from server.config.units import quote
 from store.errors import CorruptionError, StoreError
 from store.lmdb.digest_file import DigestFile
 from store.lmdb.load import Tables
-from store.lmdb.supply import Found, Supply, batches
-from store.machine.copying import Want
+from store.lmdb.supply import CatchUpSource, Found, batches
+from store.machine.copying import MissingRange
 from store.store import Store
 
 logger = logging.getLogger(__name__)
@@ -44,7 +44,7 @@ FINAL_IDLE_S: Final = 60.0
 @dataclass(slots=True)
 class _Call:
     number: int
-    supply: Supply
+    supply: CatchUpSource
     answers: Generator[bytes, None, None]
     """Runs on the thread."""
     wanted: int = 0
@@ -57,7 +57,7 @@ class _Session:
 
     heard_s: float = 0.0
     call: _Call | None = None
-    final: Supply | None = None
+    final: CatchUpSource | None = None
     """The commit of the member's final round."""
 
 
@@ -75,7 +75,7 @@ class Supplier:
     def close(self) -> None:
         self._sessions.clear()
 
-    def handle(self, member: Member, request: CopyRequest) -> None:
+    def handle(self, member: Member, request: CatchUpRequest) -> None:
         if member not in self._sessions:
             self._loop.call_later(IDLE_S, self._expire, member)
         session = self._sessions.setdefault(member, _Session())
@@ -85,27 +85,27 @@ class Supplier:
             try:
                 self._begin(session, request)
             except (ObstacleError, DecodeError) as error:
-                self._raft.send_now(member, CopyReply(request.number, 0, _refusal(error)))
+                self._raft.send_now(member, CatchUpReply(request.number, 0, _refusal(error)))
                 return
         call = session.call
         if call is None or call.number != request.number:  # the member takes this for a loss, and calls again
-            self._raft.send_now(member, CopyReply(request.number, request.wanted))
+            self._raft.send_now(member, CatchUpReply(request.number, request.wanted))
         elif request.wanted <= call.wanted:
-            self._raft.send_now(member, CopyReply(call.number, call.sent))
+            self._raft.send_now(member, CatchUpReply(call.number, call.sent))
         else:
             while call.wanted < min(request.wanted, call.sent + WINDOW):
                 call.wanted += 1
                 reading = self._thread.submit(partial(next, call.answers, b""))
                 reading.add_done_callback(lambda done: self._loop.call_soon_threadsafe(self._send, member, call, done))
 
-    def _begin(self, session: _Session, request: CopyRequest) -> None:
+    def _begin(self, session: _Session, request: CatchUpRequest) -> None:
         body = pb.Call.FromString(request.body)
         supply = self._supply_for(session, body, request.index)
         self._end_call(session, kept=supply)
         digests = self._store.digest_file(self._store.state.ack_inbox_token) if body.wants_digests else None
         session.call = _Call(request.number, supply, _answers(supply, body, digests))
 
-    def _supply_for(self, session: _Session, call: pb.Call, required_index: int) -> Supply:
+    def _supply_for(self, session: _Session, call: pb.Call, required_index: int) -> CatchUpSource:
         if self._raft.role is not Role.LEADER:
             raise ObstacleError("it has lost its leadership")
         if self._store.durable_index() < required_index:
@@ -128,7 +128,7 @@ class Supplier:
         elif error is not None and not isinstance(error, StoreError | OSError | ObstacleError):
             logger.error("failed to read messages for node %s", quote(member.node_id), exc_info=error)
         if data := reading.result() if error is None else _refusal(error):
-            self._raft.send_now(member, CopyReply(call.number, call.sent, data))
+            self._raft.send_now(member, CatchUpReply(call.number, call.sent, data))
             call.sent += 1
 
     def _expire(self, member: Member) -> None:
@@ -141,7 +141,7 @@ class Supplier:
         else:
             self._end_call(self._sessions.pop(member))
 
-    def _end_call(self, session: _Session, kept: Supply | None = None) -> None:
+    def _end_call(self, session: _Session, kept: CatchUpSource | None = None) -> None:
         if session.call is not None:
             self._thread.submit(session.call.answers.close)
             if session.call.supply is not kept:
@@ -152,7 +152,7 @@ def _refusal(error: BaseException) -> bytes:
     return pb.Answer(refusal=(str(error) or repr(error)).encode(errors="replace").decode()).SerializeToString()
 
 
-def _answers(supply: Supply, call: pb.Call, digests: DigestFile | None) -> Generator[bytes, None, None]:
+def _answers(supply: CatchUpSource, call: pb.Call, digests: DigestFile | None) -> Generator[bytes, None, None]:
     if call.topic == pb.Call.PARTS:
         yield from _parts(supply, call)
     elif call.topic in (pb.Call.CATALOG, pb.Call.RECORDS):
@@ -170,15 +170,15 @@ def _answers(supply: Supply, call: pb.Call, digests: DigestFile | None) -> Gener
         raise ObstacleError(f"it does not know calls of topic {call.topic}")
 
 
-def read_parts(supply: Supply, wants: list[Want], batch_bytes: int) -> Iterator[Found]:
+def read_parts(supply: CatchUpSource, wants: list[MissingRange], batch_bytes: int) -> Iterator[Found]:
     """Yield all parts of `wants`, of which a limited number are read together."""
     for start in range(0, len(wants), calls.TOGETHER_MAX):
         for batch in supply.parts(wants[start : start + calls.TOGETHER_MAX], batch_bytes):
             yield from ((start + number, part) for number, part in batch)
 
 
-def _parts(supply: Supply, call: pb.Call) -> Iterator[bytes]:
-    wants = [Want(want.channel_id, range(want.start, want.stop), want.is_backward) for want in call.wants]
+def _parts(supply: CatchUpSource, call: pb.Call) -> Iterator[bytes]:
+    wants = [MissingRange(want.channel_id, range(want.start, want.stop), want.is_backward) for want in call.wants]
     left = sum(len(want.seqs) for want in wants)
     for batch in batches(read_parts(supply, wants, REPLY_BYTES), lambda numbered: len(numbered[1].data), REPLY_BYTES):
         left -= sum(part.length for _, part in batch)

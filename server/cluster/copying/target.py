@@ -24,7 +24,7 @@ from store.store import Callbacks, Store
 UNWRITTEN_MAX_BYTES: Final = min(32 * MIB, PENDING_MAX_BYTES)
 
 
-class Target:
+class CatchUpTarget:
     """Paces the changes to `store`, which is in `directory`. It must be flagged before `flush` or `admit`."""
 
     def __init__(self, store: Store, directory: Path) -> None:
@@ -79,7 +79,7 @@ class Target:
             raise ObstacleError(self.failure)
 
 
-class Replacement(Target):
+class Replacement(CatchUpTarget):
     """A new store in `directory`, which replaces `damaged` once it is complete. A restart discards it."""
 
     def __init__(self, damaged: Store, directory: Path) -> None:

@@ -11,13 +11,13 @@ from concurrent.futures import Executor
 from typing import TypeVar
 
 from server.cluster.copying.calls import Caller, ObstacleError, gradually
-from server.cluster.copying.target import Target
+from server.cluster.copying.target import CatchUpTarget
 from server.config.units import quote
 from store.entries import block
 from store.lmdb.completion import PreparedRecords
 from store.lmdb.digest_file import DigestFile
 from store.machine import copying, range_digests
-from store.machine.copying import Kind, Part, Want
+from store.machine.copying import FetchedPart, Kind, MissingRange
 from store.machine.range_digests import Digests
 
 logger = logging.getLogger(__name__)
@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 
-async def verify_import(caller: Caller, target: Target, thread: Executor) -> None:
+async def verify_import(caller: Caller, target: CatchUpTarget, thread: Executor) -> None:
     """Return once the store durably has only the leader's messages. Raises ObstacleError, StoreError or OSError."""
 
     def in_thread(work: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
@@ -37,7 +37,7 @@ async def verify_import(caller: Caller, target: Target, thread: Executor) -> Non
     ours = await in_thread(own_file.read)
     await _finish_last_ranges(caller, ours, await in_thread(range_digests.unfinished, ours, theirs))
     equal = await in_thread(_equal_spans, own_file, ours, theirs)
-    wants: list[Want] = []
+    wants: list[MissingRange] = []
     async for own in gradually(state.channels.values()):
         if differing := copying.keep_equal(state, own, equal.get(own.channel_id, [])):
             logger.warning(
@@ -59,7 +59,7 @@ async def verify_import(caller: Caller, target: Target, thread: Executor) -> Non
 
 async def _finish_last_ranges(caller: Caller, ours: Digests, rests: dict[int, range]) -> None:
     """Add the leader's newer messages to each channel's last digest, so that its range need not be fetched whole."""
-    async for parts in _all_parts(caller, [Want(*rest) for rest in rests.items()]):
+    async for parts in _all_parts(caller, [MissingRange(*rest) for rest in rests.items()]):
         async for want, part in gradually(parts):
             if part.kind is Kind.BLOCK:
                 range_digests.extend(ours[want.channel_id], want.seqs.start, block.split(part.data))
@@ -71,7 +71,7 @@ def _equal_spans(own_file: DigestFile, ours: Digests, theirs: Digests) -> dict[i
     return {channel_id: range_digests.spans(ranges) for channel_id, ranges in equal.items()}
 
 
-async def _replace(caller: Caller, target: Target, wants: list[Want]) -> None:
+async def _replace(caller: Caller, target: CatchUpTarget, wants: list[MissingRange]) -> None:
     async for parts in _all_parts(caller, wants):
         await target.admit(sum(len(part.data) for _, part in parts))
         async for want, part in gradually(parts):
@@ -81,7 +81,9 @@ async def _replace(caller: Caller, target: Target, wants: list[Want]) -> None:
             copying.replace(target.store.state, want, part)
 
 
-async def _all_parts(caller: Caller, wants: list[Want]) -> AsyncIterator[list[tuple[Want, Part]]]:
+async def _all_parts(
+    caller: Caller, wants: list[MissingRange]
+) -> AsyncIterator[list[tuple[MissingRange, FetchedPart]]]:
     """Yield the parts of each reply, each with what was left of its want before it."""
     while wants := [want for want in wants if want.seqs]:
         async for parts in caller.parts(wants[: caller.wants_max]):

@@ -38,7 +38,7 @@ LOST_TEXT: Final = "lost store lock, aborting"
 """The fatal error for a lost store lock. It must match the original's message exactly (O566)."""
 
 
-class Group(Protocol):
+class FtGroupAccess(Protocol):
     """The active server's access to its FT group. `FtGroup` implements this."""
 
     def send(self, heartbeat: Heartbeat) -> bool:
@@ -59,7 +59,7 @@ class Active:
         loop: asyncio.AbstractEventLoop,
         *,
         server_id: str,
-        group: Group,
+        group: FtGroupAccess,
     ) -> None:
         self._lock = lock
         self._clock = clock

@@ -51,7 +51,7 @@ SHOWN_MAX: Final = 255
 """Maximum number of characters that are logged of a received channel name or server ID. No valid one is longer."""
 
 
-class Exchange:
+class ChannelListExchange:
     """This server's side of the channel list exchange. `on_fatal` is called for each conflict found after startup.
 
     `server_id` is the same for all servers of an FT group and for all nodes of a cluster, so that they ignore each

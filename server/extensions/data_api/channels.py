@@ -19,7 +19,7 @@ from server.protocol.data_api import InvalidValueError, format_value
 from server.protocol.data_requests import (
     ChannelInfo,
     ChannelPage,
-    DeleteChannel,
+    DeleteChannelRequest,
     Deleted,
     PurgeChannel,
     Purged,
@@ -41,7 +41,7 @@ def handlers(port: BrokerPort) -> Handlers:
     return {
         ReadChannels: partial(_read, port),
         ReadBacklog: partial(_read_backlog, port),
-        DeleteChannel: partial(_delete, port),
+        DeleteChannelRequest: partial(_delete, port),
         PurgeChannel: partial(_purge, port),
     }
 
@@ -138,7 +138,7 @@ def _first_kept(port: BrokerPort, request: ReadChannels) -> Callable[[Channel], 
 # ---- changing
 
 
-def _delete(port: BrokerPort, request: DeleteChannel, done: Respond[Deleted]) -> None:
+def _delete(port: BrokerPort, request: DeleteChannelRequest, done: Respond[Deleted]) -> None:
     channel = port.admin.channel_to_change(request.channel, request.id)
     if channel is None:
         done(Deleted(messages=0, subscriptions=0))

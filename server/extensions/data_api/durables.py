@@ -23,7 +23,7 @@ from server.protocol.data_requests import (
 from server.protocol.durable_requests import CloseAndReset, ClosedAndReset, DurableClient, ReadDurableClients
 from server.protocol.stan_pb2 import SubscriptionRequest
 from store.errors import CorruptionError
-from store.machine.state import Channel, Group, Refusal, Subscription
+from store.machine.state import Channel, QueueGroup, Refusal, Subscription
 
 REPLY_MAX_DURABLES: Final = 100
 
@@ -100,7 +100,7 @@ def _reset_effect(channel: Channel, durable: Durable, next_seq: int) -> tuple[in
     """
     first = channel.first_seq
     next_seq = max(next_seq, first)
-    if isinstance(durable, Group):
+    if isinstance(durable, QueueGroup):
         last_sent, held = durable.holders.last, durable.holders.held()
         pending = bisect_left(held, next_seq) - bisect_left(held, first)
     else:
@@ -112,11 +112,11 @@ def _reset_effect(channel: Channel, durable: Durable, next_seq: int) -> tuple[in
 
 
 def _offline_since_ns(durable: Durable) -> int:
-    return (durable.last_member if isinstance(durable, Group) else durable).offline_since_ns
+    return (durable.last_member if isinstance(durable, QueueGroup) else durable).offline_since_ns
 
 
 def _describe(port: BrokerPort, channel: Channel, durable: Durable) -> DurableInfo:
-    if isinstance(durable, Group):
+    if isinstance(durable, QueueGroup):
         client_id, group, key = "", durable.name, durable.group_id
         last_sent, pending = durable.holders.last, sum(durable.holders.counts().values())
     else:

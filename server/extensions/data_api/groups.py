@@ -12,7 +12,7 @@ from typing import Final
 
 from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol.data_requests import NamePage, ReadNames
-from server.protocol.group_requests import ChannelTraffic, GroupInfo, MeasureTraffic, MoveInfo, ReadGroup, Traffic
+from server.protocol.group_requests import ChannelTraffic, GroupInfo, GroupTraffic, MeasureTraffic, MoveInfo, ReadGroup
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from server.runtime.loop_timing import LoadMeter
 from store.machine.state import Channel, Refusal, State
@@ -104,7 +104,7 @@ class _Measurements:
         self._meter = meter
         self._running = 0
 
-    def begin(self, request: MeasureTraffic, done: Respond[Traffic]) -> None:
+    def begin(self, request: MeasureTraffic, done: Respond[GroupTraffic]) -> None:
         if self._running >= MEASUREMENTS_MAX:
             done(Refusal(f"{MEASUREMENTS_MAX} measurements are already running: try again when one has finished"))
             return
@@ -114,7 +114,7 @@ class _Measurements:
     def _now_s(self) -> float:
         return self._port.shell.monotonic_ns() / 1e9
 
-    def _read_before(self, duration_s: float, done: Respond[Traffic]) -> Iterator[None]:
+    def _read_before(self, duration_s: float, done: Respond[GroupTraffic]) -> Iterator[None]:
         state, shell, began_s = self._port.state, self._port.shell, self._now_s()
         stored: dict[int, int] = {}
         sent: dict[int, int] = {}
@@ -137,7 +137,7 @@ class _Measurements:
         shell.call_later(duration_s, finish)
 
     def _read_after(
-        self, stored: dict[int, int], sent: dict[int, int], elapsed_s: float, load: float, done: Respond[Traffic]
+        self, stored: dict[int, int], sent: dict[int, int], elapsed_s: float, load: float, done: Respond[GroupTraffic]
     ) -> Iterator[None]:
         state = self._port.state
         delivered: Counter[int] = Counter()
@@ -167,4 +167,4 @@ class _Measurements:
             for count, _, count_in, channel in sorted(busiest, reverse=True)
         ]
         self._running -= 1
-        done(Traffic(load=load, in_per_s=total_in / elapsed_s, out_per_s=total_out / elapsed_s, channels=channels))
+        done(GroupTraffic(load=load, in_per_s=total_in / elapsed_s, out_per_s=total_out / elapsed_s, channels=channels))

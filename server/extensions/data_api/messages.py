@@ -13,7 +13,7 @@ from server.protocol.data_api import INTEGER_MAX, format_value
 from server.protocol.data_requests import MessagePage, ReadMessages
 from store.errors import CorruptionError, StoreError, UnreadableError
 from store.machine.state import Channel, Refusal
-from store.persistence.search import Query, SearchStep
+from store.persistence.search import PayloadQuery, SearchStep
 
 REPLY_MAX_BYTES: Final = 256 * 1024
 """Maximum total size of the messages in one reply, in bytes, before base64 encoding."""
@@ -50,7 +50,7 @@ class _Search:
         self._end, self._offset = min(request.to, channel.deliverable_seq), request.offset
         count = INTEGER_MAX if request.count is None else request.count
         seqs = range(_start(port, channel, request), self._end + 1)
-        query = Query(bytes.fromhex(request.contains or ""), seqs, count, _max_bytes(port))
+        query = PayloadQuery(bytes.fromhex(request.contains or ""), seqs, count, _max_bytes(port))
         self._step = SearchStep(port.store.reads, channel, query)
         self._pauses = self._step.run(port.shell.monotonic_ns)
         running.add(self._step)

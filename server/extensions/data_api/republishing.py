@@ -21,17 +21,17 @@ from server.protocol import names, responses
 from server.protocol.data_api import InvalidValueError, format_value
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.republishing_requests import (
-    CheckCopy,
-    CopyMessages,
+    CheckRepublish,
     DeadLetterSettings,
     ProbeTarget,
     ReadDeadLetterSettings,
     ReplayDeadLetters,
     Republished,
+    RepublishMessages,
 )
 from server.protocol.stan_pb2 import MsgProto
 from server.runtime.time_slices import TIME_SLICE_NS
-from store.errors import CorruptionError, Load, NotLoadedError, UnreadableError
+from store.errors import CorruptionError, MessageLoad, NotLoadedError, UnreadableError
 from store.files.room import STEP_BYTES
 from store.machine.state import Channel, Refusal, Result
 
@@ -67,7 +67,7 @@ CHANNEL_ALLOWED: Final = "1 to 255 bytes without whitespace, control characters,
 def handlers(port: BrokerPort) -> Handlers:
     running: set[Republisher] = set()
 
-    def copy(request: CopyMessages, done: Respond[Republished]) -> None:
+    def copy(request: RepublishMessages, done: Respond[Republished]) -> None:
         channel = port.admin.channel(request.channel)
         _check_name(port, request.target)
         port.destinations.resolve(request.target, "", b"")
@@ -113,8 +113,8 @@ def handlers(port: BrokerPort) -> Handlers:
 
     port.shell.at_end(end)
     return {
-        CopyMessages: copy,
-        CheckCopy: lambda request, done: done(_copy_shortage(port, request)),
+        RepublishMessages: copy,
+        CheckRepublish: lambda request, done: done(_copy_shortage(port, request)),
         ReplayDeadLetters: replay,
         ProbeTarget: partial(_probe, port),
         ReadDeadLetterSettings: settings,
@@ -125,7 +125,7 @@ def _last(channel: Channel, wanted: int | None) -> int:
     return channel.deliverable_seq if wanted is None else min(wanted, channel.deliverable_seq)
 
 
-def _copy_shortage(port: BrokerPort, request: CopyMessages | CheckCopy) -> str:
+def _copy_shortage(port: BrokerPort, request: RepublishMessages | CheckRepublish) -> str:
     """Describe the disk space that a copy lacks, or return "". Its messages are assumed to have the average size."""
     source, limits = port.admin.channel(request.channel), port.configured_limits(request.target)
     if limits.remove_acked or not port.serves(request.target):  # workers or an outbox remove the copies meanwhile
@@ -244,7 +244,7 @@ class Republisher:
         last = self._position - 1 if self._reason else self.last_seq
         return self.port.admin.note_once(self.source, self.removal, last)
 
-    def _advance_after(self, load: Load) -> None:
+    def _advance_after(self, load: MessageLoad) -> None:
         """Resume after the database read `load` or one poll interval, so that a slow read cannot delay the reply."""
         calls = [self.advance]
 

@@ -23,7 +23,7 @@ from server.protocol.data_requests import (
     MoveDurable,
     MoveStatus,
     PlanDurableMove,
-    ReadCopies,
+    ReadBridgeStatus,
     ReadJetStream,
     ReadLeader,
     ReadLogTime,
@@ -33,19 +33,19 @@ from server.protocol.data_requests import (
 from server.protocol.group_requests import (
     AssignChannel,
     CheckMoveOffer,
-    CopyRequest,
     DiscardStaleCopy,
     PlanAssignment,
     ReadMoveOffer,
     ReadStaleCopy,
     Scrub,
     ScrubStarted,
+    UnservedChannelRequest,
 )
 from server.protocol.local_socket import NEEDS_NATS
 from server.protocol.tokens import new_token
 from server.runtime.loop_timing import IDLE, LoadMeter
 from stan_common.rate_limit import RateLimit
-from store.errors import Load, NotLoadedError
+from store.errors import MessageLoad, NotLoadedError
 from store.machine.state import Refusal
 
 logger = logging.getLogger(__name__)
@@ -72,7 +72,7 @@ UNAVAILABLE: Final[dict[type[Request[Any]], str]] = {
         "only cluster groups have owners and stale copies of channels",
     ),
     ReadJetStream: _NO_JETSTREAM,
-    ReadCopies: _NO_JETSTREAM,
+    ReadBridgeStatus: _NO_JETSTREAM,
     BeginComparison: _NO_JETSTREAM,
     CompareMessages: _NO_JETSTREAM,
     PlanDurableMove: _NO_JETSTREAM,
@@ -129,7 +129,7 @@ class DataApi(Extension):
         *,
         is_local: bool,
         received_ns: int = 0,
-        loads: tuple[Load, ...] = (),
+        loads: tuple[MessageLoad, ...] = (),
     ) -> None:
         """Answer a request. `loads` keeps what its earlier attempts have read in memory."""
         port = self._port
@@ -146,7 +146,7 @@ class DataApi(Extension):
 
         try:
             fields = _decode(body, is_strict=verb in self.verbs and self.verbs[verb][0].destroys_data())
-            is_for_owner = verb not in self.verbs or not issubclass(self.verbs[verb][0], CopyRequest)
+            is_for_owner = verb not in self.verbs or not issubclass(self.verbs[verb][0], UnservedChannelRequest)
             if is_for_owner and _is_one_channel(channel := fields.get("channel")) and not port.serves(channel):
                 if is_local:
                     done(Refusal(f"channel {quote(channel)} is not served here: run this on the server that owns it"))
@@ -165,7 +165,9 @@ class DataApi(Extension):
         except RequestError as error:
             done(Refusal(error.wire_text))
 
-    def _repeat_after(self, load: Load, retry: Callable[[], None], received_ns: int, done: Respond[object]) -> None:
+    def _repeat_after(
+        self, load: MessageLoad, retry: Callable[[], None], received_ns: int, done: Respond[object]
+    ) -> None:
         """Retry a request once `load` has finished, unless its sender may have timed out by then."""
 
         def repeat() -> None:

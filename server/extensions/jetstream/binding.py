@@ -15,7 +15,7 @@ from server.extensions.jetstream import mirror_pb2 as pb
 from server.extensions.jetstream.names import candidates
 from server.extensions.jetstream.position import position_in
 from server.extensions.jetstream.status import BINDING_KEY, SHOWN_RANGES_MAX, Losses, count_of
-from server.protocol.copy_status import CopyStatus, Ranges
+from server.protocol.copy_status import BridgeStatus, Ranges
 from store.machine.extension_state import KEPT_PREFIX
 from store.machine.state import Channel
 
@@ -78,12 +78,12 @@ class Binding:
         """Return the last mirrored stream sequence if the mirror to `stream` has been reversed, or else None."""
         return self.reversed_at - 1 + self.offset if self.reversed_at and self.stream == stream else None
 
-    def status(self, values: Mapping[str, bytes], channel: str, stream: str, **progress: Any) -> CopyStatus:
+    def status(self, values: Mapping[str, bytes], channel: str, stream: str, **progress: Any) -> BridgeStatus:
         """Return a mirror's or source's status, with all losses in this binding and in the extension state `values`.
 
         That includes losses from before a reversal, and those of deleted channels of the same name.
         """
-        status = CopyStatus(channel=channel, stream=stream, **progress)
+        status = BridgeStatus(channel=channel, stream=stream, **progress)
         if status.direction == "to" and not (self.losses.count or values.keys() - {BINDING_KEY, CHECKPOINT_KEY}):
             return status  # the usual case, which metrics request for every channel
         mirrored, copied, deleted = self.losses, position_in(values, status.stream).losses, remains_of(values)

@@ -6,9 +6,9 @@ from functools import partial
 from typing import Any, Final
 
 from server.errors import RequestError, ServerError
-from server.extensions.jetstream.durable_moves import Move
+from server.extensions.jetstream.durable_moves import DurableMove
 from server.extensions.jetstream.mirrors import Mirrors
-from server.extensions.jetstream.reports import Reports
+from server.extensions.jetstream.reports import BridgeReports
 from server.extensions.jetstream.verification import Verification
 from server.extensions.port import Handlers, Respond
 from server.protocol import data_requests as requests
@@ -21,7 +21,7 @@ POLL_S: Final = 4.0
 
 
 def handlers(mirrors: Mirrors) -> Handlers:
-    port, reports, verification, move_lock = mirrors.port, Reports(mirrors), Verification(mirrors), asyncio.Lock()
+    port, reports, verification, move_lock = mirrors.port, BridgeReports(mirrors), Verification(mirrors), asyncio.Lock()
     moves: dict[str, asyncio.Future[object]] = {}
 
     def handle(work: Callable[[Any], Awaitable[object]], request: Request[Any], done: Respond[object]) -> None:
@@ -40,7 +40,7 @@ def handlers(mirrors: Mirrors) -> Handlers:
 
     async def move(request: requests.MoveDurable) -> object:
         async with move_lock:
-            return await Move(mirrors, request).run(keep=request.keep)
+            return await DurableMove(mirrors, request).run(keep=request.keep)
 
     async def join_move(request: requests.MoveDurable) -> object:
         """Start replacing a durable, unless an equal request has. Return the result, or None if a poll times out."""
@@ -53,9 +53,9 @@ def handlers(mirrors: Mirrors) -> Handlers:
 
     return {
         requests.ReadJetStream: partial(handle, reports.everything),
-        requests.ReadCopies: partial(handle, reports.page),
+        requests.ReadBridgeStatus: partial(handle, reports.page),
         requests.BeginComparison: partial(handle, verification.begin),
         requests.CompareMessages: partial(handle, verification.step),
-        requests.PlanDurableMove: partial(handle, lambda request: Move(mirrors, request).preview()),
+        requests.PlanDurableMove: partial(handle, lambda request: DurableMove(mirrors, request).preview()),
         requests.MoveDurable: partial(handle, join_move),
     }

@@ -14,7 +14,7 @@ from server.config.units import quote
 from server.errors import ServerError
 from server.extensions.jetstream import names
 from server.protocol.names import is_inbox
-from store.machine.state import Group, Subscription
+from store.machine.state import QueueGroup, Subscription
 
 Config = dict[str, Any]
 """A consumer's configuration, with the keys of the JetStream API."""
@@ -40,7 +40,7 @@ DEFAULT_MAX_IN_FLIGHT: Final = 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Origin:
+class DurableIdentity:
     """The identity of a durable. Either `client` or `queue_group` is empty."""
 
     cluster: str
@@ -50,12 +50,12 @@ class Origin:
     queue_group: str
 
     @classmethod
-    def of(cls, cluster: str, channel: str, durable: Subscription | Group) -> "Origin":
-        client, queue_group = ("", durable.name) if isinstance(durable, Group) else (durable.client_id, "")
+    def of(cls, cluster: str, channel: str, durable: Subscription | QueueGroup) -> "DurableIdentity":
+        client, queue_group = ("", durable.name) if isinstance(durable, QueueGroup) else (durable.client_id, "")
         return cls(cluster, channel, client, durable.durable_name, queue_group)
 
     @classmethod
-    def read(cls, consumer: dict[str, Any]) -> "Origin | None":
+    def read(cls, consumer: dict[str, Any]) -> "DurableIdentity | None":
         """Return the durable for which a consumer was created, or None if its metadata names none."""
         values = (metadata_of(consumer, f"stan_{key}") for key in cls.__match_args__)
         return cls(*values) if metadata_of(consumer, STATE) else None
@@ -74,9 +74,9 @@ class DurablePosition:
     acked: tuple[tuple[int, int], ...] = ()
 
     @classmethod
-    def of(cls, durable: Subscription | Group, offset: int) -> "DurablePosition":
+    def of(cls, durable: Subscription | QueueGroup, offset: int) -> "DurablePosition":
         """Return the position of a durable in a stream whose sequences exceed the channel's by `offset`."""
-        if isinstance(durable, Group):
+        if isinstance(durable, QueueGroup):
             floor, held = durable.holders.floor, durable.holders.held()
             following = [*held, durable.holders.last + 1][1:]
             acked = [(seq + 1, end - 1) for seq, end in zip(held, following, strict=True) if end > seq + 1]
@@ -128,14 +128,14 @@ def is_declarable(config: Config) -> bool:
 
 
 def choose(
-    origin: Origin, position: DurablePosition, wanted: str | None, existing: Consumers
+    origin: DurableIdentity, position: DurablePosition, wanted: str | None, existing: Consumers
 ) -> tuple[str, bool, list[str]]:
     """Choose the consumer for a durable, given the name that the operator `wanted` and the stream's consumers.
 
     Returns its name, whether it is already finished, and the consumers that interrupted moves of the durable left
     unfinished. Raises ServerError if only the operator can tell which consumer the application should use.
     """
-    own = [name for name, info in existing.items() if Origin.read(info) == origin]
+    own = [name for name, info in existing.items() if DurableIdentity.read(info) == origin]
     leftovers = [name for name in own if metadata_of(existing[name], STATE) != FINISHED]
     finished = [name for name in own if name not in leftovers and wanted in (None, name)]
     for name in finished:
@@ -147,7 +147,7 @@ def choose(
         if name not in existing or name in leftovers:
             if wanted is not None or "%" not in name:  # NATS 2.10 ignores the acks of such a consumer
                 return name, False, leftovers
-        elif Origin.read(existing[name]) is None:
+        elif DurableIdentity.read(existing[name]) is None:
             if existing[name]["config"].get("pause_until") == PAUSED_UNTIL:
                 raise ServerError(
                     f"an application declared consumer {quote(name)} before its move was finished. It is paused and"
@@ -170,7 +170,7 @@ def outdated(name: str, reason: str) -> ServerError:
     )
 
 
-def finished_metadata(origin: Origin, durable_id: int, position: DurablePosition) -> dict[str, str]:
+def finished_metadata(origin: DurableIdentity, durable_id: int, position: DurablePosition) -> dict[str, str]:
     identity = {f"stan_{key}": value for key, value in asdict(origin).items()}
     return identity | {DURABLE_ID: str(durable_id), POSITION: position.fingerprint(), STATE: FINISHED}
 
@@ -182,25 +182,25 @@ def start_settings(name: str, position: DurablePosition) -> Config:
 
 
 def delivery_settings(
-    durable: Subscription | Group, limits: EffectiveLimits, max_ack_pending: int | None, *, is_prepared: bool
+    durable: Subscription | QueueGroup, limits: EffectiveLimits, max_ack_pending: int | None, *, is_prepared: bool
 ) -> tuple[Config, list[str]]:
     """Return the consumer settings that correspond to a durable's, and notes on where the two differ.
 
     `is_prepared` means that out-of-order acks must be copied, which uses one delivery attempt of each pending message.
     """
     notes = []
-    last = durable.last_member if isinstance(durable, Group) else durable
+    last = durable.last_member if isinstance(durable, QueueGroup) else durable
     if max_ack_pending is None:
-        peak = durable.peak_in_flight if isinstance(durable, Group) else 0
+        peak = durable.peak_in_flight if isinstance(durable, QueueGroup) else 0
         max_ack_pending = max(peak, last.max_in_flight) or DEFAULT_MAX_IN_FLIGHT
-        if isinstance(durable, Group) and not peak:
+        if isinstance(durable, QueueGroup) and not peak:
             notes.append(
                 f"max_ack_pending is {max_ack_pending}, because only one queue member is on record."
                 " It limits all workers together: for several, pass --max-ack-pending"
             )
     if limits.refuse_when_full:
         notes.append("refuse_when_full does not protect the consumer: a full stream drops unacknowledged messages")
-    if limits.single_active and isinstance(durable, Group):
+    if limits.single_active and isinstance(durable, QueueGroup):
         notes.append("the consumer has no single active member: to keep the order, pass --max-ack-pending 1")
     max_deliver = limits.max_deliveries or -1
     if limits.max_deliveries:
@@ -222,7 +222,7 @@ def delivery_settings(
     return settings, notes
 
 
-def push_settings(origin: Origin, name: str, template: str) -> dict[str, str]:
+def push_settings(origin: DurableIdentity, name: str, template: str) -> dict[str, str]:
     """Return the settings that make consumer `name` push to the subject that `template` gives. Raises ServerError."""
     subject = template.replace(CONSUMER_PLACEHOLDER, name)
     if not is_inbox(subject) or subject.startswith(("$", "_STAN.")):

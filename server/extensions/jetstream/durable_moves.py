@@ -15,20 +15,27 @@ from server.config.units import quote
 from server.errors import RequestError, ServerError
 from server.extensions.jetstream import consumer_plans
 from server.extensions.jetstream.api import stream_info
-from server.extensions.jetstream.consumer_plans import Config, Consumers, DurablePosition, Origin, metadata_of, next_of
+from server.extensions.jetstream.consumer_plans import (
+    Config,
+    Consumers,
+    DurableIdentity,
+    DurablePosition,
+    metadata_of,
+    next_of,
+)
 from server.extensions.jetstream.consumers import can_reset, create_consumer, create_declarable, list_consumers
 from server.extensions.jetstream.mirrors import Mirrors
 from server.protocol.data_api import InvalidValueError
 from server.protocol.data_requests import ConsumerInfo, ConsumerPlan, MoveDurable, PlanDurableMove
 from server.protocol.names import JETSTREAM_NAME_ALLOWED, is_jetstream_name
-from store.machine.state import Group, Refusal, Result
+from store.machine.state import QueueGroup, Refusal, Result
 
 logger = logging.getLogger(__name__)
 
 _VANISHED: Final = "the durable was removed or reset in the meantime: run the command again"
 
 
-class Move:
+class DurableMove:
     """The move of one durable. The constructor and the methods raise ServerError."""
 
     def __init__(self, mirrors: Mirrors, request: MoveDurable | PlanDurableMove) -> None:
@@ -82,7 +89,7 @@ class Move:
         request, state, stream = self._request, self._port.state, self._mirror.stream
         for name, info in (await list_consumers(self._jetstream, stream)).items():
             if (
-                (origin := Origin.read(info)) is not None
+                (origin := DurableIdentity.read(info)) is not None
                 and (origin.cluster, origin.channel) == (self._port.options.cluster_id, request.channel)
                 and metadata_of(info, consumer_plans.DURABLE_ID) == str(request.id)
                 and metadata_of(info, consumer_plans.STATE) == consumer_plans.FINISHED
@@ -106,7 +113,7 @@ class Move:
         info = await stream_info(self._jetstream, stream)
         stream_first: int = info["state"]["first_seq"]
         durable = self._durable()
-        origin = Origin.of(port.options.cluster_id, request.channel, durable)
+        origin = DurableIdentity.of(port.options.cluster_id, request.channel, durable)
         whole = DurablePosition.of(durable, mirror.offset)
         name, existed, leftovers = consumer_plans.choose(origin, whole, request.consumer, consumers)
         position = whole.starting_at(max(first + mirror.offset, stream_first))
@@ -131,7 +138,7 @@ class Move:
                 f" acknowledge message {unacked}: let its application catch up first"
             )
         else:
-            last_sent = (durable.holders.last if isinstance(durable, Group) else durable.last_sent) + mirror.offset
+            last_sent = (durable.holders.last if isinstance(durable, QueueGroup) else durable.last_sent) + mirror.offset
             next_seq, pending = position.first, position.unacked_before(last_sent + 1)
             config["metadata"] = consumer_plans.finished_metadata(origin, request.id, whole)
             config |= consumer_plans.start_settings(name, position)
@@ -200,5 +207,5 @@ class Move:
 def _usage(durable: Durable) -> tuple[DurablePosition, int]:
     """Return a durable's position in its channel, and the time at which it went offline."""
     return DurablePosition.of(durable, 0), (
-        durable.last_member if isinstance(durable, Group) else durable
+        durable.last_member if isinstance(durable, QueueGroup) else durable
     ).offline_since_ns

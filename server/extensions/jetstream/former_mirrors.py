@@ -6,10 +6,10 @@ Every leader has this hook, even one without a `jetstream` section, so the modul
 from dataclasses import dataclass
 from typing import Final
 
-from server.broker.channels import Copier
+from server.broker.channels import ChannelBridge
 from server.extensions.jetstream.status import BINDING_KEY, MirrorOrSource
 from server.extensions.port import BrokerPort
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from store.entries.operations import SetExtensionState
 from store.machine.state import Channel
 
@@ -20,16 +20,16 @@ _NO_PROGRESS: Final = {"direction": "to", "last_sequence": 0, "lag": 0, "trouble
 class _Report:
     """The final status of a former mirror."""
 
-    status: CopyStatus
+    status: BridgeStatus
 
-    def copy_status(self) -> CopyStatus:
+    def copy_status(self) -> BridgeStatus:
         return self.status.model_copy()
 
     async def refresh(self) -> None:
         """Do nothing, because the stream is checked only when the channel is mirrored again."""
 
 
-class FormerMirrors(Copier):
+class FormerMirrors(ChannelBridge):
     """Records the losses of deleted channels that have a binding but no configured mirror, for one leadership."""
 
     def __init__(self, port: BrokerPort) -> None:

@@ -35,7 +35,7 @@ HEADERS_MAX_BYTES: Final = 65535
 _FIRST: Final = b"NATS/1.0\r\nNats-Expected-Last-Sequence: %d\r\nStan-Sequence: %d\r\n"
 
 
-class Stamp(NamedTuple):
+class HeaderStamp(NamedTuple):
     """What the headers of a message in a stream reveal about its origin."""
 
     sequence: int | None
@@ -48,10 +48,10 @@ class Stamp(NamedTuple):
     """Whether JetStream itself wrote the message, to record that the earlier ones were removed."""
 
 
-def stamp_of(headers: bytes, stored_ns: int = 0) -> Stamp:
+def stamp_of(headers: bytes, stored_ns: int = 0) -> HeaderStamp:
     sequence, timestamp = (header_value(headers, name) or b"" for name in (b"Stan-Sequence", b"Stan-Timestamp"))
     is_marker = header_value(headers, b"Nats-Marker-Reason") is not None
-    return Stamp(_number(sequence), _number(timestamp) or 0, stored_ns, is_marker)
+    return HeaderStamp(_number(sequence), _number(timestamp) or 0, stored_ns, is_marker)
 
 
 def _number(digits: bytes) -> int | None:

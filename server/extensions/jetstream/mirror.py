@@ -29,14 +29,14 @@ from server.extensions.jetstream.mirror_pb2 import Checkpoint, Remains
 from server.extensions.jetstream.resume import CLOCK_SLACK_NS, ChannelView, StreamView, displaced, resume
 from server.extensions.jetstream.reversal import checked, foreign_message_error, past_copies, reopened
 from server.extensions.jetstream.runner import Runner, Shared
-from server.extensions.jetstream.states import Event
+from server.extensions.jetstream.states import BridgeEvent
 from server.extensions.jetstream.status import BINDING_KEY, NOT_CHECKED, SHOWN_RANGES_MAX
 from server.extensions.jetstream.stream_view import hole_count, holes_of, stored_message, view_of
 from server.extensions.jetstream.streams import Destination, Info
 from server.nats.lines import hpub_head
 from server.nats.link import new_inbox
 from server.nats.reader import Received
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from store.entries.message import timestamp_ns
 from store.entries.operations import SetExtensionState
 from store.files.room import SHORTAGE
@@ -120,7 +120,7 @@ class Mirror(Runner):
     def describe(self) -> str:
         return f'channel "{self.name}" to stream "{self.stream}"'
 
-    def copy_status(self) -> CopyStatus:
+    def copy_status(self) -> BridgeStatus:
         channel, acked = self.channel, self._window.acked
         lag = max(channel.last_seq + self.offset - acked, 0)
         lag = lag if self.is_checked else min(lag, channel.count)
@@ -188,7 +188,7 @@ class Mirror(Runner):
             self.save_checkpoint()
             self.detach()
 
-    async def back_off(self) -> Event:
+    async def back_off(self) -> BridgeEvent:
         self.save_checkpoint()
         first, last = max(self._window.sent + 1, self._binding.origin), self.channel.first_seq + self.offset - 1
         if self._sole_writer_ns and first <= last:  # before the first check, an earlier leader may have written them
@@ -259,7 +259,7 @@ class Mirror(Runner):
 
     # ---- checking the stream
 
-    async def check(self) -> Event:
+    async def check(self) -> BridgeEvent:
         """Find the position at which to resume, and prepare the stream."""
         limits = self._port.limits_of(self.name)
         info = await self._destination.replicas.adjust(self._jetstream, self.name, await self._locate(limits))
@@ -272,7 +272,7 @@ class Mirror(Runner):
         self._backlog_bytes = streams.growth_of(info, limits, lag, record_bytes)
         self._attach(info)
         self.save_checkpoint()
-        return Event.CHECKED
+        return BridgeEvent.CHECKED
 
     async def _locate(self, limits: EffectiveLimits) -> Info:
         """Find or create the stream, find where to resume, and mark it as this cluster's. Raises JetStreamError."""
@@ -396,21 +396,21 @@ class Mirror(Runner):
 
     # ---- following the channel
 
-    async def copy(self) -> Event:
+    async def copy(self) -> BridgeEvent:
         """Send the channel's messages as they arrive, until a check is due."""
         while self.is_served and self.is_checked and not self._incoming_bytes:
             self._wakeup.clear()
             if self._window.sent < self.channel.deliverable_seq + self.offset:
                 async with self._shared.sending:
                     if await self._catch_up():
-                        self._handle(Event.PROGRESS)
+                        self._handle(BridgeEvent.PROGRESS)
             else:
-                self._handle(Event.PROGRESS)
+                self._handle(BridgeEvent.PROGRESS)
                 if not self._is_check_due:
                     await self._wakeup.wait()
             if self._is_check_due:
                 break
-        return Event.CHECK_DUE
+        return BridgeEvent.CHECK_DUE
 
     async def _catch_up(self) -> bool:
         """Send at most MESSAGES_PER_SLOT_MAX unmirrored messages, and return whether JetStream has confirmed them.

@@ -26,7 +26,7 @@ from server.extensions.jetstream.streams import Destination, info_of
 from server.extensions.port import BrokerPort, Extension
 from server.nats.connection import ConnectOptions
 from server.nats.link import Link
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from server.protocol.subjects import OUTBOX_PREFIX
 from server.protocol.sublist import Sublist
 from store.entries.operations import SetExtensionState
@@ -78,7 +78,7 @@ class _Deleted:
     def __init__(self, name: str, remains: Remains, jetstream: JetStream) -> None:
         self.name, self.remains, self._jetstream = name, remains, jetstream
 
-    def copy_status(self) -> CopyStatus:
+    def copy_status(self) -> BridgeStatus:
         values, trouble = {REMAINS_KEY: self.remains.SerializeToString()}, NOT_CHECKED if self.remains.end else ""
         progress = {"direction": "to", "last_sequence": 0, "lag": 0, "trouble": trouble}
         return Binding().status(values, self.name, self.remains.stream, **progress)

@@ -152,7 +152,7 @@ def relocated(position: SourcePosition, state: StreamState, last_old: Anchor, fi
 
 
 @dataclass(slots=True)
-class Step:
+class SourceStep:
     """The messages to append to the channel, and the position to commit with them."""
 
     position: SourcePosition
@@ -180,14 +180,14 @@ def take(
     max_bytes: int,
     is_mirrored: Callable[[StreamMessage], bool],
     is_selected: Callable[[bytes], bool] | None = None,
-) -> Step:
+) -> SourceStep:
     """Return which of the stream's next `messages` to append to the channel, and the position after them.
 
     A payload above `max_bytes` counts as lost. Messages that came from the channel itself (`is_mirrored`) are skipped
     wherever they are, because they can be interleaved with those of other publishers. So are those whose subject fails
     `is_selected`, which move the position as if they had been copied.
     """
-    step, is_exact = Step(position), position.is_exact
+    step, is_exact = SourceStep(position), position.is_exact
     passed, highest, newest_ns = position.passed, position.highest, position.newest_ns
     for message in messages:
         sequence, timestamp_ns, subject, headers, payload = message

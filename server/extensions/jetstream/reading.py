@@ -149,7 +149,7 @@ class Deliveries:
             self.error = JetStreamError(f"JetStream refused a pull request: {status}")
 
 
-class Consumer:
+class ConsumerReader:
     """Reads from one ephemeral JetStream consumer. `name` has the form `stream.consumer`."""
 
     def __init__(self, jetstream: JetStream, name: str, deliveries: Deliveries, silence_max_s: float) -> None:
@@ -236,7 +236,7 @@ class Consumer:
 
 async def open_consumer(
     jetstream: JetStream, stream: str, first: int, *, attempt: int = 0, is_probe: bool = False
-) -> Consumer:
+) -> ConsumerReader:
     """Create a consumer that starts at sequence `first`. Raises JetStreamError.
 
     `attempt` counts the consumers that were just lost. Each doubles the time that this one may be silent until its
@@ -261,7 +261,7 @@ async def open_consumer(
     batch_max = 1 if is_probe else min(created["config"].get("max_batch") or PULL_MAX, PULL_MAX)
     deliveries = Deliveries(created["num_pending"], batch_max)
     silence_max_s = SILENCE_MAX_S * 2 ** min(attempt, ATTEMPTS_MAX)
-    return Consumer(jetstream, f"{stream}.{created['name']}", deliveries, silence_max_s)
+    return ConsumerReader(jetstream, f"{stream}.{created['name']}", deliveries, silence_max_s)
 
 
 async def probe(jetstream: JetStream, stream: str, first: int) -> StreamMessage | None:

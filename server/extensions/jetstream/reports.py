@@ -12,8 +12,8 @@ from typing import Final
 
 from server.extensions.jetstream.mirrors import Mirrors
 from server.extensions.jetstream.status import MirrorOrSource
-from server.protocol.copy_status import CopyStatus
-from server.protocol.data_requests import CopyPage, ReadCopies, ReadJetStream
+from server.protocol.copy_status import BridgeStatus
+from server.protocol.data_requests import BridgeStatusPage, ReadBridgeStatus, ReadJetStream
 from server.protocol.sublist import Sublist
 
 PAGE_MAX: Final = 250
@@ -34,13 +34,13 @@ NOT_CONNECTED: Final = "not checked: the server is not connected to JetStream"
 TIMED_OUT: Final = f"not checked: JetStream did not respond within {CHECK_TIMEOUT_S:.0f} s"
 
 
-class Reports:
+class BridgeReports:
     """Reports the status of the mirrors and sources of one leadership."""
 
     def __init__(self, mirrors: Mirrors) -> None:
         self.mirrors, self.port, self.link = mirrors, mirrors.port, mirrors.jetstream.link
 
-    async def page(self, request: ReadCopies) -> CopyPage:
+    async def page(self, request: ReadBridgeStatus) -> BridgeStatusPage:
         """Check and return the mirrors and sources whose channels follow `request.after` by name."""
         selected: list[tuple[str, MirrorOrSource | None]] = []
         await self.port.shell.run_in_slices(self._select(request.after or "", selected))
@@ -49,21 +49,21 @@ class Reports:
         statuses, is_stalled = await self._check(copies, CHECK_TIMEOUT_S if request.check else 0)
         rows = {row.channel: row for row in statuses}
         names = names[: _fitting((rows.get(name, name) for name in names), self.port.max_payload)]
-        return CopyPage(
+        return BridgeStatusPage(
             copies=[rows[name] for name in names if name in rows],
             unmatched=[name for name in names if name not in rows],
             is_cut=len(names) < len(selected),
             is_stalled=is_stalled,
         )
 
-    async def everything(self, _request: ReadJetStream) -> list[CopyStatus]:
+    async def everything(self, _request: ReadJetStream) -> list[BridgeStatus]:
         """Check all mirrors and sources. If they do not fit into one reply, an error takes the place of the rest."""
         rows, _ = await self._check(self.mirrors.mirrors_and_sources(), CHECK_TIMEOUT_S)
         if _fitting(rows, self.port.max_payload) == len(rows):
             return rows
         rows.sort(key=lambda row: (not row.trouble, not row.lag))
         trouble = f"not all {len(rows)} mirrors and sources fit into one reply: upgrade stan-admin to see them"
-        rest = CopyStatus(channel="...", stream="...", direction="to", last_sequence=0, lag=None, trouble=trouble)
+        rest = BridgeStatus(channel="...", stream="...", direction="to", last_sequence=0, lag=None, trouble=trouble)
         return [*rows[: _fitting((rest, *rows), self.port.max_payload) - 1], rest]
 
     def _select(self, after: str, selected: list[tuple[str, MirrorOrSource | None]]) -> Iterator[None]:
@@ -89,13 +89,13 @@ class Reports:
             offer(entry, None)
             yield
 
-    async def _check(self, copies: Sequence[MirrorOrSource], timeout_s: float) -> tuple[list[CopyStatus], bool]:
+    async def _check(self, copies: Sequence[MirrorOrSource], timeout_s: float) -> tuple[list[BridgeStatus], bool]:
         """Return the current status of each of `copies`, and whether the time ran out before all checks had begun."""
-        checked: dict[int, CopyStatus] = {}
+        checked: dict[int, BridgeStatus] = {}
         waiting = enumerate(copies)
         is_connected = self.link.connection.is_connected
         reason = TIMED_OUT if is_connected else NOT_CONNECTED
-        rows: list[CopyStatus] = []
+        rows: list[BridgeStatus] = []
         finished = asyncio.Event()
 
         async def check_next() -> None:
@@ -121,7 +121,7 @@ class Reports:
         return rows, is_connected and next(waiting, None) is not None
 
 
-def _fitting(rows: Iterable[CopyStatus | str], max_payload: int) -> int:
+def _fitting(rows: Iterable[BridgeStatus | str], max_payload: int) -> int:
     """Return how many of the first `rows` fit into one reply. The first always counts, so that paging advances."""
     count, size = 0, ENVELOPE_MAX_BYTES
     for row in rows:

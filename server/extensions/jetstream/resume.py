@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from server.extensions.jetstream.binding import Binding
-from server.extensions.jetstream.frames import Stamp
+from server.extensions.jetstream.frames import HeaderStamp
 
 CLOCK_SLACK_NS: Final = 1_000_000_000
 """The clock skew between nodes that is tolerated when messages can be matched only by time, in nanoseconds."""
@@ -26,12 +26,12 @@ class StreamView:
     last_seq: int
     stored_ns: int
     """The time at which `last_seq` was stored, by this node's clock, even if it was removed since. 0 if unknown."""
-    read: Callable[[int], Awaitable[Stamp | None]]
+    read: Callable[[int], Awaitable[HeaderStamp | None]]
     """Returns the stamp of the message at a stream sequence, or None if the stream no longer has that message."""
     read_ahead: Callable[[int, int], Awaitable[None]] | None = None
     """Prefetches the stamps of a range of stream sequences in bulk, to avoid one request per message."""
 
-    async def stamp_of(self, seq: int) -> Stamp | None:
+    async def stamp_of(self, seq: int) -> HeaderStamp | None:
         return await self.read(seq) if max(self.first_seq, 1) <= seq <= self.last_seq else None
 
 
@@ -96,7 +96,7 @@ async def displaced(
     return wrong
 
 
-def _is_copy(binding: Binding, channel: ChannelView, seq: int, stamp: Stamp | None, stored_ns: int) -> bool:
+def _is_copy(binding: Binding, channel: ChannelView, seq: int, stamp: HeaderStamp | None, stored_ns: int) -> bool:
     """Return whether the stream message with `stamp` is a copy of the channel's message `seq`.
 
     `stamp` is None if the stream has removed the message. Its storage time, `stored_ns`, is then compared instead.
@@ -114,7 +114,7 @@ def _is_copy(binding: Binding, channel: ChannelView, seq: int, stamp: Stamp | No
     return own_ns <= stored_ns + CLOCK_SLACK_NS  # a copy cannot be older than its original
 
 
-def _is_foreign(binding: Binding, channel: ChannelView, seq: int, stamp: Stamp) -> bool:
+def _is_foreign(binding: Binding, channel: ChannelView, seq: int, stamp: HeaderStamp) -> bool:
     """Return whether a stream message that does not match the channel is another writer's, and so blocks the mirror."""
     if 0 < binding.copied_to < binding.start and seq <= binding.copied_to:  # a source has copied it to the channel
         return False
@@ -134,7 +134,7 @@ async def restored_offset(stream: StreamView, channel: ChannelView) -> int | Non
     return None
 
 
-async def _last_in_backup(stream: StreamView, channel: ChannelView) -> tuple[int, Stamp | None]:
+async def _last_in_backup(stream: StreamView, channel: ChannelView) -> tuple[int, HeaderStamp | None]:
     """Return the sequence and the stamp of the last stream message that is not newer than the restored backup."""
 
     async def is_in_backup(seq: int) -> bool:
@@ -146,7 +146,7 @@ async def _last_in_backup(stream: StreamView, channel: ChannelView) -> tuple[int
     return seq, await stream.stamp_of(seq)
 
 
-async def _last_common(binding: Binding, stream: StreamView, channel: ChannelView, last: Stamp | None) -> int:
+async def _last_common(binding: Binding, stream: StreamView, channel: ChannelView, last: HeaderStamp | None) -> int:
     """Return the last channel sequence that a diverged stream also has. `last` is the stamp of its last message."""
     offset, newest = binding.offset, [(stream.last_seq, last)]
     if channel.restored_ns:

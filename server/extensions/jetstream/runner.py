@@ -13,7 +13,7 @@ from typing import ClassVar, Final
 from server.errors import RequestError, ServerError
 from server.extensions.jetstream.api import NOT_CONNECTED, POLL_INTERVAL_S, RETRY_DELAYS_S, JetStream, JetStreamError
 from server.extensions.jetstream.reading import ConsumerLostError
-from server.extensions.jetstream.states import Event, Stage, State, Table
+from server.extensions.jetstream.states import BridgeEvent, BridgeStage, BridgeState, Table
 from server.extensions.port import BrokerPort
 from store.entries.operations import SetExtensionState
 from store.errors import CorruptionError
@@ -74,7 +74,7 @@ class Runner(ABC):
     UNCHECKED: ClassVar[str]
 
     def __init__(self, shared: Shared, name: str, check_slots: asyncio.Semaphore | None = None) -> None:
-        self.name, self.state = name, State()
+        self.name, self.state = name, BridgeState()
         self._shared, self._port, self._jetstream = shared, shared.port, shared.jetstream
         self._check_slots = check_slots
         self._checked_on = 0
@@ -125,13 +125,13 @@ class Runner(ABC):
                 self._checked_on = 0  # until the check, which is still due or running, has finished
 
     async def run(self) -> None:
-        self.state = State()
+        self.state = BridgeState()
         try:
-            while (stage := self.state.stage) is not Stage.ENDED:
-                if stage is not Stage.STANDBY and not self.is_served:
-                    self._handle(Event.GONE)
+            while (stage := self.state.stage) is not BridgeStage.ENDED:
+                if stage is not BridgeStage.STANDBY and not self.is_served:
+                    self._handle(BridgeEvent.GONE)
                     self._conclude(0, len(self._waiters))
-                elif stage in (Stage.CHECKING, Stage.CONFIRMING):
+                elif stage in (BridgeStage.CHECKING, BridgeStage.CONFIRMING):
                     await self._act_for_waiters()
                 else:
                     await self._act()
@@ -143,7 +143,7 @@ class Runner(ABC):
         try:
             self._handle(await getattr(self, self.state.stage.value)())
         except (ServerError, CorruptionError) as error:
-            event = Event.INTERRUPTED if isinstance(error, ConsumerLostError) else Event.ERROR
+            event = BridgeEvent.INTERRUPTED if isinstance(error, ConsumerLostError) else BridgeEvent.ERROR
             self._handle(event, error.wire_text if isinstance(error, RequestError) else str(error))
 
     async def _act_for_waiters(self) -> None:
@@ -151,14 +151,14 @@ class Runner(ABC):
             number, count, self._is_check_due = self._shared.connection_number, len(self._waiters), False
             await self._act()
         stage = self.state.stage
-        self._conclude(number if stage is Stage.COPYING else 0, 0 if stage is Stage.CHECKING else count)
+        self._conclude(number if stage is BridgeStage.COPYING else 0, 0 if stage is BridgeStage.CHECKING else count)
 
     def _conclude(self, checked_on: int, waiter_count: int) -> None:
         self._checked_on = checked_on
         for _ in range(waiter_count):
             self._waiters.pop(0).set_result(None)
 
-    def _handle(self, event: Event, reason: str = "") -> None:
+    def _handle(self, event: BridgeEvent, reason: str = "") -> None:
         error, self.state = self.state.error, self.state.after(self.TABLE, event, reason)
         if error != self.state.error and self.is_served:
             if self.state.error:
@@ -166,10 +166,10 @@ class Runner(ABC):
             else:
                 logger.info("Resumed %sing %s", self.VERB, self.describe())
 
-    async def back_off(self) -> Event:
+    async def back_off(self) -> BridgeEvent:
         with suppress(TimeoutError):
             async with asyncio.timeout(RETRY_DELAYS_S[min(self.state.failures, len(RETRY_DELAYS_S)) - 1]):
                 while not self._is_check_due:
                     self._wakeup.clear()
                     await self._wakeup.wait()
-        return Event.CHECK_DUE
+        return BridgeEvent.CHECK_DUE

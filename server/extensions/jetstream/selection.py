@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 CACHED_SUBJECTS: Final = 256
 
 
-class Selection:
+class SubjectSelection:
     """The subject, possibly with wildcards, that the source of `channel` selects. An empty one selects everything."""
 
     def __init__(self, channel: str, subject: str) -> None:

@@ -35,19 +35,19 @@ from server.extensions.jetstream.position import (
     NO_ANCHOR,
     POSITION_KEY,
     SourcePosition,
-    Step,
+    SourceStep,
     StreamState,
     anchor_of,
     decode,
 )
-from server.extensions.jetstream.reading import Consumer, ConsumerLostError, StreamMessage, open_consumer
+from server.extensions.jetstream.reading import ConsumerLostError, ConsumerReader, StreamMessage, open_consumer
 from server.extensions.jetstream.reversal import Reversal, checked, is_mirrored_from
 from server.extensions.jetstream.runner import Runner, Shared
-from server.extensions.jetstream.selection import Selection
-from server.extensions.jetstream.states import Event
+from server.extensions.jetstream.selection import SubjectSelection
+from server.extensions.jetstream.states import BridgeEvent
 from server.extensions.jetstream.status import NOT_ATTACHED, SHOWN_RANGES_MAX
 from server.extensions.jetstream.streams import Info
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from store.entries.operations import SetExtensionState
 from store.machine.extension_state import values_of
 from store.machine.state import Channel
@@ -76,12 +76,12 @@ class Source(Runner):
     ) -> None:
         super().__init__(shared, name)
         self.stream, self._new_mirror = stream, new_mirror
-        self._selection = Selection(name, subject)
+        self._selection = SubjectSelection(name, subject)
         self._position: SourcePosition | None = None
         """The committed position as this source last read or wrote it. Only a channel move changes it otherwise."""
         self._seen: StreamState | None = None
         """The stream's state at the last check."""
-        self._consumer: Consumer | None = None
+        self._consumer: ConsumerReader | None = None
         self._was_behind = False
         """Whether the consumer's last delivery was a heartbeat, although the stream had further messages."""
         self._recreations: Recreations | None = None
@@ -98,7 +98,7 @@ class Source(Runner):
     def describe(self) -> str:
         return f'stream "{self.stream}" to channel "{self.name}"'
 
-    def copy_status(self) -> CopyStatus:
+    def copy_status(self) -> BridgeStatus:
         passed, lag = (self._stored_position() or SourcePosition(self.stream)).passed, None
         if self._seen is not None:
             lag = max(self._consumer.pending if self._consumer else 0, self._seen.count_after(passed))
@@ -121,16 +121,16 @@ class Source(Runner):
             self._consumer.close()
         self._consumer, self._checked_on, self._was_behind = None, 0, False
 
-    async def wait_for_channel(self) -> Event:
+    async def wait_for_channel(self) -> BridgeEvent:
         self.detach()
         logger.info("Not copying %s while this server does not serve the channel", self.describe())
         while not self.is_served:  # noqa: ASYNC110  a channel arrives in several ways
             await asyncio.sleep(SERVED_POLL_S)
-        return Event.CHECK_DUE
+        return BridgeEvent.CHECK_DUE
 
     # ---- finding the place
 
-    async def check(self) -> Event:
+    async def check(self) -> BridgeEvent:
         """Find the place at which to continue, commit it, and create a consumer there."""
         self.detach()
         self._recreations = None
@@ -145,7 +145,7 @@ class Source(Runner):
             read = partial(position_channel.read, self._shared, self.name, info, self.state.error)
             before = await until_loaded(self._port.shell, read)
         self._seen = state = stream_view.state_of(info := await self._end_mirror(info, before))
-        step = Step(await self._place(self._position or before, state))
+        step = SourceStep(await self._place(self._position or before, state))
         if self._channel is not None:
             await Reversal(self._shared, self._channel, self.stream).check_end(info, step.position)
         step.pass_missing(step.position.passed + 1, state.removed_to)
@@ -162,7 +162,7 @@ class Source(Runner):
             if anchor != NO_ANCHOR and not (messages and anchor_of(messages.pop(0)) == anchor):
                 raise ConsumerLostError(f"message {anchor[0]} of the stream changed while the source attached")
             self._consumer.put_back(messages)
-        return Event.CHECKED
+        return BridgeEvent.CHECKED
 
     def _check_stream(self, info: Info) -> None:
         """Warn once of a risky choice of stream. Raises JetStreamError if it was mixed up with another channel's."""
@@ -193,7 +193,7 @@ class Source(Runner):
 
             async def finish(first: int, last: int) -> None:
                 # Applications may publish between the mirror's messages. A search for its last one would skip theirs.
-                await self._commit(Step(await self._place(before, stream_view.state_of(info))))
+                await self._commit(SourceStep(await self._place(before, stream_view.state_of(info))))
                 await self._new_mirror(channel, self.stream).finish(first, last)
 
             if await Reversal(self._shared, channel, self.stream).complete(info, finish, is_first=before is None):
@@ -262,7 +262,7 @@ class Source(Runner):
         is_strict = position.highest > 0 or self._seen.owner not in ("", self._port.options.cluster_id)
         return channel is not None and is_mirrored_from(store, channel, self.stream, message, needs_binding=is_strict)
 
-    async def confirm(self) -> Event:
+    async def confirm(self) -> BridgeEvent:
         assert self._position is not None
         if not self.is_checked:
             raise ConsumerLostError("the connection to NATS was interrupted")
@@ -271,18 +271,18 @@ class Source(Runner):
         if await stream_view.has_reused_sequences(self._jetstream, self._position, self._seen):
             raise ConsumerLostError("the stream has lost its last messages or was recreated")
         self._require_channel()
-        return Event.CHECKED
+        return BridgeEvent.CHECKED
 
     # ---- copying
 
-    async def copy(self) -> Event:
+    async def copy(self) -> BridgeEvent:
         """Store the consumer's messages until a check is due. Raises ConsumerLostError if it stalls before the end."""
         consumer, seen, heartbeats = self._consumer, self._seen, 0
         assert consumer is not None
         assert seen is not None
         while (position := self._position) and heartbeats < CHECK_HEARTBEATS and self.is_served:
             if not consumer.pending:
-                self._handle(Event.PROGRESS)
+                self._handle(BridgeEvent.PROGRESS)
             if await consumer.wait(may_block=not self._is_check_due):
                 messages = await consumer.read()
                 is_behind = not messages and seen.last > position.passed
@@ -294,10 +294,10 @@ class Source(Runner):
                     is_mirrored, is_selected = partial(self._is_mirrored, position), self._selection.matches
                     taking = partial(positions.take, position, messages, max_bytes, is_mirrored, is_selected)
                     await self._commit(await read_loaded(self._port.shell, taking))
-                    self._handle(Event.PROGRESS)
+                    self._handle(BridgeEvent.PROGRESS)
             if self._is_check_due:
                 break
-        return Event.CHECK_DUE
+        return BridgeEvent.CHECK_DUE
 
     # ---- the stored position
 
@@ -317,7 +317,7 @@ class Source(Runner):
         if self._stored_position() is None:
             await self._shared.wait_until_stored()
 
-    async def _commit(self, step: Step) -> None:
+    async def _commit(self, step: SourceStep) -> None:
         """Store the step's messages and position in one log entry, unless that would change nothing."""
         self._require_channel()
         recreations, self._recreations = self._recreations, None

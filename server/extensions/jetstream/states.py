@@ -8,7 +8,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple, TypeAlias
 
 
-class Stage(Enum):
+class BridgeStage(Enum):
     """What a mirror or source is doing. Each value is the name of the method that runs that stage."""
 
     STANDBY = "wait_for_channel"
@@ -22,7 +22,7 @@ class Stage(Enum):
     ENDED = ""
 
 
-class Event(Enum):
+class BridgeEvent(Enum):
     """The outcome of a stage."""
 
     CHECKED = auto()
@@ -36,42 +36,50 @@ class Event(Enum):
     """The channel is not served here."""
 
 
-Table: TypeAlias = dict[Stage, dict[Event, Stage]]
+Table: TypeAlias = dict[BridgeStage, dict[BridgeEvent, BridgeStage]]
 
-_FAULTS: Final = {Event.INTERRUPTED: Stage.CHECKING, Event.ERROR: Stage.FAILED}
-_MIRROR_FAULTS: Final = {**_FAULTS, Event.GONE: Stage.ENDED}
-_SOURCE_FAULTS: Final = {**_FAULTS, Event.GONE: Stage.STANDBY}
+_FAULTS: Final = {BridgeEvent.INTERRUPTED: BridgeStage.CHECKING, BridgeEvent.ERROR: BridgeStage.FAILED}
+_MIRROR_FAULTS: Final = {**_FAULTS, BridgeEvent.GONE: BridgeStage.ENDED}
+_SOURCE_FAULTS: Final = {**_FAULTS, BridgeEvent.GONE: BridgeStage.STANDBY}
 
 MIRROR: Final[Table] = {
-    Stage.CHECKING: {Event.CHECKED: Stage.COPYING, **_MIRROR_FAULTS},
-    Stage.COPYING: {Event.PROGRESS: Stage.COPYING, Event.CHECK_DUE: Stage.CHECKING, **_MIRROR_FAULTS},
-    Stage.FAILED: {Event.CHECK_DUE: Stage.CHECKING, Event.GONE: Stage.ENDED},
+    BridgeStage.CHECKING: {BridgeEvent.CHECKED: BridgeStage.COPYING, **_MIRROR_FAULTS},
+    BridgeStage.COPYING: {
+        BridgeEvent.PROGRESS: BridgeStage.COPYING,
+        BridgeEvent.CHECK_DUE: BridgeStage.CHECKING,
+        **_MIRROR_FAULTS,
+    },
+    BridgeStage.FAILED: {BridgeEvent.CHECK_DUE: BridgeStage.CHECKING, BridgeEvent.GONE: BridgeStage.ENDED},
 }
 
 SOURCE: Final[Table] = {
-    Stage.STANDBY: {Event.CHECK_DUE: Stage.CHECKING},
-    Stage.CHECKING: {Event.CHECKED: Stage.COPYING, **_SOURCE_FAULTS},
-    Stage.COPYING: {Event.PROGRESS: Stage.COPYING, Event.CHECK_DUE: Stage.CONFIRMING, **_SOURCE_FAULTS},
-    Stage.CONFIRMING: {Event.CHECKED: Stage.COPYING, **_SOURCE_FAULTS},
-    Stage.FAILED: {Event.CHECK_DUE: Stage.CHECKING, Event.GONE: Stage.STANDBY},
+    BridgeStage.STANDBY: {BridgeEvent.CHECK_DUE: BridgeStage.CHECKING},
+    BridgeStage.CHECKING: {BridgeEvent.CHECKED: BridgeStage.COPYING, **_SOURCE_FAULTS},
+    BridgeStage.COPYING: {
+        BridgeEvent.PROGRESS: BridgeStage.COPYING,
+        BridgeEvent.CHECK_DUE: BridgeStage.CONFIRMING,
+        **_SOURCE_FAULTS,
+    },
+    BridgeStage.CONFIRMING: {BridgeEvent.CHECKED: BridgeStage.COPYING, **_SOURCE_FAULTS},
+    BridgeStage.FAILED: {BridgeEvent.CHECK_DUE: BridgeStage.CHECKING, BridgeEvent.GONE: BridgeStage.STANDBY},
 }
 
 
-class State(NamedTuple):
+class BridgeState(NamedTuple):
     """The stage of a mirror or source, and its failures since it last made progress."""
 
-    stage: Stage = Stage.CHECKING
+    stage: BridgeStage = BridgeStage.CHECKING
     error: str = ""
     failures: int = 0
     interruptions: int = 0
     """How many of the latest failures in a row were lost consumers."""
 
-    def after(self, table: Table, event: Event, reason: str = "") -> "State":
-        if event is Event.INTERRUPTED and self.failures:
-            return State(table[self.stage][Event.ERROR], reason, self.failures + 1, self.interruptions + 1)
+    def after(self, table: Table, event: BridgeEvent, reason: str = "") -> "BridgeState":
+        if event is BridgeEvent.INTERRUPTED and self.failures:
+            return BridgeState(table[self.stage][BridgeEvent.ERROR], reason, self.failures + 1, self.interruptions + 1)
         stage = table[self.stage][event]
-        if event is Event.INTERRUPTED:
-            return State(stage, "", 1, 1)
-        if event is Event.ERROR:
-            return State(stage, reason, self.failures + 1)
-        return State(stage) if event in (Event.PROGRESS, Event.GONE) else self._replace(stage=stage)
+        if event is BridgeEvent.INTERRUPTED:
+            return BridgeState(stage, "", 1, 1)
+        if event is BridgeEvent.ERROR:
+            return BridgeState(stage, reason, self.failures + 1)
+        return BridgeState(stage) if event in (BridgeEvent.PROGRESS, BridgeEvent.GONE) else self._replace(stage=stage)

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from server.protocol.copy_status import CopyStatus, Ranges
+from server.protocol.copy_status import BridgeStatus, Ranges
 
 BINDING_KEY: Final = "jetstream.mirror"
 """The extension state key that every channel has once it has been mirrored."""
@@ -43,7 +43,7 @@ def count_of(ranges: Ranges) -> int:
 class MirrorOrSource(Protocol):
     """What the data API and monitoring need of a mirror or source."""
 
-    def copy_status(self) -> CopyStatus: ...
+    def copy_status(self) -> BridgeStatus: ...
 
     async def refresh(self) -> None:
         """Ask JetStream for the stream's state, and return once `copy_status` reflects it. It may be cancelled."""

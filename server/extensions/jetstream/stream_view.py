@@ -10,7 +10,7 @@ from contextlib import aclosing, suppress
 from typing import Final
 
 from server.extensions.jetstream.api import JetStream, JetStreamError, if_found, time_ns
-from server.extensions.jetstream.frames import Stamp, stamp_of
+from server.extensions.jetstream.frames import HeaderStamp, stamp_of
 from server.extensions.jetstream.position import (
     NO_ANCHOR,
     Anchor,
@@ -56,7 +56,7 @@ def view_of(shared: Shared, info: Info, channel: Channel, offset: int) -> Stream
     def local(remote_ns: int) -> int:
         return remote_ns + skew_ns if remote_ns > 0 else 0
 
-    stamps: dict[int, Stamp] = {}
+    stamps: dict[int, HeaderStamp] = {}
 
     async def read_ahead(first: int, last: int) -> None:
         with suppress(JetStreamError):  # `read` requests the remaining ones
@@ -66,7 +66,7 @@ def view_of(shared: Shared, info: Info, channel: Channel, offset: int) -> Stream
                     if messages[-1].sequence >= last:
                         break
 
-    async def read(seq: int) -> Stamp | None:
+    async def read(seq: int) -> HeaderStamp | None:
         if seq in stamps:
             await asyncio.sleep(0)  # the caller compares each stamp with the store
             return stamps[seq]

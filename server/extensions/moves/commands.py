@@ -9,7 +9,7 @@ from server.broker.loading import until_loaded
 from server.errors import RequestError
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.donor import Donor
-from server.extensions.moves.protocol import Event, MoveId, Stage, record_of
+from server.extensions.moves.protocol import MoveEvent, MoveId, MoveStage, record_of
 from server.extensions.moves.recipient import Recipient, needed_bytes
 from server.extensions.moves.service import Moves
 from server.extensions.moves.side import RESTART_S
@@ -72,7 +72,9 @@ def _move(moves: Moves, request: MoveChannel, done: Respond[MoveStatus]) -> None
     _validate(moves, name, to)
     if (recorded := record_of(state, name, moves.group).move) is not None:
         moves.side(recorded)  # a new leader may not have resumed it yet
-    donor = next((side for side in moves.donors(name) if side.is_starting or side.stage is not Stage.NO_OFFER), None)
+    donor = next(
+        (side for side in moves.donors(name) if side.is_starting or side.stage is not MoveStage.NO_OFFER), None
+    )
     if to == moves.group:
         _cancel(donor, done)
         return
@@ -106,7 +108,7 @@ def _begin(moves: Moves, name: str, to: str) -> Donor:
     donor = moves.side(_new_move(moves, name, to, "" if port.claim_level(level) else port.level_refusal(level)))
     assert isinstance(donor, Donor)
     donor.is_starting = True
-    donor.post(Event.START, then=partial(setattr, donor, "is_starting", False))
+    donor.post(MoveEvent.START, then=partial(setattr, donor, "is_starting", False))
     return donor
 
 
@@ -117,5 +119,5 @@ def _cancel(donor: Donor | None, done: Respond[MoveStatus]) -> None:
     else:
         reason = pb.Envelope(error="the move was cancelled")
         donor.post(
-            Event.CANCEL, reason, lambda: done(here if donor.is_withdrawn else Refusal(donor.trouble or too_late))
+            MoveEvent.CANCEL, reason, lambda: done(here if donor.is_withdrawn else Refusal(donor.trouble or too_late))
         )

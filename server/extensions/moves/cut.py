@@ -19,7 +19,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from server.broker.requests.partition import ACK, PUBLISH, ChannelRequest
-from server.broker.requests.transfer import Sender
+from server.broker.requests.transfer import RequestSender
 from stan_common.memory_budget import scaled
 
 BUFFER_MAX_BYTES: Final = scaled(64 * 1024 * 1024, at_least=4 * 1024 * 1024)
@@ -32,10 +32,10 @@ PATIENCE_ROUNDS: Final = 16
 """Rounds of probes after which the recipient stops waiting for a forwarded marker, as the donor may have failed."""
 
 
-class Clients(Protocol):
+class BrokerClients(Protocol):
     """What a move needs to know of the broker's clients, and to tell them. `ChannelTransfer` implements it."""
 
-    def sender_of(self, request: ChannelRequest) -> Sender: ...
+    def sender_of(self, request: ChannelRequest) -> RequestSender: ...
 
     def is_closed(self, connection: str, publish: ChannelRequest) -> bool: ...
 
@@ -47,10 +47,10 @@ class Clients(Protocol):
 class Outgoing:
     """Forwards client requests to the recipient. Only the leader that proposed the release knows which are unstored."""
 
-    clients: Clients
+    clients: BrokerClients
     forward: Callable[[ChannelRequest, str], None]
     """Called with each request to forward, and its connection."""
-    is_fenced: Callable[[Sender], bool]
+    is_fenced: Callable[[RequestSender], bool]
     """Returns whether the channel's previous move still fences the sender, whose requests may be stored already."""
     settled_number: float = math.inf
     """Clients with this registration number or higher connected after the recipient took over, so are not fenced."""
@@ -113,7 +113,7 @@ class Cut:
 class Incoming:
     """Chooses between the direct and the forwarded requests in the recipient. It serves nothing until `open`."""
 
-    clients: Clients
+    clients: BrokerClients
     serve: Callable[[ChannelRequest, bool], None]
     """Called with each request to serve, and whether its client is known to have been registered when it sent it."""
     first_probe: int
@@ -150,7 +150,7 @@ class Incoming:
         for handle in held:
             handle()
 
-    def is_fenced(self, sender: Sender) -> bool:
+    def is_fenced(self, sender: RequestSender) -> bool:
         return (cut := self._cut_of(sender)) is not None and not cut.marker
 
     def take(self, request: ChannelRequest) -> bool:
@@ -223,7 +223,7 @@ class Incoming:
             cut.buffered.append(number)
             self._release(cut)
 
-    def probe(self, senders: Iterable[Sender], send: Callable[[Sender, int], None]) -> Iterator[int]:
+    def probe(self, senders: Iterable[RequestSender], send: Callable[[RequestSender, int], None]) -> Iterator[int]:
         """Probe the fenced clients in `senders`. Yield each client's registration number if still fenced, or else 0.
 
         An idle client is probed at doubling intervals, because it may be dead.
@@ -255,7 +255,7 @@ class Incoming:
         self.settled.discard(guid)
         return is_settled
 
-    def _cut_of(self, sender: Sender) -> Cut | None:
+    def _cut_of(self, sender: RequestSender) -> Cut | None:
         if not sender.connection:
             return self._by_conn_id.get(sender.conn_id) if sender.conn_id else None
         if sender.number >= self._fence:

@@ -18,7 +18,7 @@ from server.errors import RequestError, ServerError
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.cut import SETTLING_ROUNDS, Incoming, Outgoing
 from server.extensions.moves.limits import limit_error
-from server.extensions.moves.protocol import Event, Stage
+from server.extensions.moves.protocol import MoveEvent, MoveStage
 from server.extensions.moves.side import RETRY_S, Side
 from store.entries.operations import OfferChannel, SetExtensionState
 from store.errors import CorruptionError
@@ -57,7 +57,7 @@ class Donor(Side):
     """Whether an operator began the move under this leader, and waits for the outcome."""
     _heard_ns: int = 0
     _identity: str = ""
-    _content: tuple[Event, pb.Part, bytes] | None = None
+    _content: tuple[MoveEvent, pb.Part, bytes] | None = None
     """The event, checksum and data of the last answer to the recipient, which fetches a large answer in parts."""
     _outgoing: Outgoing | None = None
     _session: int = 0
@@ -67,7 +67,7 @@ class Donor(Side):
         self._heard_ns = self.port.shell.monotonic_ns()
 
     def is_over(self) -> bool:
-        if self.stage is not Stage.NO_OFFER:
+        if self.stage is not MoveStage.NO_OFFER:
             return False
         if self.diverts_to(self._outgoing):
             if self._silent_s() < FORWARDING_MAX_S and not (self.progress and self.progress.is_done):
@@ -87,7 +87,7 @@ class Donor(Side):
         self.transfer.note_fetched(channel.name, 0)
         self.port.propose(SetExtensionState(channel.channel_id, MOVE_KEY, self.move.message().SerializeToString()))
         await self.commit(OfferChannel(channel.channel_id, self.peer, self.move.epoch))
-        self.post(Event.TIMER)
+        self.post(MoveEvent.TIMER)
 
     async def log_withdrawal(self, message: pb.Envelope) -> None:
         self.on_failure(message.error or f'group "{self.peer}" knows of a later move')
@@ -100,13 +100,13 @@ class Donor(Side):
         if isinstance(previous, Incoming) and previous.rounds < SETTLING_ROUNDS:
             self._heard_ns = self.port.shell.monotonic_ns()  # the clients of the previous move are still being cut
             return
-        if not self.move.attempt and self.stage is Stage.OFFERED:
-            self.post(Event.CANCEL, pb.Envelope(error="the move was cancelled by an upgrade"))
+        if not self.move.attempt and self.stage is MoveStage.OFFERED:
+            self.post(MoveEvent.CANCEL, pb.Envelope(error="the move was cancelled by an upgrade"))
             return
         try:
-            self.send(Event.OFFER, **await self.offer())
+            self.send(MoveEvent.OFFER, **await self.offer())
         except RequestError as refusal:
-            self.post(Event.REFUSED, pb.Envelope(error=refusal.wire_text))
+            self.post(MoveEvent.REFUSED, pb.Envelope(error=refusal.wire_text))
             return
         if self._silent_s() < 4 * RETRY_S:
             return
@@ -117,7 +117,7 @@ class Donor(Side):
         elif not self._is_new or self._silent_s() < SILENCE_MAX_S:
             self.progress = pb.Envelope(error=error, sequence=self.progress.sequence if self.progress else 0)
             return
-        self.post(Event.REFUSED, pb.Envelope(error=error))
+        self.post(MoveEvent.REFUSED, pb.Envelope(error=error))
 
     async def offer(self) -> dict[str, Any]:
         """Return the offer's fields, or raise RequestError. A committed move omits the channel's size and stream."""
@@ -125,7 +125,7 @@ class Donor(Side):
         # The copy of an empty channel begins with a placeholder for the last message, which has its timestamp (B203).
         first = min(self.channel.first_seq, self.channel.last_seq) or 1
         fields = {"sequence": first, "settings": copier.settings_of(name)}
-        if self.stage is Stage.RELEASED:
+        if self.stage is MoveStage.RELEASED:
             return fields
         stored = self._stored()
         try:
@@ -152,18 +152,18 @@ class Donor(Side):
             self._outgoing.settled_number = min(self._outgoing.settled_number, self.port.state.next_client_number)
 
     async def send_gone(self, _message: pb.Envelope) -> None:
-        self.send(Event.GONE)
+        self.send(MoveEvent.GONE)
 
     # ---- the data
 
     async def send_messages(self, request: pb.Envelope) -> None:
         if not self._send_part(request):
-            self._send_content(Event.MESSAGES, self._read(request.sequence))
+            self._send_content(MoveEvent.MESSAGES, self._read(request.sequence))
 
     async def send_rest(self, request: pb.Envelope) -> None:
         if request.sequence <= self.channel.last_seq:
             await self.send_messages(request)
-        elif self._content is not None and self._content[0] is Event.HANDOVER:
+        elif self._content is not None and self._content[0] is MoveEvent.HANDOVER:
             # It is not built again, or clients that come and go could restart a slow transfer for ever.
             if not self._send_part(request):
                 self._send_part(pb.Envelope(part=self._content[1]))
@@ -172,7 +172,7 @@ class Donor(Side):
             content.subscription_ids, content.subscriptions = self.transfer.encode(self.channel)
             await self.port.shell.run_in_slices(map(clients.append, subscribers.encode_view(self.port.state)))
             content.clients, content.session = b"".join(clients), self._session
-            self._send_content(Event.HANDOVER, content)
+            self._send_content(MoveEvent.HANDOVER, content)
 
     def _part_bytes(self) -> int:
         return min(PART_MAX_BYTES, self.port.max_payload // 2)
@@ -192,12 +192,12 @@ class Donor(Side):
         self.trouble = ""
         return pb.Content(
             wanted=wanted, first=first, start=start, messages=messages,
-            is_caught_up=start + len(messages) >= end, is_released=self.stage is Stage.RELEASED,
+            is_caught_up=start + len(messages) >= end, is_released=self.stage is MoveStage.RELEASED,
             level=channel_moves.required_level(channel), kept=kept_values(channel),
             last_timestamp_ns=channel.last_timestamp_ns,
         )  # fmt: skip
 
-    def _send_content(self, event: Event, content: pb.Content) -> None:
+    def _send_content(self, event: MoveEvent, content: pb.Content) -> None:
         data = content.SerializeToString()
         self._content = (event, pb.Part(checksum=crc32(data), size=len(data)), data)
         self._send_part(pb.Envelope(part=self._content[1]))
@@ -223,14 +223,14 @@ class Donor(Side):
         removed = request.limits.first - 1
         removed_ns = self._timestamp_ns(removed) if removed >= self.port.first_unexpired(self.channel) else 0
         if error := limit_error(self.move, self._stored(), request.limits, removed_ns):
-            self.post(Event.REFUSED, pb.Envelope(error=error))
+            self.post(MoveEvent.REFUSED, pb.Envelope(error=error))
             return
         is_fenced = previous.is_fenced if isinstance(previous, Incoming) else lambda _sender: False
         self._outgoing = Outgoing(transfer, self._forward, is_fenced)
         self._session = 1 + secrets.randbits(63)
         transfer.divert(name, self._outgoing)
         await self.until_done(transfer.release, self.channel, self.peer, self.move.epoch)
-        self.post(Event.RELEASE, request)
+        self.post(MoveEvent.RELEASE, request)
 
     async def log_deletion(self, message: pb.Envelope) -> None:
         await self.note_progress(message)

@@ -34,7 +34,7 @@ class MoveId(NamedTuple):
         return pb.Move(**self._asdict())
 
 
-class Stage(Enum):
+class MoveStage(Enum):
     """The state of one side of a move."""
 
     NO_OFFER = auto()
@@ -51,7 +51,7 @@ class Stage(Enum):
     """The recipient has adopted the channel, or knows of a later owner."""
 
 
-class Event(IntEnum):
+class MoveEvent(IntEnum):
     """A message from the other side, or the local START, CANCEL or TIMER. The values are part of the wire format."""
 
     OFFER = 1
@@ -68,40 +68,40 @@ class Event(IntEnum):
     TIMER = 102
 
 
-TABLE: Final[dict[tuple[Stage, Event], str]] = {
+TABLE: Final[dict[tuple[MoveStage, MoveEvent], str]] = {
     # The donor
-    (Stage.NO_OFFER, Event.START): "log_offer",  # to OFFERED
-    (Stage.NO_OFFER, Event.FETCH): "send_gone",
-    (Stage.NO_OFFER, Event.RELEASE): "send_gone",
-    (Stage.NO_OFFER, Event.ADOPTED): "note_progress",
-    (Stage.OFFERED, Event.TIMER): "send_offer",
-    (Stage.OFFERED, Event.PROGRESS): "note_progress",
-    (Stage.OFFERED, Event.FETCH): "send_messages",
-    (Stage.OFFERED, Event.RELEASE): "log_release",  # to RELEASED, the commit point, unless a limit is exceeded
-    (Stage.OFFERED, Event.CANCEL): "log_withdrawal",  # to NO_OFFER
-    (Stage.OFFERED, Event.REFUSED): "log_withdrawal",
-    (Stage.OFFERED, Event.ADOPTED): "log_withdrawal",  # this donor was restored from a backup
-    (Stage.RELEASED, Event.TIMER): "send_offer",
-    (Stage.RELEASED, Event.PROGRESS): "note_progress",
-    (Stage.RELEASED, Event.REFUSED): "note_progress",
-    (Stage.RELEASED, Event.FETCH): "send_messages",
-    (Stage.RELEASED, Event.RELEASE): "send_rest",  # MESSAGES, or HANDOVER if the copy has them all
-    (Stage.RELEASED, Event.ADOPTED): "log_deletion",  # to NO_OFFER
+    (MoveStage.NO_OFFER, MoveEvent.START): "log_offer",  # to OFFERED
+    (MoveStage.NO_OFFER, MoveEvent.FETCH): "send_gone",
+    (MoveStage.NO_OFFER, MoveEvent.RELEASE): "send_gone",
+    (MoveStage.NO_OFFER, MoveEvent.ADOPTED): "note_progress",
+    (MoveStage.OFFERED, MoveEvent.TIMER): "send_offer",
+    (MoveStage.OFFERED, MoveEvent.PROGRESS): "note_progress",
+    (MoveStage.OFFERED, MoveEvent.FETCH): "send_messages",
+    (MoveStage.OFFERED, MoveEvent.RELEASE): "log_release",  # to RELEASED, the commit point, unless a limit is exceeded
+    (MoveStage.OFFERED, MoveEvent.CANCEL): "log_withdrawal",  # to NO_OFFER
+    (MoveStage.OFFERED, MoveEvent.REFUSED): "log_withdrawal",
+    (MoveStage.OFFERED, MoveEvent.ADOPTED): "log_withdrawal",  # this donor was restored from a backup
+    (MoveStage.RELEASED, MoveEvent.TIMER): "send_offer",
+    (MoveStage.RELEASED, MoveEvent.PROGRESS): "note_progress",
+    (MoveStage.RELEASED, MoveEvent.REFUSED): "note_progress",
+    (MoveStage.RELEASED, MoveEvent.FETCH): "send_messages",
+    (MoveStage.RELEASED, MoveEvent.RELEASE): "send_rest",  # MESSAGES, or HANDOVER if the copy has them all
+    (MoveStage.RELEASED, MoveEvent.ADOPTED): "log_deletion",  # to NO_OFFER
     # The recipient
-    (Stage.NO_COPY, Event.OFFER): "log_copy",  # to COPYING, or it sends REFUSED
-    (Stage.OCCUPIED, Event.OFFER): "send_occupied",  # REFUSED, or PROGRESS if that channel is about to go
-    (Stage.COPYING, Event.OFFER): "send_progress",
-    (Stage.COPYING, Event.TIMER): "send_request",  # FETCH, or RELEASE once the copy has caught up
-    (Stage.COPYING, Event.MESSAGES): "log_messages",  # or it sends REFUSED, if disk space stays short
-    (Stage.COPYING, Event.HANDOVER): "log_adoption",  # to ADOPTED
-    (Stage.COPYING, Event.GONE): "log_discard",  # to NO_COPY
-    (Stage.ADOPTED, Event.OFFER): "send_adopted",
-    (Stage.ADOPTED, Event.TIMER): "cut_clients",
+    (MoveStage.NO_COPY, MoveEvent.OFFER): "log_copy",  # to COPYING, or it sends REFUSED
+    (MoveStage.OCCUPIED, MoveEvent.OFFER): "send_occupied",  # REFUSED, or PROGRESS if that channel is about to go
+    (MoveStage.COPYING, MoveEvent.OFFER): "send_progress",
+    (MoveStage.COPYING, MoveEvent.TIMER): "send_request",  # FETCH, or RELEASE once the copy has caught up
+    (MoveStage.COPYING, MoveEvent.MESSAGES): "log_messages",  # or it sends REFUSED, if disk space stays short
+    (MoveStage.COPYING, MoveEvent.HANDOVER): "log_adoption",  # to ADOPTED
+    (MoveStage.COPYING, MoveEvent.GONE): "log_discard",  # to NO_COPY
+    (MoveStage.ADOPTED, MoveEvent.OFFER): "send_adopted",
+    (MoveStage.ADOPTED, MoveEvent.TIMER): "cut_clients",
 }
 """Each action names a method of `Donor` or `Recipient`. Those that begin with `log_` write to the Raft log."""
 
 
-class Record(NamedTuple):
+class MoveFacts(NamedTuple):
     """What a cluster group's replicated state says about a channel."""
 
     home: str
@@ -112,21 +112,21 @@ class Record(NamedTuple):
     """The unfinished move in which this cluster group is giving or receiving the channel, if any."""
 
 
-def stage_of(move: MoveId, group: str, record: Record) -> Stage:
+def stage_of(move: MoveId, group: str, record: MoveFacts) -> MoveStage:
     if group == move.donor:
         if record.move != move:
-            return Stage.NO_OFFER
-        return Stage.RELEASED if record.home == move.recipient else Stage.OFFERED
+            return MoveStage.NO_OFFER
+        return MoveStage.RELEASED if record.home == move.recipient else MoveStage.OFFERED
     if record.move == move:
-        return Stage.COPYING
+        return MoveStage.COPYING
     if record.epoch >= assigned_epoch(move.epoch):  # the new owner may lack messages that only the donor has
-        return Stage.OCCUPIED
+        return MoveStage.OCCUPIED
     if record.epoch > move.epoch or (record.home and record.epoch == move.epoch):
-        return Stage.ADOPTED
-    return Stage.OCCUPIED if record.is_stored else Stage.NO_COPY
+        return MoveStage.ADOPTED
+    return MoveStage.OCCUPIED if record.is_stored else MoveStage.NO_COPY
 
 
-def record_of(state: State, name: str, group: str) -> Record:
+def record_of(state: State, name: str, group: str) -> MoveFacts:
     channel, home, move = state.channels.get(name), state.homes.get(name, ""), None
     if channel is not None and name not in state.stale:
         donor, recipient = state.arriving.get(name, group), state.offered.get(name, home or group)
@@ -134,4 +134,4 @@ def record_of(state: State, name: str, group: str) -> Record:
             stored = channel.extension_state.get(MOVE_KEY)
             unnamed = MoveId(name, 1, donor, group if name in state.arriving else recipient, 0)
             move = MoveId.of(pb.Move.FromString(stored)) if stored else unnamed
-    return Record(home, state.epoch_of(name), channel is not None, move)
+    return MoveFacts(home, state.epoch_of(name), channel is not None, move)

@@ -17,13 +17,13 @@ from google.protobuf.message import DecodeError
 from server.broker.loading import loads_for, wait_for_load
 from server.broker.removal_steps import first_seq_steps
 from server.broker.requests.partition import ChannelRequest
-from server.broker.requests.transfer import Sender
+from server.broker.requests.transfer import RequestSender
 from server.cluster.subjects import marker_subject
 from server.errors import RequestError
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.cut import SETTLING_ROUNDS, Incoming
 from server.extensions.moves.limits import limit_error
-from server.extensions.moves.protocol import Event, Stage
+from server.extensions.moves.protocol import MoveEvent, MoveStage
 from server.extensions.moves.side import RETRY_S, Side
 from server.protocol.stan_pb2 import Ack
 from store.entries.block import LENGTH_BYTES
@@ -32,7 +32,7 @@ from store.entries.operations import Expire, Progress, SetDelays, SetExtensionSt
 from store.files.room import STEP_BYTES
 from store.machine import channel_moves
 from store.machine.channel_moves import MOVE_KEY
-from store.machine.state import Channel, Group, Subscription
+from store.machine.state import Channel, QueueGroup, Subscription
 
 logger = logging.getLogger(__name__)
 
@@ -80,12 +80,12 @@ class Recipient(Side):
     """The registration numbers of the clients whose requests may still have to come through the donor (see `cut`)."""
     _durables: dict[bytes, Subscription] = field(default_factory=dict)
     """The durables outside queue groups, by the ack inbox that they had on arrival."""
-    _queue_groups: dict[bytes, Group] = field(default_factory=dict)
+    _queue_groups: dict[bytes, QueueGroup] = field(default_factory=dict)
     """The queue groups, by the ack inboxes that their members had in the donor."""
 
     def is_over(self) -> bool:
         is_diverting = self.diverts_to(self.incoming)
-        if self.stage is Stage.COPYING or (is_diverting and self.port.serves(self.move.channel)):
+        if self.stage is MoveStage.COPYING or (is_diverting and self.port.serves(self.move.channel)):
             return False
         if is_diverting:
             self.transfer.stop_listening(self.move.channel)
@@ -102,16 +102,16 @@ class Recipient(Side):
         try:
             await self._check(offer)
             self._offered_bytes = needed_bytes(offer)
-            if self.transfer.exists(name) or self.stage is not Stage.NO_COPY:  # a creation may not be applied yet
+            if self.transfer.exists(name) or self.stage is not MoveStage.NO_COPY:  # a creation may not be applied yet
                 return
             self._require_level(SetExtensionState.level)
             channel_id = self.transfer.create(name, offer.sequence, self.peer, self.move.epoch)
             await self.commit(SetExtensionState(channel_id, MOVE_KEY, record))  # in the entry that creates the copy
         except RequestError as error:
-            self.send(Event.REFUSED, error=error.wire_text)
+            self.send(MoveEvent.REFUSED, error=error.wire_text)
         else:
-            self.post(Event.OFFER, offer)
-            self.post(Event.TIMER)
+            self.post(MoveEvent.OFFER, offer)
+            self.post(MoveEvent.TIMER)
 
     async def _check(self, offer: pb.Envelope, earlier_bytes: int = 0) -> None:
         """Raise RequestError if this cluster group's settings or its store do not suit the offered channel."""
@@ -126,7 +126,7 @@ class Recipient(Side):
 
     async def refusal_of(self, offer: pb.Envelope, earlier_bytes: int) -> str:
         """Return the error with which the offer would be refused, or "". The feature level is not checked."""
-        if self.stage is Stage.OCCUPIED:
+        if self.stage is MoveStage.OCCUPIED:
             return self._occupation()[1]
         try:
             await self._check(offer, earlier_bytes)
@@ -152,22 +152,22 @@ class Recipient(Side):
     def _refusal(self, reason: str) -> str:
         return f'group "{self.move.recipient}" cannot receive "{self.move.channel}": {reason}'
 
-    def _occupation(self) -> tuple[Event, str]:
+    def _occupation(self) -> tuple[MoveEvent, str]:
         """Return the event and the error that answer an offer if another copy or owner of the channel is in the way."""
         name, state, group = self.move.channel, self.port.state, f'group "{self.move.recipient}"'
         if state.epoch_of(name) > self.move.epoch:
-            return Event.REFUSED, f'{group} knows that "{name}" has been assigned since'
+            return MoveEvent.REFUSED, f'{group} knows that "{name}" has been assigned since'
         if name in state.stale:
-            return Event.REFUSED, f'{group} has a stale copy of "{name}": see `stan-admin channels discard`'
+            return MoveEvent.REFUSED, f'{group} has a stale copy of "{name}": see `stan-admin channels discard`'
         is_leaving = self.transfer.is_frozen(name)
-        return Event.PROGRESS if is_leaving else Event.REFUSED, f'{group} has an old channel "{name}"'
+        return MoveEvent.PROGRESS if is_leaving else MoveEvent.REFUSED, f'{group} has an old channel "{name}"'
 
     async def send_occupied(self, _offer: pb.Envelope) -> None:
         event, error = self._occupation()
         self.send(event, error=error)
 
     async def send_progress(self, _offer: pb.Envelope) -> None:
-        self.send(Event.PROGRESS, sequence=self.channel.last_seq + 1, error=self.trouble)
+        self.send(MoveEvent.PROGRESS, sequence=self.channel.last_seq + 1, error=self.trouble)
 
     async def log_discard(self, _message: pb.Envelope) -> None:
         if self.diverts_to(self.incoming):
@@ -178,7 +178,7 @@ class Recipient(Side):
     # ---- the data
 
     async def send_request(self, _message: pb.Envelope | None = None) -> None:
-        event = Event.FETCH if self.incoming is None else Event.RELEASE
+        event = MoveEvent.FETCH if self.incoming is None else MoveEvent.RELEASE
         self.send(event, sequence=self._next_seq, part=self._part, limits=self._limits(self.channel.first_seq))
         self.set_timer(REQUEST_RETRY_S)
 
@@ -234,7 +234,7 @@ class Recipient(Side):
             if self._paused_ns is None:
                 self._paused_ns = now_ns
             elif now_ns - self._paused_ns >= PAUSE_MAX_NS:
-                self.send(Event.REFUSED, error=self._refusal(f"{text}: {SPACE_ADVICE}"))
+                self.send(MoveEvent.REFUSED, error=self._refusal(f"{text}: {SPACE_ADVICE}"))
             raise self.error(text)
 
     async def _remove_before(self, first: int) -> None:
@@ -287,7 +287,7 @@ class Recipient(Side):
 
     async def send_adopted(self, _offer: pb.Envelope | None = None) -> None:
         rounds = self.incoming.rounds if self.incoming is not None and self.diverts_to(self.incoming) else None
-        self.send(Event.ADOPTED, is_settled=rounds is None or rounds >= SETTLING_ROUNDS, is_done=rounds is None)
+        self.send(MoveEvent.ADOPTED, is_settled=rounds is None or rounds >= SETTLING_ROUNDS, is_done=rounds is None)
 
     # ---- client traffic
 
@@ -310,7 +310,7 @@ class Recipient(Side):
             self.transfer.divert(name, None)
         await self.send_adopted()
 
-    def _probe(self, sender: Sender, number: int) -> None:
+    def _probe(self, sender: RequestSender, number: int) -> None:
         tags = f"{self.move.epoch}.{number}.{sender.connection}.{self.move.channel}"
         self.port.send(sender.heartbeat_inbox, b"", f"{marker_subject(self.port.options.cluster_id)}.{tags}".encode())
 

@@ -11,7 +11,7 @@ from server.cluster.subjects import marker_subject, move_subject, moves_subject
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.cut import Incoming
 from server.extensions.moves.donor import MARKER, Donor
-from server.extensions.moves.protocol import VERSION, Event, MoveId, Stage, record_of
+from server.extensions.moves.protocol import VERSION, MoveEvent, MoveId, MoveStage, record_of
 from server.extensions.moves.recipient import Recipient
 from server.extensions.port import BrokerPort, Extension
 from server.nats.reader import Message
@@ -22,7 +22,7 @@ FAILURE_TTL_S: Final = 1.0
 SILENT_NS: Final = 10_000_000_000
 """Time without a message from the other side after which monitoring reports a move as stalled, in nanoseconds."""
 
-_PHASES: Final = {Stage.OFFERED: "copying", Stage.COPYING: "copying", Stage.RELEASED: "handing over"}
+_PHASES: Final = {MoveStage.OFFERED: "copying", MoveStage.COPYING: "copying", MoveStage.RELEASED: "handing over"}
 
 
 class RunningMove(NamedTuple):
@@ -91,17 +91,17 @@ class Moves(Extension):
             if (move := record_of(state, name, self.group).move) is not None:
                 self.side(move)
             for side in self._sides.get(name, {}).values():
-                side.post(Event.TIMER)
+                side.post(MoveEvent.TIMER)
             yield
 
     def _handle(self, message: Message) -> None:
         envelope = pb.Envelope.FromString(message.payload)
         move = MoveId.of(envelope.move)
-        if envelope.version == VERSION and Event.OFFER <= envelope.event <= Event.ADOPTED:
-            self.side(move).post(Event(envelope.event), envelope)
-        elif envelope.event == Event.OFFER:
+        if envelope.version == VERSION and MoveEvent.OFFER <= envelope.event <= MoveEvent.ADOPTED:
+            self.side(move).post(MoveEvent(envelope.event), envelope)
+        elif envelope.event == MoveEvent.OFFER:
             error = f'group "{self.group}" moves channels with protocol version {VERSION}, not {envelope.version}'
-            self.side(move).send(Event.REFUSED, error=error)
+            self.side(move).send(MoveEvent.REFUSED, error=error)
 
     def _handle_forwarded(self, message: Message) -> None:
         tags = message.subject.decode().removeprefix(f"{self._subject}.")
@@ -128,7 +128,7 @@ class Moves(Extension):
         request = json.loads(message.payload)
         if name := request.get("channel"):
             move = record_of(self.port.state, name, self.group).move
-            is_committed = move is not None and self.side(move).stage is Stage.RELEASED
+            is_committed = move is not None and self.side(move).stage is MoveStage.RELEASED
             other = request.get("origin") or request.get("to")
             error = f'group "{self.group}" moves channels with the protocol of 0.4.0: upgrade group "{other}"'
             self.port.send(message.reply, json.dumps({"error": error, "is_gone": not is_committed}).encode())

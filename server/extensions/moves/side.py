@@ -14,7 +14,7 @@ from server.broker.shell import Cancellable
 from server.cluster.subjects import moves_subject
 from server.errors import RequestError
 from server.extensions.moves import moves_pb2 as pb
-from server.extensions.moves.protocol import TABLE, VERSION, Event, MoveId, Stage, record_of, stage_of
+from server.extensions.moves.protocol import TABLE, VERSION, MoveEvent, MoveId, MoveStage, record_of, stage_of
 from server.extensions.port import BrokerPort
 from store.entries.operations import Operation
 from store.machine.state import Channel, Refusal
@@ -40,7 +40,7 @@ class Side:
     """The error that delays the move on this side."""
     heard_ns: int = field(default=0, kw_only=True)
     """The monotonic time of the other side's last message, or else of this side's start."""
-    _events: deque[tuple[Event, pb.Envelope, Callable[[], None] | None]] = field(default_factory=deque)
+    _events: deque[tuple[MoveEvent, pb.Envelope, Callable[[], None] | None]] = field(default_factory=deque)
     _wake: Callable[[None], None] | None = None
     _timer: Cancellable | None = None
 
@@ -49,7 +49,7 @@ class Side:
         return self.port.state.channels[self.move.channel]
 
     @property
-    def stage(self) -> Stage:
+    def stage(self) -> MoveStage:
         group = self.port.options.cluster_group
         return stage_of(self.move, group, record_of(self.port.state, self.move.channel, group))
 
@@ -70,11 +70,13 @@ class Side:
         name = f'Moving channel "{self.move.channel}" from group "{self.move.donor}" to "{self.move.recipient}"'
         self.port.shell.start(partial(self._run, on_over), name, retry_s=RESTART_S)
 
-    def post(self, event: Event, message: pb.Envelope | None = None, then: Callable[[], None] | None = None) -> None:
+    def post(
+        self, event: MoveEvent, message: pb.Envelope | None = None, then: Callable[[], None] | None = None
+    ) -> None:
         """Queue an event. `then` is called once it has been handled."""
-        if event < Event.START:
+        if event < MoveEvent.START:
             self.heard_ns = self.port.shell.monotonic_ns()
-        if event >= Event.START or len(self._events) < WAITING_MAX:
+        if event >= MoveEvent.START or len(self._events) < WAITING_MAX:
             self._events.append((event, message or pb.Envelope(), then))
         if self._wake is not None:
             self._wake(None)
@@ -100,7 +102,7 @@ class Side:
             self._timer.cancel()
         on_over()
 
-    async def _act(self, event: Event, message: pb.Envelope) -> None:
+    async def _act(self, event: MoveEvent, message: pb.Envelope) -> None:
         """Run the action for `event`. It is rerun after waiting for the database, so it must read before it writes."""
         if (action := TABLE.get((self.stage, event))) is not None:
             await getattr(self, action)(message)
@@ -108,13 +110,13 @@ class Side:
     def set_timer(self, delay_s: float) -> None:
         def fire() -> None:
             self._timer = None
-            self.post(Event.TIMER)
+            self.post(MoveEvent.TIMER)
 
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self.port.shell.call_later(delay_s, fire)
 
-    def send(self, event: Event, **fields: Any) -> None:
+    def send(self, event: MoveEvent, **fields: Any) -> None:
         message = pb.Envelope(version=VERSION, move=self.move.message(), event=event, **fields)
         self.port.send(moves_subject(self.port.options.cluster_id, self.peer), message.SerializeToString(), is_own=True)
 

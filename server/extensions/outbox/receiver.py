@@ -29,7 +29,7 @@ SENDERS_MAX: Final = KEYS_MAX - 8
 
 
 @dataclass(slots=True)
-class Receiver:
+class OutboxReceiver:
     """Answers the batches for the channels that are served here, and ignores the others."""
 
     port: BrokerPort

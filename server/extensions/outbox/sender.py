@@ -42,7 +42,7 @@ LOG_INTERVAL_NS: Final = 60_000_000_000
 NO_OWNER: Final = "no cluster group answers for the channel: it is on no list, or its group is down or not upgraded"
 
 
-class Sender:
+class OutboxSender:
     """Forwards the outbox `name` while its `run` task is active. The outbox need not exist.
 
     Invariant: all messages in the outbox were appended by the leadership that is recorded as its author.

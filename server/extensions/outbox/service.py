@@ -7,8 +7,8 @@ from typing import Final
 from server.errors import RequestError
 from server.extensions.outbox.outbox_pb2 import Batch
 from server.extensions.outbox.protocol import ENVELOPE_BYTES, VERSION, subject_prefix
-from server.extensions.outbox.receiver import Receiver
-from server.extensions.outbox.sender import NO_OWNER, Sender
+from server.extensions.outbox.receiver import OutboxReceiver
+from server.extensions.outbox.sender import NO_OWNER, OutboxSender
 from server.extensions.port import BrokerPort, Extension
 from server.protocol import names, responses
 from server.protocol.subjects import OUTBOX_PREFIX
@@ -25,13 +25,13 @@ class Outboxes(Extension):
 
     def __init__(self, port: BrokerPort) -> None:
         self._port = port
-        self._senders: dict[str, Sender] = {}
+        self._senders: dict[str, OutboxSender] = {}
         self._leadership = 1 + secrets.randbits(63)
         """The number that identifies this leadership. It is random, because terms repeat after a restore."""
         port.destinations.route, port.destinations.probe = self._route, self._probe
 
     def listen(self) -> None:
-        self._port.listen(f"{subject_prefix(self._port.options.cluster_id)}>", Receiver(self._port).handle)
+        self._port.listen(f"{subject_prefix(self._port.options.cluster_id)}>", OutboxReceiver(self._port).handle)
 
     def start(self) -> Iterator[None]:
         """Resume forwarding the outboxes that earlier leaders have left."""
@@ -46,9 +46,9 @@ class Outboxes(Extension):
         if channel is not None and (sender := self._senders.get(channel.name)) is not None:
             sender.wake()
 
-    def _sender(self, name: str) -> Sender:
+    def _sender(self, name: str) -> OutboxSender:
         if name not in self._senders:
-            sender = self._senders[name] = Sender(self._port, name, self._leadership)
+            sender = self._senders[name] = OutboxSender(self._port, name, self._leadership)
 
             async def run() -> None:
                 await sender.run()

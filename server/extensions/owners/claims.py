@@ -15,7 +15,7 @@ from store.machine.state import State
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class OwnershipClaims:
     """Makes and evaluates claims for the cluster group `group`, from its live replicated state."""
 
     state: State

@@ -17,7 +17,7 @@ from server.protocol.group_requests import (
     DiscardStaleCopy,
     PlanAssignment,
     ReadStaleCopy,
-    StoredCopy,
+    StaleCopyRange,
 )
 from server.protocol.names import is_channel
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
@@ -75,13 +75,15 @@ async def _assign(owners: Owners, name: str, *, is_planned: bool) -> Assignment 
     return result if isinstance(result, Refusal) else plan
 
 
-def _read_stale_copy(owners: Owners, request: ReadStaleCopy, done: Respond[StoredCopy]) -> None:
+def _read_stale_copy(owners: Owners, request: ReadStaleCopy, done: Respond[StaleCopyRange]) -> None:
     channel = _stale_copy(owners, request.channel)
     first, last = channel.first_seq, channel.last_seq
-    count_backlog(owners.port, channel, last, lambda backlog: done(StoredCopy(first=first, last=last, backlog=backlog)))
+    count_backlog(
+        owners.port, channel, last, lambda backlog: done(StaleCopyRange(first=first, last=last, backlog=backlog))
+    )
 
 
-def _discard(owners: Owners, request: DiscardStaleCopy, done: Respond[StoredCopy]) -> None:
+def _discard(owners: Owners, request: DiscardStaleCopy, done: Respond[StaleCopyRange]) -> None:
     copy = _describe(_stale_copy(owners, request.channel))
     owners.discard(request.channel, request.requester, replying(done, lambda: copy))
 
@@ -93,5 +95,5 @@ def _stale_copy(owners: Owners, name: str) -> Channel:
     return owners.state.channels[name]
 
 
-def _describe(channel: Channel) -> StoredCopy:
-    return StoredCopy(first=channel.first_seq, last=channel.last_seq)
+def _describe(channel: Channel) -> StaleCopyRange:
+    return StaleCopyRange(first=channel.first_seq, last=channel.last_seq)

@@ -25,7 +25,7 @@ from server.cluster.subjects import owners_subject
 from server.config.units import quote
 from server.errors import NatsUnavailableError
 from server.extensions.owners.census import STATUS_ATTEMPTS, Census, prefixes_of
-from server.extensions.owners.claims import View
+from server.extensions.owners.claims import OwnershipClaims
 from server.extensions.owners.lost_subscriptions import LostSubscriptions
 from server.extensions.owners.owners_pb2 import Claim, Query, Report
 from server.extensions.port import BrokerPort, Extension
@@ -87,7 +87,7 @@ class Owners(Extension):
     ) -> None:
         self.port, self.transfer, self.census = port, transfer, Census(port)
         self.state, self.group = port.state, port.options.cluster_group
-        self.view = View(self.state, self.group, epoch_of_move)
+        self.view = OwnershipClaims(self.state, self.group, epoch_of_move)
         self._heard_groups = heard_groups
         self._leadership = new_token()
         self._lost = LostSubscriptions(port, self._send)

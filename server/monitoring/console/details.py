@@ -14,7 +14,7 @@ from itertools import chain, islice
 from typing import Final
 
 from server.broker.delivery.promises import Reason
-from server.broker.recent_counts import Consumer
+from server.broker.recent_counts import ConsumerNames
 from server.broker.retention.holds import Hold, full_name, oldest_hold
 from server.monitoring import consumers, routes, unfinished
 from server.monitoring.commands import command, connection_options, skip_command
@@ -26,7 +26,7 @@ from server.monitoring.status.problems import HOLDERS
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from store.errors import CorruptionError, NotLoadedError
-from store.machine.state import Channel, Group, State
+from store.machine.state import Channel, QueueGroup, State
 
 DETAILS: Final = f"{routes.CONSOLE}/details"
 MESSAGES: Final = f"{routes.CONSOLE}/messages"
@@ -112,7 +112,7 @@ def _unfinished(
 def _holder(hold: Hold, channel: Channel) -> str:
     if hold.record is None:
         return HOLDERS[hold.kind][0] + (f': "{hold.name}"' if hold.name else "")
-    name = consumers.describe(Consumer.of(channel.name, hold.record))
+    name = consumers.describe(ConsumerNames.of(channel.name, hold.record))
     return "nothing" if hold.seq > channel.last_seq else f"{name} ({consumers.holder_kind(hold)})"
 
 
@@ -122,7 +122,7 @@ def _find(state: State, channel: Channel, query: Mapping[str, str]) -> Generator
     for key in [number] if number else [*channel.group_ids, *channel.subscription_ids]:
         record = state.groups.get(key) or state.subscriptions.get(key)
         yield Fragment("", 1)
-        if isinstance(record, Group):
+        if isinstance(record, QueueGroup):
             names = record.full_name, ""
         elif record is not None and not record.group_id:
             names = record.durable_name or record.ack_inbox, record.client_id
@@ -135,7 +135,7 @@ def _find(state: State, channel: Channel, query: Mapping[str, str]) -> Generator
 
 def _pending(record: Record) -> Generator[Fragment, None, tuple[list[tuple[int, int]], Counter[int]]]:
     """Return the oldest pending sequences with their slots, and the number of pending messages of each slot."""
-    if not isinstance(record, Group):
+    if not isinstance(record, QueueGroup):
         gaps = record.acked.gaps(record.floor + 1, record.last_sent)
         seqs = islice(chain.from_iterable(range(first, last + 1) for first, last in gaps), ROWS_MAX)
         return [(seq, 0) for seq in seqs], Counter({0: record.last_sent - record.floor - record.acked.count()})
@@ -152,16 +152,16 @@ def _consumer(source: MonitoringSource, channel: Channel, record: Record) -> Bui
     oldest, held = yield from _pending(record)
     key, connection = consumers.id_of(record), connection_options(source.options(), source.cluster_tag())
     dispatcher = source.dispatchers().get(key)
-    members = record.members if isinstance(record, Group) else {0: record} if record.is_online else {}
+    members = record.members if isinstance(record, QueueGroup) else {0: record} if record.is_online else {}
     counts, now_ns = (
         source.offline_counts().get(key) if dispatcher is None else dispatcher.window.counts,
         source.now_ns(),
     )
-    active = consumers.active_slot(source, record) if isinstance(record, Group) else None
+    active = consumers.active_slot(source, record) if isinstance(record, QueueGroup) else None
     promises = {seq: consumers.promise_in_force(record, dispatcher, seq, now_ns) for seq, _ in oldest}
     return {
         "id": key,
-        "title": consumers.describe(Consumer.of(channel.name, record)),
+        "title": consumers.describe(ConsumerNames.of(channel.name, record)),
         "lag": consumers.lag(record, channel),
         "oldest": next((seq for seq, promise in promises.items() if not promise), consumers.unsettled(record).start),
         "no_progress_s": None if dispatcher is None else consumers.no_progress_s(dispatcher),

@@ -21,7 +21,7 @@ from server.protocol.data_api import SEARCH_MAX_BYTES
 from server.protocol.stan_pb2 import MsgProto
 from store.entries.message import seq as seq_of
 from store.errors import StoreError
-from store.persistence.search import Query, SearchStep
+from store.persistence.search import PayloadQuery, SearchStep
 
 TIMEOUT_S: Final = 20.0
 """The time limit of a request, including the wait for other searches. It is below the console's own timeout."""
@@ -60,7 +60,7 @@ class Searches:
         if store.state.is_incomplete or end > channel.deliverable_seq:
             return {"error": "This node does not have all of these messages. Search on the leader's console."}
         seqs = range(max(first, channel.first_seq), end + 1)
-        step = SearchStep(store.reads, channel, Query(text, seqs, count, PAGE_MESSAGES * PAYLOAD_MAX_BYTES))
+        step = SearchStep(store.reads, channel, PayloadQuery(text, seqs, count, PAGE_MESSAGES * PAYLOAD_MAX_BYTES))
         await _run(step)
         messages, unreadable = [], [] if step.damage is None else [(step.first, step.next - 1)]
         for match in step.matches:

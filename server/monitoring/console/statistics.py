@@ -17,7 +17,7 @@ from server.monitoring.counts import SLICE_SIZE, Totals, totals
 from server.monitoring.json_text import uptime
 from server.monitoring.node_status import degradation, ready
 from server.monitoring.response import CHUNK_US, Fragment, Fragments, into_chunks
-from server.monitoring.source import Internals, MonitoringSource, Traffic
+from server.monitoring.source import Internals, MonitoringSource, NodeTraffic
 from server.monitoring.status.view import NON_MEMBER, StatusView
 from server.version import VERSION
 from store.machine.state import State
@@ -47,7 +47,7 @@ class Counters:
 
     at_ns: int
     stored: int | None
-    traffic: Traffic | None
+    traffic: NodeTraffic | None
     writes: int
     writing_ns: int
 
@@ -98,7 +98,7 @@ class Overview:
         }
 
 
-class History:
+class RateHistory:
     """The last hour of this node's message rates and journal write times, which the console charts."""
 
     def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
@@ -164,7 +164,7 @@ def rates(before: Counters | None, now: Counters) -> dict[str, float | None]:
         """Return the increase per second, but at least 0: deleting a channel lowers the totals."""
         return None if first is None or last is None or not span_s else round(max(last - first, 0) / span_s, 1)
 
-    def traffic(read: Callable[[Traffic], int]) -> float | None:
+    def traffic(read: Callable[[NodeTraffic], int]) -> float | None:
         return rate(None if earlier is None else read(earlier), None if later is None else read(later))
 
     writes = 0 if before is None else now.writes - before.writes

@@ -18,7 +18,7 @@ from server.monitoring.periodic import Periodic, run_in_slices
 from server.monitoring.response import EndpointResponse, Fragments
 from server.monitoring.source import MonitoringSource
 from server.runtime.background import start_in_thread
-from server.storage.footprint import Footprint, Part, measure
+from server.storage.footprint import DiskPurpose, Footprint, measure
 from store.machine.state import State
 
 from . import report
@@ -103,7 +103,7 @@ class DiskEndpoint:
         if not layout.has_jetstream:
             return INTERVAL_S
         footprints, _ = await _in_thread(partial(measure, None, None, layout.streams))
-        self._streams.sample(start_s, sum(footprint.parts[Part.STREAMS] for footprint in footprints))
+        self._streams.sample(start_s, sum(footprint.parts[DiskPurpose.STREAMS] for footprint in footprints))
         return min(_interval_s(self._streams.window_s, self._now_s() - start_s), 6 * INTERVAL_S)
 
     def _current_state(self) -> State | None:

@@ -82,7 +82,7 @@ class Demand:
         return [(rate * cost, room * cost) for _, (rate, room) in sorted(self._merged.items())]
 
 
-class Supply(NamedTuple):
+class SpaceLeft(NamedTuple):
     """The space that is left on a volume."""
 
     free_bytes: int
@@ -102,7 +102,7 @@ class Forecast(NamedTuple):
     """How much the node's files will have grown when the limits stop them. Only the outlook LIMITED has it."""
 
 
-def forecast(supply: Supply, channels: list[tuple[float, float]], streams_bytes_per_s: float) -> Forecast:
+def forecast(supply: SpaceLeft, channels: list[tuple[float, float]], streams_bytes_per_s: float) -> Forecast:
     """Return the forecast for a volume that is not full yet. `channels` is the result of `Demand.on_disk`."""
     growing = [*channels, (streams_bytes_per_s, math.inf)] if streams_bytes_per_s > 0 else channels
     if not growing:

@@ -9,10 +9,10 @@ from raft.space import SpaceLevel
 from server.monitoring.response import CHUNK_US, Fragment
 from server.monitoring.source import MonitoringSource, StorageLayout
 from server.storage.disk_watch import space_on
-from server.storage.footprint import Footprint, Part
+from server.storage.footprint import DiskPurpose, Footprint
 from store.machine.state import Channel, State
 
-from .forecast import Demand, Forecast, Outlook, Supply, ceiling, forecast, storage_cost
+from .forecast import Demand, Forecast, Outlook, SpaceLeft, ceiling, forecast, storage_cost
 from .growth import ChannelGrowth
 
 ROWS_MAX: Final = 1000
@@ -122,29 +122,33 @@ def _add_up(
     return sums
 
 
-def _parts(footprint: Footprint, layout: StorageLayout, encoded_bytes: int) -> dict[Part, int]:
+def _parts(footprint: Footprint, layout: StorageLayout, encoded_bytes: int) -> dict[DiskPurpose, int]:
     """Return all parts. The file can be smaller than its content, if that is compressed or not yet written."""
     file_bytes = footprint.store_bytes or 0
     live = min(layout.live_bytes, file_bytes)
     messages = min(encoded_bytes, live)
-    in_store = {Part.MESSAGES: messages, Part.STORE_OVERHEAD: live - messages, Part.FREE_PAGES: file_bytes - live}
-    return {part: footprint.parts[part] for part in Part} | in_store
+    in_store = {
+        DiskPurpose.MESSAGES: messages,
+        DiskPurpose.STORE_OVERHEAD: live - messages,
+        DiskPurpose.FREE_PAGES: file_bytes - live,
+    }
+    return {part: footprint.parts[part] for part in DiskPurpose} | in_store
 
 
 def _volume(
     footprint: Footprint,
-    parts: dict[Part, int],
+    parts: dict[DiskPurpose, int],
     layout: StorageLayout,
     demand: list[tuple[float, float]] | None,
     streams: float | None,
 ) -> Document:
-    volume, free_pages, used = footprint.volume, parts[Part.FREE_PAGES], sum(parts.values())
+    volume, free_pages, used = footprint.volume, parts[DiskPurpose.FREE_PAGES], sum(parts.values())
     space = space_on(volume, promised_bytes=0, reusable_bytes=free_pages, message_max_bytes=layout.message_max_bytes)
     has_store = footprint.store_bytes is not None
-    has_reserve = has_store or Part.JOURNAL in footprint.parts
-    supply = Supply(volume.free_bytes, free_pages, space.reserve_bytes if has_reserve else 0, layout.is_compacted)
+    has_reserve = has_store or DiskPurpose.JOURNAL in footprint.parts
+    supply = SpaceLeft(volume.free_bytes, free_pages, space.reserve_bytes if has_reserve else 0, layout.is_compacted)
     demand = demand if has_store else []
-    streams = streams if Part.STREAMS in footprint.parts else 0.0
+    streams = streams if DiskPurpose.STREAMS in footprint.parts else 0.0
     level = space.level(SpaceLevel.LOW if layout.is_refusing else SpaceLevel.OK)
     if not volume.free_bytes or (has_reserve and level is not SpaceLevel.OK):
         future = Forecast(Outlook.FULL, full_in_s=0)

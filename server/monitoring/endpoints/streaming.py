@@ -11,7 +11,7 @@ from enum import StrEnum
 from http import HTTPStatus
 from typing import Final, assert_never
 
-from server.monitoring.console.statistics import History
+from server.monitoring.console.statistics import RateHistory
 from server.monitoring.node_status import ServerState
 from server.monitoring.response import CHUNK_US, EndpointResponse, Fragment, Fragments, into_chunks, text_response
 from server.monitoring.source import MonitoringSource
@@ -103,7 +103,7 @@ class StreamingEndpoints:
     zone: tzinfo | None = None
     """Time zone of the timestamps in responses; None selects the local zone."""
     status: StatusView = field(kw_only=True)
-    history: History = field(kw_only=True)
+    history: RateHistory = field(kw_only=True)
 
     def respond(self, path: str, query: str) -> EndpointResponse | None:
         """Return the response for a decoded path and an undecoded query, or None for a path outside `/streaming`."""

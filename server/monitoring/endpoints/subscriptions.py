@@ -15,7 +15,7 @@ from server.monitoring.json_text import INDENT, boolean, string
 from server.monitoring.response import Fragment
 from server.monitoring.source import NO_DISPATCHERS, MonitoringSource
 from server.monitoring.status.activities import UNCHECKED, Activities
-from store.machine.state import Channel, FormerMember, Group, State, Subscription
+from store.machine.state import Channel, FormerMember, QueueGroup, State, Subscription
 
 SLICE_SIZE: Final = 1000
 """The number of subscriptions that are looked up in one time slice."""
@@ -36,7 +36,7 @@ SEQUENCE_US: Final = 0.04
 """Measured CPU time of counting a queue group's pending messages, in microseconds per sequence that it tracks."""
 
 
-Entry = Subscription | Group
+Entry = Subscription | QueueGroup
 """An item in a monitoring response's subscription list. A durable queue group that has no members is shown as one
 offline subscription, which stands for the last member that left (O334)."""
 
@@ -64,7 +64,7 @@ class SubscriptionWriter:
         self._next = f",\n{pad}{INDENT}"
         self._open = f"{{\n{pad}{INDENT}"
         self._close = f"\n{pad}}}"
-        self._groups: dict[int, Group] = {}
+        self._groups: dict[int, QueueGroup] = {}
         """The queue groups to which the listed subscriptions belong, by ID. They stay here even if they are deleted."""
         self._pending: dict[int, Mapping[int, int]] = {}
         self._source = source
@@ -101,7 +101,7 @@ class SubscriptionWriter:
         groups: dict[int, list[Entry]] = {}
         for start in range(0, len(entries), SLICE_SIZE):
             for entry in (current_slice := entries[start : start + SLICE_SIZE]):
-                if isinstance(entry, Group) or entry.group_id:
+                if isinstance(entry, QueueGroup) or entry.group_id:
                     groups.setdefault(entry.group_id, []).append(entry)
                 else:
                     (online if entry.is_online else offline).append(entry)
@@ -110,7 +110,7 @@ class SubscriptionWriter:
 
     def fragment(self, entry: Entry) -> Fragment:
         losses = self._loss_fields(self._groups.get(entry.group_id, entry))  # a queue member reports its group's
-        if isinstance(entry, Group):  # shown as its last member, with all the group's pending messages
+        if isinstance(entry, QueueGroup):  # shown as its last member, with all the group's pending messages
             pending, cost_us = self._pending_by_slot(entry)
             text = self._text(
                 entry.last_member,
@@ -165,7 +165,7 @@ class SubscriptionWriter:
                     text += "" if value is None else f'{self._next}"{key}": {json.dumps(value)}'
         return text
 
-    def _pending_by_slot(self, group: Group) -> tuple[Mapping[int, int], float]:
+    def _pending_by_slot(self, group: QueueGroup) -> tuple[Mapping[int, int], float]:
         """Return each queue member's number of pending messages by slot, and the CPU time spent, in microseconds."""
         pending = self._pending.get(group.group_id)
         if pending is not None:

@@ -12,7 +12,7 @@ from typing import Final
 from server.clock import monotonic_ns
 from server.monitoring.response import EndpointResponse
 
-from .exchange import Exchange, response_headers
+from .exchange import HttpExchange, response_headers
 from .limits import CHUNK_BYTES, PRODUCE_NS, HttpLimits
 
 TOO_MANY: Final = "503 too many concurrent large responses, try again later"
@@ -27,7 +27,7 @@ class ResponseSender:
         """Lets only one HTTP response at a time generate its body, so that all share a time budget per iteration."""
         self._slots = asyncio.Semaphore(limits.large_responses_max)
 
-    async def send_response(self, exchange: Exchange, create: Callable[[], EndpointResponse]) -> None:
+    async def send_response(self, exchange: HttpExchange, create: Callable[[], EndpointResponse]) -> None:
         """Call `create` and send the response that it returns.
 
         Raises TimeoutError if sending takes longer than `response_s`, and ConnectionError if the client disconnects.
@@ -58,7 +58,7 @@ class ResponseSender:
         return "".join(produced)
 
     async def _send_large(
-        self, exchange: Exchange, result: EndpointResponse, first: list[str], chunks: Iterator[str]
+        self, exchange: HttpExchange, result: EndpointResponse, first: list[str], chunks: Iterator[str]
     ) -> None:
         try:
             async with asyncio.timeout(self._limits.response_wait_s):

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, cast
 
-from .exchange import Exchange
+from .exchange import HttpExchange
 from .limits import HttpLimits
 from .listener import MonitoringPort
 from .parsing import RequestParser
@@ -26,7 +26,7 @@ READ_BYTES: Final = 4096
 QUEUED_MAX: Final = 32
 """The number of waiting pipelined requests at which reading pauses."""
 
-Handler = Callable[[Exchange], Awaitable[None]]
+Handler = Callable[[HttpExchange], Awaitable[None]]
 
 
 class HttpConnection(asyncio.BufferedProtocol):
@@ -80,7 +80,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         parser, limits = self._parser, self._limits
         head_s = self.idle_since + limits.head_s - self._loop.time()  # the TLS handshake counts too
         while await self._receive(lambda: parser.requests, head_s):
-            exchange = Exchange(parser.requests.popleft(), self)
+            exchange = HttpExchange(parser.requests.popleft(), self)
             self.is_responding = True
             await handle(exchange)
             self.is_responding = False

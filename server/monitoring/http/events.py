@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from server.monitoring.http.chunked import ResponseSender
-from server.monitoring.http.exchange import Exchange, response_headers
+from server.monitoring.http.exchange import HttpExchange, response_headers
 from server.monitoring.http.limits import HttpLimits
 from server.monitoring.response import EndpointResponse
 
@@ -49,7 +49,7 @@ class EventStream:
         self._producer: asyncio.Task[None] | None = None
         self._is_stopped = False
 
-    async def send(self, exchange: Exchange) -> None:
+    async def send(self, exchange: HttpExchange) -> None:
         if self._is_stopped:
             return await exchange.send_text(503, STOPPING)
         if self._client_count >= self._limits.event_clients_max:
@@ -73,7 +73,7 @@ class EventStream:
             if not self._next.done():  # the task was cancelled before it started
                 self._next.set_result(b"")
 
-    async def _forward_events(self, exchange: Exchange) -> None:
+    async def _forward_events(self, exchange: HttpExchange) -> None:
         if self._producer is None or self._producer.done():
             self._next = asyncio.get_running_loop().create_future()
             self._producer = asyncio.create_task(self._produce_events(), name="monitoring events")

@@ -10,13 +10,13 @@ from server.clock import now_ns
 from server.monitoring.response import EndpointResponse, text_response
 
 from .limits import SERVER_NAME
-from .parsing import Request
+from .parsing import HttpRequest
 
 _PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 _WITHOUT_BODY: Final = (204, 304)
 
 
-class Connection(Protocol):
+class ResponseOutput(Protocol):
     """The client's connection. `HttpConnection` in `connections.py` implements this."""
 
     socket: socket.socket
@@ -26,13 +26,13 @@ class Connection(Protocol):
     def ignore_further_requests(self) -> None: ...
 
 
-class Exchange:
+class HttpExchange:
     """A request and its response, which is sent either whole, or with `start`, `write` and `finish`.
 
     The methods raise ConnectionError if the client has disconnected, and TimeoutError if it does not read.
     """
 
-    def __init__(self, request: Request, connection: Connection) -> None:
+    def __init__(self, request: HttpRequest, connection: ResponseOutput) -> None:
         self.request = request
         self.connection = connection
         self.keeps_alive = request.keeps_alive

@@ -27,7 +27,7 @@ _USED_HEADER: Final = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class HttpRequest:
     """A request line and the headers in use. Their names are in lower case, and commas join repeated values."""
 
     method: str
@@ -41,7 +41,7 @@ class Request:
 
 
 class _RejectedError(Exception):
-    """The input is not an acceptable request. The message becomes `Request.error`."""
+    """The input is not an acceptable request. The message becomes `HttpRequest.error`."""
 
 
 _MALFORMED: Final = "400 Bad Request"
@@ -52,7 +52,7 @@ class RequestParser:
     """Parses a connection's input into `requests`, up to the first request after which the connection must close."""
 
     def __init__(self, limits: HttpLimits) -> None:
-        self.requests: deque[Request] = deque()
+        self.requests: deque[HttpRequest] = deque()
         self.is_finished = False
         self._limits = limits
         self._unparsed = bytearray()
@@ -74,7 +74,7 @@ class RequestParser:
                     self._add(self._complete_request())
             self._check_size(len(self._unparsed))
         except _RejectedError as error:
-            self._add(Request("GET", "", "1.0", has_body=True, error=str(error)))
+            self._add(HttpRequest("GET", "", "1.0", has_body=True, error=str(error)))
 
     def discard_rest(self) -> None:
         self.is_finished = True
@@ -111,7 +111,7 @@ class RequestParser:
             raise _RejectedError(_MALFORMED)
         return bool(line)
 
-    def _complete_request(self) -> Request:
+    def _complete_request(self) -> HttpRequest:
         assert self._request_line is not None
         (method, target, version), headers = self._request_line, self._headers
         if version == "1.1" and "host" not in headers:
@@ -119,7 +119,7 @@ class RequestParser:
         has_body = method == "CONNECT" or "transfer-encoding" in headers or headers.get("content-length", "0") != "0"
         options = {option.strip() for option in headers.get("connection", "").lower().split(",")}
         keeps_alive = not has_body and "close" not in options and (version == "1.1" or "keep-alive" in options)
-        return Request(method, target, version, headers, keeps_alive, has_body)
+        return HttpRequest(method, target, version, headers, keeps_alive, has_body)
 
     def _take(self, size: int) -> bytes:
         self._check_size(size)
@@ -134,7 +134,7 @@ class RequestParser:
         if self._head_bytes + further_bytes > self._limits.head_max_bytes:
             raise _RejectedError(_HEAD_TOO_LARGE)
 
-    def _add(self, request: Request) -> None:
+    def _add(self, request: HttpRequest) -> None:
         self.requests.append(request)
         self._request_line, self._headers, self._head_bytes = None, {}, 0
         if not request.keeps_alive:

@@ -17,7 +17,7 @@ from httptools import HttpParserError
 from server.monitoring.metrics.varz import add_usage
 from server.nats.embedded.command import LOOPBACK
 
-from .exchange import Exchange
+from .exchange import HttpExchange
 from .limits import CHUNK_BYTES, HttpLimits
 from .parsing import ResponseParser
 
@@ -31,7 +31,7 @@ _EXCLUDED_HEADERS: Final = (
     "server",
     "date",
 )
-"""Response headers that are not relayed: hop-by-hop headers (RFC 9110, 7.6.1), and those that `Exchange` adds."""
+"""Response headers that are not relayed: hop-by-hop headers (RFC 9110, 7.6.1), and those that `HttpExchange` adds."""
 
 
 class Child(Protocol):
@@ -50,7 +50,7 @@ class ChildProxy:
         self._limits = limits
         self._slots = asyncio.Semaphore(limits.child_connections_max)
 
-    async def send(self, exchange: Exchange, path: str, query: str, usage: Mapping[str, float]) -> None:
+    async def send(self, exchange: HttpExchange, path: str, query: str, usage: Mapping[str, float]) -> None:
         """Relay the child's response for the percent-encoded `path` and `query`, or send 502 if it does not respond.
 
         Raises ConnectionError if the child or the client fails while the body is being sent.
@@ -66,7 +66,7 @@ class ChildProxy:
                 raise ConnectionResetError("the proxied response was interrupted") from error
             return await exchange.send_text(502, f"502 the NATS server did not respond: {_reason(error)}")
 
-    async def _forward(self, exchange: Exchange, port: int, target: str, usage: Mapping[str, float]) -> None:
+    async def _forward(self, exchange: HttpExchange, port: int, target: str, usage: Mapping[str, float]) -> None:
         """Use a new connection per request: the child may restart in between, and loopback connections are cheap."""
         loop = asyncio.get_running_loop()
         request = f"{exchange.request.method} {target} HTTP/1.1\r\nHost: {LOOPBACK}:{port}\r\nConnection: close\r\n\r\n"

@@ -21,7 +21,7 @@ from server.monitoring.routes import Responder, Route
 from .chunked import ResponseSender
 from .connections import Acceptor
 from .events import EventStream
-from .exchange import Exchange
+from .exchange import HttpExchange
 from .limits import HttpLimits
 from .listener import MonitoringPort
 from .proxy import Child, ChildProxy
@@ -85,7 +85,7 @@ class MonitoringServer:
         await self._events.stop()  # event responses never finish on their own
         await self._acceptor.close()
 
-    async def _handle(self, exchange: Exchange) -> None:
+    async def _handle(self, exchange: HttpExchange) -> None:
         """Respond to one request. An OSError aborts the connection, so that the client sees an incomplete response."""
         try:
             await self._validate_and_route(exchange)
@@ -99,7 +99,7 @@ class MonitoringServer:
                 raise ConnectionResetError("the request failed after part of the response was sent") from error
             await exchange.send_text(500, "500 internal server error: see the server's log")
 
-    async def _validate_and_route(self, exchange: Exchange) -> None:
+    async def _validate_and_route(self, exchange: HttpExchange) -> None:
         request = exchange.request
         if request.error:  # not logged, or any client could flood the log
             return await exchange.send_text(int(request.error[:3]), request.error)
@@ -112,7 +112,7 @@ class MonitoringServer:
             return await exchange.send_text(400, "400 the request has no path")
         return await self._send_route(exchange, route)
 
-    async def _send_route(self, exchange: Exchange, route: Route) -> None:  # noqa: C901  one case for each responder
+    async def _send_route(self, exchange: HttpExchange, route: Route) -> None:  # noqa: C901  one case for each responder
         usage = self._endpoints.usage() if route.path == f"{self._base_path}/varz" else {}
         match route.responder:
             case Responder.STREAMING:

@@ -11,7 +11,7 @@ label `subscription` (O646).
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import Final
 
-from server.broker.recent_counts import Consumer
+from server.broker.recent_counts import ConsumerNames
 from server.extensions.jetstream.status import MirrorOrSource
 from server.monitoring.consumers import age_s, id_of, promise_in_force, remaining_s, unsettled
 from server.monitoring.counts import lost_count
@@ -19,8 +19,8 @@ from server.monitoring.endpoints.subscriptions import RANGE_US, SEQUENCE_US
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import NO_DISPATCHERS, Dispatchers
 from server.monitoring.status.facts import LateAcks
-from server.protocol.copy_status import CopyStatus
-from store.machine.state import Channel, Group, State, Subscription
+from server.protocol.copy_status import BridgeStatus
+from store.machine.state import Channel, QueueGroup, State, Subscription
 
 from .exposition import Metric, MetricType, escaped, sample, sample_prefix
 from .node import StateTotals
@@ -207,7 +207,7 @@ COPY_LOST: Final = Metric(
     _COPY,
     "messages",
 )
-_COPY_VALUES: Final[Sequence[tuple[Metric, Callable[[CopyStatus], int | None]]]] = (
+_COPY_VALUES: Final[Sequence[tuple[Metric, Callable[[BridgeStatus], int | None]]]] = (
     (COPY_LAG, lambda status: status.lag),
     (COPY_UP, lambda status: not status.trouble),
     (COPY_LOST, lambda status: status.lost),
@@ -296,7 +296,7 @@ class _Subscriptions:
         self.oldest_rows = Rows(3)
         self._used_labels: set[str] = set()
 
-    def collect(self, subscriptions: Sequence[Subscription], groups: Sequence[Group]) -> Fragments:
+    def collect(self, subscriptions: Sequence[Subscription], groups: Sequence[QueueGroup]) -> Fragments:
         cost_us = 0.0
         for step_us in self._steps(subscriptions, groups):
             cost_us += step_us
@@ -305,7 +305,7 @@ class _Subscriptions:
                 cost_us = 0.0
         yield Fragment("", cost_us)
 
-    def _steps(self, subscriptions: Sequence[Subscription], groups: Sequence[Group]) -> Iterator[float]:
+    def _steps(self, subscriptions: Sequence[Subscription], groups: Sequence[QueueGroup]) -> Iterator[float]:
         """Add the metric rows of one subscription or queue group at a time, and yield each CPU time in microseconds."""
         for subscription in subscriptions:
             if not subscription.queue_group:
@@ -326,7 +326,7 @@ class _Subscriptions:
         if pending:
             self._add_oldest(labels, record)
 
-    def _add_oldest(self, labels: str, record: Subscription | Group) -> None:
+    def _add_oldest(self, labels: str, record: Subscription | QueueGroup) -> None:
         seqs = unsettled(record)
         dispatcher = self._dispatchers.get(id_of(record))
         if seqs and dispatcher is not None:
@@ -335,7 +335,7 @@ class _Subscriptions:
             postponed_s = remaining_s(promise_in_force(record, dispatcher, seq, now_ns), now_ns)
             self.oldest_rows.add(labels, age_s(dispatcher, seq), dispatcher.window.counts.get(seq, 0), postponed_s)
 
-    def _add_group(self, group: Group) -> Iterator[float]:
+    def _add_group(self, group: QueueGroup) -> Iterator[float]:
         name, channel = self._channels[group.channel_id]
         members, last_sent = list(group.members.values()), group.holders.last
         queue_name, durable_name = escaped(group.name), escaped(group.durable_name)
@@ -417,7 +417,7 @@ def late_consumer_fragments(dispatchers: Dispatchers, late: Mapping[int, LateAck
     rows = Rows(1)
     for key in list(late):
         if (dispatcher := dispatchers.get(key)) is not None and key in late:
-            name, client_id, durable, group = map(escaped, Consumer.of(dispatcher.channel.name, dispatcher.record))
+            name, client_id, durable, group = map(escaped, ConsumerNames.of(dispatcher.channel.name, dispatcher.record))
             rows.add(_shared_labels(name, client_id, durable, group, key), late[key].suggested_max_in_flight)
         yield Fragment("", SUBSCRIPTION_US)
     yield from _samples((SUGGESTED_MAX_INFLIGHT,), (), rows)

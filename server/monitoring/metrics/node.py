@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from raft.node.statistics import NodeStatistics
-from server.cluster.copying.progress import CopyProgress
+from server.cluster.copying.progress import CatchUpProgress
 from server.cluster.feature_level import FeatureLevel
 from server.config.units import SECOND_NS
 from server.monitoring.node_status import NodeStatus, ScrubStatus, ready
-from server.monitoring.source import DeliveryStatistics, Internals, StorageStatistics, Traffic
+from server.monitoring.source import DeliveryStatistics, Internals, NodeTraffic, StorageStatistics
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 
 from .exposition import Metric, MetricReader, MetricType
@@ -77,7 +77,7 @@ NSS_STORED: Final[tuple[MetricReader[StateTotals], ...]] = (
     _nss("subscriptions", "Current number of subscriptions.", "subscriptions", lambda stored: stored.subscriptions),
     _nss("clients", "Current number of connected clients.", "clients", lambda stored: stored.clients),
 )
-NSS_TRAFFIC: Final[tuple[MetricReader[Traffic], ...]] = (
+NSS_TRAFFIC: Final[tuple[MetricReader[NodeTraffic], ...]] = (
     _nss("bytes_in", "Bytes received in publish requests.", "bytes", lambda traffic: traffic.in_bytes),
     _nss("bytes_out", "Bytes sent to subscribers.", "bytes", lambda traffic: traffic.out_bytes),
     _nss("msgs_in", "Publish requests received.", "messages", lambda traffic: traffic.in_msgs),
@@ -136,7 +136,7 @@ HEALTH: Final[tuple[MetricReader[NodeStatus], ...]] = (
         lambda node: node.is_leader_known,
     ),
 )
-COPY: Final[tuple[MetricReader[CopyProgress], ...]] = (
+COPY: Final[tuple[MetricReader[CatchUpProgress], ...]] = (
     _gauge(
         "stan_catch_up_remaining_bytes",
         "Estimated size of the messages that this node has yet to copy from the leader.",
@@ -193,7 +193,7 @@ STORED: Final[tuple[MetricReader[StateTotals], ...]] = (
         "subscriptions",
     ),
 )
-TRAFFIC: Final[tuple[MetricReader[Traffic], ...]] = (
+TRAFFIC: Final[tuple[MetricReader[NodeTraffic], ...]] = (
     _counter(
         "stan_received_messages_total",
         "Publish requests received by this node, including rejected ones. Followers receive none.",

@@ -8,7 +8,7 @@ from server.monitoring import consumers
 from store.machine.state import Channel
 
 from .activity import Activity, classify
-from .facts import Backlog, LeaderFacts
+from .facts import LeaderFacts, WaitingMessages
 
 STATES: Final = {"stuck": "stuck", "late_acks": "late_acks", "unresponsive": ""}
 """The state that each kind of finding gives its consumer. An unresponsive client has a separate field."""
@@ -25,7 +25,7 @@ class Activities:
     @classmethod
     def from_findings(
         cls,
-        findings: Mapping[int, Backlog],
+        findings: Mapping[int, WaitingMessages],
         default: str | None,
         rates: Callable[[int], Activity] = lambda _key: Activity(),
     ) -> "Activities":

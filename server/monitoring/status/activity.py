@@ -65,7 +65,7 @@ def classify(rates: Activity, problem: str | None, *, is_online: bool, has_backl
     return rates._replace(state=None if problem is None else "busy")
 
 
-class Sample(NamedTuple):
+class ConsumerSample(NamedTuple):
     """A consumer's totals at one time. Only the differences between samples have a meaning."""
 
     at_ns: int
@@ -74,12 +74,12 @@ class Sample(NamedTuple):
     """The messages that were sent, and are no longer pending."""
     published: int
 
-    def progress_since(self, before: "Sample") -> int:
+    def progress_since(self, before: "ConsumerSample") -> int:
         """Count the acks of pending messages. A repeat settles nothing, and a skip or a dead letter is not an ack."""
         return max(min(self.acks - before.acks, self.settled - before.settled), 0)
 
 
-_WIDTH: Final = len(Sample._fields)
+_WIDTH: Final = len(ConsumerSample._fields)
 
 
 class Samples:
@@ -91,20 +91,20 @@ class Samples:
 
     __slots__ = ("_numbers",)
 
-    def __init__(self, first: Sample) -> None:
+    def __init__(self, first: ConsumerSample) -> None:
         self._numbers = list(first)
 
-    def first(self) -> Sample:
-        return Sample(*self._numbers[:_WIDTH])
+    def first(self) -> ConsumerSample:
+        return ConsumerSample(*self._numbers[:_WIDTH])
 
-    def last(self) -> Sample:
-        return Sample(*self._numbers[-_WIDTH:])
+    def last(self) -> ConsumerSample:
+        return ConsumerSample(*self._numbers[-_WIDTH:])
 
     def last_numbers(self) -> list[int]:
         """Return the fields of the last sample, without the cost of creating it."""
         return self._numbers[-_WIDTH:]
 
-    def add(self, new: Sample, ack_wait_ns: int) -> None:
+    def add(self, new: ConsumerSample, ack_wait_ns: int) -> None:
         """Append `new`, and drop the samples that the rates no longer need."""
         numbers = self._numbers
         if len(numbers) > _WIDTH and numbers[-_WIDTH] - numbers[-2 * _WIDTH] < SPACING_NS:
@@ -119,7 +119,7 @@ class Samples:
         numbers += new
 
 
-def rates_between(first: Sample, last: Sample, backlog: int) -> Activity:
+def rates_between(first: ConsumerSample, last: ConsumerSample, backlog: int) -> Activity:
     """Return the rates, and what they mean for `backlog` unsent or pending messages."""
     if last.at_ns - first.at_ns < SPAN_MIN_NS:
         return Activity()
@@ -184,7 +184,7 @@ class Handler:
 
 
 @dataclass(slots=True)
-class Copy:
+class RedeliveryInTransit:
     """A redelivery of the oldest pending message, on its way through the buffer of the subscriber that received it.
 
     If the first ack was lost, as in a failover, the subscriber seems to fail on the message until it reaches the copy.
@@ -217,7 +217,7 @@ class Copy:
 class Lateness:
     """Judges the intervals in which a consumer with redeliveries has acknowledged something."""
 
-    sample: Sample
+    sample: ConsumerSample
     oldest: int
     """The oldest pending sequence at the time of `sample`."""
     _verdicts: tuple[bool, ...] = ()
@@ -226,7 +226,7 @@ class Lateness:
     _productive: int = 0
     """The number of consecutive intervals with progress."""
 
-    def observe(self, sample: Sample, *, oldest: int, pending: int, position: int, is_overdue: bool) -> None:
+    def observe(self, sample: ConsumerSample, *, oldest: int, pending: int, position: int, is_overdue: bool) -> None:
         """`position` is the lowest of the subscribers' latest acks. `is_overdue` refers to the message `oldest`.
 
         A consumer that fails on a message acknowledges later ones. One that is only late has yet to reach it.

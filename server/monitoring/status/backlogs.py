@@ -8,7 +8,7 @@ from operator import attrgetter
 from typing import Final
 
 from server.broker.queue_mark import QueueMark
-from server.broker.recent_counts import Consumer
+from server.broker.recent_counts import ConsumerNames
 from server.broker.retention.holds import holds, mark_of
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import StoreLimits
@@ -26,11 +26,11 @@ from server.monitoring.consumers import (
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from store.entries.operations import Limits
-from store.errors import CorruptionError, Load, NotLoadedError
-from store.machine.state import Channel, Group, State, Subscription
+from store.errors import CorruptionError, MessageLoad, NotLoadedError
+from store.machine.state import Channel, QueueGroup, State, Subscription
 
 from .activity import SPAN_NS
-from .facts import Backlog
+from .facts import WaitingMessages
 from .problems import SAME_KIND_MAX
 from .stuck_search import StuckSearch
 
@@ -76,7 +76,7 @@ class BacklogSearch:
     def __init__(
         self,
         source: MonitoringSource,
-        on_backlog: Callable[[Backlog], None],
+        on_backlog: Callable[[WaitingMessages], None],
         previous: "BacklogSearch | None",
         stuck: StuckSearch,
     ) -> None:
@@ -99,7 +99,7 @@ class BacklogSearch:
                 yield Fragment("", min(self._cost_us, CHUNK_US))
                 self._cost_us = 0.0
 
-    def read_remaining(self) -> Iterator[Load | None]:
+    def read_remaining(self) -> Iterator[MessageLoad | None]:
         """Read the timestamps that `run` had to skip, one per step. The caller waits for each load that is yielded."""
         failures = 0
         for channel_id, seq in self._unread:
@@ -143,13 +143,13 @@ class BacklogSearch:
                 continue
             oldest = max(channel.first_seq, self._processed.get(channel.channel_id, 0) + 1)
             if oldest <= channel.last_seq and rules.receives_dead_letters(name):
-                self._found(Backlog("dead_letters_waiting", name, channel.last_seq + 1 - oldest, oldest))
+                self._found(WaitingMessages("dead_letters_waiting", name, channel.last_seq + 1 - oldest, oldest))
                 yield 2 * FINDING_US
             registry = self._source.registry_of(name)
             is_inherited = registry is not None and registry.is_overridden(name)
             if registry is not None and is_inherited:
                 limit = registry.waiting_limit(name)
-                self._found(Backlog("settings_inherited", name, channel.count, channel.first_seq, limit=limit))
+                self._found(WaitingMessages("settings_inherited", name, channel.count, channel.first_seq, limit=limit))
             if (has_queues or is_inherited) and name not in state.arriving:
                 self._examine_work_queue(state, channel)
                 yield 2 * FINDING_US
@@ -170,14 +170,16 @@ class BacklogSearch:
             limit = _near_size(channel, limits, count := channel.last_seq + 1 - oldest)
             if count > 0 and (limit or has_refused or holder in ABSENT):
                 name = hold.name and f'durable "{hold.name}"'
-                backlog = Backlog("held_back", channel.name, count, oldest, name, limit=limit, holder=holder)
+                backlog = WaitingMessages("held_back", channel.name, count, oldest, name, limit=limit, holder=holder)
                 if holder == "offline" and isinstance(hold.record, Subscription):
                     mark = mark or mark_of(state, channel, channels)
                     backlog = replace(backlog, absence=_absence(hold.record, mark, names))
                 self._found(backlog if hold.record is None else self._with_consumer(backlog, hold.record))
 
-    def _with_consumer(self, backlog: Backlog, record: Record) -> Backlog:
-        backlog = replace(backlog, consumer=describe(Consumer.of(backlog.channel, record)), consumer_id=id_of(record))
+    def _with_consumer(self, backlog: WaitingMessages, record: Record) -> WaitingMessages:
+        backlog = replace(
+            backlog, consumer=describe(ConsumerNames.of(backlog.channel, record)), consumer_id=id_of(record)
+        )
         if not is_online(record):
             return replace(backlog, removal=_removal(record))
         now_ns = self._source.now_ns()
@@ -193,8 +195,8 @@ class BacklogSearch:
         if not is_online(record) and channel.count:
             oldest = max(oldest, channel.first_seq)
             if limit := self._near_limit(channel, oldest):
-                name, count = describe(Consumer.of(channel.name, record)), channel.last_seq + 1 - oldest
-                self._found(Backlog("near_limit", channel.name, count, oldest, name, key, limit=limit))
+                name, count = describe(ConsumerNames.of(channel.name, record)), channel.last_seq + 1 - oldest
+                self._found(WaitingMessages("near_limit", channel.name, count, oldest, name, key, limit=limit))
 
     def _near_limit(self, channel: Channel, seq: int) -> str:
         """Return the limit that will soon remove message `seq`, or "". A channel that refuses publishes has none."""
@@ -235,7 +237,7 @@ def _absence(durable: Subscription, mark: QueueMark, names: Counter[str]) -> str
 
 
 def _removal(record: Record) -> list[str]:
-    """Return `Backlog.removal`. A report has no room for a very long name, and no argument can contain a NUL."""
-    option, owner = ("--group", record.name) if isinstance(record, Group) else ("--client", record.client_id)
+    """Return `WaitingMessages.removal`. A report has no room for a long name, and no argument can contain a NUL."""
+    option, owner = ("--group", record.name) if isinstance(record, QueueGroup) else ("--client", record.client_id)
     fits = all(len(name) <= NAME_MAX and "\0" not in name for name in (record.durable_name, owner))
     return [record.durable_name, f"{option}={owner}"] if fits else []

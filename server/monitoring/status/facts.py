@@ -2,8 +2,8 @@
 
 A *consumer* here is a plain subscription or a queue group.
 
-Nodes send `Report` to each other as JSON, with these field names as keys. A receiver ignores unknown keys, so a field
-may be added if it has a default, but not renamed or removed.
+Nodes send `NodeReport` to each other as JSON, with these field names as keys. A receiver ignores unknown keys, so a
+field may be added if it has a default, but not renamed or removed.
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,11 +12,11 @@ from typing import Annotated, Final
 
 from pydantic import BeforeValidator
 
-from server.cluster.copying.progress import CopyProgress
+from server.cluster.copying.progress import CatchUpProgress
 from server.cluster.quorum_loss import QuorumLoss
 from server.monitoring.node_status import SnapshotSpace
 from server.protocol import local_socket
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 
 _COPY_KEYS: Final = {name: name for name in ("channel", "stream", "direction", "lag", "lost")} | {"trouble": "error"}
 """The fields of a mirror's or source's status that a report includes, mapped to their JSON keys."""
@@ -71,7 +71,7 @@ class NodeFacts:
     """A snapshot's estimated size and the free disk space for it. None if unknown, or if the node has no peers."""
     copies_messages: bool = False
     """Whether the node needs no whole snapshots. SQL stores and releases up to 0.9.0 do."""
-    copy: CopyProgress | None = None
+    copy: CatchUpProgress | None = None
     limits_digest: int = 0
     """A checksum of the node's configured limits, or 0 if it is unknown."""
     monitoring_url: str = ""
@@ -79,7 +79,7 @@ class NodeFacts:
 
 
 @dataclass(frozen=True)
-class Member:
+class MemberStatus:
     """A cluster member's Raft role, reachability and lag in log entries. An unknown value is empty or None."""
 
     id: str
@@ -89,7 +89,7 @@ class Member:
 
 
 @dataclass(frozen=True)
-class Loss:
+class RecentLoss:
     """A count of messages that a consumer, mirror or source recently missed, or that the leader refused to store."""
 
     kind: str
@@ -128,7 +128,7 @@ class Unresponsive:
 
 
 @dataclass(frozen=True)
-class Backlog:
+class WaitingMessages:
     """`count` messages that wait for an operator. `kind` is the problem's name, and `oldest` the first to look at."""
 
     kind: str
@@ -157,19 +157,19 @@ class Backlog:
     """The client at fault. The kind is still `stuck` if the consumer is, because older releases know only that one."""
 
 
-def copy_document(copy: CopyStatus) -> dict[str, object]:
+def copy_document(copy: BridgeStatus) -> dict[str, object]:
     return {key: getattr(copy, name) for name, key in _COPY_KEYS.items()}
 
 
 def _copy_fields(document: object) -> object:
-    """Rename the JSON keys of a mirror's or source's status to `CopyStatus` fields. A non-dict is returned as is."""
+    """Rename the JSON keys of a mirror's or source's status to `BridgeStatus` fields. A non-dict is returned as is."""
     if not isinstance(document, dict):
         return document
     return {name: document[key] for name, key in _COPY_KEYS.items() if key in document} | {"last_sequence": 0}
 
 
 @dataclass(frozen=True)
-class Move:
+class UnfinishedMove:
     """An unfinished channel move. `error` is the reason why it does not advance, or empty."""
 
     channel: str
@@ -191,7 +191,7 @@ class FutureTimestamp:
 class LeaderFacts:
     """The facts that only the leader knows. The lists are truncated, and their worst entries come first."""
 
-    members: Sequence[Member] = ()
+    members: Sequence[MemberStatus] = ()
     awaited: Sequence[str] = ()
     """The IDs of the nodes that must be upgraded before the next feature level can come into effect."""
     missing: Sequence[str] = ()
@@ -199,11 +199,11 @@ class LeaderFacts:
     unowned: Sequence[str] = ()
     stale: Sequence[str] = ()
     future: Sequence[FutureTimestamp] = ()
-    losses: Sequence[Loss] = ()
-    backlogs: Sequence[Backlog] = ()
-    copies: Sequence[Annotated[CopyStatus, BeforeValidator(_copy_fields)]] = ()
+    losses: Sequence[RecentLoss] = ()
+    backlogs: Sequence[WaitingMessages] = ()
+    copies: Sequence[Annotated[BridgeStatus, BeforeValidator(_copy_fields)]] = ()
     """The status of each mirror and source. Reports transmit only channel, stream, direction, lag, lost and error."""
-    moves: Sequence[Move] = ()
+    moves: Sequence[UnfinishedMove] = ()
     copy_count: int = 0
     move_count: int = 0
     problem_count: int = 0
@@ -211,7 +211,7 @@ class LeaderFacts:
 
 
 @dataclass(frozen=True)
-class Report:
+class NodeReport:
     """The status message that a cluster node sends to the others. Its `leader` is None unless the sender leads."""
 
     node: NodeFacts

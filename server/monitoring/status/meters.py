@@ -17,10 +17,10 @@ from .activity import (
     SHARE_EXACT,
     SPAN_NS,
     Activity,
-    Copy,
+    ConsumerSample,
     Handler,
     Lateness,
-    Sample,
+    RedeliveryInTransit,
     Samples,
     rates_between,
 )
@@ -45,11 +45,11 @@ class Episode:
     """The online subscribers, by subscription ID."""
     position: int | None = None
     """The lowest of the subscribers' latest acks, or None if there was no ack between the last two samples."""
-    copy: Copy | None = None
+    copy: RedeliveryInTransit | None = None
 
 
 @dataclass(slots=True)
-class Meter:
+class DispatcherMeter:
     """The recent samples of one dispatcher. A durable that resumes has a new dispatcher, and starts again."""
 
     dispatcher: Dispatcher
@@ -66,7 +66,7 @@ class Meters:
     def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
         self._source = source
         self._monotonic_ns = monotonic_ns
-        self.by_id: dict[int, Meter] = {}
+        self.by_id: dict[int, DispatcherMeter] = {}
         """The meter of each online consumer that has a backlog or recent traffic."""
         self.late: dict[int, LateAcks] = {}
         """The advice for each consumer that acknowledges too late. In a queue group, it fits the slowest member."""
@@ -109,12 +109,14 @@ class Meters:
         window, channel = dispatcher.window, dispatcher.channel
         pending = max(sum(window.held.values()), 0) if isinstance(window, GroupWindow) else window.pending_count()
         ack_wait_ns = next(iter(dispatcher.subscribers.values())).ack_wait_ns
-        sample = Sample(now_ns, dispatcher.acks, window.next_seq - pending - dispatcher.log.lost, channel.last_seq)
+        sample = ConsumerSample(
+            now_ns, dispatcher.acks, window.next_seq - pending - dispatcher.log.lost, channel.last_seq
+        )
         meter = self.by_id.get(key)
         if meter is None or meter.dispatcher is not dispatcher:
             if dispatcher.redelivery.in_first_pass and not dispatcher.redelivery.resent:
                 return  # it may still be counting the pending messages that it has inherited
-            meter = self.by_id[key] = Meter(dispatcher, Samples(sample))
+            meter = self.by_id[key] = DispatcherMeter(dispatcher, Samples(sample))
             previous_ns = now_ns
         else:
             previous_ns, acks, settled, _ = meter.samples.last_numbers()
@@ -138,7 +140,7 @@ class Meters:
                 self._forget(key)
         yield SAMPLE_US
 
-    def _judge(self, meter: Meter, episode: Episode, pending: int, previous_ns: int) -> Iterator[float]:
+    def _judge(self, meter: DispatcherMeter, episode: Episode, pending: int, previous_ns: int) -> Iterator[float]:
         dispatcher, sample = meter.dispatcher, meter.samples.last()
         oldest = next(dispatcher.pending_seqs(), dispatcher.window.next_seq)
         waited_ns = self._waited_ns(dispatcher, oldest)
@@ -191,8 +193,12 @@ def key_batches(known: Iterable[int]) -> Iterator[list[int]]:
         yield keys[start : start + BATCH_KEYS]
 
 
-def _copy_of(dispatcher: Dispatcher, seq: int, now_ns: int) -> Copy | None:
+def _copy_of(dispatcher: Dispatcher, seq: int, now_ns: int) -> RedeliveryInTransit | None:
     window = dispatcher.window
     slot = window.holder_of(seq) if window.counts.get(seq) else None
     holder = None if slot is None else dispatcher.subscribers.get(slot)
-    return None if holder is None else Copy(seq, holder.record.subscription_id, now_ns, holder.acks, window.next_seq)
+    return (
+        None
+        if holder is None
+        else RedeliveryInTransit(seq, holder.record.subscription_id, now_ns, holder.acks, window.next_seq)
+    )

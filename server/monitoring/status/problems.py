@@ -18,7 +18,7 @@ from server.monitoring.json_text import rfc3339
 from server.monitoring.node_status import NO_LEADER
 from store.files.deleted import DELETED_TEXT
 
-from .facts import Backlog, Facts, LateAcks, LeaderFacts, Loss, NodeFacts, Unresponsive
+from .facts import Facts, LateAcks, LeaderFacts, NodeFacts, RecentLoss, Unresponsive, WaitingMessages
 
 ERROR: Final = "error"
 WARNING: Final = "warning"
@@ -428,7 +428,7 @@ def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
             yield stalled_move(move.channel, text)
 
 
-def _of_backlogs(backlogs: Iterable[Backlog], connection: Sequence[str]) -> Iterator[Problem]:
+def _of_backlogs(backlogs: Iterable[WaitingMessages], connection: Sequence[str]) -> Iterator[Problem]:
     for backlog in backlogs:
         channel = backlog.channel
         oldest = backlog.oldest
@@ -485,7 +485,7 @@ def _late_acks(late: LateAcks) -> tuple[str, str]:
     return text, f"Restart each subscriber with {settings}: `stan-admin manual slow-consumers late-acks`"
 
 
-def _inherited(backlog: Backlog) -> tuple[str, str]:
+def _inherited(backlog: WaitingMessages) -> tuple[str, str]:
     if backlog.limit:
         return (
             f"the leader's {backlog.limit} would keep fewer messages, and waits until a quorum has the leader's limits",
@@ -498,7 +498,7 @@ def _inherited(backlog: Backlog) -> tuple[str, str]:
     return "it keeps more messages than the leader's configuration asks for, because of its earlier settings", advice
 
 
-def _held_back(backlog: Backlog, connection: Sequence[str]) -> tuple[str, str]:
+def _held_back(backlog: WaitingMessages, connection: Sequence[str]) -> tuple[str, str]:
     holder, advice = HOLDERS[backlog.holder]
     advice = ABSENCES.get(backlog.absence, advice)
     text = f"{backlog.count} {'message is' if backlog.count == 1 else 'messages are'} held back by {holder}"
@@ -517,7 +517,7 @@ def _held_back(backlog: Backlog, connection: Sequence[str]) -> tuple[str, str]:
     return text, advice
 
 
-def _of_losses(losses: Iterable[Loss]) -> Iterator[Problem]:
+def _of_losses(losses: Iterable[RecentLoss]) -> Iterator[Problem]:
     for loss in losses:
         if loss.kind in REFUSALS:
             action, advice = REFUSALS[loss.kind]

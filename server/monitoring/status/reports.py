@@ -1,6 +1,6 @@
 """Encodes the reports that the nodes of a cluster send to each other, and keeps those received (O352). Pure.
 
-A message is an HMAC-SHA256, keyed with the cluster secret if there is one, followed by a `Report` as JSON. Reports
+A message is an HMAC-SHA256, keyed with the cluster secret if there is one, followed by a `NodeReport` as JSON. Reports
 inform operators, and help a damaged node to choose an intact leader. The safety of the data never depends on them.
 """
 
@@ -12,9 +12,9 @@ from typing import Final
 
 from pydantic import TypeAdapter
 
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 
-from .facts import LeaderFacts, NodeFacts, Report, copy_document
+from .facts import LeaderFacts, NodeFacts, NodeReport, copy_document
 
 CURRENT_NS: Final = 10_000_000_000
 """The age at which a received report is discarded as outdated, in nanoseconds."""
@@ -26,14 +26,14 @@ _MAC_BYTES: Final = 32
 _OMITTED_IF_UNSET: Final = ("follows", "quorum_loss", "slow_write_ms")
 
 
-class Reports:
+class NodeReports:
     """The latest report of each other node."""
 
     def __init__(self, secret: bytes, subject: str) -> None:
         self._key = hmac.digest(secret, subject.encode(), "sha256")  # not valid for Raft, or in another cluster group
-        self._received: dict[str, tuple[int, Report]] = {}
+        self._received: dict[str, tuple[int, NodeReport]] = {}
 
-    def encode(self, report: Report, max_bytes: int) -> bytes | None:
+    def encode(self, report: NodeReport, max_bytes: int) -> bytes | None:
         """Return the message for `report`, with its lists shortened to fit `max_bytes`, or None if it cannot fit."""
         while True:
             body = json.dumps(report, default=_document, separators=(",", ":")).encode()
@@ -58,7 +58,7 @@ class Reports:
         self._received[report.node.id] = now_ns, report
         return is_new
 
-    def current(self, now_ns: int) -> dict[str, Report]:
+    def current(self, now_ns: int) -> dict[str, NodeReport]:
         self._received = {name: entry for name, entry in self._received.items() if now_ns - entry[0] < CURRENT_NS}
         return {name: report for name, (_, report) in self._received.items()}
 
@@ -69,13 +69,13 @@ class Reports:
 def _document(facts: object) -> dict[str, object]:
     if isinstance(facts, NodeFacts):  # leaves room for findings in a small max_payload
         return {name: value for name, value in vars(facts).items() if value or name not in _OMITTED_IF_UNSET}
-    return copy_document(facts) if isinstance(facts, CopyStatus) else vars(facts)
+    return copy_document(facts) if isinstance(facts, BridgeStatus) else vars(facts)
 
 
 @cache
-def _adapter() -> TypeAdapter[Report]:
+def _adapter() -> TypeAdapter[NodeReport]:
     """Return the validator for received reports. It is built on first use, to keep server startup fast."""
-    return TypeAdapter(Report)
+    return TypeAdapter(NodeReport)
 
 
 def _halved(facts: LeaderFacts) -> LeaderFacts:

@@ -25,7 +25,7 @@ WAIT_MIN_S: Final = 0.5
 """The total wait for the disk below which a period is not slow, because the node was nearly idle."""
 
 
-class Sample(NamedTuple):
+class DiskSample(NamedTuple):
     """The counters of the journal and the event loop at one moment."""
 
     at_s: float
@@ -40,10 +40,10 @@ class SlowDisk:
     """Judges each period of a node's samples, which should be about a second apart."""
 
     def __init__(self) -> None:
-        self._samples: list[Sample] = []
+        self._samples: list[DiskSample] = []
         self._periods: deque[float] = deque(maxlen=PERIODS)
 
-    def add(self, sample: Sample) -> None:
+    def add(self, sample: DiskSample) -> None:
         self._samples.append(sample)
         if sample.at_s - self._samples[0].at_s >= PERIOD_S:
             self._periods.append(_slow_write_s(self._samples))
@@ -56,7 +56,7 @@ class SlowDisk:
         return round(1000 * median(slow)) if len(slow) >= SLOW_PERIODS_MIN else 0
 
 
-def _slow_write_s(samples: list[Sample]) -> float:
+def _slow_write_s(samples: list[DiskSample]) -> float:
     """Return the average duration of a period's writes if the disk made them slow, and otherwise 0."""
     first, last = samples[0], samples[-1]
     writes, write_s, size = (after - before for before, after in zip(first.written, last.written, strict=True))

@@ -7,14 +7,14 @@ from typing import Final, NamedTuple
 
 from server.broker.delivery.promises import Reason
 from server.broker.delivery.subscriber import Subscriber
-from server.broker.recent_counts import Consumer
+from server.broker.recent_counts import ConsumerNames
 from server.config.units import SECOND_NS
 from server.monitoring import consumers
 from server.monitoring.consumers import Record
 from server.monitoring.source import MonitoringSource
-from store.machine.state import Channel, Group, State
+from store.machine.state import Channel, QueueGroup, State
 
-from .facts import Backlog, LateAcks, Unresponsive
+from .facts import LateAcks, Unresponsive, WaitingMessages
 from .meters import Meters, key_batches
 from .stuck import CRASHES_MIN, Excuse, Pending, Sighting, is_late
 from .unresponsive import is_lost, unresponsive_since_ns
@@ -43,7 +43,7 @@ class StuckSearch:
         self._source = source
         self._monotonic_ns = monotonic_ns
         self.meters = meters or Meters(source, monotonic_ns)
-        self.problems: dict[int, Backlog] = {}
+        self.problems: dict[int, WaitingMessages] = {}
         """The last finding, by the ID of each consumer that is stuck, is unresponsive or acknowledges too late."""
         self._sightings: dict[int, Sighting] = {}
         """The last sighting of each consumer that had pending messages, by ID."""
@@ -63,7 +63,7 @@ class StuckSearch:
         """Return whether a consumer needs to be examined even if it has nothing pending."""
         return key in self._sightings or key in self.problems
 
-    def examine(self, record: Record, channel: Channel, key: int) -> Generator[float, None, Backlog | None]:
+    def examine(self, record: Record, channel: Channel, key: int) -> Generator[float, None, WaitingMessages | None]:
         """Update what is known about a consumer, and return its problem if it has one."""
         unsettled = consumers.unsettled(record)
         oldest = self._look_up(record, channel, key, unsettled.start)[0] if unsettled else None
@@ -73,7 +73,7 @@ class StuckSearch:
         yield CONSUMER_US
         is_stuck = bool(messages) and sighting.is_stuck(now_ns) and not self.meters.is_buffered(key, sighting.last.seq)
         finding = None
-        if is_stuck or key in self.meters.late or isinstance(record, Group):
+        if is_stuck or key in self.meters.late or isinstance(record, QueueGroup):
             finding = yield from self._finding(record, channel, sighting, now_ns, is_stuck=is_stuck)
         if finding is None:
             finding = (yield from self._lost_holder(record, channel, now_ns)) if unsettled else None
@@ -109,16 +109,18 @@ class StuckSearch:
         dispatcher = self._source.dispatchers().get(key)
         return None if dispatcher is None or slot is None else dispatcher.subscribers.get(slot)
 
-    def _lost_holder(self, record: Record, channel: Channel, now_ns: int) -> Generator[float, None, Backlog | None]:
+    def _lost_holder(
+        self, record: Record, channel: Channel, now_ns: int
+    ) -> Generator[float, None, WaitingMessages | None]:
         """Find an unresponsive subscriber whose messages are not overdue yet, wait for a retry, or were removed."""
         key = consumers.id_of(record)
         if (dispatcher := self._source.dispatchers().get(key)) is None:
             return None
         for one in list(dispatcher.subscribers.values()):
             if is_lost(one, now_ns) and dispatcher.held(one) > 0:
-                name, lag = consumers.describe(Consumer.of(channel.name, record)), consumers.lag(record, channel)
+                name, lag = consumers.describe(ConsumerNames.of(channel.name, record)), consumers.lag(record, channel)
                 oldest, client = consumers.unsettled(record).start, _unresponsive(one, now_ns)
-                return Backlog("unresponsive", channel.name, lag, oldest, name, key, unresponsive=client)
+                return WaitingMessages("unresponsive", channel.name, lag, oldest, name, key, unresponsive=client)
             yield KEY_US
         return None
 
@@ -134,10 +136,10 @@ class StuckSearch:
 
     def _finding(
         self, record: Record, channel: Channel, sighting: Sighting, now_ns: int, *, is_stuck: bool
-    ) -> Generator[float, None, Backlog | None]:
+    ) -> Generator[float, None, WaitingMessages | None]:
         key = consumers.id_of(record)
         late, blocker, blocked_ns = self.meters.late.get(key), sighting.last, sighting.since_ns  # surveys may overlap
-        hang = (yield from self._hung_holder(key, sighting)) if is_stuck and isinstance(record, Group) else None
+        hang = (yield from self._hung_holder(key, sighting)) if is_stuck and isinstance(record, QueueGroup) else None
         if is_stuck and late is None and hang is None:
             seq, since_ns, deliveries, client = blocker.seq, blocked_ns, blocker.deliveries, ""
         elif hang := hang or (yield from self._hung_member(record, channel, blocker.seq, now_ns)):
@@ -146,9 +148,11 @@ class StuckSearch:
         else:
             self._hangs.pop(key, None)
             return None if late is None else _late_finding(record, channel, late)
-        name, lag = consumers.describe(Consumer.of(channel.name, record)), consumers.lag(record, channel)
+        name, lag = consumers.describe(ConsumerNames.of(channel.name, record)), consumers.lag(record, channel)
         seconds = (now_ns - since_ns) // SECOND_NS
-        return Backlog("stuck", channel.name, lag, seq, name, key, seconds, deliveries=deliveries, hung_client=client)
+        return WaitingMessages(
+            "stuck", channel.name, lag, seq, name, key, seconds, deliveries=deliveries, hung_client=client
+        )
 
     def _starts_again(self, key: int, before: Sighting, blocker: Pending) -> bool:
         """Return whether the blocker has had no chance yet: it was with a hung member, or is behind older messages."""
@@ -237,7 +241,7 @@ def _unresponsive(subscriber: Subscriber, now_ns: int) -> Unresponsive | None:
     return Unresponsive(consumers.shortened(subscriber.record.client_id), max(now_ns - since_ns, 0) // SECOND_NS)
 
 
-def _late_finding(record: Record, channel: Channel, late: LateAcks) -> Backlog:
-    name, lag = consumers.describe(Consumer.of(channel.name, record)), consumers.lag(record, channel)
+def _late_finding(record: Record, channel: Channel, late: LateAcks) -> WaitingMessages:
+    name, lag = consumers.describe(ConsumerNames.of(channel.name, record)), consumers.lag(record, channel)
     oldest = consumers.unsettled(record).start
-    return Backlog("late_acks", channel.name, lag, oldest, name, consumers.id_of(record), late_acks=late)
+    return WaitingMessages("late_acks", channel.name, lag, oldest, name, consumers.id_of(record), late_acks=late)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
-from server.broker.recent_counts import Consumer, RecentCount
+from server.broker.recent_counts import ConsumerNames, RecentCount
 from server.broker.retention.arrivals import AHEAD_MAX_NS
 from server.config.units import SECOND_NS
 from server.extensions.jetstream.status import STARTING, MirrorOrSource
@@ -16,14 +16,14 @@ from server.monitoring.consumers import describe, id_of
 from server.monitoring.counts import lost_count
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import MonitoringSource
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from server.protocol.responses import FULL_CHANNEL
-from store.errors import Load
-from store.machine.state import Channel, Group, State, Subscription
+from store.errors import MessageLoad
+from store.machine.state import Channel, QueueGroup, State, Subscription
 
 from .activities import UNCHECKED, Activities
 from .backlogs import KINDS, BacklogSearch
-from .facts import Backlog, FutureTimestamp, LateAcks, LeaderFacts, Loss, Move
+from .facts import FutureTimestamp, LateAcks, LeaderFacts, RecentLoss, UnfinishedMove, WaitingMessages
 from .meters import Meters
 from .problems import REFUSALS, SAME_KIND_MAX, copy_name
 from .stuck_search import StuckSearch
@@ -66,7 +66,7 @@ class Survey:
     def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int], meters: Meters | None = None) -> None:
         self._source = source
         self._monotonic_ns = monotonic_ns
-        self._lost: dict[int | str, tuple[Loss, RecentCount]] = {}
+        self._lost: dict[int | str, tuple[RecentLoss, RecentCount]] = {}
         """The loss counter of each consumer (by ID) and each mirror or source (by channel) that has lost messages."""
         self._applied: int | None = None
         """The applied log index at the last survey. While it stays the same, no consumer needs to be examined again."""
@@ -85,7 +85,7 @@ class Survey:
         self._has_totals = True
         return self.latest
 
-    def read_timestamps(self) -> Iterator[Load | None]:
+    def read_timestamps(self) -> Iterator[MessageLoad | None]:
         if self._search is not None:
             yield from self._search.read_remaining()
 
@@ -109,7 +109,7 @@ class Survey:
         if applied is None or applied != self._applied:
             yield from self._count_losses(state, is_first=is_first)
             self._applied = applied
-        copies = _Worst[CopyStatus](
+        copies = _Worst[BridgeStatus](
             ROWS_MAX, lambda copy: (bool(copy.trouble), copy.trouble not in STARTING, copy.lag or 0)
         )
         stopped = 0
@@ -124,7 +124,7 @@ class Survey:
         losses = yield from self._recent_losses(state, is_first=is_first)
         backlogs = yield from self._backlogs(state)
         future = yield from self._future_timestamps(state)
-        moves = sorted((Move(*move) for move in self._source.moves()), key=lambda move: not move.error)
+        moves = sorted((UnfinishedMove(*move) for move in self._source.moves()), key=lambda move: not move.error)
         unowned, stale = state.unowned(), sorted(state.stale)
         stalled = sum(bool(move.error) for move in moves)
         of_channels = len(unowned) + len(stale) + future.count + sum(kind.count for kind in backlogs)
@@ -141,10 +141,10 @@ class Survey:
             problem_count=of_channels + sum(kind.count for kind in losses) + stopped + stalled,
         )
 
-    def _backlogs(self, state: State) -> Generator[Fragment, None, list[_Worst[Backlog]]]:
-        worst = {kind: _Worst[Backlog](SAME_KIND_MAX, lambda backlog: (backlog.count,)) for kind in KINDS}
+    def _backlogs(self, state: State) -> Generator[Fragment, None, list[_Worst[WaitingMessages]]]:
+        worst = {kind: _Worst[WaitingMessages](SAME_KIND_MAX, lambda backlog: (backlog.count,)) for kind in KINDS}
 
-        def add(backlog: Backlog) -> None:
+        def add(backlog: WaitingMessages) -> None:
             lost = self._lost.get(backlog.consumer_id) if backlog.kind == "near_limit" else None
             if lost is None or not lost[1].recent(self._monotonic_ns()):  # or it is listed for its losses already
                 worst["unresponsive" if backlog.unresponsive else backlog.kind].add(backlog)
@@ -170,34 +170,34 @@ class Survey:
     def _count_losses(self, state: State, *, is_first: bool) -> Fragments:
         cost_us = 0.0
         for records in (state.subscriptions, state.groups):
-            consumers: list[Subscription | Group] = list(records.values())
+            consumers: list[Subscription | QueueGroup] = list(records.values())
             for record in consumers:
                 if (cost_us := cost_us + self._examine(state, record, is_first=is_first)) >= CHUNK_US:
                     yield Fragment("", CHUNK_US)
                     cost_us = 0.0
         yield Fragment("", cost_us)
 
-    def _examine(self, state: State, record: Subscription | Group, *, is_first: bool) -> float:
+    def _examine(self, state: State, record: Subscription | QueueGroup, *, is_first: bool) -> float:
         """Update a consumer's total of lost messages, and return the CPU time in microseconds."""
         if isinstance(record, Subscription) and record.group_id:  # its queue group has the count
             return CONSUMER_US
         channel = state.channels_by_id.get(record.channel_id)
         if channel is None or not (total := lost_count(record, channel, self._source.dispatchers())):
             return CONSUMER_US
-        self._note_consumer(id_of(record), Consumer.of(channel.name, record), total, is_first=is_first)
-        return CONSUMER_US + COUNTED_US * (record.holders.size if isinstance(record, Group) else len(record.acked))
+        self._note_consumer(id_of(record), ConsumerNames.of(channel.name, record), total, is_first=is_first)
+        return CONSUMER_US + COUNTED_US * (record.holders.size if isinstance(record, QueueGroup) else len(record.acked))
 
-    def _note_consumer(self, key: int, consumer: Consumer, total: int, *, is_first: bool) -> None:
+    def _note_consumer(self, key: int, consumer: ConsumerNames, total: int, *, is_first: bool) -> None:
         if key not in self._lost:
-            loss = Loss("lost", consumer.channel, describe(consumer), 0)
+            loss = RecentLoss("lost", consumer.channel, describe(consumer), 0)
             self._lost[key] = loss, RecentCount(total if is_first else 0)
         self._raise_total(key, total)
 
-    def _examine_copy(self, link: MirrorOrSource, *, is_first: bool) -> CopyStatus:
+    def _examine_copy(self, link: MirrorOrSource, *, is_first: bool) -> BridgeStatus:
         status = link.copy_status()
         if status.lost:
             if status.channel not in self._lost:
-                loss = Loss("copy_lost", status.channel, copy_name(status.direction, status.stream), 0)
+                loss = RecentLoss("copy_lost", status.channel, copy_name(status.direction, status.stream), 0)
                 self._lost[status.channel] = loss, RecentCount(status.lost if is_first else 0)
             self._raise_total(status.channel, status.lost)
         return status
@@ -207,7 +207,7 @@ class Survey:
         if total > counter.total:
             counter.add(total - counter.total, self._monotonic_ns())
 
-    def _recent_losses(self, state: State, *, is_first: bool) -> Generator[Fragment, None, list[_Worst[Loss]]]:
+    def _recent_losses(self, state: State, *, is_first: bool) -> Generator[Fragment, None, list[_Worst[RecentLoss]]]:
         """Return the largest recent losses of each kind, and drop old counters of deleted consumers and channels.
 
         `is_first` marks the first survey of a leadership, in which existing totals do not count as recent.
@@ -215,14 +215,14 @@ class Survey:
         now_ns, given_up = self._monotonic_ns(), self._source.given_up()
         existing = (state.subscriptions, state.groups, state.channels, self._source.dispatchers(), given_up)
         kinds = ("lost", "copy_lost", "dropped", "dead_letters", "dead_letters_lost", *REFUSALS)
-        worst = {kind: _Worst[Loss](SAME_KIND_MAX, lambda loss: (loss.count,)) for kind in kinds}
+        worst = {kind: _Worst[RecentLoss](SAME_KIND_MAX, lambda loss: (loss.count,)) for kind in kinds}
 
         def add_lost(key: int | str) -> None:
             if key not in self._lost:  # another run has removed it
                 return
             loss, counter = self._lost[key]
             if count := counter.recent(now_ns):
-                worst[loss.kind].add(Loss(loss.kind, loss.channel, loss.consumer, count))
+                worst[loss.kind].add(RecentLoss(loss.kind, loss.channel, loss.consumer, count))
             elif not any(key in keys for keys in existing):
                 del self._lost[key]
 
@@ -233,20 +233,20 @@ class Survey:
                 self._note_consumer(key, counts.consumer, counts.lost, is_first=is_first)
             for kind, counter in (("dropped", counts.dropped), ("dead_letters", counts.dead_letters)):
                 if count := counter.recent(now_ns):
-                    worst[kind].add(Loss(kind, counts.consumer.channel, describe(counts.consumer), count))
+                    worst[kind].add(RecentLoss(kind, counts.consumer.channel, describe(counts.consumer), count))
 
         yield from _visit(list(given_up), add_given_up, 2 * CONSUMER_US)
         yield from _visit(list(self._lost), add_lost, 2 * CONSUMER_US)
         self._add_refusals(worst, now_ns)
         return list(worst.values())
 
-    def _add_refusals(self, worst: dict[str, _Worst[Loss]], now_ns: int) -> None:
+    def _add_refusals(self, worst: dict[str, _Worst[RecentLoss]], now_ns: int) -> None:
         for refusal, counter in self._source.refusals():
             if count := counter.recent(now_ns):
                 is_full = refusal.kind == "publishes_refused" and refusal.reason == FULL_CHANNEL
                 # Release 0.6.0 would advise a higher max_channels for any `publishes_refused` that is reported to it.
                 kind = "channel_full" if is_full else refusal.kind
-                worst[kind].add(Loss(kind, refusal.channel, "", count, refusal.reason))
+                worst[kind].add(RecentLoss(kind, refusal.channel, "", count, refusal.reason))
 
 
 def _visit(items: Sequence[Item], visit: Callable[[Item], None], cost_us: float) -> Fragments:

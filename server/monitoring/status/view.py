@@ -16,14 +16,14 @@ from server.monitoring.source import ROLES, Internals, MonitoringSource
 from server.storage.streams.usage import describe_streams
 from server.version import VERSION
 from store.entries.operations import SetActiveMember
-from store.errors import Load
+from store.errors import MessageLoad
 
 from .activities import UNCHECKED, Activities, reported
 from .backlogs import work_queue_settings
-from .facts import Facts, LateAcks, LeaderFacts, Member, NodeFacts, Report, copy_document
+from .facts import Facts, LateAcks, LeaderFacts, MemberStatus, NodeFacts, NodeReport, copy_document
 from .meters import Meters
 from .problems import find_problems
-from .reports import Reports
+from .reports import NodeReports
 from .survey import Survey
 
 NON_MEMBER: Final = "Non-member"
@@ -43,7 +43,7 @@ class StatusView:
         """The Raft term in which this node last served clients, and the object that runs that term's surveys."""
         self._meters = Meters(source, monotonic_ns)
         """All terms share the meters, so that a new term's first survey releases the previous term's dispatchers."""
-        self.reports: Reports | None = None
+        self.reports: NodeReports | None = None
         """The reports of the other nodes; None until this node is connected to a cluster."""
         self.monitoring_url = ""
 
@@ -53,7 +53,7 @@ class StatusView:
         elif self._survey is not None:
             yield from self._survey[1].release_dispatchers()
 
-    def read_timestamps(self) -> Iterator[Load | None]:
+    def read_timestamps(self) -> Iterator[MessageLoad | None]:
         """Read the message timestamps that the last survey lacked. See `BacklogSearch.read_remaining`."""
         if self._survey is not None and self._source.status().is_serving:
             yield from self._survey[1].read_timestamps()
@@ -62,7 +62,7 @@ class StatusView:
         """Return whether this node serves clients, and has completed a survey in its current term."""
         return self.report().leader is not None
 
-    def report(self) -> Report:
+    def report(self) -> NodeReport:
         """Return the report that this node sends to the others. A leader's includes the result of its last survey."""
         return self._report(self._source.internals(), self._source.status())
 
@@ -130,7 +130,7 @@ class StatusView:
             self._survey = term, Survey(self._source, self._monotonic_ns, self._meters)
         return self._survey[1]
 
-    def _report(self, internals: Internals, status: NodeStatus) -> Report:
+    def _report(self, internals: Internals, status: NodeStatus) -> NodeReport:
         free_bytes = -1 if internals.storage is None else internals.storage.disk_free_bytes
         cluster = self._source.options().cluster
         peers = () if cluster is None else cluster.peers
@@ -176,7 +176,7 @@ class StatusView:
             is_short = len(internals.raft.members) < len(configured)  # a peer may have been replaced under another ID
             missing = sorted(configured.difference(internals.raft.members)) if is_short else []
             leader = replace(leader, members=members(internals.raft, own.id), awaited=awaited, missing=missing)
-        return Report(own, leader)
+        return NodeReport(own, leader)
 
     def _facts(self, internals: Internals, status: NodeStatus) -> Facts:
         own, raft = self._report(internals, status), internals.raft
@@ -205,7 +205,7 @@ class StatusView:
         )
 
 
-def members(raft: NodeStatistics, node_id: str) -> list[Member]:
+def members(raft: NodeStatistics, node_id: str) -> list[MemberStatus]:
     """Return the role, reachability and lag of each cluster member, as seen from the local node `node_id`.
 
     The leader has this information for all members. Other nodes have it only for themselves and their leader.
@@ -223,7 +223,7 @@ def members(raft: NodeStatistics, node_id: str) -> list[Member]:
                 lag = raft.last_index - peers[name].match_index
         elif name == raft.leader_id:
             role, is_up = "Leader", True
-        nodes.append(Member(name, role, is_up, None if lag is None else max(lag, 0)))
+        nodes.append(MemberStatus(name, role, is_up, None if lag is None else max(lag, 0)))
     return nodes
 
 
@@ -235,7 +235,7 @@ def _nodes(facts: Facts, raft: NodeStatistics | None) -> list[dict[str, object]]
     known = {**facts.peers, facts.own.id: facts.own}
     entries = []
     if not facts.has_leader:
-        seen |= {name: Member(name, is_up=False) for name in facts.unreachable}
+        seen |= {name: MemberStatus(name, is_up=False) for name in facts.unreachable}
     for member in (seen.get(member.id, member) for member in members(raft, facts.own.id)):
         node = None if member.is_up is False else known.get(member.id)
         entry = vars(member) | {name: getattr(node, name, None) for name in ("version", "load", "disk_free_bytes")}

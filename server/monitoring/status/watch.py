@@ -11,7 +11,7 @@ from server.monitoring.periodic import Periodic, run_in_slices
 from server.monitoring.source import MonitoringSource
 
 from .backlogs import READ_US
-from .reports import Reports
+from .reports import NodeReports
 from .view import StatusView
 
 logger = logging.getLogger(__name__)
@@ -42,7 +42,7 @@ class StatusWatch:
         self._reads.start(INTERVAL_S)
 
     def connect(self, connection: RaftConnection, secret: bytes) -> None:
-        reports = self.view.reports = Reports(secret, connection.subjects.reports)
+        reports = self.view.reports = NodeReports(secret, connection.subjects.reports)
         self._connection = connection
 
         def receive(message: bytes, _reply: bytes) -> None:

@@ -17,7 +17,7 @@ from server.config.nats_adapted import WRITE_DEADLINE_S
 from server.config.nats_checks import MAX_PENDING_BYTES, max_payload
 from server.config.nats_section import CREDENTIAL_KEYS, without
 from server.config.nats_urls import ANY_HOST
-from server.config.render import INDENT, Reference, render
+from server.config.render import INDENT, EnvironmentName, render
 from stan_common.memory_budget import BUDGET_BYTES, CGROUP_BYTES, MIB
 
 PORT_OFF: Final = 0
@@ -148,7 +148,7 @@ def config_text(config: ChildConfig, ports_file_dir: str) -> str:
     if config.jetstream_key:
         section = settings["jetstream"]
         kept = without(section, (*JETSTREAM_KEY_NAMES, "cipher")) if isinstance(section, dict) else {}
-        settings["jetstream"] = kept | {"key": Reference(KEY_VARIABLE)}
+        settings["jetstream"] = kept | {"key": EnvironmentName(KEY_VARIABLE)}
     cluster = config.settings.get("cluster")
     if isinstance(cluster, dict):
         settings["cluster"] = _cluster(config, cluster)

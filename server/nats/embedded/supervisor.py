@@ -143,7 +143,7 @@ class _Child:
         return f"exit status {status}"
 
 
-class Owner(Protocol):
+class ChildOwner(Protocol):
     """Receives the output and the failures of nats-server. It is `Listeners` in server/node/listeners.py."""
 
     def child_logged(self, level: str, text: str) -> None:
@@ -159,7 +159,7 @@ class Owner(Protocol):
 class Supervisor:
     """Runs nats-server with `config` and restarts it when it exits. All methods must run on the event loop's thread."""
 
-    def __init__(self, config: ChildConfig, program: Path, owner: Owner) -> None:
+    def __init__(self, config: ChildConfig, program: Path, owner: ChildOwner) -> None:
         self._config = config
         self._started = config
         self._program = program

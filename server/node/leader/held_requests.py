@@ -51,7 +51,7 @@ class HeldRequests:
         return self._sids.pop(subscription, None)
 
     def note_served(self, publishes: Iterable[str], requests: Iterable[str]) -> None:
-        """Take the lists of the leader's `Record`, decoded as Latin-1."""
+        """Take the lists of the leader's `ServedRecord`, decoded as Latin-1."""
         self.served = Served(
             Counter(one.encode("latin-1") for one in publishes),
             {one.encode("latin-1") for one in requests if one},

@@ -23,7 +23,7 @@ from server.config.model import StoreLimits
 from server.errors import NatsUnavailableError
 from server.node.leader.components import Components, NodeServices
 from server.node.leader.held_requests import HeldRequests
-from server.node.leader.listener import Listener, serve_connects
+from server.node.leader.listener import RequestListener, serve_connects
 from server.node.leader.promotion import refuse_second_server, write_preamble
 from server.node.leader.proposer import MESSAGE_MAX_BYTES
 from server.node.leader.queue_group_check import QueueGroupCheck
@@ -63,7 +63,9 @@ class Leadership:
         )
         self.shell.at_end(self._stop_serving)
         self._queue_group_check = QueueGroupCheck(services.monotonic_ns)
-        self.listener = Listener(self.shell, self._connection, self._queue_group_check, self._parser, services.held)
+        self.listener = RequestListener(
+            self.shell, self._connection, self._queue_group_check, self._parser, services.held
+        )
         self._output = self.shell.output
         self.components = components = Components(services, self.shell, self.listener)
         self._batches, self._proposer, self._clients = components.batches, components.proposer, components.clients

@@ -34,7 +34,7 @@ LOBBY_SID: Final = 0
 
 
 @dataclass(slots=True)
-class Listener:
+class RequestListener:
     """The NATS subscriptions on which this node receives client requests while it is the leader, and their handlers."""
 
     shell: LeaderShell
@@ -174,11 +174,11 @@ class Listener:
             logger.exception("request failed: subject=%s size=%d", message.subject, len(message.payload))
 
 
-def serve_connects(lobby: Lobby, listener: Listener, connect: Callable[[Message], None]) -> None:
+def serve_connects(lobby: Lobby, listener: RequestListener, connect: Callable[[Message], None]) -> None:
     """Pass each client connect request to `connect` exactly once, including those from startup (O611, O613).
 
     `lobby` is a temporary NATS connection that buffers requests while the server starts, so a request may arrive on
-    both it and the main connection. Call this right after the main connection subscribes (`Listener.open`).
+    both it and the main connection. Call this right after the main connection subscribes (`RequestListener.open`).
     """
 
     def from_lobby(request: Request) -> None:

@@ -80,7 +80,7 @@ class SyslogNetwork(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Receiver:
+class SyslogAddress:
     """The address of a syslog receiver: `host` and `port` if it is remote, or else socket `paths` to try in order."""
 
     network: SyslogNetwork
@@ -95,12 +95,12 @@ class Receiver:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
-def local() -> Receiver:
+def local() -> SyslogAddress:
     """Return the address of this machine's syslog receiver (O90)."""
-    return Receiver(SyslogNetwork.LOCAL, paths=LOCAL_PATHS)
+    return SyslogAddress(SyslogNetwork.LOCAL, paths=LOCAL_PATHS)
 
 
-def parse_remote(url: str) -> Receiver:
+def parse_remote(url: str) -> SyslogAddress:
     """Parse a syslog URL: `udp://host:port`, `tcp://host:port` or `unix:///path` (O91).
 
     Raises LogTargetError. The message never includes credentials from the URL.
@@ -112,9 +112,9 @@ def parse_remote(url: str) -> Receiver:
         raise LogTargetError(f"error connecting to syslog: invalid address: {error}") from None
     match parts.scheme:
         case "unix" if path and "\0" not in path:
-            return Receiver(SyslogNetwork.UNIX, paths=(path,))
+            return SyslogAddress(SyslogNetwork.UNIX, paths=(path,))
         case "udp" | "tcp" if host and port:
-            return Receiver(SyslogNetwork(parts.scheme), host=host, port=port)
+            return SyslogAddress(SyslogNetwork(parts.scheme), host=host, port=port)
         case "unix" | "udp" | "tcp":
             text = (
                 "error connecting to syslog: incomplete address, "
@@ -132,7 +132,7 @@ class SyslogHandler(QueuedHandler):
     because timestamps for a local receiver are in local time and have no zone.
     """
 
-    def __init__(self, receiver: Receiver, *, is_utc: bool = False) -> None:
+    def __init__(self, receiver: SyslogAddress, *, is_utc: bool = False) -> None:
         try:
             self._link: _Link | None = _Link(receiver)
         except OSError as error:
@@ -178,7 +178,7 @@ class SyslogHandler(QueuedHandler):
 class _Header:
     """Builds the header of a syslog message: priority, timestamp, host name and tag."""
 
-    def __init__(self, receiver: Receiver, *, is_utc: bool) -> None:
+    def __init__(self, receiver: SyslogAddress, *, is_utc: bool) -> None:
         self._facility = _DAEMON if receiver.network is SyslogNetwork.LOCAL else _KERNEL
         self._is_remote = not receiver.paths
         self._is_utc = is_utc
@@ -201,7 +201,7 @@ class _Header:
 class _Link:
     """A connection to a syslog receiver. The constructor raises OSError if it cannot connect."""
 
-    def __init__(self, receiver: Receiver) -> None:
+    def __init__(self, receiver: SyslogAddress) -> None:
         self._socket = _connect(receiver)
         self._is_stream = self._socket.type == socket.SOCK_STREAM
         self.sent_count = 0
@@ -233,7 +233,7 @@ class _Link:
             return False
 
 
-def _connect(receiver: Receiver) -> socket.socket:
+def _connect(receiver: SyslogAddress) -> socket.socket:
     """Connect to the first of the receiver's addresses that accepts. Raises the last OSError if none does."""
     reason = OSError("no address")
     for family, kind, address in _addresses(receiver):
@@ -255,7 +255,7 @@ def _connect(receiver: Receiver) -> socket.socket:
 _Address = tuple[socket.AddressFamily, socket.SocketKind, str | tuple[object, ...]]
 
 
-def _addresses(receiver: Receiver) -> list[_Address]:
+def _addresses(receiver: SyslogAddress) -> list[_Address]:
     """Return the socket addresses to try, in order. Raises OSError if the host name cannot be resolved."""
     match receiver.network:
         case SyslogNetwork.UDP | SyslogNetwork.TCP:

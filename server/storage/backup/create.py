@@ -32,7 +32,7 @@ from server.runtime.background import start_in_thread
 from server.storage.backup.file import CHUNK_BYTES, Manifest
 from server.storage.backup.incomplete import INCOMPLETE
 from server.storage.backup.output import DIRECTORY_PREFIX, BackupWriter, Target, Write, open_target, require_backup_room
-from server.storage.backup.verify import Report, report
+from server.storage.backup.verify import VerifiedContents, report
 from server.storage.location import DataPaths, find_data_paths
 from server.storage.phases import BeginPhase, no_phases
 from server.storage.release import read_newer_release
@@ -90,7 +90,7 @@ def make_backup(
     wait_s: float,
     monitoring_urls: Sequence[str] = (),
     begin: BeginPhase = no_phases,
-) -> Report:
+) -> VerifiedContents:
     """Write a backup of the data directory to `target`, replacing any existing file, and return a summary. Blocks.
 
     `wait_s` is the timeout for the store to catch up with the entries that were acknowledged before the call.
@@ -136,7 +136,7 @@ def current_timestamp() -> str:
 
 def write_backup(
     store: Path, source: DataPaths, target: Target, created: str, store_dir: Path, begin: BeginPhase
-) -> Report:
+) -> VerifiedContents:
     """Verify the LMDB environment in `store`, and write it to `target` as a backup.
 
     `store_dir` is the directory of the embedded JetStream. The backup records the number of its streams, but not their
@@ -144,7 +144,7 @@ def write_backup(
     """
     stream_count = len(streams(store_dir)) or None
 
-    def attempt() -> Report:
+    def attempt() -> VerifiedContents:
         with open_target(target) as write:
             with _open_copy(store, target) as (checked, size, write_to):
                 if checked.state.is_incomplete:

@@ -10,7 +10,7 @@ from store.entries import block
 from store.entries.entry import decode
 from store.entries.operations import Append, CreateChannel, ReceiveChannel
 from store.machine import copying
-from store.machine.copying import Kind, Part, Want
+from store.machine.copying import FetchedPart, Kind, MissingRange
 from store.store import Store
 
 INCOMPLETE: Final = "the node was still copying messages from the leader, so its store is incomplete"
@@ -35,7 +35,9 @@ def prepare_for(store: Store, entry: CommittedEntry) -> bool:
             if channel is not None and operation.first_seq <= channel.last_seq < end - 1:
                 rest = range(channel.last_seq + 1, end)
                 data = block.cut(bytes(decoded.blocks[offset : offset + operation.size]), operation.first_seq, rest)
-                copying.add(store.state, Want(channel.channel_id, rest), Part(Kind.BLOCK, len(rest), data))
+                copying.add(
+                    store.state, MissingRange(channel.channel_id, rest), FetchedPart(Kind.BLOCK, len(rest), data)
+                )
                 store.flush()
             offset += operation.size
     return True

@@ -31,7 +31,7 @@ from server.errors import DataError
 from server.storage.backup import incomplete
 from server.storage.backup.create import TEMPORARY_ADVICE, current_timestamp, temporary_parent, write_backup
 from server.storage.backup.output import DIRECTORY_PREFIX, Target
-from server.storage.backup.verify import Report
+from server.storage.backup.verify import VerifiedContents
 from server.storage.location import DataPaths, find_data_paths
 from server.storage.phases import BeginPhase, no_phases
 from server.storage.repair_option import owner_of, read_trimmed
@@ -56,7 +56,7 @@ from store.store import Callbacks, Store
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SurvivorReport(Report):
+class SurvivorReport(VerifiedContents):
     """A backup report that also counts the included entries that are not known to be committed.
 
     These entries may or may not have been acknowledged to clients.

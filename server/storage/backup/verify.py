@@ -23,7 +23,7 @@ from store.lmdb.environment import DATA_FILE
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class VerifiedContents:
     """The statistics of one fully verified backup or data directory."""
 
     path: str
@@ -49,9 +49,11 @@ class Report:
     """The reasons why acknowledged messages may be missing, although no damage was found."""
 
 
-def report(path: str, checked: CheckedFile, manifest: Manifest | None, journal_last_index: int | None = None) -> Report:
+def report(
+    path: str, checked: CheckedFile, manifest: Manifest | None, journal_last_index: int | None = None
+) -> VerifiedContents:
     state = checked.state
-    return Report(
+    return VerifiedContents(
         path=path,
         cluster_id=checked.identity.cluster_id,
         node_id=checked.identity.node_id,
@@ -70,7 +72,7 @@ def report(path: str, checked: CheckedFile, manifest: Manifest | None, journal_l
     )
 
 
-def verify(source: Source, operator_key: OperatorKey | None = None, begin: BeginPhase = no_phases) -> Report:
+def verify(source: Source, operator_key: OperatorKey | None = None, begin: BeginPhase = no_phases) -> VerifiedContents:
     """Verify the backup or data directory `source` without modifying it, and return a summary of its contents.
 
     `operator_key` is needed for encrypted data. Raises BackupError, DataError, StoreError, RaftError, OSError.
@@ -84,7 +86,7 @@ def _check(file: Path, operator_key: OperatorKey | None, advance: Advance) -> Ch
     return check_file(file, lambda wrapped: stored_keyring(wrapped, operator_key), is_strict=True, advance=advance)
 
 
-def _verify_backup(source: Source, operator_key: OperatorKey | None, begin: BeginPhase) -> Report:
+def _verify_backup(source: Source, operator_key: OperatorKey | None, begin: BeginPhase) -> VerifiedContents:
     with open_backup(source) as reader, data_file(source, reader, begin) as (file, manifest):
         checked = _check(file, operator_key, begin(VERIFYING, manifest.data_bytes))
     for name, expected, actual in (
@@ -97,7 +99,7 @@ def _verify_backup(source: Source, operator_key: OperatorKey | None, begin: Begi
     return report(reader.name, checked, manifest)
 
 
-def _verify_directory(path: Path, operator_key: OperatorKey | None, begin: BeginPhase) -> Report:
+def _verify_directory(path: Path, operator_key: OperatorKey | None, begin: BeginPhase) -> VerifiedContents:
     paths = find_data_paths(path)
     try:
         lock = DataDirectory(paths.path)

@@ -16,7 +16,7 @@ from store.entries.message import seq as read_seq
 from store.entries.message import timestamp_ns
 from store.errors import CorruptionError, EncryptedSourceError
 from store.machine.state import Channel, State
-from store.original.messages import FILL_MAX, Loss, MessageReader, Run, packed
+from store.original.messages import FILL_MAX, ImportLoss, MessageReader, Run, packed
 from store.original.original_pb2 import Message
 from store.original.record import VERSION_FIELD, Buffer, read_record
 from store.original.slice_index import ENTRY, SliceIndex
@@ -24,7 +24,7 @@ from store.original.target import TargetStore
 from store.original.texts import readable
 
 
-class Target(Protocol):
+class ImportTarget(Protocol):
     """The destination of imported messages: a new store, or an object that only counts them in a dry run."""
 
     state: State
@@ -57,7 +57,7 @@ class _Decryptor:
         return decrypt
 
 
-def copy_messages(source: OriginalData, target: Target, progress: Progress) -> None:
+def copy_messages(source: OriginalData, target: ImportTarget, progress: Progress) -> None:
     """Copy the messages of all channels into `target`, skipping any that it already has.
 
     Raises DataError if a server is using the source, and EncryptedSourceError if the key decrypts no message.
@@ -81,7 +81,11 @@ def _check_key(key: _Decryptor | None, readers: Mapping[str, MessageReader]) -> 
 
 
 def _copy(
-    source: OriginalData, target: Target, progress: Progress, key: _Decryptor | None, readers: dict[str, MessageReader]
+    source: OriginalData,
+    target: ImportTarget,
+    progress: Progress,
+    key: _Decryptor | None,
+    readers: dict[str, MessageReader],
 ) -> None:
     total = source.total_bytes
     done = 0
@@ -102,7 +106,7 @@ def _copy(
     progress(total, total)
 
 
-def copy_ahead(source: OriginalData, target: Target, progress: Progress) -> None:
+def copy_ahead(source: OriginalData, target: ImportTarget, progress: Progress) -> None:
     """Copy each channel of a running original up to the first message that is incomplete or has been removed."""
     key = _Decryptor(PayloadCipher(source.reading.key)) if source.reading.key else None
     readers = {name: _reader(source, name, key) for name in source.slices if readable(name) == name}
@@ -174,7 +178,7 @@ def _reader(source: OriginalData, name: str, key: _Decryptor | None) -> MessageR
     )
 
 
-def _copy_file(source: OriginalData, reader: MessageReader, path: Path, target: Target) -> Iterator[int]:
+def _copy_file(source: OriginalData, reader: MessageReader, path: Path, target: ImportTarget) -> Iterator[int]:
     """Copy one message file, and yield the offset reached after each run."""
     reader.next_seq, start = source.resumed.get(path, (reader.next_seq, 0))
     with content(path) as data, _index(source, path, data) as index:
@@ -195,7 +199,7 @@ def _index(source: OriginalData, path: Path, messages: Buffer) -> Iterator[Slice
         yield SliceIndex.of(entries, messages, source.checksum)
 
 
-def _extend_to_last_seq(source: OriginalData, reader: MessageReader, target: Target) -> None:
+def _extend_to_last_seq(source: OriginalData, reader: MessageReader, target: ImportTarget) -> None:
     """Make the imported channel continue after the last sequence number that the original server assigned.
 
     This applies even if the source no longer has the messages up to that number.
@@ -219,12 +223,12 @@ def _database_runs(source: OriginalData, reader: MessageReader) -> Iterator[Run]
         except CorruptionError as error:
             if not reader.is_salvaging:
                 raise
-            reader.losses.append(Loss(error.where, f"a message: expected {error.expected}, found {error.found}"))
+            reader.losses.append(ImportLoss(error.where, f"a message: expected {error.expected}, found {error.found}"))
             continue
         yield from reader.take(accepted, name)
 
 
-def _copy_logged(source: OriginalData, readers: dict[str, MessageReader], target: Target) -> None:
+def _copy_logged(source: OriginalData, readers: dict[str, MessageReader], target: ImportTarget) -> None:
     """Copy the messages that are only in a clustered node's Raft log so far, and may have been acknowledged."""
     log = source.raft_log
     if log is None or all(source.channels[name].last_seq < max(reader.next_seq, 1) for name, reader in readers.items()):
@@ -259,7 +263,7 @@ def _skipped(next_seq: int, encoded: bytes) -> Iterator[bytes]:
         yield Message(sequence=seq, subject=following.subject, timestamp=following.timestamp).SerializeToString()
 
 
-def _append(target: Target, name: str, run: Run) -> None:
+def _append(target: ImportTarget, name: str, run: Run) -> None:
     """Append the messages of `run` that the target does not have yet."""
     channel = target.channel(name, run.first_seq)
     known = channel.last_seq + 1 - run.first_seq

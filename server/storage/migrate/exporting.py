@@ -23,7 +23,7 @@ from server.storage.location import DataPaths, find_data_paths
 from server.storage.migrate.node_choice import choose_node
 from server.storage.migrate.shared_directory import SharedDirectory
 from server.storage.migrate.source import KNOWN_FILES, META_FILE, STATE_FILE
-from server.storage.migrate.stages import Event
+from server.storage.migrate.stages import DirectoryEvent
 from server.storage.original_lock import CLIENTS_FILE, RAFT_FILE, SUBSCRIPTIONS_FILE
 from server.storage.phases import Advance, BeginPhase, copy_file, no_phases
 from server.storage.streams.layout import location_of, streams
@@ -95,7 +95,7 @@ def export_data(
     for directory, log_path in nodes:
         # Release 0.6.0 had operators rename server.dat to choose its data, so a start checks nothing without it either.
         if (directory / FOREIGN_FILE).exists():
-            SharedDirectory(directory, log_path).check(Event.EXPORTED)
+            SharedDirectory(directory, log_path).check(DirectoryEvent.EXPORTED)
     sources = [find_data_paths(*node) for node in nodes]
     _check_target(target, sources)
     check_room = partial(require_room, target.parent, advice=SPACE_ADVICE, is_serving=is_served(target))

@@ -25,7 +25,7 @@ from store.lmdb.environment import StoreIdentity
 from store.machine.state import Origin, State
 from store.original.recovery import Change, Recovery
 from store.original.stored import subjects
-from store.original.target import SPACE_FACTOR, TERM, Survey, TargetStore
+from store.original.target import SPACE_FACTOR, TERM, DryRunTarget, TargetStore
 
 STAGING_SUFFIX: Final = ".importing"
 
@@ -36,7 +36,7 @@ PROGRESS_FILE: Final = "import.json"
 def examine(original: AbstractContextManager[OriginalData], progress: Progress) -> ImportReport:
     """Read the whole source and return the report, without writing anything. Raises DataError, StoreError, OSError."""
     with original as source:
-        survey = Survey()
+        survey = DryRunTarget()
         copy_messages(source, survey, progress)
         operations, changes = _remaining_operations(source, survey.state)
         survey.apply(operations)

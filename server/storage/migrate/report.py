@@ -7,7 +7,7 @@ from typing import Final
 from server.config.model import StoreLimits
 from store.constants import FILE_MESSAGE_OVERHEAD
 from store.machine.state import Channel, State
-from store.original.messages import Loss
+from store.original.messages import ImportLoss
 from store.original.recovery import Change
 
 DEFAULTS: Final = StoreLimits()
@@ -68,7 +68,7 @@ class ImportReport:
     channels: list[ChannelReport]
     changes: list[Change]
     """The items that the import dropped or changed, each with the reason."""
-    losses: list[Loss]
+    losses: list[ImportLoss]
     """The data that could not be read from the source."""
     start_options: list[str]
     """The command line options that keep limits from deleting imported messages when the server first starts."""

@@ -18,7 +18,7 @@ from server.config.units import quote
 from server.errors import DataError
 from server.storage.location import ClusterRecord, write_record
 from server.storage.migrate.shared_directory import SharedDirectory
-from server.storage.migrate.stages import Event
+from server.storage.migrate.stages import DirectoryEvent
 from server.storage.new_directory import LOST_AND_FOUND
 from server.storage.original_lock import CLIENTS_FILE, RAFT_FILE, all_original_files, locked, unused
 from store.errors import DirectoryInUseError
@@ -60,7 +60,7 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
     with ExitStack() as stack:
         stack.enter_context(unused(path))
         _check_log_is_mounted(shared)
-        shared.check(Event.FINISHED if target is None else Event.SEPARATED)
+        shared.check(DirectoryEvent.FINISHED if target is None else DirectoryEvent.SEPARATED)
         # These go first, so that `undo` refuses what an interrupted command has left.
         files = sorted(all_original_files(path), key=lambda file: file.name not in (FOREIGN_FILE, CLIENTS_FILE))
         places = {file: _store_place(shared) / file.relative_to(path) for file in files}
@@ -90,7 +90,7 @@ def undo(path: Path, log_path: Path | None, target: Path, *, dry_run: bool = Fal
     """
     shared = SharedDirectory(path, log_path)
     _check_log_is_mounted(shared)
-    shared.check(Event.UNDONE)
+    shared.check(DirectoryEvent.UNDONE)
     if shared.own == path:
         raise DataError(
             f"this server did not take over {quote(str(path))}: move the original's files out of it with stan-admin"

@@ -14,7 +14,7 @@ from server.config.units import quote
 from server.errors import DataError
 from server.storage.location import read_record
 from server.storage.migrate import stages
-from server.storage.migrate.stages import Event, Facts, Stage
+from server.storage.migrate.stages import DirectoryEvent, DirectoryFacts, DirectoryStage
 from server.storage.original_lock import CLIENTS_FILE, RAFT_FILE, SUBSCRIPTIONS_FILE, original_files
 from store.errors import StoreError
 from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY, TAKEOVER_FILE, own_directory
@@ -77,30 +77,30 @@ class SharedDirectory:
         if self.cluster is not None:
             self.raft_directory = (log_path or self.cluster.log_path) / self.cluster.cluster_id
 
-    def check(self, event: Event) -> Stage:
+    def check(self, event: DirectoryEvent) -> DirectoryStage:
         """Return the directory's stage. Raises DataError if `event` is refused in it."""
         stage = self.stage()
         stages.check(stage, event, self.path)
         return stage
 
-    def stage(self) -> Stage:
+    def stage(self) -> DirectoryStage:
         record = self.read_record()
         if record is not None and not record.is_committed:
             record = None
         has_store = (self.own / STORE_DIRECTORY / DATA_FILE).exists()
         if not has_store and record is None:
-            return stages.stage_of(Facts(has_original=(self.path / FOREIGN_FILE).exists()))
+            return stages.stage_of(DirectoryFacts(has_original=(self.path / FOREIGN_FILE).exists()))
         # A failed start of the original rewrites server.dat and creates empty files, so neither proves anything.
         files = {name: path for name, path in self._files().items() if path.name != FOREIGN_FILE and _has_records(path)}
         if record is None:  # the original leaves this file in every subdirectory that it has opened as a channel
             channel = self.path / STORE_DIRECTORY if self.own == self.path else self.own
             return stages.stage_of(
-                Facts(bool(files), has_data=True, original_has_written=(channel / SUBSCRIPTIONS_FILE).exists())
+                DirectoryFacts(bool(files), has_data=True, original_has_written=(channel / SUBSCRIPTIONS_FILE).exists())
             )
         needed = (
             name for name in (FOREIGN_FILE, CLIENTS_FILE) if record.stamps.get(ascii(name), (0,))[0] > EMPTY_BYTES
         )
-        facts = Facts(
+        facts = DirectoryFacts(
             has_original=bool(files),
             is_imported=not record.is_restored,
             has_data=record.is_restored or (has_store and self._has_received_data()),

@@ -30,7 +30,7 @@ from server.storage.original_lock import (
 )
 from store.errors import CorruptionError
 from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY
-from store.original.messages import Loss
+from store.original.messages import ImportLoss
 from store.original.original_pb2 import ClientInfo, RaftOperation, ServerInfo
 from store.original.raft_log import VOTER, LogEnd, LogReader, log_opener
 from store.original.record import IEEE, Buffer, Checksum, checksum, read_records
@@ -133,7 +133,7 @@ class OriginalData:
     fingerprint: str = ""
     """A hash of the data to import and of the options for reading it, used to detect that either has changed."""
     changes: list[Change] = field(default_factory=list)
-    losses: list[Loss] = field(default_factory=list)
+    losses: list[ImportLoss] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     confirm: Callable[[], None] = lambda: None
     """Raises DataError if a server has modified the data during the import. Call it after everything has been read."""
@@ -288,7 +288,7 @@ def _drop_non_utf8_channels(source: OriginalData) -> None:
         del source.channels[name]
         size = sum(path.stat().st_size for path in source.slices.pop(name))
         source.losses.append(
-            Loss(
+            ImportLoss(
                 readable(source.place), f'channel "{readable(name)}" with {size:,} bytes of messages: {NOT_UTF8_REASON}'
             )
         )
@@ -309,7 +309,7 @@ def _salvaging(source: OriginalData) -> Iterator[None]:
         if not source.reading.is_salvaging:
             raise
         source.losses.append(
-            Loss(error.where, f"everything from here on: expected {error.expected}, found {error.found}")
+            ImportLoss(error.where, f"everything from here on: expected {error.expected}, found {error.found}")
         )
 
 

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from server.errors import DataError
 
 
-class Stage(Enum):
+class DirectoryStage(Enum):
     """The state of a data directory."""
 
     EMPTY = auto()
@@ -34,7 +34,7 @@ class Stage(Enum):
     """Only this server has data. Remains of the original's files are of no use, and have been imported."""
 
 
-class Event(Enum):
+class DirectoryEvent(Enum):
     """What an operator can do with a directory. No command checks ORIGINAL_STARTED or RESTORED, but the tests do."""
 
     SERVER_STARTED = auto()
@@ -51,7 +51,7 @@ class Event(Enum):
     """`migrate undo` moves this server's data elsewhere."""
 
 
-class Facts(NamedTuple):
+class DirectoryFacts(NamedTuple):
     """What is in a directory."""
 
     has_original: bool
@@ -65,16 +65,16 @@ class Facts(NamedTuple):
     """Whether the original could still start on its files. It cannot once their removal has begun."""
 
 
-def stage_of(facts: Facts) -> Stage:
+def stage_of(facts: DirectoryFacts) -> DirectoryStage:
     if not facts.has_data and not facts.is_imported:
-        return Stage.ORIGINAL if facts.has_original else Stage.EMPTY
+        return DirectoryStage.ORIGINAL if facts.has_original else DirectoryStage.EMPTY
     if facts.has_original and facts.original_has_written:
-        return Stage.FORKED
+        return DirectoryStage.FORKED
     if not facts.has_data:
-        return Stage.COMMITTED
+        return DirectoryStage.COMMITTED
     if facts.has_original and not facts.is_imported:
-        return Stage.RESTORED
-    return Stage.TAKEN_OVER if facts.has_original and facts.is_original_whole else Stage.OWN
+        return DirectoryStage.RESTORED
+    return DirectoryStage.TAKEN_OVER if facts.has_original and facts.is_original_whole else DirectoryStage.OWN
 
 
 _STOPPED: Final = "the original exits at the stop file"
@@ -95,66 +95,71 @@ _FORKED: Final = (
     " in PATH"
 )
 
-_WITH_BOTH: Final[dict[Event, Stage | str]] = {
-    Event.SERVER_STARTED: Stage.TAKEN_OVER,
-    Event.ORIGINAL_STARTED: _STOPPED,
-    Event.COPIED_AHEAD: _TAKEN_OVER,
-    Event.RESTORED: Stage.RESTORED,
-    Event.FINISHED: Stage.OWN,
-    Event.SEPARATED: Stage.OWN,
-    Event.UNDONE: Stage.ORIGINAL,
+_WITH_BOTH: Final[dict[DirectoryEvent, DirectoryStage | str]] = {
+    DirectoryEvent.SERVER_STARTED: DirectoryStage.TAKEN_OVER,
+    DirectoryEvent.ORIGINAL_STARTED: _STOPPED,
+    DirectoryEvent.COPIED_AHEAD: _TAKEN_OVER,
+    DirectoryEvent.RESTORED: DirectoryStage.RESTORED,
+    DirectoryEvent.FINISHED: DirectoryStage.OWN,
+    DirectoryEvent.SEPARATED: DirectoryStage.OWN,
+    DirectoryEvent.UNDONE: DirectoryStage.ORIGINAL,
 }
 
-TABLE: Final[dict[Stage, dict[Event, Stage | str]]] = {
-    Stage.EMPTY: {
-        Event.SERVER_STARTED: Stage.OWN,
-        Event.ORIGINAL_STARTED: Stage.ORIGINAL,
-        Event.COPIED_AHEAD: _NO_DATA,
-        Event.RESTORED: Stage.OWN,
-        Event.EXPORTED: _NO_DATA,
-        Event.FINISHED: _NO_DATA,
-        Event.SEPARATED: _NO_DATA,
-        Event.UNDONE: _NO_DATA,
+TABLE: Final[dict[DirectoryStage, dict[DirectoryEvent, DirectoryStage | str]]] = {
+    DirectoryStage.EMPTY: {
+        DirectoryEvent.SERVER_STARTED: DirectoryStage.OWN,
+        DirectoryEvent.ORIGINAL_STARTED: DirectoryStage.ORIGINAL,
+        DirectoryEvent.COPIED_AHEAD: _NO_DATA,
+        DirectoryEvent.RESTORED: DirectoryStage.OWN,
+        DirectoryEvent.EXPORTED: _NO_DATA,
+        DirectoryEvent.FINISHED: _NO_DATA,
+        DirectoryEvent.SEPARATED: _NO_DATA,
+        DirectoryEvent.UNDONE: _NO_DATA,
     },
-    Stage.ORIGINAL: {
-        Event.SERVER_STARTED: Stage.TAKEN_OVER,  # through COMMITTED
-        Event.ORIGINAL_STARTED: Stage.ORIGINAL,
-        Event.COPIED_AHEAD: Stage.ORIGINAL,
-        Event.RESTORED: Stage.RESTORED,
-        Event.EXPORTED: _NOT_TAKEN_OVER,
-        Event.FINISHED: _NOT_TAKEN_OVER,
-        Event.SEPARATED: _NOT_TAKEN_OVER,
-        Event.UNDONE: Stage.ORIGINAL,
+    DirectoryStage.ORIGINAL: {
+        DirectoryEvent.SERVER_STARTED: DirectoryStage.TAKEN_OVER,  # through COMMITTED
+        DirectoryEvent.ORIGINAL_STARTED: DirectoryStage.ORIGINAL,
+        DirectoryEvent.COPIED_AHEAD: DirectoryStage.ORIGINAL,
+        DirectoryEvent.RESTORED: DirectoryStage.RESTORED,
+        DirectoryEvent.EXPORTED: _NOT_TAKEN_OVER,
+        DirectoryEvent.FINISHED: _NOT_TAKEN_OVER,
+        DirectoryEvent.SEPARATED: _NOT_TAKEN_OVER,
+        DirectoryEvent.UNDONE: DirectoryStage.ORIGINAL,
     },
-    Stage.COMMITTED: {
+    DirectoryStage.COMMITTED: {
         **_WITH_BOTH,
-        Event.EXPORTED: _NOT_TAKEN_OVER,
-        Event.FINISHED: _NOT_TAKEN_OVER,
-        Event.SEPARATED: _NOT_TAKEN_OVER,
+        DirectoryEvent.EXPORTED: _NOT_TAKEN_OVER,
+        DirectoryEvent.FINISHED: _NOT_TAKEN_OVER,
+        DirectoryEvent.SEPARATED: _NOT_TAKEN_OVER,
     },
-    Stage.TAKEN_OVER: {**_WITH_BOTH, Event.EXPORTED: Stage.TAKEN_OVER},
-    Stage.RESTORED: {
+    DirectoryStage.TAKEN_OVER: {**_WITH_BOTH, DirectoryEvent.EXPORTED: DirectoryStage.TAKEN_OVER},
+    DirectoryStage.RESTORED: {
         **_WITH_BOTH,
-        Event.SERVER_STARTED: Stage.RESTORED,
-        Event.EXPORTED: Stage.RESTORED,
-        Event.FINISHED: _NOT_IMPORTED,
+        DirectoryEvent.SERVER_STARTED: DirectoryStage.RESTORED,
+        DirectoryEvent.EXPORTED: DirectoryStage.RESTORED,
+        DirectoryEvent.FINISHED: _NOT_IMPORTED,
     },
-    Stage.FORKED: {**_WITH_BOTH, Event.SERVER_STARTED: _FORKED, Event.EXPORTED: _FORKED, Event.FINISHED: _FORKED},
-    Stage.OWN: {
-        Event.SERVER_STARTED: Stage.OWN,
-        Event.ORIGINAL_STARTED: _STOPPED,
-        Event.COPIED_AHEAD: _TAKEN_OVER,
-        Event.RESTORED: Stage.OWN,
-        Event.EXPORTED: Stage.OWN,
-        Event.FINISHED: Stage.OWN,
-        Event.SEPARATED: Stage.OWN,
-        Event.UNDONE: _NO_WAY_BACK,
+    DirectoryStage.FORKED: {
+        **_WITH_BOTH,
+        DirectoryEvent.SERVER_STARTED: _FORKED,
+        DirectoryEvent.EXPORTED: _FORKED,
+        DirectoryEvent.FINISHED: _FORKED,
+    },
+    DirectoryStage.OWN: {
+        DirectoryEvent.SERVER_STARTED: DirectoryStage.OWN,
+        DirectoryEvent.ORIGINAL_STARTED: _STOPPED,
+        DirectoryEvent.COPIED_AHEAD: _TAKEN_OVER,
+        DirectoryEvent.RESTORED: DirectoryStage.OWN,
+        DirectoryEvent.EXPORTED: DirectoryStage.OWN,
+        DirectoryEvent.FINISHED: DirectoryStage.OWN,
+        DirectoryEvent.SEPARATED: DirectoryStage.OWN,
+        DirectoryEvent.UNDONE: _NO_WAY_BACK,
     },
 }
 """For each event in each stage, the next stage, or the reason why the event is refused and changes nothing."""
 
 
-def check(stage: Stage, event: Event, directory: PurePath) -> None:
+def check(stage: DirectoryStage, event: DirectoryEvent, directory: PurePath) -> None:
     """Raise DataError if `event` is refused in `stage`."""
     outcome = TABLE[stage][event]
     if isinstance(outcome, str):

@@ -46,7 +46,7 @@ from server.storage.migrate.source import (
     read_data,
     read_info,
 )
-from server.storage.migrate.stages import Event, Stage
+from server.storage.migrate.stages import DirectoryEvent, DirectoryStage
 from server.storage.new_directory import NewNode, create_journal
 from server.storage.original_lock import RAFT_FILE, locked, unused
 from store.encryption.operator_key import OperatorKey
@@ -98,18 +98,18 @@ class Takeover:
         if (node := known or shared.cluster) is not None:
             shared.raft_directory = self._raft_directory(node.node_id)
         stage = shared.stage()
-        if stage is Stage.FORKED:  # release 0.6.0 may have left none, and the refusal invites a rollback
+        if stage is DirectoryStage.FORKED:  # release 0.6.0 may have left none, and the refusal invites a rollback
             stop_original(self._own)
-        stages.check(stage, Event.SERVER_STARTED, self._directory)
-        if stage is Stage.RESTORED and not (known and known.is_committed):
+        stages.check(stage, DirectoryEvent.SERVER_STARTED, self._directory)
+        if stage is DirectoryStage.RESTORED and not (known and known.is_committed):
             logger.info("Serving the restored data, and not the original's files in %s", quote(options.dir))
             self.record = shared.new_record("" if node is None else node.node_id, {})
             self.record.is_committed = self.record.is_restored = True
             self.save()
-        elif stage is Stage.COMMITTED and known is not None:
+        elif stage is DirectoryStage.COMMITTED and known is not None:
             self.record = known
             self._install()
-        if stage is not Stage.ORIGINAL or (self._own / STORE_DIRECTORY).exists():
+        if stage is not DirectoryStage.ORIGINAL or (self._own / STORE_DIRECTORY).exists():
             return False
         self._begin_import(known)
         return True
@@ -252,7 +252,7 @@ def import_ahead(directory: Path, reading: ReadOptions, key: OperatorKey | None,
     staging = own / STAGING_DIRECTORY
     with _own_lock(own), _owned_like(directory / FOREIGN_FILE, own):
         shared = SharedDirectory(directory)
-        shared.check(Event.COPIED_AHEAD)
+        shared.check(DirectoryEvent.COPIED_AHEAD)
         check_room(directory)
         if info.node_id and not digest_files(staging):  # an earlier release has copied without digests
             shutil.rmtree(staging, ignore_errors=True)

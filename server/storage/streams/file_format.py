@@ -60,7 +60,7 @@ def copy_store(store: Path, target: Path, old_key: str, new_key: str) -> None:
     Raises DataError if a file cannot be converted. Also raises OSError.
     """
     account = _account(store)
-    _Copy(_Keys(old_key, account), _Keys(new_key, account)).directory(store, target, _Owner("", None, None))
+    _Reencryption(_Keys(old_key, account), _Keys(new_key, account)).directory(store, target, _Owner("", None, None))
 
 
 def _account(store: Path) -> str:
@@ -117,7 +117,7 @@ class _Owner:
 
 
 @dataclass(frozen=True, slots=True)
-class _Copy:
+class _Reencryption:
     """Copies the directories of a stream, decrypting each file with the `old` keys and encrypting it with the `new`."""
 
     old: _Keys

@@ -14,7 +14,7 @@ from string import ascii_lowercase, ascii_uppercase, digits
 from typing import Final
 
 from server.config.nats_jetstream import Identity
-from server.config.render import Reference, Renderable, render
+from server.config.render import EnvironmentName, Renderable, render
 from server.config.units import quote
 from server.errors import DataError
 
@@ -102,7 +102,7 @@ def record_identity(directory: Path, identity: Identity, domain: str, *, is_encr
     if domain:
         section["domain"] = domain
     if is_encrypted:
-        section["key"] = Reference("JS_KEY")
+        section["key"] = EnvironmentName("JS_KEY")
     settings: dict[str, Renderable] = {"jetstream": section}
     if identity.cluster_name:
         settings |= {"server_name": identity.server_name, "cluster": {"name": identity.cluster_name}}

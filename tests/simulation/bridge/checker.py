@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from server.admin.jetstream.verify import Summary
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from server.protocol.stan_pb2 import MsgProto
 from store.entries import block
 from store.machine.state import Result
@@ -30,7 +30,7 @@ RANGES_MAX: Final = 16
 CHECK_AGE_S: Final = 0.2
 """The maximum age, one round trip, of the stream check that allowed a channel to be deleted."""
 
-NO_ROW: Final = CopyStatus(channel=NAME, stream=NAME, direction="to", last_sequence=0, lag=0, trouble="")
+NO_ROW: Final = BridgeStatus(channel=NAME, stream=NAME, direction="to", last_sequence=0, lag=0, trouble="")
 """The row that is assumed if a status does not list the channel."""
 
 
@@ -221,7 +221,7 @@ class Checker:
         elif any(one.is_copy for one in self.timeline.current()):
             self._source_works()
 
-    def check_status(self, row: CopyStatus, time: float) -> None:
+    def check_status(self, row: BridgeStatus, time: float) -> None:
         """Check that an error-free status row, requested at `time`, reports every earlier missing message."""
         line, is_mirror = self.timeline, row.direction == "to"
         if not is_mirror:

@@ -3,7 +3,7 @@
 from typing import Any
 
 from server.admin.jetstream import status
-from server.broker.channels import Copier
+from server.broker.channels import ChannelBridge
 from server.broker.retention import holds, work_queues
 from server.extensions.jetstream import position_channel, streams
 from server.extensions.jetstream.binding import Binding
@@ -30,7 +30,7 @@ async def _find_nothing(*_arguments: object) -> int:
 DEFECTS |= {
     "inactive_mirror": Defect(
         "an unfinished copy does not count as activity",
-        lambda: [(Mirrors, "is_behind", Copier.is_behind)],
+        lambda: [(Mirrors, "is_behind", ChannelBridge.is_behind)],
         "outage_beyond_max_inactivity",
         ("inactivity",),
     ),
@@ -42,7 +42,7 @@ DEFECTS |= {
     ),
     "unrecorded_deletion": Defect(
         "a deletion does not record what the stream lacks",
-        lambda: [(Mirrors, "deleting", Copier.deleting)],
+        lambda: [(Mirrors, "deleting", ChannelBridge.deleting)],
         "deletion_ahead_of_the_mirror",
         ("unreported",),
     ),
@@ -66,7 +66,7 @@ DEFECTS |= {
     ),
     "unidentified_stream": Defect(
         "a channel move compares only the text of the settings",
-        lambda: [(Mirrors, "identity_of", Copier.identity_of)],
+        lambda: [(Mirrors, "identity_of", ChannelBridge.identity_of)],
         "move_to_another_jetstream",
         ("misrouted",),
     ),

@@ -15,7 +15,7 @@ from server.errors import ServerError
 from server.nats.address import Address
 from server.nats.dial import Security
 from server.nats.link import Link
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from tests.simulation.checks import Checks
 from tests.simulation.client import SUBJECTS, Client, Subscription
 from tests.simulation.group import Group
@@ -231,7 +231,7 @@ class World(Simulation):
             self.counts["verifications"] += 1
             self.checker.check_comparison(summary, line.held(), time)
 
-    def status(self) -> CopyStatus | None:
+    def status(self) -> BridgeStatus | None:
         """Request and check the status. Return the channel's row, or None if the status is incomplete."""
         time = self.time.now
         report = self._admin(lambda data: collect(data, [one.name for one in self.groups if one.name]))

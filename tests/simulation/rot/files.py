@@ -10,7 +10,7 @@ from store.errors import CorruptionError
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb import layout, records, stored
 from store.lmdb.environment import DATA_FILE
-from store.lmdb.pages import Pages
+from store.lmdb.pages import CommitPages
 from tests.simulation.host import Host
 
 MessageId: TypeAlias = tuple[int, int]
@@ -59,7 +59,7 @@ def read_items(host: Host, *databases: bytes) -> list[Item]:
     if not data_file(host).exists():
         return []
     with FileIO(data_file(host)) as file:
-        pages = Pages(file, host.node_id, PAGESIZE, 0)
+        pages = CommitPages(file, host.node_id, PAGESIZE, 0)
         return [Item(name, node.key, pages.value(node)) for name in databases for node in pages.nodes(name, b"")]
 
 

@@ -109,7 +109,9 @@ DEFECTS["no_messages_for_peers"] = Defect(
 )
 DEFECTS["blocks_not_scrubbed"] = Defect(
     "a scrub skips the messages",
-    lambda: [(scrub, "_check_blocks", lambda _environment, _pages, at: scrub.Step(scrub.ScrubPosition(at.stage + 1)))],
+    lambda: [
+        (scrub, "_check_blocks", lambda _environment, _pages, at: scrub.ScrubStep(scrub.ScrubPosition(at.stage + 1)))
+    ],
     "aborts_with_damaged_messages",
     ("R19",),
 )

@@ -13,7 +13,7 @@ from store.lmdb.backend import LmdbBackend
 from store.lmdb.check import check_file
 from store.lmdb.transaction import Patch
 from store.persistence.loads import Use
-from store.persistence.search import Query, SearchStep
+from store.persistence.search import PayloadQuery, SearchStep
 from tests.support.cold_reads import ColdReads
 from tests.unit.store.builders import START_NS, append, log_entry, messages
 from tests.unit.store.damaged_pair import COUNT, PAYLOAD, SIZES, Pair
@@ -136,7 +136,7 @@ def search(pair, text, first=1, meanwhile=lambda: None):
     steps = []
     while first <= pair.channel.last_seq:
         step = SearchStep(
-            pair.store.reads, pair.channel, Query(text, range(first, pair.channel.last_seq + 1), 99, 10**6)
+            pair.store.reads, pair.channel, PayloadQuery(text, range(first, pair.channel.last_seq + 1), 99, 10**6)
         )
         for _ in step.run(lambda: 0):
             meanwhile()

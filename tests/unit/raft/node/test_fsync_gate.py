@@ -5,8 +5,8 @@ from typing import get_args
 import pytest
 
 from raft.messages import (
-    CopyReply,
-    CopyRequest,
+    CatchUpReply,
+    CatchUpRequest,
     Dispute,
     Message,
     Overruled,
@@ -38,8 +38,8 @@ OTHERS = [
     SnapshotChunk(b"", 5, 1, 1, 0, 0, b"x"),
     Dispute(1),
     Overruled(1),
-    CopyRequest(7, 1, 77, b"call", 5, 1, holds_log=True),
-    CopyReply(7, 3, b"answer"),
+    CatchUpRequest(7, 1, 77, b"call", 5, 1, holds_log=True),
+    CatchUpReply(7, 3, b"answer"),
 ]
 
 

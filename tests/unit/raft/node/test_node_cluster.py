@@ -7,7 +7,7 @@ from raft.errors import NotLeaderError, RecoveryError
 from raft.journal.log import BASE_COMMAND, Log
 from raft.journal.trailing import TrailingBounds
 from raft.membership import Configuration
-from raft.messages import AppendResponse, CopyRequest
+from raft.messages import AppendResponse, CatchUpRequest
 from raft.node.proposals import Applied, Unknown
 from raft.node.statistics import PeerStatistics
 from raft.peers.frame import FrameKind, decode_frame
@@ -303,7 +303,7 @@ class TestJournalAndSnapshots:
         _, leader, lagging = self.lagging(loop)
         served = []
         leader.node._exchange.handle = lambda _member, message: served.append(message)
-        leader.node.on_message(lagging.me, CopyRequest(1, 1, leader.node.leadership + (not is_current), b"call"))
+        leader.node.on_message(lagging.me, CatchUpRequest(1, 1, leader.node.leadership + (not is_current), b"call"))
         assert bool(served) == is_current
 
     def test_entries_kept_for_a_snapshot_transfer_are_bounded(self, loop):

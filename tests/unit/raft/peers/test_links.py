@@ -7,7 +7,7 @@ import pytest
 
 from raft.journal.log import LogEntry
 from raft.membership import Member
-from raft.messages import AppendEntries, CopyReply, TermNotice
+from raft.messages import AppendEntries, CatchUpReply, TermNotice
 from raft.peers.frame import (
     FRAGMENT_MIN_BYTES,
     FrameKind,
@@ -330,7 +330,7 @@ def test_large_message_is_fragmented_to_fit_the_transport(network, secret, size)
 def test_copied_messages_travel_in_frames_that_a_slow_network_delivers_in_time(network):
     one, two = network.pair()
     one.max_bytes = 2**23
-    one.links.send(two.member, reply := CopyReply(1, 0, bytes(1_000_000)))
+    one.links.send(two.member, reply := CatchUpReply(1, 0, bytes(1_000_000)))
     assert len(network.frames) == 4
     network.deliver()
     assert [event[2] for event in two.take_told()] == [reply]

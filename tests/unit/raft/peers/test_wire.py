@@ -16,8 +16,8 @@ from raft.messages import (
     SNAPSHOT_KEY_MAX_BYTES,
     AppendEntries,
     AppendResponse,
-    CopyReply,
-    CopyRequest,
+    CatchUpReply,
+    CatchUpRequest,
     Dispute,
     Overruled,
     PreVoteRequest,
@@ -130,8 +130,8 @@ EXAMPLES = [
     SnapshotOffer(4, 9, 100, 3, 77, HISTORY),
     Dispute(77),
     Overruled(77),
-    CopyRequest(7, 1, 77, b"call", 5, 1, holds_log=True),
-    CopyReply(7, 3, b"answer"),
+    CatchUpRequest(7, 1, 77, b"call", 5, 1, holds_log=True),
+    CatchUpReply(7, 3, b"answer"),
 ]
 names = [f"{type(example).__name__} {at}" for at, example in enumerate(EXAMPLES)]
 

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from server.admin.backlogs import CONCURRENT_READS_MAX, NAMED_MAX, Backlogs, read_backlogs
+from server.admin.backlogs import CONCURRENT_READS_MAX, NAMED_MAX, RemovalBacklogs, read_backlogs
 from server.admin.retries import NoLeaderError
 from server.protocol.backlog_requests import Backlog, ConsumerBacklog
 
@@ -15,7 +15,7 @@ def test_consumers_of_all_channels_are_named_in_the_order_of_their_losses():
     """O947."""
     first = [consumer(5, "d", "c", state="offline"), consumer(3, client="c"), consumer(1, "d", state="awaited")]
     second = [consumer(4, "d", group="g"), consumer(2, group="g")]
-    backlogs = Backlogs({"a": Backlog(consumers=3, largest=first), "b": Backlog(consumers=2, largest=second)})
+    backlogs = RemovalBacklogs({"a": Backlog(consumers=3, largest=first), "b": Backlog(consumers=2, largest=second)})
     assert list(backlogs.notices()) == [
         'warning: channel "a": durable "d" of client "c" (offline) would lose 5 unprocessed messages',
         'warning: channel "b": durable "d" of queue group "g" (online) would lose 4 unprocessed messages',
@@ -28,7 +28,7 @@ def test_consumers_of_all_channels_are_named_in_the_order_of_their_losses():
 def test_output_is_bounded_and_counts_the_rest():
     """O947."""
     found = {str(number): Backlog(consumers=100, largest=[consumer(7, client="c")] * 50) for number in range(100)}
-    assert list(Backlogs(found).notices())[NAMED_MAX:] == [
+    assert list(RemovalBacklogs(found).notices())[NAMED_MAX:] == [
         "warning: 9,980 more consumers would lose up to 7 unprocessed messages each"
     ]
 

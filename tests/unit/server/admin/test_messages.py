@@ -14,7 +14,7 @@ from server.admin.retries import UnknownOutcomeError
 from server.errors import ServerError
 from server.protocol import responses
 from server.protocol.data_requests import ReadMessages
-from server.protocol.republishing_requests import CopyMessages, ReplayDeadLetters
+from server.protocol.republishing_requests import ReplayDeadLetters, RepublishMessages
 
 
 def answer(count: int, behind: int, last: int, **more: object) -> dict[str, object]:
@@ -56,7 +56,9 @@ def describe_progress(count: int, behind: int, *, is_certain: bool) -> str:
 
 
 def run(*, is_repeatable: bool = False) -> tuple[int, bool]:
-    request = ReplayDeadLetters(channel="foo") if is_repeatable else CopyMessages(channel="foo", target="bar", first=1)
+    request = (
+        ReplayDeadLetters(channel="foo") if is_repeatable else RepublishMessages(channel="foo", target="bar", first=1)
+    )
     return republish(ClusterAddress(), request, describe_progress)
 
 

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from server.admin.message_lines import ListedMessage, Place
-from server.admin.publishing import Copy
+from server.admin.publishing import OrderedPublisher
 from server.client.errors import ClientError
 from server.errors import ServerError
 from server.protocol import responses
@@ -27,7 +27,7 @@ MESSAGE = ListedMessage(Place(3, 8), b"x", "")
 )
 async def test_failed_publish_is_reported_and_not_repeated(error, is_uncertain):
     """O997."""
-    copy = Copy("foo", Place(2, 7))
+    copy = OrderedPublisher("foo", Place(2, 7))
     with pytest.raises(ServerError, match=rf"line 3 \(sequence 8\): {error}"):
         await copy.add(MESSAGE, AsyncMock(side_effect=[ClientError(error), None]))
     assert copy.advice().endswith("--resume-after 2:7")
@@ -36,7 +36,7 @@ async def test_failed_publish_is_reported_and_not_repeated(error, is_uncertain):
 
 @pytest.mark.asyncio
 async def test_full_channel_and_gap_are_reported_once(capsys):
-    copy, full = Copy("foo", Place(2, 5)), ClientError(responses.FULL_CHANNEL)
+    copy, full = OrderedPublisher("foo", Place(2, 5)), ClientError(responses.FULL_CHANNEL)
     await copy.add(MESSAGE, AsyncMock(side_effect=[full, full, None]))
     assert (copy.count, copy.confirmed, copy.uncertain) == (1, MESSAGE.place, None)
     assert capsys.readouterr().err.splitlines() == [

@@ -10,8 +10,8 @@ from server.admin.retries import (
     RETRY_INTERVAL_S,
     AttemptFailedError,
     Effect,
+    LeaderRetries,
     NoLeaderError,
-    Retries,
     UnknownOutcomeError,
 )
 from server.errors import NatsUnavailableError, ServerError
@@ -57,7 +57,7 @@ class Cluster:
         return await self.answer(self.work_s)
 
     def request(self, effect):
-        return self.loop.run_task(Retries(self.probe, "no leader").request(self.send, effect))
+        return self.loop.run_task(LeaderRetries(self.probe, "no leader").request(self.send, effect))
 
 
 @pytest.mark.parametrize("effect", Effect)

@@ -8,7 +8,7 @@ import pytest
 from server.admin.connection import ClusterAddress
 from server.admin.data_requests import DataLink
 from server.admin.ranges import Bound, parse_range
-from server.admin.selection import Selection
+from server.admin.selection import MessageSelection
 from server.errors import ServerError
 from server.protocol.stan_pb2 import MsgProto
 from tests.support.admin_process import in_process
@@ -79,4 +79,4 @@ def test_invalid_range_keeps_the_exit_status_of_earlier_releases(monkeypatch, co
 
 def test_listing_may_start_at_sequence_0():
     """O995."""
-    assert Selection(ClusterAddress(), "foo", ("0", None), None, None, b"").request.first == 0
+    assert MessageSelection(ClusterAddress(), "foo", ("0", None), None, None, b"").request.first == 0

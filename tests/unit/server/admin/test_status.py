@@ -8,7 +8,7 @@ from rich.console import Console
 
 from server.admin import listings
 from server.admin.listings import best, read_from_best
-from server.admin.monitoring_client import Monitor, MonitorError, NotFoundError, Sample
+from server.admin.monitoring_client import MetricSample, Monitor, MonitorError, UnknownNameError
 from server.admin.status import NodeRow, nodes_table, nodes_text, read_nodes
 from server.monitoring.node_status import DIVERGED
 from server.monitoring.status.problems import Problem, cut_off_node
@@ -45,11 +45,11 @@ class Node(Monitor):
 
     def samples(self, names):
         assert self.metrics.keys() <= set(names)
-        return {name: Sample(value, self.labels) for name, value in self.metrics.items()}
+        return {name: MetricSample(value, self.labels) for name, value in self.metrics.items()}
 
     def series(self, name):
         values = {"stan_raft_peer_up": self.peers, "stan_feature_level_awaited": self.awaited}[name]
-        return [Sample(value, {"peer": peer}) for peer, value in values.items()]
+        return [MetricSample(value, {"peer": peer}) for peer, value in values.items()]
 
 
 class Gone(Monitor):
@@ -267,8 +267,8 @@ def test_failed_listing_is_retried_on_another_node_unless_the_channel_was_not_fo
         return monitor
 
     assert read_from_best([follower, leader], lambda one: read(one, MonitorError("timed out"))) is follower
-    with pytest.raises(NotFoundError):
-        read_from_best([follower, leader], lambda one: read(one, NotFoundError("no such channel")))
+    with pytest.raises(UnknownNameError):
+        read_from_best([follower, leader], lambda one: read(one, UnknownNameError("no such channel")))
 
 
 def test_status_shows_the_last_scrub_and_never_implies_one(monkeypatch):

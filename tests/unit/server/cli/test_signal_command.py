@@ -11,7 +11,15 @@ from pathlib import Path
 import pytest
 
 from server.cli.processes import PID_MAX, Process, read_pid
-from server.cli.signal_command import Request, is_server_command, parse, parse_ps, run, running_servers, servers_among
+from server.cli.signal_command import (
+    SignalRequest,
+    is_server_command,
+    parse,
+    parse_ps,
+    run,
+    running_servers,
+    servers_among,
+)
 from server.errors import OptionError
 from tests.support.tiers import slow
 
@@ -91,7 +99,7 @@ def proc(tmp_path: Path) -> FakeProc:
 @pytest.mark.parametrize(("ending", "target"), [("", None), ("=7", "7"), ("=/run/x.pid", "/run/x.pid"), ("=", "")])
 def test_names_stand_for_signals(name: str, number: signal.Signals, ending: str, target: str | None) -> None:
     """O229, O230."""
-    assert parse(name + ending) == Request(number, target)
+    assert parse(name + ending) == SignalRequest(number, target)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from raft.membership import GENESIS_BYTES, Member
 from raft.peers import links
 from raft.peers.frame import FrameKind, Header, NodeInfo, encode_frame, encode_info
 from server.cluster import bootstrap
-from server.cluster.bootstrap_survey import OWN_HELLOS, Survey
+from server.cluster.bootstrap_survey import OWN_HELLOS, BootstrapSurvey
 from server.config.cluster import ClusterOptions
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_nats import RawNats
@@ -40,7 +40,7 @@ def hello(source: Member, info: NodeInfo, *, session: int = 1, key: bytes | None
     return b"".join(encode_frame(header, [encode_info(info)], key))
 
 
-def hellos_until_complete(survey: Survey, session: int = 1) -> int:
+def hellos_until_complete(survey: BootstrapSurvey, session: int = 1) -> int:
     count = 0
     while not survey.is_complete:
         survey.overhear(hello(ME, FRESH, session=session))
@@ -49,7 +49,7 @@ def hellos_until_complete(survey: Survey, session: int = 1) -> int:
 
 
 def test_new_nodes_and_other_messages_are_not_members() -> None:
-    survey = Survey(ME)
+    survey = BootstrapSurvey(ME)
     for payload in (b"", b"SERVERID", b"\xff" * 100, hello(OTHER, FRESH)):
         assert survey.overhear(payload) is None
         survey.confirm(payload)
@@ -60,7 +60,7 @@ def test_new_nodes_and_other_messages_are_not_members() -> None:
 @pytest.mark.parametrize("key", [None, b"another secret"])
 @pytest.mark.parametrize("source", [OTHER, Member(ME.node_id, "c" * 32)])
 def test_member_counts_on_its_exact_subject(source: Member, key: bytes | None) -> None:
-    survey = Survey(ME)
+    survey = BootstrapSurvey(ME)
     assert survey.overhear(hello(source, MEMBER, key=key)) == source.node_id
     assert not survey.has_members
     survey.confirm(hello(source, MEMBER, key=key))
@@ -68,7 +68,7 @@ def test_member_counts_on_its_exact_subject(source: Member, key: bytes | None) -
 
 
 def test_member_of_another_cluster_group_extends_the_survey_once() -> None:
-    survey = Survey(ME)
+    survey = BootstrapSurvey(ME)
     survey.overhear(hello(ME, FRESH))
     assert survey.overhear(hello(OTHER, MEMBER)) == OTHER.node_id
     survey.overhear(hello(ME, FRESH))
@@ -78,7 +78,7 @@ def test_member_of_another_cluster_group_extends_the_survey_once() -> None:
 
 
 def test_reconnect_restarts_the_survey() -> None:
-    survey = Survey(ME)
+    survey = BootstrapSurvey(ME)
     for _ in range(OWN_HELLOS - 1):
         survey.overhear(hello(ME, FRESH))
     assert hellos_until_complete(survey, session=2) == OWN_HELLOS

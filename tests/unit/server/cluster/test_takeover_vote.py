@@ -7,12 +7,12 @@ import pytest
 
 from server.cluster.introductions import Introduction
 from server.cluster.subjects import signed, verified
-from server.cluster.takeover_vote import Ballot, has_won, may_join, next_ballot, other_members
+from server.cluster.takeover_vote import TakeoverBallot, has_won, may_join, next_ballot, other_members
 from store.original.raft_log import LogEnd
 
 
 def ballot(name, index, voters="abc", **fields):
-    return Ballot(node_id=name, incarnation=name * 32, log_end=(1, index), voters=tuple(voters), **fields)
+    return TakeoverBallot(node_id=name, incarnation=name * 32, log_end=(1, index), voters=tuple(voters), **fields)
 
 
 @pytest.mark.parametrize("names", ["a", "ab", "abc", "abcd", "abcde"])

@@ -2,14 +2,14 @@
 
 import pytest
 
-from server.commands.bench_report import Latencies, Sample, report, shares, table
+from server.commands.bench_report import BenchSample, Latencies, report, shares, table
 
 S = 1_000_000_000
 
 
-def sample(count: int, start_s: float = 0, end_s: float = 1) -> Sample:
+def sample(count: int, start_s: float = 0, end_s: float = 1) -> BenchSample:
     """Return a sample of `count` messages of 1 KiB each."""
-    return Sample(
+    return BenchSample(
         count=count,
         size_bytes=count * 1024,
         start_ns=int(start_s * S),
@@ -41,7 +41,7 @@ def test_several_subscribers_get_a_line_each_and_a_line_of_statistics() -> None:
 
 
 def test_throughput_below_one_kb_is_shown_in_bytes_with_decimals() -> None:
-    tiny = Sample(count=5, size_bytes=50, start_ns=0, end_ns=S)
+    tiny = BenchSample(count=5, size_bytes=50, start_ns=0, end_ns=S)
     assert report([tiny], []) == "Pub stats: 5 msgs/sec ~ 50.00 B/sec\n"
 
 

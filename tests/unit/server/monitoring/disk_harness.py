@@ -8,7 +8,7 @@ from server.config.model import Options, StoreLimits
 from server.monitoring.disk import report
 from server.monitoring.disk.growth import ChannelGrowth
 from server.monitoring.source import StorageLayout
-from server.storage.footprint import Footprint, Part
+from server.storage.footprint import DiskPurpose, Footprint
 from store.entries.operations import NO_LIMITS
 from store.files.volume import Volume
 from store.machine.state import Channel, State
@@ -53,7 +53,9 @@ class GrowingNode:
     def document(self, volume: Volume = VOLUME, *, streams: float | None = 0.0, free_pages: int = 0) -> dict[str, Any]:
         live = 2 * sum(channel.total_bytes for channel in self.state.channels.values())
         self.source.layout = StorageLayout(live_bytes=live)
-        footprint = Footprint(volume, ["/data"], live + free_pages, Counter({Part.JOURNAL: MIB, Part.STREAMS: 0}))
+        footprint = Footprint(
+            volume, ["/data"], live + free_pages, Counter({DiskPurpose.JOURNAL: MIB, DiskPurpose.STREAMS: 0})
+        )
         steps = report.build(self.source, [footprint], "", self.growth, streams)
         try:
             while True:

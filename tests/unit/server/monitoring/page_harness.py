@@ -5,7 +5,7 @@ from array import array
 from datetime import timedelta, timezone
 
 from server.config.model import Options
-from server.monitoring.console.statistics import History
+from server.monitoring.console.statistics import RateHistory
 from server.monitoring.endpoints.streaming import StreamingEndpoints
 from server.monitoring.status.view import StatusView
 from store.entries.operations import (
@@ -36,7 +36,7 @@ def pages(source: MonitoringSource, descriptors: tuple[int, int] = DESCRIPTORS) 
         lambda: descriptors,
         ZONE,
         status=StatusView(source, int),
-        history=History(source, int),
+        history=RateHistory(source, int),
     )
 
 

@@ -5,7 +5,7 @@ import platform
 from datetime import datetime
 
 from server.version import VERSION
-from store.machine.state import Channel, Client, Group, State, Subscription
+from store.machine.state import Channel, Client, QueueGroup, State, Subscription
 from tests.support.monitoring_source import MonitoringSource
 from tests.unit.server.monitoring.page_harness import DESCRIPTORS, ZONE
 
@@ -160,7 +160,7 @@ def shown(state: State, record: Subscription) -> dict:
     return without_empty(document, "durable_name", "queue_name")
 
 
-def stand_in(state: State, group: Group) -> dict:
+def stand_in(state: State, group: QueueGroup) -> dict:
     """O334: only durable groups outlive their members."""
     last, pending = group.last_member, group.holders.held()
     return {

@@ -9,7 +9,7 @@ import pytest
 
 from server.config.channel_limits import ChannelLimits
 from server.config.model import Options, StoreLimits
-from server.monitoring.console.statistics import History
+from server.monitoring.console.statistics import RateHistory
 from server.monitoring.endpoints.query import QueryError
 from server.monitoring.endpoints.streaming import SERVICE, StreamingEndpoints
 from server.monitoring.metrics.services import service_metric_fragments
@@ -27,7 +27,7 @@ both_kinds = pytest.mark.parametrize(("group", "service"), [("", "d"), ("g", "d:
 
 
 def body(source, path, query=""):
-    endpoints = StreamingEndpoints(source, tuple, status=StatusView(source, int), history=History(source, int))
+    endpoints = StreamingEndpoints(source, tuple, status=StatusView(source, int), history=RateHistory(source, int))
     return endpoints.respond(SERVICE + path, query).body
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from raft.membership import Member
 from server.admin.listings import consumers_of, subscriptions_of, subscriptions_table
-from server.broker.channels import Copier, Uncopied
+from server.broker.channels import ChannelBridge, Uncopied
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.quorum_loss import QuorumLoss
 from server.config.channel_limits import ChannelLimits
@@ -17,9 +17,9 @@ from server.monitoring.console.details import DETAILS
 from server.monitoring.endpoints.channelsz import channel_fragments
 from server.monitoring.endpoints.clientsz import client_fragments
 from server.monitoring.metrics.channels import channel_metric_fragments
-from server.monitoring.status.facts import Facts, NodeFacts, Report
+from server.monitoring.status.facts import Facts, NodeFacts, NodeReport
 from server.monitoring.status.problems import find_problems
-from server.monitoring.status.reports import Reports
+from server.monitoring.status.reports import NodeReports
 from server.monitoring.status.survey import Survey
 from tests.support.leader_harness import leading
 from tests.support.leader_steps import elect
@@ -42,8 +42,8 @@ class Watcher:
     def problems(self):
         self.leader.loop.move(2)
         losses(self.survey)
-        reports, own = Reports(b"", "reports"), NodeFacts(id="a", version="1")
-        reports.receive(reports.encode(Report(own, self.survey.latest), 2**20), 0)
+        reports, own = NodeReports(b"", "reports"), NodeFacts(id="a", version="1")
+        reports.receive(reports.encode(NodeReport(own, self.survey.latest), 2**20), 0)
         problems, omitted = find_problems(Facts(own=own, leader=reports.current(0)["a"].leader, connection=()))
         assert not omitted
         return problems
@@ -135,7 +135,7 @@ def test_other_reasons_for_retaining_messages_are_named(kind):
         me = leader.client()
         record = me.subscribe("foo", "in", durable="d")
         if kind == "mirror":
-            copier = watcher.source.registry.copier = Copier()
+            copier = watcher.source.registry.copier = ChannelBridge()
             copier.uncopied = lambda _channel: Uncopied("stream", 2)
         else:
             leader.store.state.offered["foo"] = "eu"

@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 
 from server.node.healer import Healer
-from server.node.healing import Stage
+from server.node.healing import HealingStage
 from store.entries import block
 from store.entries.operations import Expire
 from store.errors import StoreError
@@ -59,10 +59,10 @@ async def reach(pair, healer, stage):
 async def test_damage_that_a_removal_finds_is_reported_until_a_purge_passes_it(pair, healer):
     """O960."""
     pair.apply(Expire(1, 25))
-    await reach(pair, healer, Stage.WAITING)
+    await reach(pair, healer, HealingStage.WAITING)
     assert healer.damage.startswith('messages 21 to 30 of channel "foo" are damaged')
     pair.apply(Expire(1, 31))
-    await reach(pair, healer, Stage.INTACT)
+    await reach(pair, healer, HealingStage.INTACT)
     assert healer.damage == ""
     await healer.stop()
     pair.store.close()
@@ -73,9 +73,9 @@ async def test_store_that_cannot_be_scrubbed_is_reported_and_does_not_block_the_
     """O913."""
     monkeypatch.setattr(pair.store, "scrub", Mock(side_effect=StoreError("another layout")))
     pair.apply(Expire(1, 25))
-    await reach(pair, healer, Stage.WAITING)
+    await reach(pair, healer, HealingStage.WAITING)
     pair.apply(Expire(1, 31))
-    await reach(pair, healer, Stage.INTACT)
+    await reach(pair, healer, HealingStage.INTACT)
     assert healer.status().error == "another layout"
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from server.monitoring.node_status import SnapshotSpace
 from server.monitoring.status.facts import NodeFacts
-from server.node.healing import Cluster, obstacle
+from server.node.healing import ClusterFacts, obstacle
 
 
 @pytest.mark.parametrize(
@@ -28,12 +28,12 @@ from server.node.healing import Cluster, obstacle
 )
 def test_replacement_needs_a_quorum_an_intact_leader_and_space(leader, up, of_b, reason):
     """O912."""
-    cluster = Cluster(leader, "abc", up, {"b": NodeFacts(id="b", version="1", **of_b)})
+    cluster = ClusterFacts(leader, "abc", up, {"b": NodeFacts(id="b", version="1", **of_b)})
     assert obstacle("a", cluster, 9).partition(":")[0] == reason
 
 
 def test_damaged_leader_can_rebuild_a_node_from_its_log():
     leader = NodeFacts(id="b", version="1", damage="a page", snapshot_space=SnapshotSpace(5, 0))
-    cluster = Cluster("b", "abc", "bc", {"b": leader}, needs_snapshot=False)
+    cluster = ClusterFacts("b", "abc", "bc", {"b": leader}, needs_snapshot=False)
     assert obstacle("a", cluster, 5) == ""
     assert "enlarge its volume" in obstacle("a", cluster, 4)

@@ -4,7 +4,7 @@ import pytest
 
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
-from server.monitoring.source import Traffic
+from server.monitoring.source import NodeTraffic
 from server.nats.dial import Security
 from server.node.routing import ClientRouter
 from tests.support.leader_harness import CLUSTER_ID, Leader, leading
@@ -49,7 +49,7 @@ def regain(leader: Leader, router: ClientRouter) -> None:
 
 def test_counters_start_at_zero(leader):
     """O322."""
-    assert router_of(leader).traffic() == Traffic()
+    assert router_of(leader).traffic() == NodeTraffic()
 
 
 def test_traffic_counts_publishes_deliveries_and_redeliveries_with_their_sizes(leader):
@@ -63,7 +63,7 @@ def test_traffic_counts_publishes_deliveries_and_redeliveries_with_their_sizes(l
     bodies = [request.partition(b"\r\n")[2][:-2] for request in requests]
     sent = leader.take("in") + leader.take("also")
     assert len(sent) == 4
-    first = Traffic(
+    first = NodeTraffic(
         in_msgs=2,
         in_bytes=sum(map(len, bodies)),
         out_msgs=4,
@@ -99,7 +99,7 @@ def test_traffic_counters_survive_the_end_of_a_leadership(leader):
     me.publish("foo", 2)
     sent = leader.take("in")
     assert len(sent) == 2
-    after = Traffic(
+    after = NodeTraffic(
         in_msgs=5,
         in_bytes=before.in_bytes // 3 * 5,
         out_msgs=8,

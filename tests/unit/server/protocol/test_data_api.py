@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from server.protocol.data_api import VALUE_MAX_CHARS, format_value
 from server.protocol.data_requests import ReadJetStream
 
@@ -27,7 +27,7 @@ def test_values_in_errors_are_shown_as_readable_text(value: object, text: str) -
 def test_lost_sequences_survive_json() -> None:
     request = ReadJetStream()
     rows = [
-        CopyStatus(
+        BridgeStatus(
             channel="a", stream="a", direction="to", last_sequence=9, lag=0, trouble="", lost_sequences=((2, 3),)
         )
     ]

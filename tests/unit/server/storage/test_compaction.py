@@ -7,13 +7,13 @@ import pytest
 
 from server.config.file_store import FileOptions
 from server.storage.compaction import RECLAIM_RETRY_S, compactor, is_due, repeats_failure, should_reclaim
-from store.lmdb.backend import Space
+from store.lmdb.backend import DataFileSpace
 
 MB = 1024 * 1024
 
 
 def due(file, live, peak, *, since=math.inf, low=False, needed=False, **options):
-    space = Space(int(file * MB), int(live * MB), int(peak * MB), is_compacting=False)
+    space = DataFileSpace(int(file * MB), int(live * MB), int(peak * MB), is_compacting=False)
     return is_due(space, FileOptions(**options), since_last_s=since, is_disk_low=low, needs_free_pages=needed)
 
 
@@ -35,7 +35,7 @@ def test_any_share_of_free_pages_suffices_if_compaction_lets_publishes_resume():
 @pytest.mark.parametrize(("live", "is_low", "expected"), [(60, True, True), (60, False, False), (100, True, False)])
 def test_failed_compaction_is_retried_while_disk_space_is_low(live, is_low, expected):
     """O541."""
-    space = Space(100 * MB, live * MB, 100 * MB, is_compacting=False, has_failed=True)
+    space = DataFileSpace(100 * MB, live * MB, 100 * MB, is_compacting=False, has_failed=True)
     assert is_due(space, FileOptions(), since_last_s=300, is_disk_low=is_low, needs_free_pages=False) is expected
 
 
@@ -68,14 +68,14 @@ def test_file_that_grew_during_a_backup_is_compacted():
 @pytest.mark.parametrize(("has_failed", "live", "expected"), [(True, 30, True), (True, 20, False), (False, 30, False)])
 def test_failed_compaction_is_repeated_only_after_a_deletion(has_failed, live, expected):
     """O542."""
-    space = Space(100 * MB, live * MB, 100 * MB, is_compacting=False, has_failed=has_failed)
+    space = DataFileSpace(100 * MB, live * MB, 100 * MB, is_compacting=False, has_failed=has_failed)
     assert repeats_failure(space, 30 * MB) is expected
 
 
 @pytest.mark.parametrize(("search_s", "room", "expected"), [(9, 2000, False), (11, 2000, True), (11, 900, False)])
 def test_compaction_is_due_once_searches_have_cost_as_much_and_if_it_fits(search_s, room, expected):
     """O978."""
-    space = Space(1500 * MB, 1000 * MB, 1500 * MB, is_compacting=False, search_s=search_s)
+    space = DataFileSpace(1500 * MB, 1000 * MB, 1500 * MB, is_compacting=False, search_s=search_s)
     facts = {"since_last_s": 300, "is_disk_low": False, "needs_free_pages": False, "room_bytes": room * MB}
     assert is_due(space, FileOptions(), **facts) is expected
 
@@ -92,7 +92,7 @@ def test_free_pages_that_could_not_be_returned_are_tried_again_only_later():
     """O977: some file systems cannot punch holes, and a backup keeps its pages."""
     started = []
     store = SimpleNamespace(
-        space=lambda: Space(9000 * MB, 8000 * MB, 8000 * MB, is_compacting=False),
+        space=lambda: DataFileSpace(9000 * MB, 8000 * MB, 8000 * MB, is_compacting=False),
         reusable_bytes=lambda: reusable * MB,
         reclaim=lambda _: started.append(now),
     )

@@ -7,7 +7,7 @@ import pytest
 from raft.space import SpaceLevel
 from server.protocol import responses
 from server.storage import disk_watch
-from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace, space_on
+from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskSpace, DiskWatch, StorageSpace, space_on
 from store.files.volume import Volume
 from tests.support.moved_loop import MovedLoop
 
@@ -34,7 +34,7 @@ def made(room, *, reserve=100, is_follower=False):
         if watch.level is not before:
             levels.append(watch.level)
 
-    watch = DiskWatch(lambda: Space(room(), reserve), loop, changed, lambda: is_follower)
+    watch = DiskWatch(lambda: DiskSpace(room(), reserve), loop, changed, lambda: is_follower)
     return watch, loop, levels
 
 
@@ -54,7 +54,7 @@ def made(room, *, reserve=100, is_follower=False):
 )
 def test_levels_have_a_hysteresis_of_a_quarter_of_the_reserve(before, room, after):
     """O600."""
-    assert Space(room, 100).level(before) is after
+    assert DiskSpace(room, 100).level(before) is after
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_free_store_pages_count_as_free_space_only_up_to_the_file_systems_free_s
     However, each message is first written to the journal, which needs free space in the file system.
     """
     space = space_on(Volume(GIB, free), promised_bytes=promised, reusable_bytes=reusable, message_max_bytes=MIB)
-    assert space == Space(room, 64 * MIB)
+    assert space == DiskSpace(room, 64 * MIB)
 
 
 def test_reserve_grows_with_the_maximum_message_size():

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from server.storage.footprint import Part, measure
+from server.storage.footprint import DiskPurpose, measure
 from tests.support.volumes import du
 
 UNIT = 256 * 1024
@@ -26,19 +26,19 @@ UNIT = 256 * 1024
 def test_parts_add_up_to_du(tmp_path: Path, data: str, journal: str, roots: list[str]) -> None:
     """O990: holes and links are counted as `du` counts them."""
     files = {
-        f"{data}/store/data.mdb": Part.MESSAGES,
-        f"{data}/store/compact.mdb": Part.COPIES,
-        f"{data}/snapshots/incoming/1/data.mdb": Part.COPIES,
-        f"{data}/damaged.1/store/data.mdb": Part.SET_ASIDE,
-        f"{data}/diverged.2/store/data.mdb": Part.SET_ASIDE,
-        f"{data}/archive/damaged.1/msgs.1.dat.bak": Part.ARCHIVE,
-        f"{data}/jetstream/jetstream/$G/streams/s/msgs/1.blk": Part.STREAMS,
-        f"{journal}/1.segment": Part.JOURNAL,
-        f"{journal}/2.leftover": Part.SET_ASIDE,
-        f"{journal}/damaged.1/id/1.segment": Part.SET_ASIDE,
-        f"{journal.removesuffix('stan..data')}/raft.log": Part.ORIGINAL,
-        "data/orders/msgs.1.dat": Part.ORIGINAL,
-        "data/core": Part.OTHER,
+        f"{data}/store/data.mdb": DiskPurpose.MESSAGES,
+        f"{data}/store/compact.mdb": DiskPurpose.COPIES,
+        f"{data}/snapshots/incoming/1/data.mdb": DiskPurpose.COPIES,
+        f"{data}/damaged.1/store/data.mdb": DiskPurpose.SET_ASIDE,
+        f"{data}/diverged.2/store/data.mdb": DiskPurpose.SET_ASIDE,
+        f"{data}/archive/damaged.1/msgs.1.dat.bak": DiskPurpose.ARCHIVE,
+        f"{data}/jetstream/jetstream/$G/streams/s/msgs/1.blk": DiskPurpose.STREAMS,
+        f"{journal}/1.segment": DiskPurpose.JOURNAL,
+        f"{journal}/2.leftover": DiskPurpose.SET_ASIDE,
+        f"{journal}/damaged.1/id/1.segment": DiskPurpose.SET_ASIDE,
+        f"{journal.removesuffix('stan..data')}/raft.log": DiskPurpose.ORIGINAL,
+        "data/orders/msgs.1.dat": DiskPurpose.ORIGINAL,
+        "data/core": DiskPurpose.OTHER,
     }
     for name in files:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
@@ -49,7 +49,7 @@ def test_parts_add_up_to_du(tmp_path: Path, data: str, journal: str, roots: list
     (tmp_path / "data/loop").symlink_to(tmp_path)
     (found,), error = measure(tmp_path / data, tmp_path / journal, tmp_path / data / "jetstream")
     assert (found.directories, error) == ([str(tmp_path / root) for root in roots], "")
-    parts = {**found.parts, Part.MESSAGES: found.store_bytes}
+    parts = {**found.parts, DiskPurpose.MESSAGES: found.store_bytes}
     assert sum(parts.values()) == pytest.approx(du(*found.directories), abs=1023)
     assert {part: size // UNIT for part, size in parts.items()} == Counter(files.values())
 

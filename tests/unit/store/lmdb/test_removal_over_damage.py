@@ -13,8 +13,8 @@ from store.errors import CorruptionError, StoreError
 from store.lmdb import layout
 from store.lmdb.archiver import Archiver
 from store.lmdb.check import check_file
-from store.lmdb.pages import Pages
-from store.lmdb.salvage import Owner
+from store.lmdb.pages import CommitPages
+from store.lmdb.salvage import StoreOwner
 from store.lmdb.store_repair import repair_store
 from store.lmdb.transaction import Patch
 from store.machine import recounts
@@ -114,7 +114,9 @@ def test_lagging_member_accepts_a_damaged_snapshot_and_keeps_its_own_copies(pair
 
 def stored_keys(pair):
     with FileIO(pair.file) as file:
-        return [layout.MESSAGE_KEY.unpack(node.key) for node in Pages(file, "", PAGE, 0).nodes(layout.MESSAGES, b"")]
+        return [
+            layout.MESSAGE_KEY.unpack(node.key) for node in CommitPages(file, "", PAGE, 0).nodes(layout.MESSAGES, b"")
+        ]
 
 
 @pytest.mark.parametrize("page", [bytes(PAGE), Random(1).randbytes(PAGE)], ids=["zeros", "garbage"])
@@ -150,7 +152,7 @@ def test_encrypted_store_survives_the_loss_of_the_page_with_its_data_keys(tmp_pa
         pair.publish(1, 3000)
     pair.apply(Expire(1, 1))  # a repair can fall back to the previous commit, and there is no journal to replay
     pair.store.close()
-    owner = Owner(check_file(pair.file).identity, b"")
+    owner = StoreOwner(check_file(pair.file).identity, b"")
     data = pair.file.read_bytes()
     copies = [at for at in range(0, len(data), PAGE) if b"\x04\0" + layout.KEYS_KEY in data[at : at + PAGE]]
     assert len(copies) > 1

@@ -16,7 +16,7 @@ from store.lmdb.environment import StoreIdentity, open_environment, open_handle
 from store.lmdb.reader import CommitReader
 from store.lmdb.snapshot import copy_environment, prepare_copy
 from store.lmdb.store_repair import repair_store
-from store.lmdb.transaction import Notes, write
+from store.lmdb.transaction import WriterState, write
 from tests.unit.store.builders import SETUP, Machine, message
 
 IDENTITY = StoreIdentity("c", "n", "i")
@@ -117,7 +117,7 @@ def test_damaged_encrypted_block_is_reported_with_channel_and_sequence(tmp_path)
 
 def test_small_encrypted_last_block_is_extended_within_the_page_limit(tmp_path):
     store = Store(tmp_path, operator_key())
-    store.notes = Notes()
+    store.notes = WriterState()
     expected = [encoded for seq in range(1, 6) for encoded in store.publish(seq, 1, size=10)]
     assert store.read(3) == expected
     for seq in range(6, 400):

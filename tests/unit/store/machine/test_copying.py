@@ -8,7 +8,7 @@ from store.entries import block
 from store.entries.operations import CreateChannel, Expire
 from store.errors import CorruptionError
 from store.machine import copying
-from store.machine.copying import Kind, Part, Want
+from store.machine.copying import FetchedPart, Kind, MissingRange
 from store.machine.state import Changes, Splice, State
 from tests.unit.store.builders import SETUP, UNLIMITED, Machine, messages
 
@@ -26,7 +26,7 @@ def holding(seqs):
 
 
 def part_of(seqs, size=7):
-    return Part(Kind.BLOCK, len(seqs), block.encode(messages(seqs.start, len(seqs), size=size)))
+    return FetchedPart(Kind.BLOCK, len(seqs), block.encode(messages(seqs.start, len(seqs), size=size)))
 
 
 def test_exactly_the_missing_messages_are_fetched():
@@ -70,8 +70,8 @@ def test_newest_message_is_read_unless_its_time_decides(seqs, expected):
     ("their_copy", "counts"),
     [
         (part_of(range(3, 4)), [3]),
-        (Part(Kind.DAMAGED, 1), [3]),
-        (Part(Kind.REMOVED, 1), [0]),
+        (FetchedPart(Kind.DAMAGED, 1), [3]),
+        (FetchedPart(Kind.REMOVED, 1), [0]),
         (part_of(range(3, 4), size=8), []),
     ],
 )
@@ -84,14 +84,14 @@ def test_only_a_different_message_deletes_the_channel(their_copy, counts):
 @pytest.mark.parametrize(("kind", "first_seq", "recounts"), [(Kind.REMOVED, 6, []), (Kind.DAMAGED, 1, [1])])
 def test_copy_passes_messages_that_the_leader_cannot_send(kind, first_seq, recounts):
     state, own = holding(range(1, 4))
-    copying.add(state, Want(1, range(4, 9)), Part(kind, 2))
+    copying.add(state, MissingRange(1, range(4, 9)), FetchedPart(kind, 2))
     assert (own.first_seq, own.last_seq, list(state.recounts)) == (first_seq, 5, recounts)
 
 
 def test_block_with_other_sequences_changes_nothing():
     state, own = holding(range(1, 4))
     with pytest.raises(CorruptionError, match="2 messages from 5"):
-        copying.add(state, Want(1, range(4, 9)), part_of(range(5, 7)))
+        copying.add(state, MissingRange(1, range(4, 9)), part_of(range(5, 7)))
     assert (own.last_seq, state.changes) == (3, Changes())
 
 
@@ -112,5 +112,5 @@ def test_unverified_channel_keeps_no_message_that_is_not_equal_or_replaced():
 
 def test_unverified_messages_that_the_leader_has_removed_are_deleted_at_once():
     state, own = holding(range(1, 8))
-    copying.replace(state, Want(1, range(3, 5)), Part(Kind.REMOVED, 2))
+    copying.replace(state, MissingRange(1, range(3, 5)), FetchedPart(Kind.REMOVED, 2))
     assert (own.first_seq, state.changes.splices) == (5, [Splice(1, range(1, 5))])

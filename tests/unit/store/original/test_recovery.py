@@ -11,7 +11,7 @@ from store.original.messages import Run
 from store.original.original_pb2 import ClientInfo, SubState
 from store.original.recovery import Recovery
 from store.original.stored import ChannelState, StoredSubscription
-from store.original.target import Survey
+from store.original.target import DryRunTarget
 
 FIRST, LAST = 3, 40
 LIVING = ("a", "b")
@@ -25,7 +25,7 @@ def stored(number, client, pending=(), **fields):
 
 def recovered(*subscriptions, clients=LIVING):
     """Import into a channel `foo` with messages 3 to 40, and return the state and the reported changes."""
-    survey = Survey()
+    survey = DryRunTarget()
     survey.append(survey.channel("foo", FIRST), Run(FIRST, [b"x"] * (LAST + 1 - FIRST), 0))
     peer_infos = {
         name: ClientInfo(client_id=name, heartbeat_inbox=f"hb.{name}", conn_id=name.encode()) for name in clients

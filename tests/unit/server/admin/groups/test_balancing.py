@@ -7,9 +7,9 @@ import pytest
 from server.admin.channels.moves import UnansweredMoveError
 from server.admin.groups import balancing
 from server.admin.groups.listing import GroupStatus
-from server.admin.groups.plan import ChannelLoad, Move, MovePlan
+from server.admin.groups.plan import ChannelLoad, MovePlan, PlannedMove
 from server.errors import ServerError
-from server.protocol.group_requests import Traffic
+from server.protocol.group_requests import GroupTraffic
 
 BOTH = {"a": "left", "b": "right"}
 
@@ -46,7 +46,7 @@ def test_proposal_explains_why_no_leadership_is_transferred(state, machines, ref
 async def test_later_moves_continue_after_a_refusal_but_not_after_other_failures(monkeypatch, error, home, states):
     """O801."""
     homes = {"x": "A", "y": "B", "z": "A"}
-    moves = [Move(ChannelLoad(name, homes[name], 0.1), to) for name, to in ("xB", "yC", "zC")]
+    moves = [PlannedMove(ChannelLoad(name, homes[name], 0.1), to) for name, to in ("xB", "yC", "zC")]
 
     async def request(read):
         return SimpleNamespace(channels=[SimpleNamespace(group=homes[read.channel])])
@@ -59,7 +59,7 @@ async def test_later_moves_continue_after_a_refusal_but_not_after_other_failures
     monkeypatch.setattr(balancing, "DataLink", lambda *_, **_options: SimpleNamespace(request=request))
     monkeypatch.setattr(balancing, "move", move)
     loads = {"A": 0.9, "B": 0.35, "C": 0.3}
-    traffic = {name: Traffic(load=load, in_per_s=0, out_per_s=0, channels=[]) for name, load in loads.items()}
+    traffic = {name: GroupTraffic(load=load, in_per_s=0, out_per_s=0, channels=[]) for name, load in loads.items()}
     found = balancing.Balancing([], traffic, [], MovePlan(moves, loads, []), [])
     await balancing.carry_out(None, "cluster", found, lambda _step: None)
     assert [one["state"] for one in found.document()["steps"]] == states

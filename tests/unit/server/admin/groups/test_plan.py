@@ -17,7 +17,7 @@ from server.admin.groups.plan import (
     plan_moves,
     plan_transfers,
 )
-from server.protocol.group_requests import ChannelTraffic, Traffic
+from server.protocol.group_requests import ChannelTraffic, GroupTraffic
 
 
 def channels_of(group, **loads):
@@ -113,7 +113,7 @@ def test_group_load_is_attributed_to_channels_by_their_message_rates(scale, expe
         ChannelTraffic(name=name, in_per_s=count_in * scale, out_per_s=count_out * scale, bytes=0, is_movable=True)
         for name, count_in, count_out in (("x", 2, 4), ("y", 1, 0))
     ]
-    traffic = Traffic(load=0.8, in_per_s=4 * scale, out_per_s=4 * scale, channels=channels)
+    traffic = GroupTraffic(load=0.8, in_per_s=4 * scale, out_per_s=4 * scale, channels=channels)
     assert [one.load for one in channel_loads("A", traffic)] == pytest.approx(expected)
 
 

@@ -3,10 +3,10 @@
 import pytest
 
 from server.admin.jetstream.status import Inventory, describe_losses, not_running
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from server.protocol.data_requests import ServerInfo
 
-MIRROR = CopyStatus(channel="a", stream="A", direction="to", last_sequence=0, lag=0, trouble="")
+MIRROR = BridgeStatus(channel="a", stream="A", direction="to", last_sequence=0, lag=0, trouble="")
 SOURCE = MIRROR.model_copy(update={"direction": "from"})
 EU, US = (ServerInfo(name=n, group=n, is_partitioned=True, known_groups=[], has_jetstream=True) for n in ("eu", "us"))
 
@@ -38,7 +38,7 @@ def test_mirror_and_source_entries_that_no_server_runs_are_reported(eu, us, rows
 
 def test_each_kind_of_loss_is_described_and_the_unlisted_rest_is_counted() -> None:
     losses = {"lost_sequences": [[1, 2]], "deleted_sequences": [[3, 5], [9, 9]], "opposite_sequences": [[7, 7]]}
-    assert describe_losses(CopyStatus.model_validate(MIRROR.document() | losses | {"lost": 10})) == (
+    assert describe_losses(BridgeStatus.model_validate(MIRROR.document() | losses | {"lost": 10})) == (
         'channel "a": 2 messages could not be copied to stream "A"; stream sequences: 1 to 2;'
         ' stream "A" may lack 4 messages of a deleted channel of this name; channel sequences: 3 to 5, 9;'
         " 1 message could not be copied from the stream before the direction changed; stream sequences: 7;"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.broker.channels import Copier, Uncopied
+from server.broker.channels import ChannelBridge, Uncopied
 from server.broker.removal_steps import STEP_MESSAGES
 from server.broker.requests.administration import Administration
 from server.config.model import StoreLimits
@@ -114,7 +114,7 @@ def test_a_publish_that_is_not_applied_keeps_a_durable_that_unsubscribes(queue):
 
 def test_a_mirror_and_a_move_hold_messages(queue):
     """B471."""
-    copier, channels = Copier(), queue.leadership.components.channels
+    copier, channels = ChannelBridge(), queue.leadership.components.channels
     copier.uncopied, channels.copier = lambda _channel: Uncopied("stream", 3), copier
     finish(queue)
     queue.store.state.offered["foo"] = "eu"

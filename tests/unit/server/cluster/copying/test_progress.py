@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.cluster.copying.progress import Meter
+from server.cluster.copying.progress import CatchUpMeter
 
 MIB = 2**20
 COPYING = "it is copying messages from the leader"
@@ -19,7 +19,7 @@ COPYING = "it is copying messages from the leader"
 )
 def test_estimate_allows_for_traffic(traffic_mib_s, text):
     """O983."""
-    meter = Meter()
+    meter = CatchUpMeter()
     assert meter.progress(0).describe() == COPYING
     for now_s in range(0, 61, 5):
         meter.copied_bytes = 10 * now_s * MIB
@@ -28,7 +28,7 @@ def test_estimate_allows_for_traffic(traffic_mib_s, text):
 
 
 def test_waiting_for_an_obstacle_is_not_blamed_on_traffic():
-    meter = Meter()
+    meter = CatchUpMeter()
     meter.obstacle = "it waits"
     for now_s in range(60):
         meter.begin_round(100 * MIB, now_s)
@@ -38,7 +38,7 @@ def test_waiting_for_an_obstacle_is_not_blamed_on_traffic():
 
 
 def test_copy_that_receives_nothing_is_not_blamed_on_traffic():
-    meter = Meter()
+    meter = CatchUpMeter()
     for now_s in range(60):
         meter.begin_round(100 * MIB, now_s)
     assert meter.progress(59).describe() == f"{COPYING}, 100.00 MB left"

@@ -8,7 +8,7 @@ import pytest
 import pytest_asyncio
 
 from server.cluster.partitioning import lists
-from server.cluster.partitioning.exchange import RESEND_DELAY_S, Exchange
+from server.cluster.partitioning.exchange import RESEND_DELAY_S, ChannelListExchange
 from server.cluster.partitioning.ownership import Ownership
 from server.errors import PartitioningError
 from server.nats.dial import Security
@@ -44,7 +44,7 @@ class Side:
         """Create a server, which is the leader of a cluster group if `homes` is given."""
         self.leads = leads
         self.fatal: asyncio.Queue[PartitioningError] = asyncio.Queue()
-        self.exchange = Exchange(
+        self.exchange = ChannelListExchange(
             Ownership(channels) if homes is None else Ownership(channels, server_id, lambda: homes),
             cluster_id="c",
             server_id=server_id,

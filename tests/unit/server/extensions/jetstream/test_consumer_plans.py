@@ -11,17 +11,17 @@ from server.errors import ServerError
 from server.extensions.jetstream.consumer_plans import (
     FINISHED,
     STATE,
+    DurableIdentity,
     DurablePosition,
-    Origin,
     choose,
     delivery_settings,
     finished_metadata,
     push_settings,
 )
 from store.entries.holders import Holders
-from store.machine.state import FormerMember, Group
+from store.machine.state import FormerMember, QueueGroup
 
-ME = Origin("cluster", "orders", "billing", "main", "")
+ME = DurableIdentity("cluster", "orders", "billing", "main", "")
 HERE = DurablePosition(2, ((3, 3),))
 UNIQUE = ME.consumer_names()[-1]
 S = 1_000_000_000
@@ -89,14 +89,14 @@ def test_durables_with_similar_names_get_different_consumers():
     ]
     existing: dict[str, dict[str, str]] = {}
     for owner in owners:
-        origin = Origin("cluster", "orders", *owner)
+        origin = DurableIdentity("cluster", "orders", *owner)
         existing[choose(origin, HERE, None, described(existing))[0]] = made(origin)
     assert len(existing) == len(owners)
     assert {"a-b", "a-b-c"} < set(existing)
 
 
 def group(last=0, pending=(), **fields):
-    return Group(1, 1, "d", "g", Holders.of(last, dict.fromkeys(pending, 1)), **fields)
+    return QueueGroup(1, 1, "d", "g", Holders.of(last, dict.fromkeys(pending, 1)), **fields)
 
 
 @given(st.sets(st.integers(1, 12)), st.integers(0, 3), st.integers(1, 18))

@@ -4,7 +4,7 @@ from base64 import b64decode
 
 import pytest
 
-from server.extensions.jetstream.frames import Framer, Stamp, stamp_of
+from server.extensions.jetstream.frames import Framer, HeaderStamp, stamp_of
 from server.extensions.jetstream.mirror_pb2 import StoredMessage
 from server.nats.reader import header_value
 from server.protocol.stan_pb2 import MsgProto
@@ -28,7 +28,7 @@ def test_a_frame_has_the_expected_stream_sequence_and_the_channel_sequence() -> 
     )
     assert first == b"HPUB js.a inbox %d %d\r\n%bone\r\n" % (len(headers), len(headers) + 3, headers)
     assert second.endswith("\r\nStan-Reply: zurück.1 x\r\n\r\n\r\n".encode())
-    assert stamp_of(second, 7) == Stamp(10, 6, 7)
+    assert stamp_of(second, 7) == HeaderStamp(10, 6, 7)
 
 
 @pytest.mark.parametrize(
@@ -44,8 +44,8 @@ def test_a_large_message_loses_optional_headers_before_it_is_given_up() -> None:
     framer = Framer(b"HPUB js.a inbox ", b"a%d", 100, 300)
     assert len(framer.frames(9, [stored(b"x" * 190), stored(b"x" * 191), stored()])) == 1
     with_reply, without_reply, nothing = (framer.shortened(9, stored(b"x" * size, b"r")) for size in (200, 236, 237))
-    assert (header_value(with_reply or b"", b"Stan-Reply"), stamp_of(with_reply or b"")) == (b"r", Stamp(9))
-    assert (header_value(without_reply or b"", b"Stan-Reply"), stamp_of(without_reply or b"")) == (None, Stamp(9))
+    assert (header_value(with_reply or b"", b"Stan-Reply"), stamp_of(with_reply or b"")) == (b"r", HeaderStamp(9))
+    assert (header_value(without_reply or b"", b"Stan-Reply"), stamp_of(without_reply or b"")) == (None, HeaderStamp(9))
     assert nothing is None
 
 
@@ -64,5 +64,7 @@ def test_placeholders_keep_the_sequences_aligned() -> None:
 
 
 def test_message_of_another_publisher_has_no_channel_sequence() -> None:
-    assert stamp_of(b"") == stamp_of(b"NATS/1.0\r\nX: Stan-Sequence: 1\r\nStan-Sequence: one\r\n\r\n") == Stamp(None)
+    assert (
+        stamp_of(b"") == stamp_of(b"NATS/1.0\r\nX: Stan-Sequence: 1\r\nStan-Sequence: one\r\n\r\n") == HeaderStamp(None)
+    )
     assert stamp_of(b"NATS/1.0\r\nNats-Marker-Reason: MaxAge\r\n\r\n").is_marker

@@ -18,7 +18,7 @@ from server.extensions.jetstream.reports import (
     PAGE_MAX,
     TIMED_OUT,
 )
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from tests.support import leader_harness
 from tests.support.data_requests import answers, ask, send
 from tests.support.leader_harness import leading
@@ -34,8 +34,8 @@ class FakeMirror:
     hangs: bool = False
     lag: int = 0
 
-    def copy_status(self) -> CopyStatus:
-        return CopyStatus(
+    def copy_status(self) -> BridgeStatus:
+        return BridgeStatus(
             channel=self.name, stream=self.name, direction="to", last_sequence=0, lag=self.lag, trouble=""
         )
 

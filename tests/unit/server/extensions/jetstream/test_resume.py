@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from server.extensions.jetstream.binding import BINDING_KEY, Binding, binding_of
-from server.extensions.jetstream.frames import Stamp
+from server.extensions.jetstream.frames import HeaderStamp
 from server.extensions.jetstream.resume import ChannelView, StreamView, displaced, resume
 from server.extensions.jetstream.status import Losses
 from store.entries.operations import NO_LIMITS
@@ -24,17 +24,17 @@ def stream(text: str) -> StreamView:
     `what` is a channel sequence, `x` for an application's message, `m` for a delete marker, or `p` and a sequence for a
     placeholder. Minute 0 is an unknown time.
     """
-    stamps: dict[int, Stamp] = {}
+    stamps: dict[int, HeaderStamp] = {}
     words, time_ns = text.split(), 0
     for seq, word in enumerate(words, 1):
         what, _, minute = word.partition("@")
         time_ns = int(minute) * MINUTE
         if what.isdigit():
-            stamps[seq] = Stamp(int(what), time_ns, time_ns)
+            stamps[seq] = HeaderStamp(int(what), time_ns, time_ns)
         elif not what.startswith("-"):
-            stamps[seq] = Stamp(int(what[1:]) if what[1:] else None, 0, time_ns, what == "m")
+            stamps[seq] = HeaderStamp(int(what[1:]) if what[1:] else None, 0, time_ns, what == "m")
 
-    async def read(seq: int) -> Stamp | None:
+    async def read(seq: int) -> HeaderStamp | None:
         return stamps.get(seq)
 
     return StreamView("S", min(stamps, default=len(words) + 1), len(words), time_ns, read)

@@ -11,7 +11,7 @@ from server.extensions.data_api.service import DataApi
 from server.extensions.jetstream import verification
 from server.extensions.jetstream.commands import handlers
 from server.extensions.jetstream.reading import StreamMessage
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from tests.support import leader_harness
 from tests.support.data_requests import answers, ask, refusal, send
 from tests.support.leader_harness import damage, leading
@@ -34,8 +34,8 @@ class Bridge:
         self.state: dict[str, int] = {}
         """What the stream's leader reports differently from the replica that is read."""
 
-    def copy_status(self) -> CopyStatus:
-        return CopyStatus(
+    def copy_status(self) -> BridgeStatus:
+        return BridgeStatus(
             channel="foo", stream="foo", direction="to", last_sequence=self.copied, lag=10 - self.copied, trouble=""
         )
 

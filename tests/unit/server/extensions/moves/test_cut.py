@@ -10,12 +10,12 @@ from types import SimpleNamespace
 import pytest
 
 from server.broker.requests.partition import ACK, PUBLISH, SUBSCRIBE, ChannelRequest
-from server.broker.requests.transfer import Sender
+from server.broker.requests.transfer import RequestSender
 from server.extensions.moves import cut
 from server.extensions.moves.cut import Cut, Incoming, Outgoing
 
 FENCE = 5
-ME, DEAD, NEW = Sender(b"me", "me", 1), Sender(b"dead", "dead", 2), Sender(b"new", "new", FENCE)
+ME, DEAD, NEW = RequestSender(b"me", "me", 1), RequestSender(b"dead", "dead", 2), RequestSender(b"new", "new", FENCE)
 SESSION = 7
 REQUESTS = 12
 
@@ -46,7 +46,7 @@ class Move:
     def refuse(self, publish: ChannelRequest) -> None:
         self.refused.append(int(publish.payload))
 
-    def sender_of(self, request: ChannelRequest) -> Sender:
+    def sender_of(self, request: ChannelRequest) -> RequestSender:
         return self.sender._replace(guid=request.payload if request.kind == PUBLISH else b"")
 
     def store(self, request: ChannelRequest, _was_registered: object = None) -> None:
@@ -195,7 +195,7 @@ def test_a_blocked_client_is_served_through_the_donor() -> None:
 
 def test_publishes_are_served_although_the_close_has_overtaken_them() -> None:
     move, publish = Move(), ChannelRequest(PUBLISH, b"", b"1")
-    move.sender, move.closed = Sender(ME.conn_id), {ME.connection}
+    move.sender, move.closed = RequestSender(ME.conn_id), {ME.connection}
     move.incoming.forwarded(SESSION, 1, ME.connection, publish)
     move.incoming.forwarded(SESSION + 1, 2, ME.connection, publish)  # from a donor whose release was not committed
     move.advance()
@@ -206,7 +206,7 @@ def test_publishes_are_served_although_the_close_has_overtaken_them() -> None:
 
 def test_a_client_that_registers_after_the_adoption_is_served_directly() -> None:
     move, publish = Move(), ChannelRequest(PUBLISH, b"", b"1")
-    move.sender = Sender(NEW.conn_id)
+    move.sender = RequestSender(NEW.conn_id)
     move.advance()
     move.advance()
     assert move.incoming.take(publish)
@@ -214,7 +214,7 @@ def test_a_client_that_registers_after_the_adoption_is_served_directly() -> None
     move.sender = NEW
     move.advance()
     assert (move.stored, move.incoming.take(publish)) == ([1], False)
-    move.sender, move.closed = Sender(NEW.conn_id), {NEW.connection}
+    move.sender, move.closed = RequestSender(NEW.conn_id), {NEW.connection}
     move.incoming.forwarded(SESSION, 2, NEW.connection, publish)
     assert move.stored == [1]
 

@@ -13,20 +13,20 @@ from typing import NamedTuple
 import pytest
 
 from server.extensions.moves.donor import Donor
-from server.extensions.moves.protocol import TABLE, Event, MoveId, Record, Stage, stage_of
+from server.extensions.moves.protocol import TABLE, MoveEvent, MoveFacts, MoveId, MoveStage, stage_of
 from server.extensions.moves.recipient import Recipient
 
 GROUPS = ("us", "eu")
 ATTEMPTS_MAX = 3
 """Enough to cancel a move, offer it again and move back, or to move there, back and there again."""
 
-Table = dict[tuple[Stage, Event], str]
-StageOf = Callable[[MoveId, str, Record], Stage]
+Table = dict[tuple[MoveStage, MoveEvent], str]
+StageOf = Callable[[MoveId, str, MoveFacts], MoveStage]
 
 
 class Group(NamedTuple):
     name: str
-    record: Record
+    record: MoveFacts
     data: str = ""
     """The stored messages, one letter each."""
 
@@ -44,7 +44,7 @@ class Group(NamedTuple):
 class Message(NamedTuple):
     to: str
     move: MoveId
-    event: Event
+    event: MoveEvent
     position: int = 0
     data: str = ""
 
@@ -67,7 +67,7 @@ class World(NamedTuple):
         return self._replace(groups=tuple(group if one.name == group.name else one for one in self.groups))
 
 
-def act(action: str, group: Group, got: Message) -> tuple[Group, Event | None]:
+def act(action: str, group: Group, got: Message) -> tuple[Group, MoveEvent | None]:
     """Return the cluster group after an action, and the message that it sends."""
     move, continues = got.move, got.position == len(group.data)
     match action:
@@ -86,18 +86,18 @@ def act(action: str, group: Group, got: Message) -> tuple[Group, Event | None]:
         case "log_adoption" if continues:
             return group.logged(home=group.name, epoch=move.epoch, move=None), None
     return group, {
-        "send_offer": Event.OFFER,
-        "send_messages": Event.MESSAGES,
-        "send_rest": Event.HANDOVER if continues else Event.MESSAGES,
-        "send_gone": Event.GONE,
-        "send_request": Event.FETCH,
-        "send_adopted": Event.ADOPTED,
+        "send_offer": MoveEvent.OFFER,
+        "send_messages": MoveEvent.MESSAGES,
+        "send_rest": MoveEvent.HANDOVER if continues else MoveEvent.MESSAGES,
+        "send_gone": MoveEvent.GONE,
+        "send_request": MoveEvent.FETCH,
+        "send_adopted": MoveEvent.ADOPTED,
     }.get(action)
 
 
 class Explorer:
     def __init__(self, table: Table, stage: StageOf) -> None:
-        self.table, self.stage, self.used = table, stage, set[tuple[Stage, Event]]()
+        self.table, self.stage, self.used = table, stage, set[tuple[MoveStage, MoveEvent]]()
         self.handle = cache(self._handle)
 
     def _handle(self, group: Group, got: Message) -> tuple[Group, frozenset[Message]]:
@@ -109,11 +109,11 @@ class Explorer:
         if event is None:
             return after, frozenset()
         sent = Message(GROUPS[group.name == GROUPS[0]], got.move, event)
-        if event is Event.FETCH:
+        if event is MoveEvent.FETCH:
             return after, frozenset(
-                sent._replace(event=one, position=len(group.data)) for one in (event, Event.RELEASE)
+                sent._replace(event=one, position=len(group.data)) for one in (event, MoveEvent.RELEASE)
             )
-        if event in (Event.MESSAGES, Event.HANDOVER):
+        if event in (MoveEvent.MESSAGES, MoveEvent.HANDOVER):
             sent = sent._replace(position=got.position, data=group.data[got.position :])
         return after, frozenset([sent])
 
@@ -125,7 +125,7 @@ class Explorer:
         return world if sent <= world.network else world._replace(network=world.network | sent)
 
     def timers(self, world: World) -> list[Message]:
-        return [Message(one.name, one.record.move, Event.TIMER) for one in world.groups if one.record.move]
+        return [Message(one.name, one.record.move, MoveEvent.TIMER) for one in world.groups if one.record.move]
 
     def saturated(self, world: World) -> World:
         """Add every message that can be sent without a change of state. More messages only allow more runs."""
@@ -143,13 +143,13 @@ class Explorer:
             yield self.deliver(world, message)
         for group, other in zip(world.groups, reversed(GROUPS), strict=True):
             if (move := group.record.move) is not None:
-                for event in (Event.CANCEL, Event.REFUSED):  # a refusal can have any cause, at any time
+                for event in (MoveEvent.CANCEL, MoveEvent.REFUSED):  # a refusal can have any cause, at any time
                     yield self.deliver(world, Message(group.name, move, event))
             if not group.is_owner:
                 continue
             if move is None and world.attempts < ATTEMPTS_MAX:
                 begun = MoveId("foo", group.record.epoch + 1, group.name, other, world.attempts + 1)
-                yield self.deliver(world, Message(group.name, begun, Event.START))._replace(attempts=begun.attempt)
+                yield self.deliver(world, Message(group.name, begun, MoveEvent.START))._replace(attempts=begun.attempt)
             if world.may_change:
                 yield world.having(group._replace(data="ab"))._replace(acknowledged="ab", may_change=False)
                 recreated = group.logged(move=None)._replace(data="c")
@@ -168,7 +168,7 @@ class Explorer:
 
     def explore(self) -> int:
         """Check every reachable state, and return their number."""
-        nothing = Record("", 0, is_stored=False, move=None)
+        nothing = MoveFacts("", 0, is_stored=False, move=None)
         first = World((Group("us", nothing._replace(is_stored=True), "a"), Group("eu", nothing)))
         seen, unexplored, recover = {first}, deque([first]), cache(self.check_recovery)
         while unexplored:
@@ -195,23 +195,25 @@ def test_never_two_owners_and_never_none_once_the_faults_end() -> None:
 
 def test_each_action_is_a_method_of_its_side() -> None:
     for (stage, _), action in TABLE.items():
-        assert hasattr(Donor if stage in (Stage.NO_OFFER, Stage.OFFERED, Stage.RELEASED) else Recipient, action)
+        assert hasattr(
+            Donor if stage in (MoveStage.NO_OFFER, MoveStage.OFFERED, MoveStage.RELEASED) else Recipient, action
+        )
 
 
 @pytest.mark.parametrize(
     ("stage", "event", "action", "violation"),
     [
-        (Stage.OFFERED, Event.RELEASE, "send_rest", "two owners"),
-        (Stage.RELEASED, Event.CANCEL, "log_withdrawal", "no recovery"),
-        (Stage.RELEASED, Event.REFUSED, "log_deletion", "no recovery"),
-        (Stage.RELEASED, Event.TIMER, "note_progress", "no recovery"),
-        (Stage.NO_OFFER, Event.RELEASE, "log_release", "no recovery"),
-        (Stage.COPYING, Event.OFFER, "send_adopted", "no recovery"),
-        (Stage.COPYING, Event.GONE, "note_progress", "no recovery"),
-        (Stage.ADOPTED, Event.OFFER, "log_copy", "no recovery|wrong messages"),
+        (MoveStage.OFFERED, MoveEvent.RELEASE, "send_rest", "two owners"),
+        (MoveStage.RELEASED, MoveEvent.CANCEL, "log_withdrawal", "no recovery"),
+        (MoveStage.RELEASED, MoveEvent.REFUSED, "log_deletion", "no recovery"),
+        (MoveStage.RELEASED, MoveEvent.TIMER, "note_progress", "no recovery"),
+        (MoveStage.NO_OFFER, MoveEvent.RELEASE, "log_release", "no recovery"),
+        (MoveStage.COPYING, MoveEvent.OFFER, "send_adopted", "no recovery"),
+        (MoveStage.COPYING, MoveEvent.GONE, "note_progress", "no recovery"),
+        (MoveStage.ADOPTED, MoveEvent.OFFER, "log_copy", "no recovery|wrong messages"),
     ],
 )
-def test_a_wrong_transition_is_found(stage: Stage, event: Event, action: str, violation: str) -> None:
+def test_a_wrong_transition_is_found(stage: MoveStage, event: MoveEvent, action: str, violation: str) -> None:
     with pytest.raises(AssertionError, match=violation):
         Explorer(TABLE | {(stage, event): action}, stage_of).explore()
 
@@ -219,7 +221,7 @@ def test_a_wrong_transition_is_found(stage: Stage, event: Event, action: str, vi
 def test_model_checker_detects_a_planted_bug_that_confuses_two_attempts_to_move_a_channel() -> None:
     """With that bug, the recipient would adopt the copy of a deleted channel instead of the recreated channel."""
 
-    def confused(move: MoveId, group: str, record: Record) -> Stage:
+    def confused(move: MoveId, group: str, record: MoveFacts) -> MoveStage:
         return stage_of(move._replace(attempt=record.move.attempt) if record.move else move, group, record)
 
     with pytest.raises(AssertionError, match=r"wrong messages|no recovery"):

@@ -13,7 +13,7 @@ from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.commands import handlers
-from server.extensions.moves.protocol import Event
+from server.extensions.moves.protocol import MoveEvent
 from server.extensions.moves.recipient import PAUSE_MAX_NS
 from server.extensions.moves.service import SILENT_NS, Moves
 from server.extensions.moves.side import RETRY_S
@@ -46,14 +46,16 @@ class Groups:
     def command(self, to: str = "eu") -> object:
         return ask(self.us, MoveChannel(channel="foo", to=to))
 
-    def run(self, rounds: int = 4, passes: Callable[[Event], bool] = lambda _event: True) -> list[tuple[str, bytes]]:
+    def run(
+        self, rounds: int = 4, passes: Callable[[MoveEvent], bool] = lambda _event: True
+    ) -> list[tuple[str, bytes]]:
         """Pass the protocol's messages on, with one timer interval per round. Return those that were kept back."""
         kept = []
         for _ in range(rounds):
             while frames := self._take(self.us, "eu") + self._take(self.eu, "us"):
                 for frame in frames:
                     assert len(frame.payload) <= self.us.parser.max_payload
-                    if passes(Event(pb.Envelope.FromString(frame.payload).event)):
+                    if passes(MoveEvent(pb.Envelope.FromString(frame.payload).event)):
                         self.deliver(frame.subject, frame.payload)
                     else:
                         kept.append((frame.subject, frame.payload))
@@ -111,7 +113,7 @@ def test_monitoring_lists_a_running_channel_move_with_an_error_while_the_recipie
     """O350."""
     (moves,) = (one for one in groups.us.leadership.components.extensions if isinstance(one, Moves))
     groups.command()
-    groups.run(1, lambda event: event is not Event.RELEASE)
+    groups.run(1, lambda event: event is not MoveEvent.RELEASE)
     assert list(moves.running()) == [("foo", "us", "eu", "copying", "")]
     groups.run(int(SILENT_NS / 1e9 / RETRY_S) + 1, lambda _event: False)
     assert [one.error for one in moves.running()] == ['cluster group "eu" does not respond']
@@ -141,8 +143,8 @@ def test_channel_move_sends_data_larger_than_max_payload_in_parts(groups: Groups
     assert (groups.eu.channel("foo").last_seq, len(groups.eu.store.state.clients)) == (4, 31)
 
 
-@pytest.mark.parametrize("kept", [Event.RELEASE, Event.OFFER, Event.MESSAGES])
-def test_messages_of_a_cancelled_attempt_do_not_affect_the_next(groups: Groups, kept: Event) -> None:
+@pytest.mark.parametrize("kept", [MoveEvent.RELEASE, MoveEvent.OFFER, MoveEvent.MESSAGES])
+def test_messages_of_a_cancelled_attempt_do_not_affect_the_next(groups: Groups, kept: MoveEvent) -> None:
     groups.command()
     late = groups.run(2, lambda event: event is not kept)
     groups.command("us")
@@ -211,7 +213,7 @@ def test_channel_move_neither_starts_nor_completes_while_the_recipient_has_outda
     groups.us.loop.move(2)
     batches.feature_level.claim = lambda _level: True
     groups.command()
-    groups.run(1, lambda event: event is not Event.HANDOVER)
+    groups.run(1, lambda event: event is not MoveEvent.HANDOVER)
     batches.feature_level.claim = refuse
     groups.run(8)
     assert groups.eu.store.state.arriving
@@ -348,7 +350,7 @@ def test_move_pauses_for_disk_space_and_gives_it_back_if_the_shortage_lasts(grou
     """O605."""
     enlarge(groups)
     groups.command()
-    groups.run(1, lambda event: event is not Event.MESSAGES)
+    groups.run(1, lambda event: event is not MoveEvent.MESSAGES)
     groups.eu.disk.spare_bytes = 0
     groups.run(8)
     assert (groups.stored(), groups.eu.channel("foo").count) == ((True, True), 0)

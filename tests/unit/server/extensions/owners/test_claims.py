@@ -4,7 +4,7 @@ import pytest
 
 from server.errors import RequestError
 from server.extensions.owners.census import PATH_BITS, branches, path_of
-from server.extensions.owners.claims import View
+from server.extensions.owners.claims import OwnershipClaims
 from server.extensions.owners.owners_pb2 import Claim
 from store.entries.operations import NO_LIMITS
 from store.machine import owners
@@ -13,11 +13,11 @@ from store.machine.state import Channel, Refusal, State
 NOTHING, SERVED, RESTORED, RELEASED, STALE = Claim.Holding.values()
 
 
-def view(home: str | None = None, epoch: int = 0, **fields: object) -> View:
+def view(home: str | None = None, epoch: int = 0, **fields: object) -> OwnershipClaims:
     state = State(**fields)
     if home is not None:
         state.set_owner("c", home, epoch)
-    return View(state, "m")
+    return OwnershipClaims(state, "m")
 
 
 def stored(last_timestamp_ns: int = 5) -> dict[str, Channel]:

@@ -7,7 +7,7 @@ import pytest
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
 from server.config.units import SECOND_NS
-from server.monitoring.console.statistics import HISTORY_INTERVAL_S, SAMPLES_MAX, STALE_NS, History
+from server.monitoring.console.statistics import HISTORY_INTERVAL_S, SAMPLES_MAX, STALE_NS, RateHistory
 from server.monitoring.status.view import members
 from tests.support.monitoring_source import GROUPED, TRAFFIC
 from tests.unit.server.monitoring.overview_harness import LEADER, STORAGE, Node
@@ -112,7 +112,7 @@ def test_leader_knows_the_state_of_all_members_and_a_follower_only_the_leaders(
 def test_history_keeps_the_last_hour_of_samples() -> None:
     """O353."""
     node = Node()
-    history = History(node.source, lambda: node.now_ns)
+    history = RateHistory(node.source, lambda: node.now_ns)
     for number in range(SAMPLES_MAX + 5):
         node.now_ns += HISTORY_INTERVAL_S * SECOND_NS
         if number == SAMPLES_MAX + 3:

@@ -6,7 +6,7 @@ import pytest
 
 from raft.space import SpaceLevel
 from server.config.channel_limits import EffectiveLimits
-from server.monitoring.disk.forecast import Demand, Outlook, Supply, ceiling, forecast
+from server.monitoring.disk.forecast import Demand, Outlook, SpaceLeft, ceiling, forecast
 from server.monitoring.disk.growth import Trend
 from server.storage.disk_watch import space_on
 from store.files.volume import SIZELESS, Volume
@@ -20,7 +20,7 @@ Load = tuple[int, int, EffectiveLimits]
 """A channel's messages per second, their size, and its limits."""
 
 
-def simulate(loads: list[Load], supply: Supply, cost: float, streams: int) -> tuple[int | None, int]:
+def simulate(loads: list[Load], supply: SpaceLeft, cost: float, streams: int) -> tuple[int | None, int]:
     """Return the second in which the server's own rule refuses publishes, if any, and the free space that was used."""
     free, pages, second = supply.free_bytes, supply.free_page_bytes, 0
     counts = [rate * AGE_S for rate, _, _ in loads]
@@ -53,7 +53,7 @@ def test_forecast_agrees_with_a_model() -> None:
             loads.append((rate, size, limits := limits_of(*bounds)))
             trend = Trend(rate * size, rate * size, rate, AGE_S)
             demand.add(rate * size, ceiling(rate * size * AGE_S, rate * AGE_S, trend, limits).room_bytes)
-        supply = Supply(pick(33, 300) * MIB, pick(0, 200) * MIB, Volume(TOTAL, 0).reserve_bytes, bool(pick(0, 1)))
+        supply = SpaceLeft(pick(33, 300) * MIB, pick(0, 200) * MIB, Volume(TOTAL, 0).reserve_bytes, bool(pick(0, 1)))
         cost, streams = pick(10, 20) / 10, pick(0, 1) * pick(MIB // 2, 3 * MIB)
         found = forecast(supply, demand.on_disk(cost), streams)
         second, used = simulate(loads, supply, cost, streams)

@@ -5,7 +5,7 @@ from email.utils import parsedate_to_datetime
 import pytest
 
 from server.monitoring.http.limits import HttpLimits
-from server.monitoring.http.parsing import Request, RequestParser
+from server.monitoring.http.parsing import HttpRequest, RequestParser
 from tests.unit.server.monitoring.http_harness import Client, Pages, Producer, fetch, serving
 
 START = b"GET /streaming/small HTTP/1.1\r\nHost: x\r\n"
@@ -97,7 +97,7 @@ def test_request_is_parsed_when_it_arrives_byte_by_byte() -> None:
     parser = RequestParser(HttpLimits())
     for byte in "GET /é HTTP/1.0\r\nHOST: b\nCookie: d\r\n\r\n".encode():
         parser.feed(memoryview(bytes([byte])))
-    assert list(parser.requests) == [Request("GET", "/%C3%A9", "1.0", {"host": "b"})]
+    assert list(parser.requests) == [HttpRequest("GET", "/%C3%A9", "1.0", {"host": "b"})]
 
 
 @pytest.mark.parametrize(

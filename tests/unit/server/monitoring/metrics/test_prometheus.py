@@ -21,7 +21,7 @@ from server.monitoring.node_status import ServerState
 from server.monitoring.source import DeliveryStatistics, Internals, StorageStatistics
 from server.monitoring.status.facts import LateAcks
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from server.protocol.responses import FULL_CHANNEL, TOO_MANY_CHANNELS
 from server.storage.streams.usage import StreamSize
 from server.version import COMMIT, VERSION
@@ -84,15 +84,15 @@ INTERNALS = Internals(
 )
 LINKS = (
     SimpleNamespace(
-        copy_status=lambda: CopyStatus(channel="a", stream="A", direction="to", last_sequence=7, lag=2, trouble="")
+        copy_status=lambda: BridgeStatus(channel="a", stream="A", direction="to", last_sequence=7, lag=2, trouble="")
     ),
     SimpleNamespace(
-        copy_status=lambda: CopyStatus(
+        copy_status=lambda: BridgeStatus(
             channel="b", stream="B", direction="from", last_sequence=7, lag=None, trouble="it is away"
         )
     ),
     SimpleNamespace(
-        copy_status=lambda: CopyStatus(
+        copy_status=lambda: BridgeStatus(
             channel="c", stream="C", direction="from", last_sequence=7, lag=5, trouble="", lost=3
         )
     ),

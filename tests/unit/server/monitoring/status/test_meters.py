@@ -11,9 +11,9 @@ from server.config.model import StoreLimits
 from server.config.units import SECOND_NS
 from server.monitoring.status.activities import reported
 from server.monitoring.status.activity import Activity
-from server.monitoring.status.facts import Facts, NodeFacts, Report
+from server.monitoring.status.facts import Facts, NodeFacts, NodeReport
 from server.monitoring.status.problems import find_problems
-from server.monitoring.status.reports import Reports
+from server.monitoring.status.reports import NodeReports
 from server.monitoring.status.survey import Survey
 from server.monitoring.status.view import StatusView
 from tests.support.leader_harness import leading
@@ -311,11 +311,11 @@ def test_rates_are_unknown_at_first_and_then_give_the_time_to_drain(leader):
 
 def test_follower_takes_states_from_the_report_unless_it_omits_problems(leader):
     """O987."""
-    service, reports = Service(leader, 100, [0.5], max_in_flight=14, ack_wait_s=2), Reports(b"", "reports")
+    service, reports = Service(leader, 100, [0.5], max_in_flight=14, ack_wait_s=2), NodeReports(b"", "reports")
     service.run(2)
     assert service.activity(reported(service.survey.latest)) == Activity("busy")
     service.run(14)
-    reports.receive(reports.encode(Report(NODE, service.survey.latest), 10**6), 0)
+    reports.receive(reports.encode(NodeReport(NODE, service.survey.latest), 10**6), 0)
     received = reports.current(0)["a"].leader
     assert received.backlogs[0].late_acks == service.survey.latest.backlogs[0].late_acks
     assert service.activity(reported(received)) == Activity("late_acks")

@@ -5,19 +5,27 @@ from dataclasses import replace
 import pytest
 
 from server.admin.status import sentence
-from server.cluster.copying.progress import NO_SPACE, CopyProgress
+from server.cluster.copying.progress import NO_SPACE, CatchUpProgress
 from server.extensions.jetstream.status import STARTING
 from server.monitoring.node_status import NO_LEADER, SnapshotSpace
-from server.monitoring.status.facts import Facts, FutureTimestamp, LeaderFacts, Loss, Member, Move, NodeFacts
+from server.monitoring.status.facts import (
+    Facts,
+    FutureTimestamp,
+    LeaderFacts,
+    MemberStatus,
+    NodeFacts,
+    RecentLoss,
+    UnfinishedMove,
+)
 from server.monitoring.status.problems import PROBLEMS_MAX, SAME_KIND_MAX, find_problems
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 
 A = NodeFacts(id="a", version="2", is_serving=True, load=0.7, open_fds=80, max_fds=100)
 B = NodeFacts(id="b", version="2", load=0.9, open_fds=9, snapshot_space=SnapshotSpace(80, 100))
 LEADER = LeaderFacts(
-    members=[Member("a", is_up=True), Member("b", is_up=True)],
-    copies=[CopyStatus(channel="x", stream="X", direction="to", last_sequence=0, lag=900, lost=3, trouble="")],
-    moves=[Move("x", "eu", "us", "copying")],
+    members=[MemberStatus("a", is_up=True), MemberStatus("b", is_up=True)],
+    copies=[BridgeStatus(channel="x", stream="X", direction="to", last_sequence=0, lag=900, lost=3, trouble="")],
+    moves=[UnfinishedMove("x", "eu", "us", "copying")],
 )
 
 
@@ -47,9 +55,9 @@ def test_room_for_a_snapshot_matters_only_while_a_node_needs_whole_snapshots():
 @pytest.mark.parametrize(
     ("copy", "advice"),
     [
-        (CopyProgress(), "Keep the other nodes running"),
-        (CopyProgress(is_outrun=True), "Reduce the publish rate"),
-        (CopyProgress(obstacle=NO_SPACE), "Enlarge its volume"),
+        (CatchUpProgress(), "Keep the other nodes running"),
+        (CatchUpProgress(is_outrun=True), "Reduce the publish rate"),
+        (CatchUpProgress(obstacle=NO_SPACE), "Enlarge its volume"),
     ],
 )
 def test_advice_for_a_node_that_copies_messages(copy, advice):
@@ -82,19 +90,23 @@ def test_lag_old_losses_and_running_moves_are_not_problems():
         ({"leader": replace(LEADER, missing=["c"])}, "not_member", 'node "c"'),
         ({"b": replace(B, version="3")}, "version", 'node "b"'),
         ({"leader": replace(LEADER, awaited=["b"])}, "version", 'node "b"'),
-        ({"leader": replace(LEADER, members=[Member("c", is_up=True)])}, "version", 'node "c"'),
-        ({"leader": replace(LEADER, members=[Member("c", is_up=False)], awaited=["c"])}, "node_down", 'node "c"'),
+        ({"leader": replace(LEADER, members=[MemberStatus("c", is_up=True)])}, "version", 'node "c"'),
+        ({"leader": replace(LEADER, members=[MemberStatus("c", is_up=False)], awaited=["c"])}, "node_down", 'node "c"'),
         ({"leader": replace(LEADER, unowned=["x"])}, "unowned", 'channel "x"'),
         ({"leader": replace(LEADER, stale=["x"])}, "stale", 'channel "x"'),
         ({"leader": replace(LEADER, future=[FutureTimestamp("x", 60)])}, "future_timestamp", 'channel "x"'),
-        ({"leader": replace(LEADER, losses=[Loss("dropped", "x", "me", 1)])}, "dropped", 'channel "x", me'),
-        ({"leader": replace(LEADER, moves=[Move("x", "eu", "us", "copying", "no")])}, "move_stalled", 'channel "x"'),
+        ({"leader": replace(LEADER, losses=[RecentLoss("dropped", "x", "me", 1)])}, "dropped", 'channel "x", me'),
+        (
+            {"leader": replace(LEADER, moves=[UnfinishedMove("x", "eu", "us", "copying", "no")])},
+            "move_stalled",
+            'channel "x"',
+        ),
         (
             {
                 "leader": replace(
                     LEADER,
                     copies=[
-                        CopyStatus(
+                        BridgeStatus(
                             channel="x", stream="X", direction="from", last_sequence=0, lag=None, lost=0, trouble="no"
                         )
                     ],
@@ -143,14 +155,16 @@ def test_node_without_a_leader_blames_only_itself_if_a_reachable_node_has_one(fo
 def test_diverged_node_is_listed_only_as_diverged():
     """O656."""
     odd = replace(B, unready="diverged", is_diverged=True)
-    leader = replace(LEADER, members=[Member("a", is_up=True), Member("b", is_up=False)])
+    leader = replace(LEADER, members=[MemberStatus("a", is_up=True), MemberStatus("b", is_up=False)])
     for facts in (Facts(own=A, leader_id="a", leader=leader, peers={"b": odd}), Facts(own=odd, has_leader=False)):
         assert [(one.kind, one.node) for one in find_problems(facts)[0]] == [("diverged", "b")]
 
 
 def test_problems_are_capped_per_kind_and_the_omitted_ones_counted():
     """O350."""
-    losses = [Loss(kind, str(number), "me", 1) for kind in ("dead_letters", "lost", "new") for number in range(30)]
+    losses = [
+        RecentLoss(kind, str(number), "me", 1) for kind in ("dead_letters", "lost", "new") for number in range(30)
+    ]
     problems, omitted = find_problems(Facts(own=A, leader=LeaderFacts(losses=losses, problem_count=100)))
     assert [one.kind for one in problems] == ["lost"] * SAME_KIND_MAX + ["dead_letters"] * SAME_KIND_MAX
     assert (len(problems) <= PROBLEMS_MAX, omitted) == (True, 100 - len(problems))
@@ -163,7 +177,9 @@ def test_starting_mirror_is_reported_as_unchecked(text):
             own=A,
             leader=LeaderFacts(
                 copies=[
-                    CopyStatus(channel="x", stream="X", direction="to", last_sequence=0, lag=None, lost=0, trouble=text)
+                    BridgeStatus(
+                        channel="x", stream="X", direction="to", last_sequence=0, lag=None, lost=0, trouble=text
+                    )
                 ]
             ),
         )

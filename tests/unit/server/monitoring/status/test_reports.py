@@ -3,10 +3,10 @@
 import hmac
 import json
 
-from server.monitoring.status.facts import Facts, LeaderFacts, NodeFacts, Report
+from server.monitoring.status.facts import Facts, LeaderFacts, NodeFacts, NodeReport
 from server.monitoring.status.problems import find_problems
-from server.monitoring.status.reports import CURRENT_NS, SENDERS_MAX, Reports
-from server.protocol.copy_status import CopyStatus
+from server.monitoring.status.reports import CURRENT_NS, SENDERS_MAX, NodeReports
+from server.protocol.copy_status import BridgeStatus
 
 NODE = NodeFacts(id="a", version="1", shortage="disk space is low in /\udcff")
 
@@ -17,17 +17,17 @@ def signed(body: bytes) -> bytes:
 
 def test_report_is_current_until_it_expires():
     """O352."""
-    reports = Reports(b"secret", "subject")
-    message = reports.encode(Report(NODE), 1000)
+    reports = NodeReports(b"secret", "subject")
+    message = reports.encode(NodeReport(NODE), 1000)
     assert [reports.receive(message, 0), reports.receive(message, 1)] == [True, False]
-    assert reports.current(CURRENT_NS) == {"a": Report(NODE)}
+    assert reports.current(CURRENT_NS) == {"a": NodeReport(NODE)}
     assert reports.current(CURRENT_NS + 1) == {}
 
 
 def test_invalid_reports_are_ignored_but_unknown_fields_are_accepted():
     """O352."""
-    reports = Reports(b"", "subject")
-    foreign = [Reports(*other).encode(Report(NODE), 1000) for other in ((b"secret", "subject"), (b"", "other"))]
+    reports = NodeReports(b"", "subject")
+    foreign = [NodeReports(*other).encode(NodeReport(NODE), 1000) for other in ((b"secret", "subject"), (b"", "other"))]
     for message in (b"", *foreign, *map(signed, (b"\xff", b"[]", b'{"node":{"id":1}}', b"[" * 100_000))):
         assert not reports.receive(message, 0)
     for number in range(SENDERS_MAX + 1):
@@ -38,13 +38,13 @@ def test_invalid_reports_are_ignored_but_unknown_fields_are_accepted():
 def test_a_report_never_exceeds_max_payload():
     """O352: an oversized status report would make NATS close the connection, which Raft also uses."""
     copies = [
-        CopyStatus(
+        BridgeStatus(
             channel=f"{number:0200}", stream="X", direction="to", last_sequence=0, lag=0, lost=0, trouble="stopped"
         )
         for number in range(50)
     ]
-    report = Report(NodeFacts(id="a", version="1"), LeaderFacts(copies=copies, copy_count=50, problem_count=50))
-    reports = Reports(b"", "subject")
+    report = NodeReport(NodeFacts(id="a", version="1"), LeaderFacts(copies=copies, copy_count=50, problem_count=50))
+    reports = NodeReports(b"", "subject")
     assert reports.encode(report, 100) is None
     message = reports.encode(report, 1000)
     assert len(message) <= 1000
@@ -55,7 +55,7 @@ def test_a_report_never_exceeds_max_payload():
 
 def test_mirrors_keep_the_keys_of_release_0_5_0():
     sent = {"channel": "x", "stream": "X", "direction": "to", "lag": None, "lost": 3, "error": "no /\udcff"}
-    reports = Reports(b"", "subject")
+    reports = NodeReports(b"", "subject")
     for copy in (7, {}, sent):
         body = json.dumps({"node": {"id": "a", "version": "0.5.0"}, "leader": {"copies": [copy]}})
         assert reports.receive(signed(body.encode()), 0) == (copy is sent)

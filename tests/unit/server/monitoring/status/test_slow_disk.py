@@ -5,7 +5,7 @@ from typing import NamedTuple
 import pytest
 
 from raft.journal.writer import WriteTotals
-from server.monitoring.status.slow_disk import Sample, SlowDisk
+from server.monitoring.status.slow_disk import DiskSample, SlowDisk
 
 
 class Second(NamedTuple):
@@ -30,7 +30,7 @@ def verdicts(seconds):
         write_s += second.writes * second.each_s
         size += second.writes * second.each_bytes
         busy_s += second.busy_s
-        disk.add(Sample(at_s, WriteTotals(writes, write_s, size), busy_s, second.lag_s))
+        disk.add(DiskSample(at_s, WriteTotals(writes, write_s, size), busy_s, second.lag_s))
         found.append(disk.write_ms)
     return found
 

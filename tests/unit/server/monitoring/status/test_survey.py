@@ -9,9 +9,9 @@ from server.broker import recent_counts
 from server.broker.recent_counts import RECENT_NS, GivenUpCounts
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
-from server.monitoring.status.facts import FutureTimestamp, Loss
+from server.monitoring.status.facts import FutureTimestamp, RecentLoss
 from server.monitoring.status.survey import ROWS_MAX, Survey
-from server.protocol.copy_status import CopyStatus
+from server.protocol.copy_status import BridgeStatus
 from store.machine.state import State
 from tests.support.leader_harness import leading
 from tests.support.monitored_leader import losses, source_of
@@ -34,8 +34,8 @@ def test_consumers_that_exhaust_max_deliveries_are_listed_for_five_minutes():
         leader.loop.move(5)
         me.end("subclose", "foo", "one")
         assert losses(survey) == [
-            Loss("dropped", "bar", 'queue group "g"', 2),
-            Loss("dead_letters", "foo", 'durable "d" of client "me"', 3),
+            RecentLoss("dropped", "bar", 'queue group "g"', 2),
+            RecentLoss("dead_letters", "foo", 'durable "d" of client "me"', 3),
         ]
         later[0] = RECENT_NS
         assert losses(survey) == []
@@ -85,8 +85,8 @@ def test_only_recent_losses_are_reported():
         for count in (1, 2):
             me.publish("foo")
             assert losses(survey) == [
-                Loss("lost", "foo", 'subscription of client "me"', count),
-                Loss("lost", "foo", 'queue group "d:g"', count),
+                RecentLoss("lost", "foo", 'subscription of client "me"', count),
+                RecentLoss("lost", "foo", 'queue group "d:g"', count),
             ]
         now_ns[0] = RECENT_NS
         assert losses(survey) == []
@@ -103,7 +103,7 @@ def test_losses_of_a_closed_subscription_are_listed_once(group):
         for _ in range(5):
             me.publish("foo")
         me.end("subclose", "foo", "stalled")
-        expected = [Loss("lost", "foo", 'queue group "g"' if group else 'subscription of client "me"', 2)]
+        expected = [RecentLoss("lost", "foo", 'queue group "g"' if group else 'subscription of client "me"', 2)]
         assert [losses(survey), losses(survey)] == [expected] * 2
         now_ns[0] = RECENT_NS
         assert [losses(survey), losses(survey)] == [[]] * 2
@@ -111,7 +111,7 @@ def test_losses_of_a_closed_subscription_are_listed_once(group):
 
 def test_failed_scan_for_problems_discards_the_previous_results():
     """O350: outdated results could wrongly report that the cluster is healthy."""
-    statuses = [CopyStatus(channel="foo", stream="S", direction="to", last_sequence=0, lag=0, trouble="")]
+    statuses = [BridgeStatus(channel="foo", stream="S", direction="to", last_sequence=0, lag=0, trouble="")]
     source = MonitoringSource(State())
     source.links = [SimpleNamespace(copy_status=statuses.pop)]
     survey, status = Survey(source, int), statuses[0]
@@ -134,7 +134,7 @@ def test_an_idle_leader_does_not_examine_its_consumers_again():
 def test_stopped_mirrors_are_listed_first_and_losses_are_named():
     """O350."""
     statuses = [
-        CopyStatus(
+        BridgeStatus(
             channel=str(number),
             stream="S",
             direction="to",
@@ -150,7 +150,7 @@ def test_stopped_mirrors_are_listed_first_and_losses_are_named():
     survey = Survey(source, int)
     assert losses(survey) == []
     statuses[5] = statuses[5].model_copy(update={"lost": 4})
-    assert losses(survey) == [Loss("copy_lost", "5", 'mirror to stream "S"', 4)]
+    assert losses(survey) == [RecentLoss("copy_lost", "5", 'mirror to stream "S"', 4)]
     assert [one.lag for one in survey.latest.copies] == [3, *range(299, 300 - ROWS_MAX, -1)]
     assert (survey.latest.copy_count, survey.latest.problem_count) == (300, 2)
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from server.monitoring.status.activities import reported
-from server.monitoring.status.facts import Facts, NodeFacts, Report
+from server.monitoring.status.facts import Facts, NodeFacts, NodeReport
 from server.monitoring.status.problems import find_problems
-from server.monitoring.status.reports import Reports
+from server.monitoring.status.reports import NodeReports
 from server.monitoring.status.survey import Survey
 from store.entries.operations import Expire
 from tests.support.leader_harness import Leader, leading
@@ -50,9 +50,9 @@ class Scene:
 
     def shown(self):
         """Return the consumer's state and unresponsive client, on which the leader and a follower must agree."""
-        state, reports = self.leader.store.state, Reports(b"", "reports")
+        state, reports = self.leader.store.state, NodeReports(b"", "reports")
         (record,) = state.groups.values() or state.subscriptions.values()
-        assert reports.receive(reports.encode(Report(NODE, self.survey.latest), 10_000), 0)
+        assert reports.receive(reports.encode(NodeReport(NODE, self.survey.latest), 10_000), 0)
         views = self.survey.activities(), reported(reports.current(0)["a"].leader)
         activities = [view.of(record, self.leader.channel("foo")) for view in views]
         (shown,) = {(one.state, one.unresponsive_client) for one in activities}

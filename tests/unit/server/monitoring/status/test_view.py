@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from raft.node.statistics import PeerStatistics
-from server.monitoring.status.facts import NodeFacts, Report
-from server.monitoring.status.reports import Reports
+from server.monitoring.status.facts import NodeFacts, NodeReport
+from server.monitoring.status.reports import NodeReports
 from server.monitoring.status.view import members
 from tests.unit.server.monitoring.overview_harness import LEADER, Node
 
@@ -23,8 +23,8 @@ def test_lag_is_unknown_until_a_follower_has_responded_to_this_leader():
 @pytest.mark.parametrize("url", [*VALID, *INVALID])
 def test_a_reported_monitoring_url_may_only_have_a_host_and_a_port(url):
     """O356."""
-    reports = Reports(b"", "subject")
-    reports.receive(reports.encode(Report(NodeFacts(id="a", version="1", monitoring_url=url)), 1000), 0)
+    reports = NodeReports(b"", "subject")
+    reports.receive(reports.encode(NodeReport(NodeFacts(id="a", version="1", monitoring_url=url)), 1000), 0)
     node = Node()
     node.status.reports = reports
     assert [one["monitoring_url"] for one in node.event()["nodes"]] == [url if url in VALID else "", "", ""]

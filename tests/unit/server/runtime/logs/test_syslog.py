@@ -17,7 +17,7 @@ import pytest
 
 from server.errors import ConfigError
 from server.runtime.logs import queued, syslog
-from server.runtime.logs.syslog import LogTargetError, Receiver, SyslogHandler, SyslogNetwork, parse_remote
+from server.runtime.logs.syslog import LogTargetError, SyslogAddress, SyslogHandler, SyslogNetwork, parse_remote
 from tests.support.ports import HOST, free_port
 from tests.support.processes import wait_until
 from tests.unit.server.runtime.logs.loggers import logging_through
@@ -91,17 +91,17 @@ def first_message(receiver: socket.socket) -> bytes:
         return connection.recv(65536)
 
 
-def logging_to(receiver: Receiver, *, is_utc: bool = False) -> AbstractContextManager[logging.Logger]:
+def logging_to(receiver: SyslogAddress, *, is_utc: bool = False) -> AbstractContextManager[logging.Logger]:
     """Return a new logger that sends bare messages to the receiver."""
     return logging_through(SyslogHandler(receiver, is_utc=is_utc))
 
 
-def udp_receiver(receiver: socket.socket) -> Receiver:
+def udp_receiver(receiver: socket.socket) -> SyslogAddress:
     """Return the syslog address of a UDP socket."""
     return parse_remote(f"udp://{HOST}:{receiver.getsockname()[1]}")
 
 
-def tcp_receiver(receiver: socket.socket) -> Receiver:
+def tcp_receiver(receiver: socket.socket) -> SyslogAddress:
     """Return the syslog address of a TCP socket."""
     return parse_remote(f"tcp://{HOST}:{receiver.getsockname()[1]}")
 
@@ -265,14 +265,14 @@ def test_host_names_are_resolved() -> None:
 @pytest.mark.parametrize(
     ("url", "receiver"),
     [
-        ("udp://h:514", Receiver(SyslogNetwork.UDP, host="h", port=514)),
-        ("TCP://user:secret@h:514/x?y", Receiver(SyslogNetwork.TCP, host="h", port=514)),
-        ("tcp://[::1]:514", Receiver(SyslogNetwork.TCP, host="::1", port=514)),
-        ("unix:///run/a%20b", Receiver(SyslogNetwork.UNIX, paths=("/run/a b",))),
-        ("unix:/run/a", Receiver(SyslogNetwork.UNIX, paths=("/run/a",))),
+        ("udp://h:514", SyslogAddress(SyslogNetwork.UDP, host="h", port=514)),
+        ("TCP://user:secret@h:514/x?y", SyslogAddress(SyslogNetwork.TCP, host="h", port=514)),
+        ("tcp://[::1]:514", SyslogAddress(SyslogNetwork.TCP, host="::1", port=514)),
+        ("unix:///run/a%20b", SyslogAddress(SyslogNetwork.UNIX, paths=("/run/a b",))),
+        ("unix:/run/a", SyslogAddress(SyslogNetwork.UNIX, paths=("/run/a",))),
     ],
 )
-def test_address_is_parsed_as_a_url(url: str, receiver: Receiver) -> None:
+def test_address_is_parsed_as_a_url(url: str, receiver: SyslogAddress) -> None:
     """O91."""
     assert parse_remote(url) == receiver
 

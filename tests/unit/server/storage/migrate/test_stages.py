@@ -16,7 +16,7 @@ from server.storage.migrate.exporting import ExportOptions, export_data
 from server.storage.migrate.importing import examine
 from server.storage.migrate.shared_directory import SharedDirectory
 from server.storage.migrate.source import ReadOptions, opened
-from server.storage.migrate.stages import TABLE, Event, Stage
+from server.storage.migrate.stages import TABLE, DirectoryEvent, DirectoryStage
 from server.storage.migrate.takeover import Takeover, import_ahead
 from store.errors import StoreError
 from store.files.directory import STOP_FILE, own_directory
@@ -36,12 +36,12 @@ class Messages(NamedTuple):
     def after(self, event, new):
         original, ours, elsewhere = self
         return {
-            Event.SERVER_STARTED: Messages(original, (original if ours is None else ours) | {new}, elsewhere),
-            Event.ORIGINAL_STARTED: Messages(original | {new}, ours, elsewhere),
-            Event.RESTORED: Messages(original, frozenset(), elsewhere | (ours or set())),
-            Event.FINISHED: Messages(frozenset(), ours, elsewhere),
-            Event.SEPARATED: Messages(frozenset(), ours, elsewhere | original),
-            Event.UNDONE: Messages(original, None, elsewhere | (ours or set())),
+            DirectoryEvent.SERVER_STARTED: Messages(original, (original if ours is None else ours) | {new}, elsewhere),
+            DirectoryEvent.ORIGINAL_STARTED: Messages(original | {new}, ours, elsewhere),
+            DirectoryEvent.RESTORED: Messages(original, frozenset(), elsewhere | (ours or set())),
+            DirectoryEvent.FINISHED: Messages(frozenset(), ours, elsewhere),
+            DirectoryEvent.SEPARATED: Messages(frozenset(), ours, elsewhere | original),
+            DirectoryEvent.UNDONE: Messages(original, None, elsewhere | (ours or set())),
         }.get(event, self)
 
     @property
@@ -50,33 +50,43 @@ class Messages(NamedTuple):
 
 
 def test_table_covers_every_stage_and_event():
-    assert {(stage, event) for stage, row in TABLE.items() for event in row} == set(product(Stage, Event))
+    assert {(stage, event) for stage, row in TABLE.items() for event in row} == set(
+        product(DirectoryStage, DirectoryEvent)
+    )
 
 
 @pytest.mark.parametrize(
     ("first", "start"),
     [
-        (Stage.EMPTY, Messages()),
-        (Stage.COMMITTED, Messages(frozenset("a"))),
-        (Stage.FORKED, Messages(frozenset("ab"), frozenset("ac"))),
+        (DirectoryStage.EMPTY, Messages()),
+        (DirectoryStage.COMMITTED, Messages(frozenset("a"))),
+        (DirectoryStage.FORKED, Messages(frozenset("ab"), frozenset("ac"))),
     ],
 )
 def test_no_sequence_of_six_events_loses_messages_or_breaks_an_invariant(first, start):
     """O531, O808."""
     reached = {(first, start)}
     for new in range(6):
-        for (stage, before), event in product(tuple(reached), Event):
+        for (stage, before), event in product(tuple(reached), DirectoryEvent):
             outcome = TABLE[stage][event]
             if isinstance(outcome, str):
                 continue
             after = before.after(event, new)
             assert after.everywhere >= before.everywhere, (stage, event)
-            if event is Event.ORIGINAL_STARTED:
+            if event is DirectoryEvent.ORIGINAL_STARTED:
                 assert before.ours is None, stage
-            if event in (Event.SERVER_STARTED, Event.EXPORTED) and stage is not Stage.RESTORED:
+            if (
+                event in (DirectoryEvent.SERVER_STARTED, DirectoryEvent.EXPORTED)
+                and stage is not DirectoryStage.RESTORED
+            ):
                 assert after.ours >= before.original, stage
             reached.add((outcome, after))
-    assert {stage for stage, _ in reached} >= {Stage.OWN, Stage.TAKEN_OVER, Stage.RESTORED, Stage.ORIGINAL}
+    assert {stage for stage, _ in reached} >= {
+        DirectoryStage.OWN,
+        DirectoryStage.TAKEN_OVER,
+        DirectoryStage.RESTORED,
+        DirectoryStage.ORIGINAL,
+    }
 
 
 def serve(directory):
@@ -123,14 +133,16 @@ def replace_by_backup(directory):
 BACKUP = []
 
 ACTIONS = {
-    Event.SERVER_STARTED: serve,
-    Event.ORIGINAL_STARTED: start_original,
-    Event.COPIED_AHEAD: lambda directory: import_ahead(directory, ReadOptions(), None, QUIET),
-    Event.RESTORED: replace_by_backup,
-    Event.EXPORTED: lambda directory: export_data([(directory, None)], directory.parent / "to", ExportOptions()),
-    Event.FINISHED: lambda directory: separation.finish(directory, None, None),
-    Event.SEPARATED: lambda directory: separation.finish(directory, None, directory.parent / "to"),
-    Event.UNDONE: lambda directory: separation.undo(directory, None, directory.parent / "to"),
+    DirectoryEvent.SERVER_STARTED: serve,
+    DirectoryEvent.ORIGINAL_STARTED: start_original,
+    DirectoryEvent.COPIED_AHEAD: lambda directory: import_ahead(directory, ReadOptions(), None, QUIET),
+    DirectoryEvent.RESTORED: replace_by_backup,
+    DirectoryEvent.EXPORTED: lambda directory: export_data(
+        [(directory, None)], directory.parent / "to", ExportOptions()
+    ),
+    DirectoryEvent.FINISHED: lambda directory: separation.finish(directory, None, None),
+    DirectoryEvent.SEPARATED: lambda directory: separation.finish(directory, None, directory.parent / "to"),
+    DirectoryEvent.UNDONE: lambda directory: separation.undo(directory, None, directory.parent / "to"),
 }
 
 
@@ -145,13 +157,13 @@ def backup(tmp_path_factory):
 
 def directory_in(stage, directory):
     directory.mkdir(parents=True)
-    if stage is not Stage.EMPTY:
+    if stage is not DirectoryStage.EMPTY:
         start_original(directory)
-    if stage in (Stage.COMMITTED, Stage.FORKED):
+    if stage in (DirectoryStage.COMMITTED, DirectoryStage.FORKED):
         serve(directory)
-    if stage is Stage.COMMITTED:
+    if stage is DirectoryStage.COMMITTED:
         (directory / "stan..data/store").rename(directory / "stan..data/importing")
-    if stage is Stage.FORKED:
+    if stage is DirectoryStage.FORKED:
         (directory / "stan..data").rename(directory.parent / "away")
         start_original(directory)
         (directory.parent / "away").rename(directory / "stan..data")
@@ -164,7 +176,9 @@ def content(directory):
     return {path.relative_to(directory): data for path in files if len(data := path.read_bytes()) > len(VERSION)}
 
 
-@pytest.mark.parametrize("first", [Stage.EMPTY, Stage.ORIGINAL, Stage.COMMITTED, Stage.FORKED])
+@pytest.mark.parametrize(
+    "first", [DirectoryStage.EMPTY, DirectoryStage.ORIGINAL, DirectoryStage.COMMITTED, DirectoryStage.FORKED]
+)
 @pytest.mark.parametrize("length", [1, pytest.param(3, marks=pytest.mark.slow)])
 def test_real_directories_follow_the_table_of_stages(tmp_path, first, length):
     """O531, O808."""
@@ -172,7 +186,7 @@ def test_real_directories_follow_the_table_of_stages(tmp_path, first, length):
 
     def explore(directory, events):
         stage, before = SharedDirectory(directory).stage(), content(directory)
-        for event in Event if len(events) < length else ():
+        for event in DirectoryEvent if len(events) < length else ():
             copy = shutil.copytree(directory, tmp_path / str(next(numbers)) / "data")
             path, outcome = (*events, event.name), TABLE[stage][event]
             if isinstance(outcome, str):
@@ -182,10 +196,10 @@ def test_real_directories_follow_the_table_of_stages(tmp_path, first, length):
                 outcome = stage
             else:
                 ACTIONS[event](copy)
-                if event in (Event.SEPARATED, Event.UNDONE):
+                if event in (DirectoryEvent.SEPARATED, DirectoryEvent.UNDONE):
                     assert content(copy) | content(copy.parent / "to") == {
                         name.relative_to("stan..data")
-                        if event is Event.UNDONE and "stan..data" in name.parts
+                        if event is DirectoryEvent.UNDONE and "stan..data" in name.parts
                         else name: data
                         for name, data in before.items()
                     }, path
@@ -204,7 +218,7 @@ def test_start_is_refused_if_the_original_server_wrote_to_a_directory_of_release
 
     Release 0.6.0 did not always do so, so the original may have stored messages there that this server would miss.
     """
-    directory = directory_in(Stage.ORIGINAL if is_taken_over else Stage.EMPTY, tmp_path / "data")
+    directory = directory_in(DirectoryStage.ORIGINAL if is_taken_over else DirectoryStage.EMPTY, tmp_path / "data")
     replace_by_backup(directory)
     for file in list(directory.rglob(STOP_FILE)):
         file.unlink()
@@ -218,7 +232,7 @@ def test_start_is_refused_if_the_original_server_wrote_to_a_directory_of_release
     assert original_messages(tmp_path / "theirs") == 2 + is_taken_over
 
 
-@pytest.mark.parametrize(("is_recreated", "stage"), [(False, Stage.TAKEN_OVER), (True, Stage.FORKED)])
+@pytest.mark.parametrize(("is_recreated", "stage"), [(False, DirectoryStage.TAKEN_OVER), (True, DirectoryStage.FORKED)])
 def test_recreated_file_counts_as_a_write_by_the_original_but_truncation_does_not(tmp_path, is_recreated, stage):
     """O531."""
     original = OriginalStore(tmp_path)
@@ -250,7 +264,7 @@ def test_undo_is_refused_once_the_removal_of_the_original_has_begun(tmp_path, ha
 
 def test_undo_refuses_a_symlinked_directory(tmp_path):
     """O808."""
-    directory = directory_in(Stage.FORKED, tmp_path / "data")
+    directory = directory_in(DirectoryStage.FORKED, tmp_path / "data")
     journal = directory / "stan..data/journal"
     journal.symlink_to(journal.rename(tmp_path / "journal"))
     with pytest.raises(DataError, match='journal" is a symbolic link'):
@@ -259,7 +273,7 @@ def test_undo_refuses_a_symlinked_directory(tmp_path):
 
 def test_refused_start_restores_the_stop_file(tmp_path):
     """O531."""
-    directory = directory_in(Stage.FORKED, tmp_path / "data")
+    directory = directory_in(DirectoryStage.FORKED, tmp_path / "data")
     (directory / "stan..data" / STOP_FILE).unlink()
     with pytest.raises(DataError, match="has written to"):
         serve(directory)
