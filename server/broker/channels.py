@@ -136,7 +136,7 @@ class Channels:
     """The first unexpired sequence, by the ID of each channel whose expired messages are still being removed (B328)."""
     unexpiring: set[str] = field(default_factory=set)
     """The names of the channels in which an extension keeps its own data, which must not expire."""
-    copier: ChannelBridge = field(default_factory=ChannelBridge)
+    bridge: ChannelBridge = field(default_factory=ChannelBridge)
     observers: list[Callable[[int], None]] = field(default_factory=list)
     """The extensions' callbacks that receive the ID of each channel that has new messages to read."""
     offline_counts: dict[int, dict[int, int]] = field(default_factory=dict)
@@ -354,7 +354,7 @@ class Channels:
             return channel
         channel = self._create(name, 0)
         self.batches.create_channel(CreateChannel(channel.channel_id, name, self.stored_limits(name)))
-        self.copier.creating(name, channel.channel_id)
+        self.bridge.creating(name, channel.channel_id)
         self.record_settings(channel)
         return channel
 
@@ -419,7 +419,7 @@ class Channels:
             self._deleted(channel, keys, result)
             done(result)
 
-        self.copier.deleting(record, channel.seq)
+        self.bridge.deleting(record, channel.seq)
         note = removal_notes.of_deletion(record, channel.seq, cause) if cause else ""
         self.batches.add(DeleteChannel(channel.channel_id), applied, cost=cost, note=note)
 

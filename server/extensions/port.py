@@ -159,12 +159,12 @@ class BrokerPort:
         return self._channels.unexpiring
 
     @property
-    def copier(self) -> ChannelBridge:
-        return self._channels.copier
+    def bridge(self) -> ChannelBridge:
+        return self._channels.bridge
 
-    def set_copier(self, copier: ChannelBridge) -> None:
+    def set_bridge(self, bridge: ChannelBridge) -> None:
         """Register the extension that mirrors channels, which the broker calls as it creates or deletes one."""
-        self._channels.copier = copier
+        self._channels.bridge = bridge
 
     # ---- writing
 

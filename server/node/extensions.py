@@ -53,7 +53,7 @@ def build_extensions(
 
             handlers |= commands.handlers(mirrors)
     else:
-        port.set_copier(FormerMirrors(port))
+        port.set_bridge(FormerMirrors(port))
     if port.transfer is not None and port.options.cluster_group:
         from server.extensions.moves.protocol import record_of
         from server.extensions.moves.service import Moves

@@ -217,8 +217,8 @@ class NodeMonitoringSource:
         )
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
-        copier = None if (broker := self._broker) is None else broker.channels.copier
-        return copier.mirrors_and_sources() if isinstance(copier, FormerMirrors) else []
+        bridge = None if (broker := self._broker) is None else broker.channels.bridge
+        return bridge.mirrors_and_sources() if isinstance(bridge, FormerMirrors) else []
 
     def moves(self) -> Iterator["RunningMove"]:
         if (broker := self._broker) is None or not self.options().cluster_group:

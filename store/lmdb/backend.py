@@ -81,7 +81,7 @@ class LmdbBackend:
         """The newest commit. The writer thread replaces it, as that would block the event loop on a frozen volume."""
         self.may_join = True
         """Whether the disk has room to join blocks. The pages that this frees are not reusable at once."""
-        self._notes = WriterState()
+        self._writer_state = WriterState()
         self._store_directory = store_directory
         self._archiver = archiver
         self._shared = SharedEnvironment(environment)
@@ -114,7 +114,7 @@ class LmdbBackend:
 
     def _resume_deleting(self, state: State) -> None:
         if self._archiver is None:
-            self._notes.deletions.add(
+            self._writer_state.deletions.add(
                 (one.channel_id, one.first_seq) for one in state.channels.values() if one.first_seq > 1
             )
 
@@ -165,9 +165,9 @@ class LmdbBackend:
     @property
     def has_background_work(self) -> bool:
         """Whether a repair, deletion, compaction or archiving needs a transaction. They advance only with one."""
-        return bool(self._patches or self._compaction or self._reclaiming or self._notes.deletions.is_behind) or (
-            self._archiver is not None and self._archiver.is_behind
-        )
+        return bool(
+            self._patches or self._compaction or self._reclaiming or self._writer_state.deletions.is_behind
+        ) or (self._archiver is not None and self._archiver.is_behind)
 
     def collect_part(self, state: State) -> bool:
         return self._collector.collect_part(state)
@@ -181,7 +181,7 @@ class LmdbBackend:
         replace_file = self._end_compaction()
         environment = self._environment
         compaction = self._compaction
-        usage, search = environment.usage(self.view.transaction), self._notes.search
+        usage, search = environment.usage(self.view.transaction), self._writer_state.search
         self._peak_bytes = max(self._peak_bytes, usage.live_bytes)
         operations = batch.operations + search.operations
         search.begin(usage.file_bytes - usage.live_bytes)
@@ -213,13 +213,13 @@ class LmdbBackend:
         """Commit `batch` on the writer thread. After LMDB has refused a page, avoid damaged blocks from then on."""
         if not self._has_bad_page:
             try:
-                return write(environment, batch, self._archiver, self._notes, may_join=self.may_join)
+                return write(environment, batch, self._archiver, self._writer_state, may_join=self.may_join)
             except BAD_PAGE_ERRORS as error:
                 logger.warning("the store has a damaged page, and is written around it: %s", error)
             self._has_bad_page = True
             if self._archiver is not None:
                 self._archiver.begin()  # it finds the files that it has written, as after a crash
-        return write(environment, batch, self._archiver, self._notes, has_bad_page=True)
+        return write(environment, batch, self._archiver, self._writer_state, has_bad_page=True)
 
     def scrub(self, position: ScrubPosition) -> ScrubStep | None:
         """Run `scrub_step` on any thread. Return None if the data file is being replaced."""
@@ -347,7 +347,7 @@ class LmdbBackend:
         self._compaction = None
         self._has_failed, self._failure = compaction.has_failed, compaction.failure
         self._is_withheld = compaction.is_withheld
-        self._notes.search.total_s = 0.0
+        self._writer_state.search.total_s = 0.0
         if compaction.result is None:
             return None
         self._at_path = None
@@ -358,7 +358,9 @@ class LmdbBackend:
             self._environment, self.view = compaction.result, self._compacted_view
         self._compacted_view = None
         self._peak_bytes = compaction.peak_bytes
-        self._notes = WriterState(self._notes.deletions)  # the copy has other block boundaries and free pages
+        self._writer_state = WriterState(
+            self._writer_state.deletions
+        )  # the copy has other block boundaries and free pages
         self._has_bad_page = False
         file_bytes = compaction.result.usage(self.view.transaction).file_bytes
 
@@ -390,7 +392,7 @@ class LmdbBackend:
             peak_bytes=max(self._peak_bytes, usage.live_bytes),
             is_compacting=self._compaction is not None,
             has_failed=self._has_failed,
-            search_s=self._notes.search.total_s,
+            search_s=self._writer_state.search.total_s,
             is_reclaiming=self._reclaiming is not None,
             failure=self._failure,
         )
@@ -468,7 +470,7 @@ class LmdbBackend:
         except StoreError as error:
             raise WriteError(self.place, error) from error
         self.view = CommitReader(self._environment)
-        self._notes = WriterState()
+        self._writer_state = WriterState()
         self._resume_deleting(prepared.state)
 
     def begin_shutdown(self) -> None:

@@ -23,7 +23,7 @@ T = TypeVar("T")
 ITEM_BYTES: Final = 256
 """What a block or a record counts in a batch besides its size, which limits the number of tiny ones."""
 
-Found = tuple[int, FetchedPart]
+NumberedPart = tuple[int, FetchedPart]
 """The position of a `MissingRange` in its list, and its next part."""
 
 
@@ -70,10 +70,10 @@ class CatchUpSource:
                         tables[name].append((key, record))
         return tables
 
-    def parts(self, wants: Sequence[MissingRange], batch_bytes: int) -> Iterator[list[Found]]:
-        """Yield all parts of `wants` in batches. The store may close between two of them."""
+    def parts(self, ranges: Sequence[MissingRange], batch_bytes: int) -> Iterator[list[NumberedPart]]:
+        """Yield all parts of `ranges` in batches. The store may close between two of them."""
         with self._reading() as view:
-            source = batches(self._parts(view, [*wants], batch_bytes), lambda part: len(part[1].data), batch_bytes)
+            source = batches(self._parts(view, [*ranges], batch_bytes), lambda part: len(part[1].data), batch_bytes)
         while True:
             with self._reading():
                 batch = next(source, None)
@@ -81,21 +81,21 @@ class CatchUpSource:
                 return
             yield batch
 
-    def _parts(self, view: CommitReader, wants: list[MissingRange], batch_bytes: int) -> Iterator[Found]:
+    def _parts(self, view: CommitReader, ranges: list[MissingRange], batch_bytes: int) -> Iterator[NumberedPart]:
         """Yield the parts roughly in the order of the file, where the blocks of different channels alternate."""
-        first_seqs = [_first_seq(view, want) for want in wants]
+        first_seqs = [_first_seq(view, missing) for missing in ranges]
 
-        def take(number: int, known: tuple[int, bytes] | None = None) -> Found:
-            part = self._next_part(view, wants[number], first_seqs[number], known)
-            wants[number] = wants[number].after(part.length)
+        def take(number: int, known: tuple[int, bytes] | None = None) -> NumberedPart:
+            part = self._next_part(view, ranges[number], first_seqs[number], known)
+            ranges[number] = ranges[number].after(part.length)
             return number, part
 
         tree, streams = view.messages, []
         for number, first_seq in enumerate(first_seqs):
-            if not wants[number].is_backward:
-                if wants[number].seqs.start < first_seq:
+            if not ranges[number].is_backward:
+                if ranges[number].seqs.start < first_seq:
                     yield take(number)
-                streams.append(zip(repeat(number), _nodes(tree, wants[number]), strict=False))
+                streams.append(zip(repeat(number), _nodes(tree, ranges[number]), strict=False))
         ordered = heapq.merge(*streams, key=lambda item: item[1].page)
         for batch in batches(ordered, lambda item: item[1].size, batch_bytes):
             values: dict[bytes, bytes] = {}
@@ -104,23 +104,23 @@ class CatchUpSource:
             for number, node in batch:
                 known = None
                 with suppress(*IRREGULAR):
-                    known = view.checked_block(node, values.get(node.key, b""), wants[number].seqs.start)
-                if wants[number].seqs:
+                    known = view.checked_block(node, values.get(node.key, b""), ranges[number].seqs.start)
+                if ranges[number].seqs:
                     yield take(number, known)
-        for number in range(len(wants)):  # those that are read backwards, or that the tree could not find
-            while wants[number].seqs:
+        for number in range(len(ranges)):  # those that are read backwards, or that the tree could not find
+            while ranges[number].seqs:
                 yield take(number)
 
     def _next_part(
-        self, view: CommitReader, want: MissingRange, first_seq: int, known: tuple[int, bytes] | None
+        self, view: CommitReader, missing: MissingRange, first_seq: int, known: tuple[int, bytes] | None
     ) -> FetchedPart:
-        seqs, (seq,) = want.seqs, want.nearest(1)
+        seqs, (seq,) = missing.seqs, missing.nearest(1)
         if seq < first_seq:
             return FetchedPart(Kind.REMOVED, min(first_seq, seqs.stop) - seqs.start)
         try:
-            block_seq, data = known or view.block_at(want.channel_id, seq, is_only_user=True)
+            block_seq, data = known or view.block_at(missing.channel_id, seq, is_only_user=True)
         except DamagedBlockError as error:
-            self.damaged[want.channel_id] = seq
+            self.damaged[missing.channel_id] = seq
             return FetchedPart(
                 Kind.DAMAGED, min(error.next_seq if error.next_seq > seq else seqs.stop, seqs.stop) - seq
             )
@@ -156,20 +156,20 @@ def _is_supplied(key: bytes, record: bytes, place: str) -> bool:
     return True
 
 
-def _first_seq(view: CommitReader, want: MissingRange) -> int:
+def _first_seq(view: CommitReader, missing: MissingRange) -> int:
     """Return the sequence below which the wanted messages have been removed."""
-    key = layout.ID_KEY.pack(want.channel_id)
+    key = layout.ID_KEY.pack(missing.channel_id)
     record = view.transaction.get(key, db=view.environment.databases[layout.CHANNELS])
     if record is None:
-        return want.seqs.stop
-    channel = records.decode_channel(want.channel_id, records.unseal(key, bytes(record), view.environment.data_path))
-    if want.seqs.stop > channel.last_seq + 1:
-        raise StoreError(f"it has not stored message {want.seqs.stop - 1} of channel {channel.name}")
+        return missing.seqs.stop
+    channel = records.decode_channel(missing.channel_id, records.unseal(key, bytes(record), view.environment.data_path))
+    if missing.seqs.stop > channel.last_seq + 1:
+        raise StoreError(f"it has not stored message {missing.seqs.stop - 1} of channel {channel.name}")
     return channel.first_seq
 
 
-def _nodes(tree: Tree, want: MissingRange) -> Iterator[Node]:
-    end = layout.MESSAGE_KEY.pack(want.channel_id, want.seqs.stop)
+def _nodes(tree: Tree, missing: MissingRange) -> Iterator[Node]:
+    end = layout.MESSAGE_KEY.pack(missing.channel_id, missing.seqs.stop)
     with suppress(*IRREGULAR):
-        if want.seqs:
-            yield from takewhile(lambda node: node.key < end, tree.blocks(want.channel_id, want.seqs.start))
+        if missing.seqs:
+            yield from takewhile(lambda node: node.key < end, tree.blocks(missing.channel_id, missing.seqs.start))

@@ -48,7 +48,7 @@ def write(
     environment: Environment,
     batch: Batch,
     archiver: "Archiver | None" = None,
-    notes: WriterState | None = None,
+    writer_state: WriterState | None = None,
     *,
     has_bad_page: bool = False,
     may_join: bool = True,
@@ -60,7 +60,7 @@ def write(
     """
     try:
         return _write(
-            environment, batch, archiver, notes or WriterState(), has_bad_page=has_bad_page, may_join=may_join
+            environment, batch, archiver, writer_state or WriterState(), has_bad_page=has_bad_page, may_join=may_join
         )
     except SystemError as error:  # the binding reports some errors of a cursor this way
         if isinstance(error.__cause__, lmdb.Error):
@@ -78,12 +78,12 @@ def _write(
     environment: Environment,
     batch: Batch,
     archiver: "Archiver | None",
-    notes: WriterState,
+    writer_state: WriterState,
     *,
     has_bad_page: bool,
     may_join: bool,
 ) -> list[bytes]:
-    databases, deletions = environment.databases, notes.deletions
+    databases, deletions = environment.databases, writer_state.deletions
     # Clear stale readers, such as a killed backup, which would block page reuse forever.
     environment.handle.reader_check()
     with environment.handle.begin(write=True, buffers=True) as transaction:
@@ -106,7 +106,7 @@ def _write(
                 deleted += deletion.delete_channels(tree, messages, whole)
         _rewrite_keys(environment, transaction)
         _write_records(environment, transaction, batch)
-        blocks = BlockWriter(messages, tree, environment.keyring, notes.small_ends, notes.search)
+        blocks = BlockWriter(messages, tree, environment.keyring, writer_state.small_ends, writer_state.search)
         blocks.write(batch, may_read=not has_bad_page, may_join=may_join)
         spliced = write_splices(messages, batch.splices, environment.keyring)
         if archiver is not None:

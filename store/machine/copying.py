@@ -86,9 +86,9 @@ def keep_equal(state: State, own: Channel, equal: Sequence[range]) -> list[Missi
     return [MissingRange(own.channel_id, range(before.stop, after.start)) for before, after in pairwise(kept)]
 
 
-def replace(state: State, want: MissingRange, part: FetchedPart) -> None:
-    """Put the next part of `want`, which must not be damaged, in place of stored messages. Raises CorruptionError."""
-    own, seqs = state.channels_by_id[want.channel_id], want.nearest(part.length)
+def replace(state: State, missing: MissingRange, part: FetchedPart) -> None:
+    """Replace stored messages with the next part of `missing`, which must not be damaged. Raises CorruptionError."""
+    own, seqs = state.channels_by_id[missing.channel_id], missing.nearest(part.length)
     if part.kind is Kind.REMOVED:
         _discard_before(state, own, seqs.stop)
         return
@@ -135,21 +135,21 @@ def create(state: State, theirs: Channel, catalog: State) -> None:
     confirm(state, catalog)
 
 
-def wants(own: Channel, theirs: Channel) -> list[MissingRange]:
+def missing_ranges(own: Channel, theirs: Channel) -> list[MissingRange]:
     """Return the messages that are missing at either end of the channel."""
     older = MissingRange(own.channel_id, range(theirs.first_seq, own.first_seq), is_backward=True)
     newer = MissingRange(own.channel_id, range(own.last_seq + 1, theirs.last_seq + 1))
-    return [want for want in (older, newer) if want.seqs]
+    return [missing for missing in (older, newer) if missing.seqs]
 
 
-def estimated_bytes(want: MissingRange, catalog: State) -> int:
-    theirs = catalog.channels_by_id[want.channel_id]
-    return theirs.total_bytes * len(want.seqs) // theirs.count
+def estimated_bytes(missing: MissingRange, catalog: State) -> int:
+    theirs = catalog.channels_by_id[missing.channel_id]
+    return theirs.total_bytes * len(missing.seqs) // theirs.count
 
 
-def add(state: State, want: MissingRange, part: FetchedPart) -> None:
-    """Verify the next part of `want`, and extend the channel with it. Raises CorruptionError, and changes nothing."""
-    own, seqs, changes = state.channels_by_id[want.channel_id], want.nearest(part.length), state.changes
+def add(state: State, missing: MissingRange, part: FetchedPart) -> None:
+    """Verify the next part of `missing`, and add it to the channel. Raises CorruptionError, and changes nothing."""
+    own, seqs, changes = state.channels_by_id[missing.channel_id], missing.nearest(part.length), state.changes
     if part.kind is Kind.REMOVED:
         _remove_before(state, own, seqs.stop)
         return
@@ -160,7 +160,7 @@ def add(state: State, want: MissingRange, part: FetchedPart) -> None:
         own.total_bytes += _verified_bytes(part.data, seqs, own.name)
         newest = part.data[-block.lengths(part.data)[-1] :]
         own.last_timestamp_ns = max(own.last_timestamp_ns, message.timestamp_ns(newest))
-    if want.is_backward:
+    if missing.is_backward:
         assert seqs.stop == own.first_seq
         own.first_seq = seqs.start
         changes.splices.append(Splice(own.channel_id, seqs))  # removed messages may still be stored there

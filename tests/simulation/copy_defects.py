@@ -22,7 +22,7 @@ _read_flag = RaftNode._read_flag
 _statistics = RaftNode.statistics
 _supply_for = Supplier._supply_for
 _vote_request = Replica._vote_request
-_wants = copying.wants
+_missing_ranges = copying.missing_ranges
 
 
 async def _make_room_last(rounds: Rounds, catalog: State) -> list[Channel]:
@@ -74,7 +74,13 @@ DEFECTS["copy_bound_to_a_term"] = Defect(
 )
 DEFECTS["one_end_only"] = Defect(
     "a member fetches only the messages after its last one",
-    lambda: [(copying, "wants", lambda *channels: [one for one in _wants(*channels) if not one.is_backward])],
+    lambda: [
+        (
+            copying,
+            "missing_ranges",
+            lambda *channels: [one for one in _missing_ranges(*channels) if not one.is_backward],
+        )
+    ],
     "leader_with_an_older_store",
     ("node failed",),
 )

@@ -52,7 +52,7 @@ COPY_LIMITS: Final = {
     "rounds.ROUND_S": (0.05, 0.3),
     "rounds.PLANNING_SHARE": (1.0,),
     "rounds.SMALL_BYTES": (0, 2000),
-    "supplier.WANTS_MAX": (0, 3),
+    "supplier.RANGES_MAX": (0, 3),
     "calls.TOGETHER_MAX": (1, 2),
     "calls.CHANNELS_PER_ITERATION": (1,),
     "target.UNWRITTEN_MAX_BYTES": (2000, 20_000),

@@ -64,7 +64,7 @@ def distant_node_joins_a_busy_cluster(world: Steady) -> None:
 
 SHORT_ROUNDS: Final = {
     "calls.TOGETHER_MAX": 2,
-    "supplier.WANTS_MAX": 0,
+    "supplier.RANGES_MAX": 0,
     "rounds.ROUND_S": 0.3,
     "rounds.PLANNING_SHARE": 1.0,
     "rounds.SMALL_BYTES": 0,

@@ -212,7 +212,7 @@ def _statuses() -> Iterator[Document]:
         BridgeStatus(channel="b", stream="B", direction="from", last_sequence=7, lag=None, trouble="not connected"),
     ]
     node.source.rest = replace(node.source.rest, storage=replace(STORAGE, disk_free_bytes=1))
-    node.source.links = [Mock(copy_status=one.model_copy) for one in copies]
+    node.source.links = [Mock(bridge_status=one.model_copy) for one in copies]
     node.source.running_moves = [RunningMove("c", "eu", "us", "copying", "")]
     yield _document(node.source, "statusz")
     follower = replace(LEADER, role=Role.FOLLOWER, peers=(), leader_id="a")

@@ -146,7 +146,7 @@ class Administration:
             del self._unproposed[name]
             self._channels.delete(name, applied, requester or "", cost=cost)
 
-        self._channels.copier.drain(channel, now, lambda: self._shell.schedule_in_slices(steps()))
+        self._channels.bridge.drain(channel, now, lambda: self._shell.schedule_in_slices(steps()))
 
     def purge(self, channel: Channel, ends: Iterator[int], done: Done, note: str) -> None:
         """Remove a channel's oldest messages, with one log entry for each new first sequence that `ends` yields."""

@@ -67,7 +67,7 @@ def holds(
         yield from [Hold(first_job, "awaited", name=name) for name in awaited] or [Hold(first_job, "no_durable")]
     if channels is None:  # on a follower, which does not know the progress of mirrors and moves
         return
-    if (uncopied := channels.copier.uncopied(channel)).destination:
+    if (uncopied := channels.bridge.uncopied(channel)).destination:
         yield Hold(uncopied.first_seq, "mirror")
     if channel.name in state.offered:
         yield Hold(channels.by_name[channel.name].fetched_from, "move")

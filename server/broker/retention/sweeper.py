@@ -428,7 +428,7 @@ class Sweeper:
             return
         if finding is Finding.NONE:
             delete = partial(self._delete_if_unchanged, channel, self._activity_of(channel))
-            self.channels.copier.drain(channel, channel.last_seq, delete)
+            self.channels.bridge.drain(channel, channel.last_seq, delete)
         else:  # an unfinished search is due again at once, so that every step repeats the checks above
             self._inactive.schedule(channel.channel_id, now_ns + (inactivity_ns if finding is Finding.FOUND else 0))
 
@@ -449,7 +449,7 @@ class Sweeper:
 
     def has_consumers(self, channel: Channel) -> bool:
         """Return whether the channel has a subscription that is online or being created, or a lagging mirror."""
-        return self.unapplied.has_online(channel) or self.channels.copier.is_behind(channel)
+        return self.unapplied.has_online(channel) or self.channels.bridge.is_behind(channel)
 
     def _activity_of(self, channel: Channel) -> tuple[int | None, ...]:
         """Return the channel's last sequence, time of last use and `max_inactivity`. A change cancels its deletion."""

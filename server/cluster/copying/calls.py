@@ -20,7 +20,7 @@ from raft.messages import CatchUpReply, CatchUpRequest
 from raft.node import RaftNode
 from server.cluster.copying import copying_pb2 as pb
 from store.lmdb.load import Tables
-from store.lmdb.supply import Found
+from store.lmdb.supply import NumberedPart
 from store.machine.copying import FetchedPart, Kind, MissingRange
 from store.machine.range_digests import Digests
 
@@ -61,8 +61,8 @@ class Caller:
         self.leadership = raft.leadership
         self.is_final = False
         """Whether the calls belong to a final round, for which the leader keeps one commit and the log after it."""
-        self.wants_max = TOGETHER_MAX
-        """The most wants that a call may have. The leader can raise it with its catalog."""
+        self.ranges_max = TOGETHER_MAX
+        """The most ranges that a call may have. The leader can raise it with its catalog."""
         self._raft = raft
         self._replies: asyncio.Queue[CatchUpReply] = asyncio.Queue()
         self._arrivals_s: deque[float] = deque(maxlen=WINDOW)
@@ -85,10 +85,10 @@ class Caller:
     async def records(self) -> Tables:
         return await self._tables(pb.Call(topic=pb.Call.RECORDS))
 
-    async def parts(self, wants: Sequence[MissingRange], end_s: float = math.inf) -> AsyncIterator[list[Found]]:
-        """Yield the parts of `wants`, each want's in order. It ends early after a lost reply, or soon after `end_s`."""
+    async def parts(self, ranges: Sequence[MissingRange], end_s: float = math.inf) -> AsyncIterator[list[NumberedPart]]:
+        """Yield the parts of `ranges`, each range's in order. It ends early after a lost reply, or after `end_s`."""
         call = pb.Call(topic=pb.Call.PARTS)
-        for channel_id, seqs, is_backward in wants:
+        for channel_id, seqs, is_backward in ranges:
             call.wants.add(channel_id=channel_id, start=seqs.start, stop=seqs.stop, is_backward=is_backward)
         async for answer in self._answers(call, end_s):
             yield [(part.want, FetchedPart(Kind(part.kind), part.length, part.data)) for part in answer.parts]
@@ -100,7 +100,7 @@ class Caller:
             async for answer in self._answers(call, math.inf):
                 for table in answer.tables:
                     tables[table.name] += zip(table.keys, table.records, strict=True)
-                is_complete, self.wants_max = answer.is_last, answer.wants_max or TOGETHER_MAX
+                is_complete, self.ranges_max = answer.is_last, answer.wants_max or TOGETHER_MAX
         return tables
 
     async def _answers(self, call: pb.Call, end_s: float) -> AsyncIterator[pb.Answer]:

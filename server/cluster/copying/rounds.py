@@ -99,14 +99,14 @@ class Rounds:
         if not self._state.is_incomplete:
             await self._flag(catalog)
         await self._compare(await self._make_room(catalog))
-        wants = await self._plan(catalog)
+        ranges = await self._plan(catalog)
         missing_bytes, now_s = self._meter.missing_bytes, self._clock()
-        if missing_bytes <= SMALL_BYTES and len(wants) > TOGETHER_MAX and not self._caller.is_final:
+        if missing_bytes <= SMALL_BYTES and len(ranges) > TOGETHER_MAX and not self._caller.is_final:
             return missing_bytes, False  # the cost is per channel, and traffic would make the final round pay it again
         end_s = now_s + max(FINAL_ROUND_S if self._caller.is_final else ROUND_S, (now_s - began_s) / PLANNING_SHARE)
-        while wants and self._clock() < end_s:
-            wants[: self._caller.wants_max] = await self._copy(wants[: self._caller.wants_max], catalog, end_s)
-        return missing_bytes, not wants
+        while ranges and self._clock() < end_s:
+            ranges[: self._caller.ranges_max] = await self._copy(ranges[: self._caller.ranges_max], catalog, end_s)
+        return missing_bytes, not ranges
 
     async def _flag(self, catalog: State) -> None:
         """Flag the store, unless the copy cannot fit whatever it removes. The store then remains usable as it is."""
@@ -139,67 +139,67 @@ class Rounds:
 
     async def _compare(self, channels: list[Channel]) -> None:
         while channels:
-            some = dict(enumerate(channels[: self._caller.wants_max]))
-            wants = [MissingRange(own.channel_id, range(own.last_seq, own.last_seq + 1)) for own in some.values()]
-            reading = self._thread.submit(partial(_digests, self._target.store.supply(), wants))
-            async for parts in self._caller.parts(wants):  # both nodes read at the same time
+            some = dict(enumerate(channels[: self._caller.ranges_max]))
+            ranges = [MissingRange(own.channel_id, range(own.last_seq, own.last_seq + 1)) for own in some.values()]
+            reading = self._thread.submit(partial(_digests, self._target.store.supply(), ranges))
+            async for parts in self._caller.parts(ranges):  # both nodes read at the same time
                 ours = await asyncio.wrap_future(reading)
                 for number, part in parts:
                     own = some.pop(number)
                     if copying.compare(self._state, own, ours[number], _digested(part)):
                         logger.warning("channel %s differs from the leader's, and is copied whole", quote(own.name))
-            channels[: self._caller.wants_max] = some.values()
+            channels[: self._caller.ranges_max] = some.values()
 
     async def _plan(self, catalog: State) -> list[MissingRange]:
         """Create the missing channels, and return what to fetch, largest first: limits soon replace a small channel."""
         await self._target.flush()
-        state, wants = self._state, []
+        state, ranges = self._state, []
         async for theirs in gradually(catalog.channels.values()):
             if theirs.name not in state.channels and theirs.channel_id not in state.channels_by_id:
                 copying.create(state, theirs, catalog)
             own = state.channels_by_id.get(theirs.channel_id)
             if own is not None and not copying.is_ahead(own, catalog):
                 self._compared.add(own.channel_id)
-                wants += copying.wants(own, theirs)
-        sizes = {want: copying.estimated_bytes(want, catalog) for want in wants}
+                ranges += copying.missing_ranges(own, theirs)
+        sizes = {missing: copying.estimated_bytes(missing, catalog) for missing in ranges}
         self._meter.begin_round(sum(sizes.values()), self._clock())
-        if wants:
+        if ranges:
             self._target.check_fits(sum(theirs.total_bytes for theirs in catalog.channels.values()))
-        return sorted(wants, key=sizes.__getitem__, reverse=True)
+        return sorted(ranges, key=sizes.__getitem__, reverse=True)
 
-    async def _copy(self, wants: list[MissingRange], catalog: State, end_s: float) -> list[MissingRange]:
-        """Make one call, and return what is left of `wants`."""
-        async for parts in self._caller.parts(wants, end_s):
+    async def _copy(self, ranges: list[MissingRange], catalog: State, end_s: float) -> list[MissingRange]:
+        """Make one call, and return what is left of `ranges`."""
+        async for parts in self._caller.parts(ranges, end_s):
             await self._target.admit(sum(len(part.data) for _, part in parts))
             async for number, part in gradually(parts):
-                wants[number] = self._add(wants[number], part, catalog)
+                ranges[number] = self._add(ranges[number], part, catalog)
             self._target.store.resume_work()
             self._meter.obstacle = ""
-        return [want for want in wants if want.seqs]
+        return [missing for missing in ranges if missing.seqs]
 
-    def _add(self, want: MissingRange, part: FetchedPart, catalog: State) -> MissingRange:
-        """Add `part` to the store, and return the rest of `want`."""
+    def _add(self, missing: MissingRange, part: FetchedPart, catalog: State) -> MissingRange:
+        """Add `part` to the store, and return the rest of `missing`."""
         if part.kind is Kind.DAMAGED:
-            seqs, name = want.nearest(part.length), catalog.channels_by_id[want.channel_id].name
+            seqs, name = missing.nearest(part.length), catalog.channels_by_id[missing.channel_id].name
             text = f"the leader's messages {seqs[0]} to {seqs[-1]} of channel {quote(name)} are damaged"
             self._damage_count += 1
             if not self.accepts_damage or self._damage_count <= DAMAGE_ATTEMPTS:
                 raise ObstacleError(text)
-            if not want.is_backward:  # there, each message is a separate part
+            if not missing.is_backward:  # there, each message is a separate part
                 logger.warning("%s: continuing without them", text)
-        copying.add(self._state, want, part)
-        rest = want.after(part.length)
+        copying.add(self._state, missing, part)
+        rest = missing.after(part.length)
         self._meter.copied_bytes += len(part.data)
-        self._meter.missing_bytes -= copying.estimated_bytes(want, catalog) - copying.estimated_bytes(rest, catalog)
+        self._meter.missing_bytes -= copying.estimated_bytes(missing, catalog) - copying.estimated_bytes(rest, catalog)
         return rest
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         return await asyncio.wrap_future(self._thread.submit(work))
 
 
-def _digests(supply: CatchUpSource, wants: list[MissingRange]) -> dict[int, FetchedPart]:
+def _digests(supply: CatchUpSource, ranges: list[MissingRange]) -> dict[int, FetchedPart]:
     with closing(supply):
-        return {number: _digested(part) for number, part in read_parts(supply, wants, READ_AHEAD_BYTES)}
+        return {number: _digested(part) for number, part in read_parts(supply, ranges, READ_AHEAD_BYTES)}
 
 
 def _digested(part: FetchedPart) -> FetchedPart:

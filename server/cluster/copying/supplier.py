@@ -23,7 +23,7 @@ from server.config.units import quote
 from store.errors import CorruptionError, StoreError
 from store.lmdb.digest_file import DigestFile
 from store.lmdb.load import Tables
-from store.lmdb.supply import CatchUpSource, Found, batches
+from store.lmdb.supply import CatchUpSource, NumberedPart, batches
 from store.machine.copying import MissingRange
 from store.store import Store
 
@@ -31,8 +31,8 @@ logger = logging.getLogger(__name__)
 
 REPLY_BYTES: Final = 1024 * 1024
 
-WANTS_MAX: Final = 4096
-"""The most wants in a call. That many small ones fill a reply, so the number of round trips depends on the bytes."""
+RANGES_MAX: Final = 4096
+"""The most ranges in a call. That many small ones fill a reply, so the number of round trips depends on the bytes."""
 
 IDLE_S: Final = 5.0
 """The time without a request after which a member's commit is released, so that the store can reuse its free pages."""
@@ -170,17 +170,20 @@ def _answers(supply: CatchUpSource, call: pb.Call, digests: DigestFile | None) -
         raise ObstacleError(f"it does not know calls of topic {call.topic}")
 
 
-def read_parts(supply: CatchUpSource, wants: list[MissingRange], batch_bytes: int) -> Iterator[Found]:
-    """Yield all parts of `wants`, of which a limited number are read together."""
-    for start in range(0, len(wants), calls.TOGETHER_MAX):
-        for batch in supply.parts(wants[start : start + calls.TOGETHER_MAX], batch_bytes):
+def read_parts(supply: CatchUpSource, ranges: list[MissingRange], batch_bytes: int) -> Iterator[NumberedPart]:
+    """Yield all parts of `ranges`, of which a limited number are read together."""
+    for start in range(0, len(ranges), calls.TOGETHER_MAX):
+        for batch in supply.parts(ranges[start : start + calls.TOGETHER_MAX], batch_bytes):
             yield from ((start + number, part) for number, part in batch)
 
 
 def _parts(supply: CatchUpSource, call: pb.Call) -> Iterator[bytes]:
-    wants = [MissingRange(want.channel_id, range(want.start, want.stop), want.is_backward) for want in call.wants]
-    left = sum(len(want.seqs) for want in wants)
-    for batch in batches(read_parts(supply, wants, REPLY_BYTES), lambda numbered: len(numbered[1].data), REPLY_BYTES):
+    ranges = [
+        MissingRange(missing.channel_id, range(missing.start, missing.stop), missing.is_backward)
+        for missing in call.wants
+    ]
+    left = sum(len(missing.seqs) for missing in ranges)
+    for batch in batches(read_parts(supply, ranges, REPLY_BYTES), lambda numbered: len(numbered[1].data), REPLY_BYTES):
         left -= sum(part.length for _, part in batch)
         answer = pb.Answer(is_last=not left)
         for number, (kind, length, data) in batch:
@@ -193,7 +196,7 @@ def _tables(tables: Tables) -> Iterator[bytes]:
     left = sum(map(len, tables.values()))
     for batch in batches(rows, lambda row: len(row[2]), REPLY_BYTES):
         left -= len(batch)
-        answer = pb.Answer(is_last=not left, wants_max=WANTS_MAX)
+        answer = pb.Answer(is_last=not left, wants_max=RANGES_MAX)
         for name, group in groupby(batch, itemgetter(0)):
             _, keys, records = zip(*group, strict=True)
             answer.tables.add(name=name, keys=keys, records=records)

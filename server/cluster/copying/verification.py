@@ -37,7 +37,7 @@ async def verify_import(caller: Caller, target: CatchUpTarget, thread: Executor)
     ours = await in_thread(own_file.read)
     await _finish_last_ranges(caller, ours, await in_thread(range_digests.unfinished, ours, theirs))
     equal = await in_thread(_equal_spans, own_file, ours, theirs)
-    wants: list[MissingRange] = []
+    ranges: list[MissingRange] = []
     async for own in gradually(state.channels.values()):
         if differing := copying.keep_equal(state, own, equal.get(own.channel_id, [])):
             logger.warning(
@@ -47,9 +47,9 @@ async def verify_import(caller: Caller, target: CatchUpTarget, thread: Executor)
                 differing[0].seqs[0],
                 differing[-1].seqs[-1],
             )
-            wants += differing
-    kept_count = sum(own.count for own in state.channels.values()) - sum(len(want.seqs) for want in wants)
-    await _replace(caller, target, wants)
+            ranges += differing
+    kept_count = sum(own.count for own in state.channels.values()) - sum(len(missing.seqs) for missing in ranges)
+    await _replace(caller, target, ranges)
     await in_thread(target.store.digest_file(catalog.ack_inbox_token).write, theirs)  # this node may become the leader
     copying.confirm(state, catalog)
     await target.flush()
@@ -60,9 +60,9 @@ async def verify_import(caller: Caller, target: CatchUpTarget, thread: Executor)
 async def _finish_last_ranges(caller: Caller, ours: Digests, rests: dict[int, range]) -> None:
     """Add the leader's newer messages to each channel's last digest, so that its range need not be fetched whole."""
     async for parts in _all_parts(caller, [MissingRange(*rest) for rest in rests.items()]):
-        async for want, part in gradually(parts):
+        async for missing, part in gradually(parts):
             if part.kind is Kind.BLOCK:
-                range_digests.extend(ours[want.channel_id], want.seqs.start, block.split(part.data))
+                range_digests.extend(ours[missing.channel_id], missing.seqs.start, block.split(part.data))
 
 
 def _equal_spans(own_file: DigestFile, ours: Digests, theirs: Digests) -> dict[int, list[range]]:
@@ -71,24 +71,24 @@ def _equal_spans(own_file: DigestFile, ours: Digests, theirs: Digests) -> dict[i
     return {channel_id: range_digests.spans(ranges) for channel_id, ranges in equal.items()}
 
 
-async def _replace(caller: Caller, target: CatchUpTarget, wants: list[MissingRange]) -> None:
-    async for parts in _all_parts(caller, wants):
+async def _replace(caller: Caller, target: CatchUpTarget, ranges: list[MissingRange]) -> None:
+    async for parts in _all_parts(caller, ranges):
         await target.admit(sum(len(part.data) for _, part in parts))
-        async for want, part in gradually(parts):
+        async for missing, part in gradually(parts):
             if part.kind is Kind.DAMAGED:  # like any new member, this one waits for a repair
-                name = target.store.state.channels_by_id[want.channel_id].name
-                raise ObstacleError(f"the leader's message {want.seqs[0]} of channel {quote(name)} is damaged")
-            copying.replace(target.store.state, want, part)
+                name = target.store.state.channels_by_id[missing.channel_id].name
+                raise ObstacleError(f"the leader's message {missing.seqs[0]} of channel {quote(name)} is damaged")
+            copying.replace(target.store.state, missing, part)
 
 
 async def _all_parts(
-    caller: Caller, wants: list[MissingRange]
+    caller: Caller, ranges: list[MissingRange]
 ) -> AsyncIterator[list[tuple[MissingRange, FetchedPart]]]:
-    """Yield the parts of each reply, each with what was left of its want before it."""
-    while wants := [want for want in wants if want.seqs]:
-        async for parts in caller.parts(wants[: caller.wants_max]):
+    """Yield the parts of each reply, each with what was left of its range before it."""
+    while ranges := [missing for missing in ranges if missing.seqs]:
+        async for parts in caller.parts(ranges[: caller.ranges_max]):
             pairs = []
             for number, part in parts:
-                pairs.append((wants[number], part))
-                wants[number] = wants[number].after(part.length)
+                pairs.append((ranges[number], part))
+                ranges[number] = ranges[number].after(part.length)
             yield pairs

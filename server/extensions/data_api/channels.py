@@ -101,7 +101,7 @@ def _candidates(port: BrokerPort, name: str, *, after: int) -> list[Channel]:
 
 
 def _describe(port: BrokerPort, channel: Channel, first_kept: int) -> ChannelInfo:
-    subscriptions, uncopied = port.state.subscriptions, port.copier.uncopied(channel)
+    subscriptions, uncopied = port.state.subscriptions, port.bridge.uncopied(channel)
     return ChannelInfo(
         name=channel.name,
         id=channel.channel_id,

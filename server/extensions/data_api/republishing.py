@@ -99,7 +99,7 @@ def handlers(port: BrokerPort) -> Handlers:
             max_age_ns=limits.max_age_ns,
             max_inactivity_ns=limits.max_inactivity_ns,
             group=port.options.cluster_group,
-            has_stream=bool(port.copier.settings_of(request.name)),
+            has_stream=bool(port.bridge.settings_of(request.name)),
             switches=(
                 *(one for one in ("remove_acked", "refuse_when_full", "single_active") if getattr(limits, one)),
                 *(f"keep_for {format_value(name)}" for name in limits.keep_for),

@@ -107,7 +107,7 @@ class DurableMove:
     async def _provide_consumer(self, first: int, *, dry_run: bool) -> ConsumerPlan:
         """Find or create the consumer, and describe it. It skips the channel's sequences below `first`."""
         port, request, mirror, stream = self._port, self._request, self._mirror, self._mirror.stream
-        if trouble := mirror.copy_status().trouble:
+        if trouble := mirror.bridge_status().trouble:
             raise ServerError(f"channel {quote(request.channel)} is not being mirrored: {trouble}")
         consumers = await list_consumers(self._jetstream, stream)
         info = await stream_info(self._jetstream, stream)
@@ -157,7 +157,7 @@ class DurableMove:
             next=next_seq,
             existed=existed,
             declarable=declarable,
-            missing=stored.unacked_outside(config.get("opt_start_seq", 1), mirror.copy_status().lost_sequences),
+            missing=stored.unacked_outside(config.get("opt_start_seq", 1), mirror.bridge_status().lost_sequences),
             unique_name=origin.consumer_names()[-1],
             pending=pending,
             ack_wait_ns=config["ack_wait"],

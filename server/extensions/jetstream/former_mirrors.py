@@ -22,7 +22,7 @@ class _Report:
 
     status: BridgeStatus
 
-    def copy_status(self) -> BridgeStatus:
+    def bridge_status(self) -> BridgeStatus:
         return self.status.model_copy()
 
     async def refresh(self) -> None:

@@ -120,7 +120,7 @@ class Mirror(Runner):
     def describe(self) -> str:
         return f'channel "{self.name}" to stream "{self.stream}"'
 
-    def copy_status(self) -> BridgeStatus:
+    def bridge_status(self) -> BridgeStatus:
         channel, acked = self.channel, self._window.acked
         lag = max(channel.last_seq + self.offset - acked, 0)
         lag = lag if self.is_checked else min(lag, channel.count)

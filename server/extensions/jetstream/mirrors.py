@@ -78,7 +78,7 @@ class _Deleted:
     def __init__(self, name: str, remains: Remains, jetstream: JetStream) -> None:
         self.name, self.remains, self._jetstream = name, remains, jetstream
 
-    def copy_status(self) -> BridgeStatus:
+    def bridge_status(self) -> BridgeStatus:
         values, trouble = {REMAINS_KEY: self.remains.SerializeToString()}, NOT_CHECKED if self.remains.end else ""
         progress = {"direction": "to", "last_sequence": 0, "lag": 0, "trouble": trouble}
         return Binding().status(values, self.name, self.remains.stream, **progress)
@@ -119,7 +119,7 @@ class Mirrors(Extension, FormerMirrors):
             setting = f'jetstream source "{name}={source.stream}{selected}"'
             port.feeds[name] = Feed(setting, POSITION_KEY, options.refuse_publishes)
             port.unexpiring.add(POSITION_CHANNEL_PREFIX + name)
-        port.set_copier(self)
+        port.set_bridge(self)
 
     def recover(self) -> Iterator[None]:
         """Start the mirrors that must record their starting point before clients publish.

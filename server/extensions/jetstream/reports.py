@@ -80,7 +80,7 @@ class BridgeReports:
         unmatched = dict.fromkeys(self.port.options.jetstream.mirror)
         entries = Sublist(unmatched)
         for copy in self.mirrors.mirrors_and_sources():
-            name = copy.copy_status().channel
+            name = copy.bridge_status().channel
             offer(name, copy)
             for entry in entries.entries_of(name):
                 unmatched.pop(entry, None)
@@ -101,13 +101,13 @@ class BridgeReports:
         async def check_next() -> None:
             for index, copy in waiting:
                 await copy.refresh()
-                checked[index] = copy.copy_status()
+                checked[index] = copy.bridge_status()
                 await asyncio.sleep(0)  # `refresh` need not yield
             if len(checked) == len(copies):
                 finished.set()
 
         def add_row(index: int) -> None:
-            rows.append(row := checked.get(index) or copies[index].copy_status())
+            rows.append(row := checked.get(index) or copies[index].bridge_status())
             if index not in checked:
                 row.trouble = f"{reason}; last error: {row.trouble}" if row.trouble else reason
 

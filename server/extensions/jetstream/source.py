@@ -98,7 +98,7 @@ class Source(Runner):
     def describe(self) -> str:
         return f'stream "{self.stream}" to channel "{self.name}"'
 
-    def copy_status(self) -> BridgeStatus:
+    def bridge_status(self) -> BridgeStatus:
         passed, lag = (self._stored_position() or SourcePosition(self.stream)).passed, None
         if self._seen is not None:
             lag = max(self._consumer.pending if self._consumer else 0, self._seen.count_after(passed))

@@ -43,7 +43,7 @@ def count_of(ranges: Ranges) -> int:
 class MirrorOrSource(Protocol):
     """What the data API and monitoring need of a mirror or source."""
 
-    def copy_status(self) -> BridgeStatus: ...
+    def bridge_status(self) -> BridgeStatus: ...
 
     async def refresh(self) -> None:
-        """Ask JetStream for the stream's state, and return once `copy_status` reflects it. It may be cancelled."""
+        """Ask JetStream for the stream's state, and return once `bridge_status` reflects it. It may be cancelled."""

@@ -55,7 +55,7 @@ class Verification:
         if not self.jetstream.link.connection.is_connected:
             raise JetStreamError("the server is not connected to JetStream")
         await briefly(mirror.refresh(), MIRROR_TIMEOUT_S)
-        status = mirror.copy_status()
+        status = mirror.bridge_status()
         try:
             stream, _ = await self._span(status.stream, status.offset)
         except JetStreamError as error:
@@ -79,7 +79,7 @@ class Verification:
         if not 1 <= first <= last:
             raise InvalidValueError("first", first, f"1 to {last}, the value of last")
         stream, info = await self._span(name, request.offset)
-        if first >= stream.stop and not mirror.copy_status().trouble:
+        if first >= stream.stop and not mirror.bridge_status().trouble:
             await briefly(mirror.wait_for_sequence(first), MIRROR_TIMEOUT_S)
             stream, info = await self._span(name, request.offset)
         if max(first, stream.start) < mirror.start:  # only the latest offset is known

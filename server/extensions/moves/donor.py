@@ -121,15 +121,15 @@ class Donor(Side):
 
     async def offer(self) -> dict[str, Any]:
         """Return the offer's fields, or raise RequestError. A committed move omits the channel's size and stream."""
-        name, copier = self.move.channel, self.port.copier
+        name, bridge = self.move.channel, self.port.bridge
         # The copy of an empty channel begins with a placeholder for the last message, which has its timestamp (B203).
         first = min(self.channel.first_seq, self.channel.last_seq) or 1
-        fields = {"sequence": first, "settings": copier.settings_of(name)}
+        fields = {"sequence": first, "settings": bridge.settings_of(name)}
         if self.stage is MoveStage.RELEASED:
             return fields
         stored = self._stored()
         try:
-            self._identity = self._identity or await copier.identity_of(name)
+            self._identity = self._identity or await bridge.identity_of(name)
         except ServerError as error:
             raise self.error(f'group "{self.move.donor}" cannot identify the stream of "{name}": {error}') from error
         return fields | {"stored": stored, "identity": self._identity}

@@ -115,7 +115,7 @@ class Recipient(Side):
 
     async def _check(self, offer: pb.Envelope, earlier_bytes: int = 0) -> None:
         """Raise RequestError if this cluster group's settings or its store do not suit the offered channel."""
-        if mismatch := await self.port.copier.mismatch(self.move.channel, offer.settings, offer.identity):
+        if mismatch := await self.port.bridge.mismatch(self.move.channel, offer.settings, offer.identity):
             raise self.error(f'group "{self.move.recipient}" {mismatch}')
         if excess := limit_error(self.move, offer.stored, self._limits(offer.sequence)):
             raise self.error(excess)

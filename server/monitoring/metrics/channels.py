@@ -427,6 +427,6 @@ def jetstream_fragments(links: Sequence[MirrorOrSource]) -> Fragments:
     for metric, value_of in _COPY_VALUES if links else ():
         yield Fragment(metric.head(), 0)
         for link in links:
-            status = link.copy_status()
+            status = link.bridge_status()
             if (value := value_of(status)) is not None:
                 yield Fragment(sample(metric, (status.channel, status.stream, status.direction), value), COPY_SAMPLE_US)

@@ -194,7 +194,7 @@ class Survey:
         self._raise_total(key, total)
 
     def _examine_copy(self, link: MirrorOrSource, *, is_first: bool) -> BridgeStatus:
-        status = link.copy_status()
+        status = link.bridge_status()
         if status.lost:
             if status.channel not in self._lost:
                 loss = RecentLoss("copy_lost", status.channel, copy_name(status.direction, status.stream), 0)

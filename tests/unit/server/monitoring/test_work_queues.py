@@ -135,8 +135,8 @@ def test_other_reasons_for_retaining_messages_are_named(kind):
         me = leader.client()
         record = me.subscribe("foo", "in", durable="d")
         if kind == "mirror":
-            copier = watcher.source.registry.copier = ChannelBridge()
-            copier.uncopied = lambda _channel: Uncopied("stream", 2)
+            bridge = watcher.source.registry.bridge = ChannelBridge()
+            bridge.uncopied = lambda _channel: Uncopied("stream", 2)
         else:
             leader.store.state.offered["foo"] = "eu"
         me.publish("foo", 9)

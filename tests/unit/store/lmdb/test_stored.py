@@ -63,15 +63,15 @@ class Store:
         directory.mkdir(exist_ok=True)
         self.directory = directory
         self.machine = Machine(*SETUP)
-        self.notes = None
-        """Without notes, each transaction writes separate blocks."""
+        self.writer_state = None
+        """Without it, each transaction writes separate blocks."""
         self.environment = open_environment(directory, IDENTITY, is_synced=False, operator_key=key)
 
     def publish(self, first, count, size=3000):
         """Write a block of messages that contain SECRET, and return them."""
         content = [message(seq, data=SECRET + bytes(size)) for seq in range(first, first + count)]
         self.machine.publish(1, content)
-        write(self.environment, collect(self.machine.state, self.machine.index, 1), notes=self.notes)
+        write(self.environment, collect(self.machine.state, self.machine.index, 1), writer_state=self.writer_state)
         return content
 
     def reopen(self, key):
@@ -117,7 +117,7 @@ def test_damaged_encrypted_block_is_reported_with_channel_and_sequence(tmp_path)
 
 def test_small_encrypted_last_block_is_extended_within_the_page_limit(tmp_path):
     store = Store(tmp_path, operator_key())
-    store.notes = WriterState()
+    store.writer_state = WriterState()
     expected = [encoded for seq in range(1, 6) for encoded in store.publish(seq, 1, size=10)]
     assert store.read(3) == expected
     for seq in range(6, 400):

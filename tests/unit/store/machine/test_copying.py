@@ -37,7 +37,7 @@ def test_exactly_the_missing_messages_are_fetched():
         if not state.channels:
             copying.create(state, theirs, catalog)
         own, estimate = state.channels["foo"], 0
-        for want in copying.wants(own, theirs):
+        for want in copying.missing_ranges(own, theirs):
             estimate += copying.estimated_bytes(want, catalog)
             for done in range(0, len(want.seqs), 2):
                 rest = want.after(done) if done else want

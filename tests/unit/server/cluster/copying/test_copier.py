@@ -258,7 +258,7 @@ async def test_many_small_channels_are_compared_and_copied_once_in_calls_as_larg
     site, monkeypatch, wants_max, sizes
 ):
     """O980: a leader that announces no limit would read all channels of a call together."""
-    monkeypatch.setattr("server.cluster.copying.supplier.WANTS_MAX", wants_max)
+    monkeypatch.setattr("server.cluster.copying.supplier.RANGES_MAX", wants_max)
     monkeypatch.setattr("server.cluster.copying.supplier.REPLY_BYTES", 50_000)
     leader, member, ids, calls = site(), site(), range(2, 302), []
 

@@ -34,7 +34,7 @@ class SlowJetStream:
             refresh=self._nothing,
             wait_for_sequence=self._wait,
         )
-        self.mirror.copy_status = lambda: self.mirror
+        self.mirror.bridge_status = lambda: self.mirror
 
     async def _nothing(self, *_: object) -> None:
         pass

@@ -37,7 +37,7 @@ def extension(leader: Leader) -> Mirrors:
 
 
 def mirrored(leader: Leader) -> list[str]:
-    return [one.copy_status().channel for one in extension(leader).mirrors_and_sources()]
+    return [one.bridge_status().channel for one in extension(leader).mirrors_and_sources()]
 
 
 def test_a_channel_that_receives_messages_while_the_leader_starts_is_mirrored(leader: Leader) -> None:
@@ -96,7 +96,7 @@ def test_recreated_channel_is_not_mirrored_until_all_nodes_support_a_sequence_of
     batches.feature_level.claim = lambda level: level <= 3
     leader.client().publish("foo")
     (mirror,) = extension(leader).mirrors_and_sources()
-    assert mirror.copy_status().trouble.endswith("but waiting")
+    assert mirror.bridge_status().trouble.endswith("but waiting")
     assert (written, leader.channel("foo").extension_state) == ([], {})
     batches.feature_level.claim = lambda _level: True
     leader.loop.move(RETRY_DELAYS_S[0])

@@ -34,7 +34,7 @@ class FakeMirror:
     hangs: bool = False
     lag: int = 0
 
-    def copy_status(self) -> BridgeStatus:
+    def bridge_status(self) -> BridgeStatus:
         return BridgeStatus(
             channel=self.name, stream=self.name, direction="to", last_sequence=0, lag=self.lag, trouble=""
         )

@@ -34,7 +34,7 @@ class Bridge:
         self.state: dict[str, int] = {}
         """What the stream's leader reports differently from the replica that is read."""
 
-    def copy_status(self) -> BridgeStatus:
+    def bridge_status(self) -> BridgeStatus:
         return BridgeStatus(
             channel="foo", stream="foo", direction="to", last_sequence=self.copied, lag=10 - self.copied, trouble=""
         )

@@ -84,15 +84,15 @@ INTERNALS = Internals(
 )
 LINKS = (
     SimpleNamespace(
-        copy_status=lambda: BridgeStatus(channel="a", stream="A", direction="to", last_sequence=7, lag=2, trouble="")
+        bridge_status=lambda: BridgeStatus(channel="a", stream="A", direction="to", last_sequence=7, lag=2, trouble="")
     ),
     SimpleNamespace(
-        copy_status=lambda: BridgeStatus(
+        bridge_status=lambda: BridgeStatus(
             channel="b", stream="B", direction="from", last_sequence=7, lag=None, trouble="it is away"
         )
     ),
     SimpleNamespace(
-        copy_status=lambda: BridgeStatus(
+        bridge_status=lambda: BridgeStatus(
             channel="c", stream="C", direction="from", last_sequence=7, lag=5, trouble="", lost=3
         )
     ),

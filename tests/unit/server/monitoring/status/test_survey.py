@@ -113,7 +113,7 @@ def test_failed_scan_for_problems_discards_the_previous_results():
     """O350: outdated results could wrongly report that the cluster is healthy."""
     statuses = [BridgeStatus(channel="foo", stream="S", direction="to", last_sequence=0, lag=0, trouble="")]
     source = MonitoringSource(State())
-    source.links = [SimpleNamespace(copy_status=statuses.pop)]
+    source.links = [SimpleNamespace(bridge_status=statuses.pop)]
     survey, status = Survey(source, int), statuses[0]
     assert losses(survey) == []
     with pytest.raises(IndexError):
@@ -145,7 +145,7 @@ def test_stopped_mirrors_are_listed_first_and_losses_are_named():
         for number in range(300)
     ]
     source = MonitoringSource(State())
-    links = [SimpleNamespace(copy_status=lambda number=number: statuses[number]) for number in range(300)]
+    links = [SimpleNamespace(bridge_status=lambda number=number: statuses[number]) for number in range(300)]
     source.links = links
     survey = Survey(source, int)
     assert losses(survey) == []
