@@ -55,7 +55,7 @@ class SnapshotPorts(Protocol):
 
 
 class CatchUpCopier(Protocol):
-    """Catches up by copying only the missing messages, and supplies them. `server.cluster.copying` implements it."""
+    """Catches up by copying only the missing messages, and supplies them. `server.cluster.catch_up` implements it."""
 
     @property
     def is_incomplete(self) -> bool:

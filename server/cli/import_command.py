@@ -21,8 +21,8 @@ from server.config.files import read_secret
 from server.config.pasted_text import check_path
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
 from server.errors import OptionError, ServerError
-from server.storage.migrate.copying import Progress
 from server.storage.migrate.importing import examine, import_data
+from server.storage.migrate.message_import import Progress
 from server.storage.migrate.report import ImportReport, LogReport
 from server.storage.migrate.source import OriginalData, ReadOptions
 from server.storage.migrate.takeover import import_ahead

@@ -14,8 +14,8 @@ from raft.peers.frame import NodeInfo
 from raft.peers.peers import Network
 from server.clock import now_ns
 from server.cluster.bootstrap import Bootstrap, announce_bootstrap
+from server.cluster.catch_up.copier import MessageCopier
 from server.cluster.connection import RaftConnection
-from server.cluster.copying.copier import MessageCopier
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.introductions import Introductions
 from server.cluster.limits import are_confirmed, are_disputed, digest_of, have_quorum, limits_mismatch_warning

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from server.cluster.copying.progress import CatchUpProgress
+from server.cluster.catch_up.progress import CatchUpProgress
 from store.files.deleted import DELETED_TEXT
 
 FAILED: Final = "the server has failed, or is shutting down"

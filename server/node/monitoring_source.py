@@ -52,7 +52,7 @@ from store.machine.state import State
 from store.store import Store
 
 if TYPE_CHECKING:
-    from server.cluster.copying.copier import MessageCopier
+    from server.cluster.catch_up.copier import MessageCopier
     from server.cluster.ft.group import FtGroup
     from server.extensions.moves.service import RunningMove
     from server.node.rebuild import Rebuild

@@ -10,7 +10,7 @@ from typing import Annotated, Literal, get_args
 
 from pydantic import BeforeValidator, Field, Strict, StrictInt
 
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from server.protocol.data_api import INTEGER_MAX, Flag, Number, Reply, Request, SearchedHex, Text, allowed
 
 # ---- the server

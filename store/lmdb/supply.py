@@ -16,7 +16,7 @@ from store.lmdb.pages import Node
 from store.lmdb.reader import CommitReader
 from store.lmdb.snapshot import SharedEnvironment
 from store.lmdb.tree import IRREGULAR, Tree
-from store.machine.copying import FetchedPart, Kind, MissingRange
+from store.machine.catch_up import FetchedPart, Kind, MissingRange
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ import pytest
 
 from server.storage.backup.salvage import open_copy
 from store.lmdb.environment import read_store_identity
-from store.machine import copying
+from store.machine import catch_up
 from tests.conformance.cluster_steps import make_lead, read_all
 from tests.conformance.steps import Clients
 from tests.support.admin_process import in_process
@@ -64,7 +64,7 @@ async def test_incomplete_store_is_reported_salvaged_and_refused_until_it_is_com
             identity = read_store_identity(node.directory / "store")
             assert identity is not None
             with open_copy(node.directory, identity, None) as store:
-                copying.flag(store.state)
+                catch_up.flag(store.state)
             assert "store is incomplete" in in_process("backup", "--dir", str(node.directory), backup).err
             saved = in_process("backup", "--survivor", "--json", "--dir", str(node.directory), backup).document
             assert "store is incomplete" in saved["losses"][0]

@@ -8,11 +8,11 @@ from raft.node.leader_role import LeaderRole
 from raft.node.queries import Queries
 from raft.node.statistics import NodeStatistics
 from raft.snapshot.holds import LogHolds
-from server.cluster.copying.rounds import Rounds
-from server.cluster.copying.supplier import Supplier
+from server.cluster.catch_up.rounds import Rounds
+from server.cluster.catch_up.supplier import Supplier
 from store.lmdb import records, splicing
 from store.lmdb.supply import CatchUpSource
-from store.machine import copying
+from store.machine import catch_up
 from store.machine.state import Channel, State
 
 from .defects import DEFECTS, Defect
@@ -22,7 +22,7 @@ _read_flag = RaftNode._read_flag
 _statistics = RaftNode.statistics
 _supply_for = Supplier._supply_for
 _vote_request = Replica._vote_request
-_missing_ranges = copying.missing_ranges
+_missing_ranges = catch_up.missing_ranges
 
 
 async def _make_room_last(rounds: Rounds, catalog: State) -> list[Channel]:
@@ -62,7 +62,7 @@ DEFECTS["no_room_made"] = Defect(
 )
 DEFECTS["no_comparison"] = Defect(
     "a member trusts the messages that it has",
-    lambda: [(copying, "must_compare", lambda *_: False)],
+    lambda: [(catch_up, "must_compare", lambda *_: False)],
     "copied_messages_of_another_history",
     ("R6",),
 )
@@ -76,7 +76,7 @@ DEFECTS["one_end_only"] = Defect(
     "a member fetches only the messages after its last one",
     lambda: [
         (
-            copying,
+            catch_up,
             "missing_ranges",
             lambda *channels: [one for one in _missing_ranges(*channels) if not one.is_backward],
         )

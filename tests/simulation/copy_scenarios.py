@@ -27,7 +27,7 @@ CHANNEL: Final = "copied"
 
 def only_catalogs() -> AbstractContextManager[object]:
     """Make leaders refuse to supply messages. A member flags its store once it has a catalog, and gets no further."""
-    return patch("server.cluster.copying.supplier._parts", side_effect=StoreError("it supplies only catalogs"))
+    return patch("server.cluster.catch_up.supplier._parts", side_effect=StoreError("it supplies only catalogs"))
 
 
 class Copies(Scenario):

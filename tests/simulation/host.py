@@ -23,7 +23,7 @@ from raft.engine import consensus
 from raft.membership import Member
 from raft.node import RaftNode
 from raft.peers.peers import Network
-from server.cluster.copying.copier import MessageCopier
+from server.cluster.catch_up.copier import MessageCopier
 from server.config.model import Options
 from server.errors import JoinError, NatsUnavailableError
 from server.monitoring.node_status import ready
@@ -349,10 +349,10 @@ def _copy_replacements(profile: Profile) -> dict[str, object]:
     return {
         "server.cluster.node.MessageCopier": copier,
         "server.cluster.node.Network": lambda **fields: Network(**fields | {"copies_messages": copies()}),
-        "server.cluster.copying.copier.ThreadPoolExecutor": CopyThread,
-        "server.cluster.copying.target.Store": SecondStore,
-        "server.cluster.copying.target.threading": _NO_THREADS,
-        **{f"server.cluster.copying.{name}": value for name, value in profile.copy_limits.items()},
+        "server.cluster.catch_up.copier.ThreadPoolExecutor": CopyThread,
+        "server.cluster.catch_up.target.Store": SecondStore,
+        "server.cluster.catch_up.target.threading": _NO_THREADS,
+        **{f"server.cluster.catch_up.{name}": value for name, value in profile.copy_limits.items()},
     }
 
 

@@ -57,7 +57,7 @@ COPY_LIMITS: Final = {
     "calls.CHANNELS_PER_ITERATION": (1,),
     "target.UNWRITTEN_MAX_BYTES": (2000, 20_000),
 }
-"""Values for the constants in `server.cluster.copying` with which a few messages need many calls and rounds."""
+"""Values for the constants in `server.cluster.catch_up` with which a few messages need many calls and rounds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -99,7 +99,7 @@ class Profile:
     snapshot_nodes: tuple[int, ...] = ()
     """The numbers of the nodes that send and fetch only whole snapshots, like release 0.9.0. The first node is 1."""
     copy_limits: dict[str, float] = field(default_factory=dict)
-    """The constants in `server.cluster.copying` that are replaced."""
+    """The constants in `server.cluster.catch_up` that are replaced."""
     clock_cost_s: float = 0.0
     """The maximum time that reading the clock takes. If it is not zero, long tasks use up their time slices."""
     speeds: tuple[str, ...] = ()

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from server.cluster.copying import rounds
-from server.cluster.copying.rounds import is_little
+from server.cluster.catch_up import rounds
+from server.cluster.catch_up.rounds import is_little
 from server.node.handover import REPLY_TIMEOUT_S
 from server.node.leader.proposer import Proposer
 

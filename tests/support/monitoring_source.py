@@ -10,7 +10,7 @@ from server.broker.delivery.ages import Ages
 from server.broker.delivery.promises import Promise, Reason
 from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import GivenUpCounts
-from server.cluster.copying.progress import CatchUpProgress
+from server.cluster.catch_up.progress import CatchUpProgress
 from server.config.channel_limits import ChannelLimits, EffectiveLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits

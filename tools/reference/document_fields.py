@@ -29,7 +29,7 @@ from server.monitoring.status.activity import Activity
 from server.monitoring.status.problems import PROBLEMS_MAX
 from server.monitoring.status.survey import ROWS_MAX
 from server.monitoring.status.view import StatusView
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from store.machine.state import State
 from tests.support.measured_clients import MeasuredClients
 from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource, stalled_dispatcher

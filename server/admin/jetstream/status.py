@@ -18,7 +18,7 @@ from server.admin.output import AsJson, counted, show, warn
 from server.admin.retries import REQUEST_TIMEOUT_S
 from server.config.units import quote
 from server.errors import ServerError
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from server.protocol.data_api import Request, Result, UnknownRequestError
 from server.protocol.data_requests import NameKind, ReadBridgeStatus, ReadJetStream, ReadNames, ReadServer, ServerInfo
 from server.protocol.sublist import Sublist

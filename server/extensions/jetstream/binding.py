@@ -15,7 +15,7 @@ from server.extensions.jetstream import mirror_pb2 as pb
 from server.extensions.jetstream.names import candidates
 from server.extensions.jetstream.position import position_in
 from server.extensions.jetstream.status import BINDING_KEY, SHOWN_RANGES_MAX, Losses, count_of
-from server.protocol.copy_status import BridgeStatus, Ranges
+from server.protocol.bridge_status import BridgeStatus, Ranges
 from store.machine.extension_state import KEPT_PREFIX
 from store.machine.state import Channel
 

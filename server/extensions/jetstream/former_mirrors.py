@@ -9,7 +9,7 @@ from typing import Final
 from server.broker.channels import ChannelBridge
 from server.extensions.jetstream.status import BINDING_KEY, MirrorOrSource
 from server.extensions.port import BrokerPort
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from store.entries.operations import SetExtensionState
 from store.machine.state import Channel
 

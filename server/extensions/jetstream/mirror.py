@@ -36,7 +36,7 @@ from server.extensions.jetstream.streams import Destination, Info
 from server.nats.lines import hpub_head
 from server.nats.link import new_inbox
 from server.nats.reader import Received
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from store.entries.message import timestamp_ns
 from store.entries.operations import SetExtensionState
 from store.files.room import SHORTAGE

@@ -26,7 +26,7 @@ from server.extensions.jetstream.streams import Destination, info_of
 from server.extensions.port import BrokerPort, Extension
 from server.nats.connection import ConnectOptions
 from server.nats.link import Link
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from server.protocol.subjects import OUTBOX_PREFIX
 from server.protocol.sublist import Sublist
 from store.entries.operations import SetExtensionState

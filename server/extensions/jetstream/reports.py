@@ -12,7 +12,7 @@ from typing import Final
 
 from server.extensions.jetstream.mirrors import Mirrors
 from server.extensions.jetstream.status import MirrorOrSource
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from server.protocol.data_requests import BridgeStatusPage, ReadBridgeStatus, ReadJetStream
 from server.protocol.sublist import Sublist
 

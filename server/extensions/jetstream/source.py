@@ -47,7 +47,7 @@ from server.extensions.jetstream.selection import SubjectSelection
 from server.extensions.jetstream.states import BridgeEvent
 from server.extensions.jetstream.status import NOT_ATTACHED, SHOWN_RANGES_MAX
 from server.extensions.jetstream.streams import Info
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from store.entries.operations import SetExtensionState
 from store.machine.extension_state import values_of
 from store.machine.state import Channel

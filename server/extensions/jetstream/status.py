@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from server.protocol.copy_status import BridgeStatus, Ranges
+from server.protocol.bridge_status import BridgeStatus, Ranges
 
 BINDING_KEY: Final = "jetstream.mirror"
 """The extension state key that every channel has once it has been mirrored."""

@@ -19,7 +19,7 @@ from server.monitoring.endpoints.subscriptions import RANGE_US, SEQUENCE_US
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import NO_DISPATCHERS, Dispatchers
 from server.monitoring.status.facts import LateAcks
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from store.machine.state import Channel, QueueGroup, State, Subscription
 
 from .exposition import Metric, MetricType, escaped, sample, sample_prefix

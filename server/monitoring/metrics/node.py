@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from raft.node.statistics import NodeStatistics
-from server.cluster.copying.progress import CatchUpProgress
+from server.cluster.catch_up.progress import CatchUpProgress
 from server.cluster.feature_level import FeatureLevel
 from server.config.units import SECOND_NS
 from server.monitoring.node_status import NodeStatus, ScrubStatus, ready

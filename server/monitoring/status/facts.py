@@ -12,11 +12,11 @@ from typing import Annotated, Final
 
 from pydantic import BeforeValidator
 
-from server.cluster.copying.progress import CatchUpProgress
+from server.cluster.catch_up.progress import CatchUpProgress
 from server.cluster.quorum_loss import QuorumLoss
 from server.monitoring.node_status import SnapshotSpace
 from server.protocol import local_socket
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 
 _COPY_KEYS: Final = {name: name for name in ("channel", "stream", "direction", "lag", "lost")} | {"trouble": "error"}
 """The fields of a mirror's or source's status that a report includes, mapped to their JSON keys."""

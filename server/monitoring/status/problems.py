@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC
 from typing import Final
 
-from server.cluster.copying.progress import NO_SPACE
+from server.cluster.catch_up.progress import NO_SPACE
 from server.config.units import SECOND_NS, format_duration, quote
 from server.extensions.jetstream.status import STARTING
 from server.monitoring.commands import command, skip_command

@@ -16,7 +16,7 @@ from server.monitoring.consumers import describe, id_of
 from server.monitoring.counts import lost_count
 from server.monitoring.response import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import MonitoringSource
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from server.protocol.responses import FULL_CHANNEL
 from store.errors import MessageLoad
 from store.machine.state import Channel, QueueGroup, State, Subscription

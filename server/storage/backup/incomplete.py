@@ -9,8 +9,8 @@ from raft.state_machine import CommittedEntry
 from store.entries import block
 from store.entries.entry import decode
 from store.entries.operations import Append, CreateChannel, ReceiveChannel
-from store.machine import copying
-from store.machine.copying import FetchedPart, Kind, MissingRange
+from store.machine import catch_up
+from store.machine.catch_up import FetchedPart, Kind, MissingRange
 from store.store import Store
 
 INCOMPLETE: Final = "the node was still copying messages from the leader, so its store is incomplete"
@@ -35,7 +35,7 @@ def prepare_for(store: Store, entry: CommittedEntry) -> bool:
             if channel is not None and operation.first_seq <= channel.last_seq < end - 1:
                 rest = range(channel.last_seq + 1, end)
                 data = block.cut(bytes(decoded.blocks[offset : offset + operation.size]), operation.first_seq, rest)
-                copying.add(
+                catch_up.add(
                     store.state, MissingRange(channel.channel_id, rest), FetchedPart(Kind.BLOCK, len(rest), data)
                 )
                 store.flush()

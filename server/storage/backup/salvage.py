@@ -49,7 +49,7 @@ from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
 from store.lmdb.salvage import read_chunks
 from store.lmdb.store_repair import repair_store
-from store.machine import copying
+from store.machine import catch_up
 from store.machine.tail import Block
 from store.opening import open_store
 from store.store import Callbacks, Store
@@ -265,7 +265,7 @@ def _apply(store: Store, entries: Sequence[LogEntry]) -> int:
         for command, index, term in entries
     ]
     if store.state.is_incomplete:
-        copying.flag(store.state, is_incomplete=False)
+        catch_up.flag(store.state, is_incomplete=False)
         committed = takewhile(partial(incomplete.prepare_for, store), committed)
     results = store.apply(committed)
     blocks = (result for entry_results in results for result in entry_results if isinstance(result, Block))

@@ -8,7 +8,7 @@ This server's data goes into its *own directory*, a subdirectory of the original
 
 `server.storage.migrate.stages` lists what else can happen to the directory.
 In a cluster only one node finishes its import (`server.cluster.takeover_vote`). The others commit with the messages
-that they have copied ahead, as an incomplete store (`server.cluster.copying.verification`).
+that they have copied ahead, as an incomplete store (`server.cluster.catch_up.verification`).
 """
 
 import logging
@@ -34,8 +34,8 @@ from server.storage.location import (
 )
 from server.storage.migrate import stages
 from server.storage.migrate.ahead import NOTE_FILE, STAGING_DIRECTORY, check_room, read_note, write_note
-from server.storage.migrate.copying import Progress, copy_ahead, copy_messages, skip_copied, trim_copied
 from server.storage.migrate.importing import finish_store
+from server.storage.migrate.message_import import Progress, copy_ahead, copy_messages, skip_copied, trim_copied
 from server.storage.migrate.shared_directory import SharedDirectory, TakeoverRecord
 from server.storage.migrate.source import (
     OriginalData,

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from server.admin.jetstream.verify import Summary
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from server.protocol.stan_pb2 import MsgProto
 from store.entries import block
 from store.machine.state import Result

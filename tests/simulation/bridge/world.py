@@ -15,7 +15,7 @@ from server.errors import ServerError
 from server.nats.address import Address
 from server.nats.dial import Security
 from server.nats.link import Link
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from tests.simulation.checks import Checks
 from tests.simulation.client import SUBJECTS, Client, Subscription
 from tests.simulation.group import Group

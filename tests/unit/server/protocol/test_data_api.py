@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from server.protocol.data_api import VALUE_MAX_CHARS, format_value
 from server.protocol.data_requests import ReadJetStream
 

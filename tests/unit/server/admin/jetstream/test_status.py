@@ -3,7 +3,7 @@
 import pytest
 
 from server.admin.jetstream.status import Inventory, describe_losses, not_running
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from server.protocol.data_requests import ServerInfo
 
 MIRROR = BridgeStatus(channel="a", stream="A", direction="to", last_sequence=0, lag=0, trouble="")

@@ -18,7 +18,7 @@ from server.extensions.jetstream.reports import (
     PAGE_MAX,
     TIMED_OUT,
 )
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from tests.support import leader_harness
 from tests.support.data_requests import answers, ask, send
 from tests.support.leader_harness import leading

@@ -11,7 +11,7 @@ from server.extensions.data_api.service import DataApi
 from server.extensions.jetstream import verification
 from server.extensions.jetstream.commands import handlers
 from server.extensions.jetstream.reading import StreamMessage
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from tests.support import leader_harness
 from tests.support.data_requests import answers, ask, refusal, send
 from tests.support.leader_harness import damage, leading

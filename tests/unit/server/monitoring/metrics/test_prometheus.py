@@ -21,7 +21,7 @@ from server.monitoring.node_status import ServerState
 from server.monitoring.source import DeliveryStatistics, Internals, StorageStatistics
 from server.monitoring.status.facts import LateAcks
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from server.protocol.responses import FULL_CHANNEL, TOO_MANY_CHANNELS
 from server.storage.streams.usage import StreamSize
 from server.version import COMMIT, VERSION

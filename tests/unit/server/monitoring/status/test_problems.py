@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from server.admin.status import sentence
-from server.cluster.copying.progress import NO_SPACE, CatchUpProgress
+from server.cluster.catch_up.progress import NO_SPACE, CatchUpProgress
 from server.extensions.jetstream.status import STARTING
 from server.monitoring.node_status import NO_LEADER, SnapshotSpace
 from server.monitoring.status.facts import (
@@ -18,7 +18,7 @@ from server.monitoring.status.facts import (
     UnfinishedMove,
 )
 from server.monitoring.status.problems import PROBLEMS_MAX, SAME_KIND_MAX, find_problems
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 
 A = NodeFacts(id="a", version="2", is_serving=True, load=0.7, open_fds=80, max_fds=100)
 B = NodeFacts(id="b", version="2", load=0.9, open_fds=9, snapshot_space=SnapshotSpace(80, 100))

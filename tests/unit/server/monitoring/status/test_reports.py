@@ -6,7 +6,7 @@ import json
 from server.monitoring.status.facts import Facts, LeaderFacts, NodeFacts, NodeReport
 from server.monitoring.status.problems import find_problems
 from server.monitoring.status.reports import CURRENT_NS, SENDERS_MAX, NodeReports
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 
 NODE = NodeFacts(id="a", version="1", shortage="disk space is low in /\udcff")
 

@@ -11,7 +11,7 @@ from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.monitoring.status.facts import FutureTimestamp, RecentLoss
 from server.monitoring.status.survey import ROWS_MAX, Survey
-from server.protocol.copy_status import BridgeStatus
+from server.protocol.bridge_status import BridgeStatus
 from store.machine.state import State
 from tests.support.leader_harness import leading
 from tests.support.monitored_leader import losses, source_of

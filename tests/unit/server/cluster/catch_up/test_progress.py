@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.cluster.copying.progress import CatchUpMeter
+from server.cluster.catch_up.progress import CatchUpMeter
 
 MIB = 2**20
 COPYING = "it is copying messages from the leader"

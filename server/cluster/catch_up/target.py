@@ -10,8 +10,8 @@ from typing import Final
 
 from raft.snapshot.files import REMOVAL_THREAD
 from raft.state_machine import PreparedSnapshot
-from server.cluster.copying.calls import ObstacleError
-from server.cluster.copying.progress import NO_SPACE
+from server.cluster.catch_up.calls import ObstacleError
+from server.cluster.catch_up.progress import NO_SPACE
 from stan_common.memory_budget import MIB
 from store.constants import PENDING_MAX_BYTES
 from store.errors import StoreError

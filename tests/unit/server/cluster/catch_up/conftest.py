@@ -2,7 +2,7 @@
 
 import pytest_asyncio
 
-from tests.unit.server.cluster.copying.sites import SIZE, Site
+from tests.unit.server.cluster.catch_up.sites import SIZE, Site
 from tests.unit.store.builders import SETUP, fill
 
 
@@ -16,7 +16,7 @@ async def site(tmp_path, monkeypatch):
         "copier.RETRY_S": 0.005,
         "copier.RETRY_MAX_S": 0.02,
     }.items():
-        monkeypatch.setattr(f"server.cluster.copying.{name}", value)
+        monkeypatch.setattr(f"server.cluster.catch_up.{name}", value)
     monkeypatch.setattr("store.persistence.writer.WRITE_PAUSE_S", 0)
     sites = {}
 

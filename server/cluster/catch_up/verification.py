@@ -10,14 +10,14 @@ from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor
 from typing import TypeVar
 
-from server.cluster.copying.calls import Caller, ObstacleError, gradually
-from server.cluster.copying.target import CatchUpTarget
+from server.cluster.catch_up.calls import Caller, ObstacleError, gradually
+from server.cluster.catch_up.target import CatchUpTarget
 from server.config.units import quote
 from store.entries import block
 from store.lmdb.completion import PreparedRecords
 from store.lmdb.digest_file import DigestFile
-from store.machine import copying, range_digests
-from store.machine.copying import FetchedPart, Kind, MissingRange
+from store.machine import catch_up, range_digests
+from store.machine.catch_up import FetchedPart, Kind, MissingRange
 from store.machine.range_digests import Digests
 
 logger = logging.getLogger(__name__)
@@ -39,7 +39,7 @@ async def verify_import(caller: Caller, target: CatchUpTarget, thread: Executor)
     equal = await in_thread(_equal_spans, own_file, ours, theirs)
     ranges: list[MissingRange] = []
     async for own in gradually(state.channels.values()):
-        if differing := copying.keep_equal(state, own, equal.get(own.channel_id, [])):
+        if differing := catch_up.keep_equal(state, own, equal.get(own.channel_id, [])):
             logger.warning(
                 "this node's replica differs from the imported one in channel %s, between messages %d and"
                 " %d: the cluster serves the imported messages",
@@ -51,7 +51,7 @@ async def verify_import(caller: Caller, target: CatchUpTarget, thread: Executor)
     kept_count = sum(own.count for own in state.channels.values()) - sum(len(missing.seqs) for missing in ranges)
     await _replace(caller, target, ranges)
     await in_thread(target.store.digest_file(catalog.ack_inbox_token).write, theirs)  # this node may become the leader
-    copying.confirm(state, catalog)
+    catch_up.confirm(state, catalog)
     await target.flush()
     await in_thread(own_file.path.unlink)
     logger.info("kept %d messages that this node has imported ahead", kept_count)
@@ -78,7 +78,7 @@ async def _replace(caller: Caller, target: CatchUpTarget, ranges: list[MissingRa
             if part.kind is Kind.DAMAGED:  # like any new member, this one waits for a repair
                 name = target.store.state.channels_by_id[missing.channel_id].name
                 raise ObstacleError(f"the leader's message {missing.seqs[0]} of channel {quote(name)} is damaged")
-            copying.replace(target.store.state, missing, part)
+            catch_up.replace(target.store.state, missing, part)
 
 
 async def _all_parts(

@@ -5,7 +5,7 @@ import asyncio
 from raft.engine import Role
 from raft.membership import Member
 from raft.peers.frame import NodeInfo
-from server.cluster.copying.copier import MessageCopier
+from server.cluster.catch_up.copier import MessageCopier
 from server.cluster.snapshots import Snapshots
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey

@@ -15,17 +15,17 @@ from functools import partial
 from typing import Final, TypeVar
 
 from raft.journal.trailing import SNAPSHOT_HOLD_BYTES
-from server.cluster.copying.calls import TOGETHER_MAX, Caller, ObstacleError, gradually
-from server.cluster.copying.progress import CatchUpMeter
-from server.cluster.copying.supplier import read_parts
-from server.cluster.copying.target import CatchUpTarget
-from server.cluster.copying.verification import verify_import
+from server.cluster.catch_up.calls import TOGETHER_MAX, Caller, ObstacleError, gradually
+from server.cluster.catch_up.progress import CatchUpMeter
+from server.cluster.catch_up.supplier import read_parts
+from server.cluster.catch_up.target import CatchUpTarget
+from server.cluster.catch_up.verification import verify_import
 from server.config.units import quote
 from store.constants import READ_AHEAD_BYTES
 from store.lmdb.completion import PreparedRecords
 from store.lmdb.supply import CatchUpSource
-from store.machine import copying
-from store.machine.copying import FetchedPart, Kind, MissingRange
+from store.machine import catch_up
+from store.machine.catch_up import FetchedPart, Kind, MissingRange
 from store.machine.state import Channel, State
 
 logger = logging.getLogger(__name__)
@@ -122,18 +122,18 @@ class Rounds:
             except ObstacleError:
                 self._meter.begin_round(missing_bytes, self._clock())
                 raise
-        copying.flag(self._state)
+        catch_up.flag(self._state)
         await self._target.flush()
 
     async def _make_room(self, catalog: State) -> list[Channel]:
         """Remove what the leader has removed, and return the channels that must be compared."""
         doubtful = []
         async for own in gradually(self._state.channels.values()):
-            if copying.is_ahead(own, catalog) and not self._caller.is_final:
+            if catch_up.is_ahead(own, catalog) and not self._caller.is_final:
                 continue  # a new leader usually reaches these messages before the final round
-            copying.make_room(self._state, own, catalog)
+            catch_up.make_room(self._state, own, catalog)
             is_unknown = own.channel_id in self._state.channels_by_id and own.channel_id not in self._compared
-            if is_unknown and copying.must_compare(own, catalog.channels_by_id[own.channel_id]):
+            if is_unknown and catch_up.must_compare(own, catalog.channels_by_id[own.channel_id]):
                 doubtful.append(own)
         return doubtful
 
@@ -146,7 +146,7 @@ class Rounds:
                 ours = await asyncio.wrap_future(reading)
                 for number, part in parts:
                     own = some.pop(number)
-                    if copying.compare(self._state, own, ours[number], _digested(part)):
+                    if catch_up.compare(self._state, own, ours[number], _digested(part)):
                         logger.warning("channel %s differs from the leader's, and is copied whole", quote(own.name))
             channels[: self._caller.ranges_max] = some.values()
 
@@ -156,12 +156,12 @@ class Rounds:
         state, ranges = self._state, []
         async for theirs in gradually(catalog.channels.values()):
             if theirs.name not in state.channels and theirs.channel_id not in state.channels_by_id:
-                copying.create(state, theirs, catalog)
+                catch_up.create(state, theirs, catalog)
             own = state.channels_by_id.get(theirs.channel_id)
-            if own is not None and not copying.is_ahead(own, catalog):
+            if own is not None and not catch_up.is_ahead(own, catalog):
                 self._compared.add(own.channel_id)
-                ranges += copying.missing_ranges(own, theirs)
-        sizes = {missing: copying.estimated_bytes(missing, catalog) for missing in ranges}
+                ranges += catch_up.missing_ranges(own, theirs)
+        sizes = {missing: catch_up.estimated_bytes(missing, catalog) for missing in ranges}
         self._meter.begin_round(sum(sizes.values()), self._clock())
         if ranges:
             self._target.check_fits(sum(theirs.total_bytes for theirs in catalog.channels.values()))
@@ -187,10 +187,12 @@ class Rounds:
                 raise ObstacleError(text)
             if not missing.is_backward:  # there, each message is a separate part
                 logger.warning("%s: continuing without them", text)
-        copying.add(self._state, missing, part)
+        catch_up.add(self._state, missing, part)
         rest = missing.after(part.length)
         self._meter.copied_bytes += len(part.data)
-        self._meter.missing_bytes -= copying.estimated_bytes(missing, catalog) - copying.estimated_bytes(rest, catalog)
+        self._meter.missing_bytes -= catch_up.estimated_bytes(missing, catalog) - catch_up.estimated_bytes(
+            rest, catalog
+        )
         return rest
 
     async def _in_thread(self, work: Callable[[], T]) -> T:

@@ -16,15 +16,15 @@ from raft.engine import Role
 from raft.membership import Member
 from raft.messages import CatchUpReply, CatchUpRequest
 from raft.node import RaftNode
-from server.cluster.copying import calls
-from server.cluster.copying import copying_pb2 as pb
-from server.cluster.copying.calls import WINDOW, ObstacleError
+from server.cluster.catch_up import calls
+from server.cluster.catch_up import copying_pb2 as pb
+from server.cluster.catch_up.calls import WINDOW, ObstacleError
 from server.config.units import quote
 from store.errors import CorruptionError, StoreError
 from store.lmdb.digest_file import DigestFile
 from store.lmdb.load import Tables
 from store.lmdb.supply import CatchUpSource, NumberedPart, batches
-from store.machine.copying import MissingRange
+from store.machine.catch_up import MissingRange
 from store.store import Store
 
 logger = logging.getLogger(__name__)

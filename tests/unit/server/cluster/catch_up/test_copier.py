@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from server.cluster.copying.copying_pb2 import Call
+from server.cluster.catch_up.copying_pb2 import Call
 from server.protocol.stan_pb2 import MsgProto
 from server.storage.backup.incomplete import prepare_for
 from store.archive.slices import SliceBounds
@@ -18,10 +18,10 @@ from store.lmdb import layout
 from store.lmdb.archiver import Archiver
 from store.lmdb.completion import PreparedRecords
 from store.lmdb.tree import Tree
-from store.machine import copying
-from store.machine.copying import FetchedPart, Kind, MissingRange
+from store.machine import catch_up
+from store.machine.catch_up import FetchedPart, Kind, MissingRange
 from tests.support.store_digest import digest
-from tests.unit.server.cluster.copying.sites import SIZE, assert_equal
+from tests.unit.server.cluster.catch_up.sites import SIZE, assert_equal
 from tests.unit.store.builders import DEADLINE_S, SETUP, UNLIMITED, append, fill, log_entry, messages
 from tests.unit.store.random_log import RandomLog
 
@@ -118,7 +118,7 @@ async def test_channel_of_another_history_is_copied_whole(site, caplog):
 
 
 async def test_lost_replies_are_requested_again(site, monkeypatch):
-    monkeypatch.setattr("server.cluster.copying.calls.WINDOW", 3)
+    monkeypatch.setattr("server.cluster.catch_up.calls.WINDOW", 3)
     leader, member, numbers = site(30), site(), count(1)
     leader.passes = lambda _reply: next(numbers) % 7
     await member.copy_from(leader)
@@ -240,7 +240,7 @@ async def test_records_are_not_installed_without_their_messages(site):
 async def test_misplaced_or_damaged_block_is_refused(site, data):
     state = site(10).store.state
     with pytest.raises(CorruptionError):
-        copying.add(state, MissingRange(1, range(11, 20)), FetchedPart(Kind.BLOCK, 2, data))
+        catch_up.add(state, MissingRange(1, range(11, 20)), FetchedPart(Kind.BLOCK, 2, data))
     assert (state.channels["foo"].last_seq, state.changes.splices) == (10, [])
 
 
@@ -258,8 +258,8 @@ async def test_many_small_channels_are_compared_and_copied_once_in_calls_as_larg
     site, monkeypatch, wants_max, sizes
 ):
     """O980: a leader that announces no limit would read all channels of a call together."""
-    monkeypatch.setattr("server.cluster.copying.supplier.RANGES_MAX", wants_max)
-    monkeypatch.setattr("server.cluster.copying.supplier.REPLY_BYTES", 50_000)
+    monkeypatch.setattr("server.cluster.catch_up.supplier.RANGES_MAX", wants_max)
+    monkeypatch.setattr("server.cluster.catch_up.supplier.REPLY_BYTES", 50_000)
     leader, member, ids, calls = site(), site(), range(2, 302), []
 
     def publish(node, seq):

@@ -9,11 +9,11 @@ from typing import Final
 from raft.membership import Member
 from raft.messages import CatchUpReply, CatchUpRequest
 from raft.node import RaftNode
-from server.cluster.copying.calls import Caller, ObstacleError
-from server.cluster.copying.progress import CatchUpMeter, CatchUpProgress
-from server.cluster.copying.rounds import Rounds
-from server.cluster.copying.supplier import Supplier
-from server.cluster.copying.target import CatchUpTarget, Replacement
+from server.cluster.catch_up.calls import Caller, ObstacleError
+from server.cluster.catch_up.progress import CatchUpMeter, CatchUpProgress
+from server.cluster.catch_up.rounds import Rounds
+from server.cluster.catch_up.supplier import Supplier
+from server.cluster.catch_up.target import CatchUpTarget, Replacement
 from server.cluster.snapshots import Snapshots
 from server.config.units import quote
 from stan_common.rate_limit import RateLimit

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from server.cluster.copying.supplier import read_parts
+from server.cluster.catch_up.supplier import read_parts
 from store.archive.slices import SliceBounds
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
@@ -15,11 +15,11 @@ from store.entries.operations import DeleteChannel, Expire, InitCluster
 from store.lmdb.archiver import Archiver
 from store.lmdb.digest_file import digest_files
 from store.lmdb.environment import StoreIdentity
-from store.machine.copying import FetchedPart, Kind
+from store.machine.catch_up import FetchedPart, Kind
 from store.original.messages import Run
 from store.original.target import TargetStore, mark_unverified
 from tests.support.original_store import message
-from tests.unit.server.cluster.copying.sites import assert_equal
+from tests.unit.server.cluster.catch_up.sites import assert_equal
 from tests.unit.store.builders import DEADLINE_S
 
 pytestmark = pytest.mark.asyncio
@@ -110,13 +110,13 @@ async def test_nothing_is_kept_without_digests(imported, loser):
 async def test_own_messages_are_not_kept_in_place_of_the_leaders_damaged_ones(imported, monkeypatch):
     """O810."""
     leader, member = imported({"a": channel(1, 30)}, is_leader=True), imported({"a": channel(1, 30, [15])})
-    monkeypatch.setattr("server.cluster.copying.supplier.read_parts", lambda *_: [(0, FetchedPart(Kind.DAMAGED, 1))])
+    monkeypatch.setattr("server.cluster.catch_up.supplier.read_parts", lambda *_: [(0, FetchedPart(Kind.DAMAGED, 1))])
     member.begin_copy(leader)
     async with asyncio.timeout(DEADLINE_S):
         while "is damaged" not in member.copier.progress().describe():
             await asyncio.sleep(0.001)
     assert member.store.state.is_unverified
-    monkeypatch.setattr("server.cluster.copying.supplier.read_parts", read_parts)
+    monkeypatch.setattr("server.cluster.catch_up.supplier.read_parts", read_parts)
     await member.done
     assert_equal(member, leader)
 

@@ -18,10 +18,10 @@ from typing import Final, TypeVar
 from raft.membership import Member
 from raft.messages import CatchUpReply, CatchUpRequest
 from raft.node import RaftNode
-from server.cluster.copying import copying_pb2 as pb
+from server.cluster.catch_up import copying_pb2 as pb
 from store.lmdb.load import Tables
 from store.lmdb.supply import NumberedPart
-from store.machine.copying import FetchedPart, Kind, MissingRange
+from store.machine.catch_up import FetchedPart, Kind, MissingRange
 from store.machine.range_digests import Digests
 
 T = TypeVar("T")
