@@ -12,7 +12,7 @@ from store.persistence.backend import Backend
 from store.store import Callbacks, Store
 
 if TYPE_CHECKING:
-    from store.lmdb.archiver import Archiver
+    from store.lmdb.writing.archiver import Archiver
 
 
 def open_store(  # noqa: PLR0913 - independent keyword arguments

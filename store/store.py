@@ -37,14 +37,14 @@ from store.errors import InvariantError, NotLoadedError, StoreError
 from store.files.directory import DataDirectory
 from store.files.fence import NO_FENCE, Fence
 from store.lmdb.backend import BAD_PAGE_ERRORS, LmdbBackend
-from store.lmdb.compaction import STEP_BYTES
-from store.lmdb.completion import PreparedRecords, open_beside
 from store.lmdb.digest_file import DigestFile
 from store.lmdb.environment import Environment
-from store.lmdb.scrub import ScrubPosition, ScrubStep
-from store.lmdb.snapshot import CLOSER_THREAD_NAME
-from store.lmdb.supply import CatchUpSource
-from store.lmdb.transaction import Patch
+from store.lmdb.reading.scrub import ScrubPosition, ScrubStep
+from store.lmdb.snapshots.snapshot import CLOSER_THREAD_NAME
+from store.lmdb.snapshots.supply import CatchUpSource
+from store.lmdb.writing.compaction import STEP_BYTES
+from store.lmdb.writing.completion import PreparedRecords, open_beside
+from store.lmdb.writing.transaction import Patch
 from store.machine import cluster, recounts
 from store.machine.apply import apply_entry
 from store.machine.limits import remove_before

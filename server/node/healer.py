@@ -27,8 +27,8 @@ from server.storage.scrubbing import Scrubber
 from store.entries import block
 from store.files.directory import STORE_DIRECTORY
 from store.files.volume import read_volume
-from store.lmdb.scrub import ACCOUNTING, Damage, ScrubPosition
-from store.lmdb.transaction import Patch
+from store.lmdb.reading.scrub import ACCOUNTING, Damage, ScrubPosition
+from store.lmdb.writing.transaction import Patch
 from store.machine.state import Channel
 
 if TYPE_CHECKING:

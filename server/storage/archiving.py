@@ -14,7 +14,7 @@ from server.storage.disk_watch import StorageSpace
 from store.archive.files import DIRECTORY, archived_bytes, part_bytes, unfinished_slices
 from store.archive.slices import BoundsOf
 from store.files.fence import NO_FENCE, Fence
-from store.lmdb.archiver import Archiver
+from store.lmdb.writing.archiver import Archiver
 from store.store import Store
 
 logger = logging.getLogger(__name__)

@@ -21,8 +21,8 @@ from server.runtime.logs.crash import report_crashes
 from server.storage.damage_advice import REPAIR_ADVICE
 from store.errors import CorruptionError, LockLostError, WriteError
 from store.files.directory import STORE_DIRECTORY, own_directory
-from store.lmdb.check import check_records
 from store.lmdb.environment import DATA_FILE
+from store.lmdb.reading.check import check_records
 
 logger = logging.getLogger(__name__)
 

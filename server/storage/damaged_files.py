@@ -28,7 +28,7 @@ from store.files.directory import STORE_DIRECTORY, DataDirectory, own_directory
 from store.files.system import sync_directory
 from store.lmdb import layout, records
 from store.lmdb.environment import DATA_FILE, read_meta
-from store.lmdb.structure import check_structure
+from store.lmdb.reading.structure import check_structure
 
 logger = logging.getLogger(__name__)
 

@@ -28,10 +28,10 @@ from store.files.directory import STORE_DIRECTORY
 from store.files.fence import NO_FENCE, Fence
 from store.files.system import sync_directory
 from store.lmdb.environment import StoreIdentity, read_store_identity
-from store.lmdb.load import read_channels
+from store.lmdb.reading.load import read_channels
 
 if TYPE_CHECKING:
-    from store.lmdb.salvage import StoreOwner
+    from store.lmdb.repair.salvage import StoreOwner
 
 logger = logging.getLogger(__name__)
 
@@ -72,7 +72,7 @@ class Repair:
         if was_clustered:
             raise DataError(f'"{self._directory}" belongs to a clustered node: {REPLACE_ADVICE}')
         from raft.journal.journal_repair import repair_identity  # noqa: PLC0415  seldom needed
-        from store.lmdb.store_repair import NoSpaceError, repair_store  # noqa: PLC0415  seldom needed
+        from store.lmdb.repair.store_repair import NoSpaceError, repair_store  # noqa: PLC0415  seldom needed
 
         owner = owner_of(self._directory / JOURNAL_DIRECTORY, is_clustered=False)
         try:
@@ -144,7 +144,7 @@ class Repair:
 
 def owner_of(journal: Path, *, is_clustered: bool) -> "StoreOwner | None":
     """Describe the node that owns `journal`, or return None if its identity is unreadable."""
-    from store.lmdb.salvage import StoreOwner  # noqa: PLC0415  seldom needed
+    from store.lmdb.repair.salvage import StoreOwner  # noqa: PLC0415  seldom needed
 
     with suppress(raft.errors.CorruptionError):
         recorded = read_identity(journal)

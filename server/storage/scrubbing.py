@@ -16,7 +16,7 @@ from server.clock import now_ns
 from store.errors import CorruptionError, StoreError
 from store.files.system import open_file, sync_data
 from store.lmdb import records
-from store.lmdb.scrub import ACCOUNTING, Damage, ScrubPosition, ScrubStep
+from store.lmdb.reading.scrub import ACCOUNTING, Damage, ScrubPosition, ScrubStep
 from store.store import Store
 
 logger = logging.getLogger(__name__)

@@ -17,23 +17,29 @@ from store.encryption.keyring import received_keyring
 from store.errors import StoreError, WriteError
 from store.files.deleted import Fate, chunks_of, fate_of, is_unlinked, write_back
 from store.files.system import MOVES_OPEN_FILES, allocated_bytes
-from store.lmdb.batch import Batch, Collector
-from store.lmdb.compaction import Compaction, close_gradually
-from store.lmdb.completion import PreparedRecords
 from store.lmdb.environment import Environment
-from store.lmdb.load import load
-from store.lmdb.reader import CommitReader
-from store.lmdb.reclaiming import Reclaiming
-from store.lmdb.scrub import ACCOUNTING, Damage, ScrubPosition, ScrubStep, scrub_step
-from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironment, copy_environment, prepare_copy
-from store.lmdb.supply import CatchUpSource
-from store.lmdb.transaction import Patch, WriterState, write, write_patch
+from store.lmdb.reading.load import load
+from store.lmdb.reading.reader import CommitReader
+from store.lmdb.reading.scrub import ACCOUNTING, Damage, ScrubPosition, ScrubStep, scrub_step
+from store.lmdb.snapshots.snapshot import (
+    CLOSER_THREAD_NAME,
+    PreparedCopy,
+    SharedEnvironment,
+    copy_environment,
+    prepare_copy,
+)
+from store.lmdb.snapshots.supply import CatchUpSource
+from store.lmdb.writing.batch import Batch, Collector
+from store.lmdb.writing.compaction import Compaction, close_gradually
+from store.lmdb.writing.completion import PreparedRecords
+from store.lmdb.writing.reclaiming import Reclaiming
+from store.lmdb.writing.transaction import Patch, WriterState, write, write_patch
 from store.machine.needs import NeededLengths
 from store.machine.state import Channel, State
 from store.persistence.backend import Prepared, Transaction
 
 if TYPE_CHECKING:
-    from store.lmdb.archiver import Archiver
+    from store.lmdb.writing.archiver import Archiver
 
 logger = logging.getLogger(__name__)
 

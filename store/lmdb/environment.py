@@ -98,7 +98,7 @@ class Environment:
     fence: Fence = NO_FENCE
     file: RandomReads | None = None
     """The data file, if it was opened for random access. Its map then reads only one page per fault, so code that
-    reads many values must prefetch them (`store.lmdb.tree`)."""
+    reads many values must prefetch them (`store.lmdb.reading.tree`)."""
 
     @property
     def page_bytes(self) -> int:

@@ -30,7 +30,7 @@ class Transaction:
 class Prepared(Protocol):
     """Another node's snapshot that has been verified, loaded and given this node's identity.
 
-    It must be either installed or discarded. `store.lmdb.snapshot.PreparedCopy` implements this protocol.
+    It must be either installed or discarded. `store.lmdb.snapshots.snapshot.PreparedCopy` implements this protocol.
     """
 
     @property

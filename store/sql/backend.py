@@ -14,7 +14,7 @@ from store.encryption.keyring import Keyring, received_keyring
 from store.encryption.operator_key import OperatorKey
 from store.errors import CorruptionError, IdentityError, WriteError
 from store.lmdb.environment import StoreIdentity
-from store.lmdb.snapshot import PreparedCopy, prepare_copy
+from store.lmdb.snapshots.snapshot import PreparedCopy, prepare_copy
 from store.machine.state import State
 from store.persistence.backend import Prepared, Transaction
 from store.sql import opening

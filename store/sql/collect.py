@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from store.lmdb.batch import PART
+from store.lmdb.writing.batch import PART
 from store.machine import extension_state
 from store.machine.state import Changes, QueueGroup, State, Subscription
 from store.sql import bounds

@@ -14,12 +14,12 @@ from store.constants import BLOCK_MAX_BYTES
 from store.entries import block
 from store.entries.message import is_lost, lost
 from store.errors import CorruptionError, StoreError
-from store.lmdb import batch as lmdb_batch
 from store.lmdb import layout, stored
 from store.lmdb.environment import DATA_FILE, LOCK_FILE, Environment, StoreIdentity, decode_block, open_environment
 from store.lmdb.records import DECODE_ERRORS
-from store.lmdb.snapshot import PreparedCopy
-from store.lmdb.transaction import write as write_lmdb
+from store.lmdb.snapshots.snapshot import PreparedCopy
+from store.lmdb.writing import batch as lmdb_batch
+from store.lmdb.writing.transaction import write as write_lmdb
 from store.machine.channel_parts import note_all_changed
 from store.machine.state import Channel, State
 from store.sql import chunked, opening, survey

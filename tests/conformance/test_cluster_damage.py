@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from store.lmdb.check import check_file
+from store.lmdb.reading.check import check_file
 from tests.conformance.cluster_steps import make_lead
 from tests.conformance.steps import Clients
 from tests.support.cluster.agreement import all_follow, leader_of

@@ -13,7 +13,7 @@ from server.protocol import stan_pb2 as pb
 from server.storage.backup.restore import restore
 from server.storage.new_directory import Clustered
 from store.files.directory import STORE_DIRECTORY
-from store.lmdb.check import check_file
+from store.lmdb.reading.check import check_file
 from tests.support.history import History, Outcome
 from tests.support.load import Worker, id_of
 from tests.support.nats_process import NatsProcess

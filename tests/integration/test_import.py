@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from store.lmdb.check import check_file
+from store.lmdb.reading.check import check_file
 from tests.conformance.steps import settle
 from tests.support.client_builds import ClientProgram
 from tests.support.client_worker import ClientWorker

@@ -48,7 +48,7 @@ from store.entries.tallies import Delays, Tallies, TallyPages
 from store.files.fence import NO_FENCE
 from store.lmdb import layout, records, stored
 from store.lmdb.digest_file import DigestFile, DigestRecorder
-from store.lmdb.scrub import Damage, ScrubPosition
+from store.lmdb.reading.scrub import Damage, ScrubPosition
 from store.machine import closed_connections, subscribers
 from store.machine.state import Channel, QueueGroup, State
 from store.original.target import find_or_create

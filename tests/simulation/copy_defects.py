@@ -10,8 +10,9 @@ from raft.node.statistics import NodeStatistics
 from raft.snapshot.holds import LogHolds
 from server.cluster.catch_up.rounds import Rounds
 from server.cluster.catch_up.supplier import Supplier
-from store.lmdb import records, splicing
-from store.lmdb.supply import CatchUpSource
+from store.lmdb import records
+from store.lmdb.snapshots.supply import CatchUpSource
+from store.lmdb.writing import splicing
 from store.machine import catch_up
 from store.machine.state import Channel, State
 

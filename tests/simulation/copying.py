@@ -18,7 +18,7 @@ from raft.engine import Role
 from raft.journal.log import LogEntry
 from store.entries import block
 from store.errors import DamagedBlockError
-from store.lmdb.reader import CommitReader
+from store.lmdb.reading.reader import CommitReader
 from store.store import Store
 
 from .host import Host, Process

@@ -110,7 +110,7 @@ def replacements(world: "Simulation") -> dict[str, object]:
         "store.persistence.loader.monotonic": lambda: world.time.now,
     }
     if world.profile.has_tiny_deletions:
-        patches["store.lmdb.deletion.STEP_BLOCKS"] = TINY_STEP_BLOCKS
+        patches["store.lmdb.writing.deletion.STEP_BLOCKS"] = TINY_STEP_BLOCKS
     if world.profile.has_tiny_load_cache:
         patches["store.persistence.loader.KEPT_MAX_BYTES"] = TINY_KEPT_BYTES
     if not world.profile.rot:  # a removal reads a damaged block itself

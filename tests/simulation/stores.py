@@ -16,9 +16,9 @@ from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.errors import CorruptionError, StoreError
 from store.lmdb.backend import LmdbBackend
-from store.lmdb.completion import PreparedRecords
 from store.lmdb.environment import StoreIdentity, open_environment
-from store.lmdb.reader import CommitReader
+from store.lmdb.reading.reader import CommitReader
+from store.lmdb.writing.completion import PreparedRecords
 from store.machine.state import Channel, Result, State
 from store.persistence.backend import Transaction
 from store.persistence.reads import Reads

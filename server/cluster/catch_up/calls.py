@@ -19,8 +19,8 @@ from raft.membership import Member
 from raft.messages import CatchUpReply, CatchUpRequest
 from raft.node import RaftNode
 from server.cluster.catch_up import copying_pb2 as pb
-from store.lmdb.load import Tables
-from store.lmdb.supply import NumberedPart
+from store.lmdb.reading.load import Tables
+from store.lmdb.snapshots.supply import NumberedPart
 from store.machine.catch_up import FetchedPart, Kind, MissingRange
 from store.machine.range_digests import Digests
 

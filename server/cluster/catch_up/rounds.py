@@ -22,8 +22,8 @@ from server.cluster.catch_up.target import CatchUpTarget
 from server.cluster.catch_up.verification import verify_import
 from server.config.units import quote
 from store.constants import READ_AHEAD_BYTES
-from store.lmdb.completion import PreparedRecords
-from store.lmdb.supply import CatchUpSource
+from store.lmdb.snapshots.supply import CatchUpSource
+from store.lmdb.writing.completion import PreparedRecords
 from store.machine import catch_up
 from store.machine.catch_up import FetchedPart, Kind, MissingRange
 from store.machine.state import Channel, State

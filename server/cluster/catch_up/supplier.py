@@ -22,8 +22,8 @@ from server.cluster.catch_up.calls import WINDOW, ObstacleError
 from server.config.units import quote
 from store.errors import CorruptionError, StoreError
 from store.lmdb.digest_file import DigestFile
-from store.lmdb.load import Tables
-from store.lmdb.supply import CatchUpSource, NumberedPart, batches
+from store.lmdb.reading.load import Tables
+from store.lmdb.snapshots.supply import CatchUpSource, NumberedPart, batches
 from store.machine.catch_up import MissingRange
 from store.store import Store
 

@@ -17,8 +17,8 @@ from store.constants import PENDING_MAX_BYTES
 from store.errors import StoreError
 from store.files.room import CATCH_UP_SHARE, room_in
 from store.lmdb.backend import LmdbBackend
-from store.lmdb.completion import PreparedRecords
-from store.lmdb.snapshot import PreparedCopy
+from store.lmdb.snapshots.snapshot import PreparedCopy
+from store.lmdb.writing.completion import PreparedRecords
 from store.store import Callbacks, Store
 
 UNWRITTEN_MAX_BYTES: Final = min(32 * MIB, PENDING_MAX_BYTES)

@@ -14,8 +14,8 @@ from server.cluster.catch_up.calls import Caller, ObstacleError, gradually
 from server.cluster.catch_up.target import CatchUpTarget
 from server.config.units import quote
 from store.entries import block
-from store.lmdb.completion import PreparedRecords
 from store.lmdb.digest_file import DigestFile
+from store.lmdb.writing.completion import PreparedRecords
 from store.machine import catch_up, range_digests
 from store.machine.catch_up import FetchedPart, Kind, MissingRange
 from store.machine.range_digests import Digests

@@ -44,9 +44,11 @@ from store.errors import CorruptionError as StoreCorruptionError
 from store.files.directory import is_in_use
 from store.files.room import NoRoomError, is_served, require_room
 from store.files.temporary import TemporaryDirectory, default_parent
-from store.lmdb.check import CheckedFile, check_file
 from store.lmdb.environment import DATA_FILE
-from store.lmdb.live import (
+from store.lmdb.pages import has_known_layout
+from store.lmdb.reading.check import CheckedFile, check_file
+from store.lmdb.reading.structure import check_structure
+from store.lmdb.snapshots.live import (
     COPY_TRIES,
     UnprotectedReadError,
     copy_live,
@@ -55,8 +57,6 @@ from store.lmdb.live import (
     sequential_copy,
     used_bytes,
 )
-from store.lmdb.pages import has_known_layout
-from store.lmdb.structure import check_structure
 
 TEMPORARY_ADVICE: Final = "write the backup to a larger volume, or for `-`, set TMPDIR to one"
 

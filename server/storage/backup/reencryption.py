@@ -32,7 +32,6 @@ from store.files.directory import SNAPSHOT_DIRECTORY, DataDirectory
 from store.files.room import device_of, is_served, require_room
 from store.files.system import allocated_bytes
 from store.lmdb import layout
-from store.lmdb.conversion import STEP_BYTES, compact, convert, copy_bytes
 from store.lmdb.digest_file import digest_files
 from store.lmdb.environment import (
     COMPACT_FILE,
@@ -44,9 +43,10 @@ from store.lmdb.environment import (
     read_meta,
     read_store_identity,
 )
+from store.lmdb.reading.structure import check_structure
 from store.lmdb.records import decode_applied
+from store.lmdb.snapshots.conversion import STEP_BYTES, compact, convert, copy_bytes
 from store.lmdb.stored import PLAIN_ID
-from store.lmdb.structure import check_structure
 from store.sql.conversion import convert as convert_tables
 
 

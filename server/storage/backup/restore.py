@@ -16,9 +16,9 @@ from store.encryption.keyring import open_keyring
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import STORE_DIRECTORY
 from store.files.room import is_served, require_room
-from store.lmdb.check import check_file
 from store.lmdb.environment import DATA_FILE, StoreIdentity
-from store.lmdb.snapshot import prepare_copy
+from store.lmdb.reading.check import check_file
+from store.lmdb.snapshots.snapshot import prepare_copy
 from store.machine.owners import mark_restored
 from store.machine.state import State
 

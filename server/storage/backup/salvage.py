@@ -47,8 +47,8 @@ from store.files.room import require_room
 from store.files.temporary import TemporaryDirectory
 from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
-from store.lmdb.salvage import read_chunks
-from store.lmdb.store_repair import repair_store
+from store.lmdb.repair.salvage import read_chunks
+from store.lmdb.repair.store_repair import repair_store
 from store.machine import catch_up
 from store.machine.tail import Block
 from store.opening import open_store

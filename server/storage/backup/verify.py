@@ -18,8 +18,8 @@ from store.encryption.keyring import Keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError
 from store.files.directory import DataDirectory
-from store.lmdb.check import CheckedFile, check_file
 from store.lmdb.environment import DATA_FILE
+from store.lmdb.reading.check import CheckedFile, check_file
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -20,7 +20,7 @@ from store.errors import StoreError
 from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY, TAKEOVER_FILE, own_directory
 from store.files.system import sync_directory, sync_file
 from store.lmdb.environment import DATA_FILE
-from store.lmdb.live import read_applied
+from store.lmdb.snapshots.live import read_applied
 
 STAMP_BYTES: Final = 8192
 """The number of bytes at each end of a file that are checksummed to detect that the original has written to it."""

@@ -7,8 +7,9 @@ from raft.node import RaftNode
 from server.cluster.repair_link import RepairLink
 from server.storage import crashes
 from store.errors import CorruptionError
-from store.lmdb import layout, reader, scrub, stored
-from store.lmdb.check import check_file
+from store.lmdb import layout, stored
+from store.lmdb.reading import reader, scrub
+from store.lmdb.reading.check import check_file
 from store.machine import recounts
 from tests.simulation.client import Client
 from tests.simulation.defects import DEFECTS, Defect

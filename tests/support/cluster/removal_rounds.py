@@ -12,7 +12,7 @@ from typing import Final
 from store.entries import block
 from store.lmdb import layout, stored
 from store.lmdb.environment import environment_of, open_handle
-from store.lmdb.load import load
+from store.lmdb.reading.load import load
 from tests.support.cluster.damage_rounds import DEADLINE_S, SupervisedCluster, flip_in_block, start_replay
 from tests.support.pages import fetch
 from tests.support.raw_nats import NoRespondersError

@@ -22,10 +22,10 @@ from store.entries.operations import (
     SetLimits,
 )
 from store.lmdb import layout
-from store.lmdb.batch import REMOVED, collect
 from store.lmdb.environment import StoreIdentity, open_environment
-from store.lmdb.load import load as load_lmdb
-from store.lmdb.transaction import write
+from store.lmdb.reading.load import load as load_lmdb
+from store.lmdb.writing.batch import REMOVED, collect
+from store.lmdb.writing.transaction import write
 from store.machine import channel_moves, extension_state
 from store.machine.channel_parts import PARTS, note_all_changed
 from store.machine.state import Changes, Channel, State

@@ -8,10 +8,11 @@ import pytest
 from store.entries.message import lost
 from store.entries.operations import DeleteChannel, Expire, Limits, SetLimits
 from store.errors import DamagedBlockError, GapError, NotLoadedError, UnreadableError
-from store.lmdb import deletion, layout
+from store.lmdb import layout
 from store.lmdb.backend import LmdbBackend
-from store.lmdb.check import check_file
-from store.lmdb.transaction import Patch
+from store.lmdb.reading.check import check_file
+from store.lmdb.writing import deletion
+from store.lmdb.writing.transaction import Patch
 from store.persistence.loads import Use
 from store.persistence.search import PayloadQuery, SearchStep
 from tests.support.cold_reads import ColdReads
@@ -261,7 +262,7 @@ def test_removal_reads_only_first_pages(tmp_path, monkeypatch, operation, is_enc
     for _ in range(30):
         pair.publish(10, 6000)
     with (
-        patch("store.lmdb.reader.CommitReader._through_cursor") as reader,
+        patch("store.lmdb.reading.reader.CommitReader._through_cursor") as reader,
         patch.object(deletion, "delete_below") as cursor,
     ):
         pair.apply(operation)
@@ -286,7 +287,7 @@ def test_small_publish_does_not_read_a_large_last_block(tmp_path, monkeypatch):
     pair.publish(10, 6000)
     count = pair.stored_blocks()
     pair.restart()
-    with patch("store.lmdb.joining._joinable", side_effect=AssertionError):
+    with patch("store.lmdb.writing.joining._joinable", side_effect=AssertionError):
         pair.publish(1, 10)
     pair.restart()
     pair.publish(1, 10)

@@ -14,7 +14,7 @@ from store.encryption.operator_key import OperatorKey
 from store.entries.operations import CloseClient, DeleteChannel
 from store.errors import IdentityError, InvariantError, StoreError, WriteError
 from store.lmdb.environment import StoreIdentity
-from store.lmdb.snapshot import CLOSER_THREAD_NAME
+from store.lmdb.snapshots.snapshot import CLOSER_THREAD_NAME
 from store.opening import open_store
 from store.sql import sizes
 from store.store import Callbacks

@@ -30,8 +30,8 @@ from store.entries.operations import (
 from store.errors import CorruptionError, DirectoryInUseError, IdentityError, InvariantError, StoreError, WriteError
 from store.files.directory import DataDirectory
 from store.lmdb import environment, layout
-from store.lmdb.batch import PART
 from store.lmdb.environment import StoreIdentity
+from store.lmdb.writing.batch import PART
 from store.machine.tail import Block
 from store.opening import open_store
 from store.store import Callbacks

@@ -13,7 +13,7 @@ from server.node.healing import HealingStage
 from store.entries import block
 from store.entries.operations import Expire
 from store.errors import StoreError
-from store.lmdb.check import check_file
+from store.lmdb.reading.check import check_file
 from tests.unit.store.builders import messages
 from tests.unit.store.damaged_pair import COUNT, Pair
 

@@ -27,9 +27,10 @@ from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import CreateChannel, DeleteChannel, Expire, InitCluster, SetExtensionState
 from store.errors import CorruptionError
-from store.lmdb import layout, salvage, store_repair
-from store.lmdb.check import check_file
+from store.lmdb import layout
 from store.lmdb.pages import DATABASE_RECORD
+from store.lmdb.reading.check import check_file
+from store.lmdb.repair import salvage, store_repair
 from tests.unit.store.builders import START_NS, UNLIMITED, LogEntry, append, connect, log_entry, subscribe
 
 pytestmark = pytest.mark.slow

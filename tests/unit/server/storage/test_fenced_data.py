@@ -22,7 +22,7 @@ from store.files.fence import LOCKED_BYTES, WORKSPACES_DIRECTORY, NfsFence
 from store.files.system import descriptors_writing
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.environment import StoreIdentity, open_environment
-from store.lmdb.live import read_applied
+from store.lmdb.snapshots.live import read_applied
 from tests.unit.store.builders import IDENTITY, SETUP, Machine, messages
 
 pytestmark = pytest.mark.linux

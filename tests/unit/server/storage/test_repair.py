@@ -162,4 +162,6 @@ def test_default_archive_slice_size_follows_reloaded_limits(start, tmp_path):
 def test_server_does_not_import_repair_or_archiving_in_advance():
     script = "import sys, server.node.app; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", script], cwd=REPOSITORY, text=True).split()
-    assert not {"raft.journal.journal_repair", "store.lmdb.salvage", "store.lmdb.archiver"}.intersection(loaded)
+    assert not {"raft.journal.journal_repair", "store.lmdb.repair.salvage", "store.lmdb.writing.archiver"}.intersection(
+        loaded
+    )

@@ -6,7 +6,7 @@ import pytest
 
 from server.storage import scrubbing
 from server.storage.scrubbing import STATE_FILE, Scrubber, pause_after
-from store.lmdb.scrub import ScrubPosition
+from store.lmdb.reading.scrub import ScrubPosition
 from tests.unit.store.builders import SETUP, fill, opened
 from tests.unit.store.lmdb.damage_steps import SIZE, apply, damage_message
 

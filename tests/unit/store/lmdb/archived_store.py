@@ -3,7 +3,7 @@
 from server.protocol.stan_pb2 import MsgProto
 from store.archive.files import INDEX, LENGTH
 from store.archive.slices import SliceBounds
-from store.lmdb.archiver import Archiver
+from store.lmdb.writing.archiver import Archiver
 from tests.unit.store.builders import fill, log_entry, opened
 
 BOUNDS = SliceBounds(max_msgs=10)

@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 
 from store.lmdb.environment import open_handle
-from store.lmdb.live import copy_live, read_applied
+from store.lmdb.snapshots.live import copy_live, read_applied
 
 
 def main(directory: Path, what: str, target: str = "") -> None:

@@ -7,7 +7,7 @@ from store.errors import CorruptionError
 from store.lmdb import layout
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.environment import StoreIdentity, open_environment
-from store.lmdb.reader import CommitReader
+from store.lmdb.reading.reader import CommitReader
 from store.machine.state import State
 from tests.unit.store.builders import messages
 

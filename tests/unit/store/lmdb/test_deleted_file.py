@@ -6,8 +6,9 @@ import pytest
 
 from store.errors import WriteError
 from store.files.deleted import Fate
-from store.lmdb import backend, compaction
-from store.lmdb.scrub import ACCOUNTING, ScrubPosition
+from store.lmdb import backend
+from store.lmdb.reading.scrub import ACCOUNTING, ScrubPosition
+from store.lmdb.writing import compaction
 from tests.support.store_digest import digest
 from tests.unit.store.builders import SETUP, fill, opened
 from tests.unit.store.lmdb.compaction_steps import apply, finish

@@ -10,7 +10,7 @@ from store.entries import block
 from store.errors import CorruptionError, FormatVersionError, IdentityError, StoreError
 from store.lmdb import environment, layout, records
 from store.lmdb.environment import StoreIdentity, open_environment, read_store_identity
-from store.lmdb.load import load
+from store.lmdb.reading.load import load
 
 IDENTITY = StoreIdentity("test-cluster", "a", "0123")
 

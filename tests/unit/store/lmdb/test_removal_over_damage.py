@@ -11,12 +11,12 @@ from store.encryption.operator_key import OperatorKey
 from store.entries.operations import CreateChannel, DeleteChannel, Expire, Limits, SetExtensionState, SetLimits
 from store.errors import CorruptionError, StoreError
 from store.lmdb import layout
-from store.lmdb.archiver import Archiver
-from store.lmdb.check import check_file
 from store.lmdb.pages import CommitPages
-from store.lmdb.salvage import StoreOwner
-from store.lmdb.store_repair import repair_store
-from store.lmdb.transaction import Patch
+from store.lmdb.reading.check import check_file
+from store.lmdb.repair.salvage import StoreOwner
+from store.lmdb.repair.store_repair import repair_store
+from store.lmdb.writing.archiver import Archiver
+from store.lmdb.writing.transaction import Patch
 from store.machine import recounts
 from tests.unit.store.builders import START_NS, UNLIMITED, messages
 from tests.unit.store.damaged_pair import COUNT, PAGE, PAYLOAD, SEALED_COUNT, SIZES, Pair

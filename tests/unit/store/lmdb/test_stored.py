@@ -9,14 +9,14 @@ from store.encryption.operator_key import OperatorKey
 from store.entries import block
 from store.errors import CorruptionError, EncryptionKeyError
 from store.lmdb import layout, stored
-from store.lmdb.batch import collect
-from store.lmdb.check import check_file
-from store.lmdb.conversion import compact, convert, data_key_ids
 from store.lmdb.environment import StoreIdentity, open_environment, open_handle
-from store.lmdb.reader import CommitReader
-from store.lmdb.snapshot import copy_environment, prepare_copy
-from store.lmdb.store_repair import repair_store
-from store.lmdb.transaction import WriterState, write
+from store.lmdb.reading.check import check_file
+from store.lmdb.reading.reader import CommitReader
+from store.lmdb.repair.store_repair import repair_store
+from store.lmdb.snapshots.conversion import compact, convert, data_key_ids
+from store.lmdb.snapshots.snapshot import copy_environment, prepare_copy
+from store.lmdb.writing.batch import collect
+from store.lmdb.writing.transaction import WriterState, write
 from tests.unit.store.builders import SETUP, Machine, message
 
 IDENTITY = StoreIdentity("c", "n", "i")
@@ -129,7 +129,7 @@ def test_small_encrypted_last_block_is_extended_within_the_page_limit(tmp_path):
 
 
 def test_interrupted_conversion_resumes_and_leaves_no_plain_text(tmp_path, monkeypatch):
-    monkeypatch.setattr("store.lmdb.conversion.STEP_BYTES", 40_000)
+    monkeypatch.setattr("store.lmdb.snapshots.conversion.STEP_BYTES", 40_000)
     store = Store(tmp_path)
     content = [store.publish(first, 10) for first in range(1, 101, 10)]
     store.reopen(operator_key())
@@ -218,7 +218,7 @@ def test_repair_of_an_encrypted_store_needs_the_key_and_drops_only_damage(tmp_pa
 
 def test_compacted_file_has_no_deleted_bytes_behind_a_shorter_value(tmp_path, monkeypatch):
     """LMDB reuses the buffer of a page without clearing it, and its own compacting copy takes such pages whole."""
-    monkeypatch.setattr("store.lmdb.conversion.STEP_BYTES", 10_000)
+    monkeypatch.setattr("store.lmdb.snapshots.conversion.STEP_BYTES", 10_000)
     keys = [b"%02d" % number for number in range(20)]
     with open_handle(tmp_path, is_synced=False) as handle:
         messages = {name: handle.open_db(name) for name in layout.DATABASES}[layout.MESSAGES]

@@ -6,8 +6,8 @@ import pytest
 
 from store.entries.operations import BeginLeadership, DeleteChannel, Expire, Limits, SetLimits
 from store.errors import CorruptionError, NotLoadedError
-from store.lmdb.check import check_file
 from store.lmdb.environment import DATA_FILE
+from store.lmdb.reading.check import check_file
 from store.sql import bounds
 from store.sql.load import load
 from tests.support.databases import DRIVERS, created

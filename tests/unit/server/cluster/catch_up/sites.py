@@ -10,9 +10,9 @@ from server.cluster.snapshots import Snapshots
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import DataDirectory
-from store.lmdb.check import check_file
 from store.lmdb.environment import StoreIdentity
-from store.lmdb.scrub import ACCOUNTING, ScrubPosition
+from store.lmdb.reading.check import check_file
+from store.lmdb.reading.scrub import ACCOUNTING, ScrubPosition
 from store.opening import open_store
 from store.store import Callbacks
 from tests.support.store_digest import digest

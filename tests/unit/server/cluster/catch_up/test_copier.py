@@ -15,9 +15,9 @@ from store.entries.operations import CreateChannel, DeleteChannel, Expire
 from store.errors import CorruptionError, InvariantError, StoreError
 from store.files.volume import Volume
 from store.lmdb import layout
-from store.lmdb.archiver import Archiver
-from store.lmdb.completion import PreparedRecords
-from store.lmdb.tree import Tree
+from store.lmdb.reading.tree import Tree
+from store.lmdb.writing.archiver import Archiver
+from store.lmdb.writing.completion import PreparedRecords
 from store.machine import catch_up
 from store.machine.catch_up import FetchedPart, Kind, MissingRange
 from tests.support.store_digest import digest

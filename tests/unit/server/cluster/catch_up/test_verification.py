@@ -12,9 +12,9 @@ from store.archive.slices import SliceBounds
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import DeleteChannel, Expire, InitCluster
-from store.lmdb.archiver import Archiver
 from store.lmdb.digest_file import digest_files
 from store.lmdb.environment import StoreIdentity
+from store.lmdb.writing.archiver import Archiver
 from store.machine.catch_up import FetchedPart, Kind
 from store.original.messages import Run
 from store.original.target import TargetStore, mark_unverified

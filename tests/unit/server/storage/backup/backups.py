@@ -5,10 +5,10 @@ from pathlib import Path
 from raft.membership import Configuration, Member
 from server.storage.backup.file import Manifest
 from store.entries.operations import SetExtensionState
-from store.lmdb.batch import collect
 from store.lmdb.environment import DATA_FILE, StoreIdentity, open_environment
-from store.lmdb.snapshot import copy_environment
-from store.lmdb.transaction import write
+from store.lmdb.snapshots.snapshot import copy_environment
+from store.lmdb.writing.batch import collect
+from store.lmdb.writing.transaction import write
 from store.machine import cluster
 from tests.support.backup_files import seal
 from tests.unit.store.builders import SETUP, Machine, messages, subscribe

@@ -23,8 +23,8 @@ from store.files.directory import DataDirectory
 from store.files.room import NoRoomError
 from store.files.volume import Volume
 from store.lmdb import environment
-from store.lmdb.conversion import compact
-from store.lmdb.live import UnprotectedReadError
+from store.lmdb.snapshots.conversion import compact
+from store.lmdb.snapshots.live import UnprotectedReadError
 from tests.support.backup_files import seal
 from tests.unit.server.storage.backup import backups
 from tests.unit.store.builders import messages

@@ -11,9 +11,9 @@ from raft.membership import Configuration, Member
 from server.errors import DataError
 from server.storage.location import ClusterRecord, write_record
 from server.storage.migrate.exporting import ExportOptions, export_data
-from store.lmdb.batch import collect
 from store.lmdb.environment import StoreIdentity, open_environment
-from store.lmdb.transaction import write
+from store.lmdb.writing.batch import collect
+from store.lmdb.writing.transaction import write
 from store.machine import cluster
 from tests.unit.raft.journal import journals
 from tests.unit.server.storage.backup.backups import GENESIS, machine

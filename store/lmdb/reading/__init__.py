@@ -1,0 +1,1 @@
+"""Reads and verifies one commit of the data file, without changing it."""

@@ -1,0 +1,1 @@
+"""Passes a whole store on: snapshots, backups of a running store, and what a lagging member copies."""

@@ -1,0 +1,116 @@
+"""A sequential copy has exactly the store's records, and LMDB accepts it, or else it fails."""
+
+import shutil
+from contextlib import closing
+from random import Random
+
+import pytest
+
+from store.errors import CorruptionError, StoreError
+from store.lmdb import layout
+from store.lmdb.environment import DATA_FILE, LOCK_FILE, StoreIdentity, open_environment, open_handle
+from store.lmdb.pages import declared_bytes
+from store.lmdb.reading import check
+from store.lmdb.reading.check import check_file
+from store.lmdb.snapshots.live import UnprotectedReadError, sequential_copy
+from store.lmdb.writing.batch import collect
+from store.lmdb.writing.transaction import write
+from tests.unit.store.builders import SETUP, Machine, messages
+from tests.unit.store.lmdb.live_readers import answer, child
+
+
+def create(directory, sizes):
+    directory.mkdir()
+    machine = Machine(*SETUP)
+    with closing(open_environment(directory, StoreIdentity("c", "n", "i"), is_synced=False)) as environment:
+        for seq, size in enumerate(sizes, 1):
+            machine.publish(1, messages(seq, 1, size=size))
+            write(environment, collect(machine.state, machine.index, 3))
+    return directory
+
+
+def records_of(path):
+    with open_handle(path, is_read_only=True) as handle, handle.begin() as view:
+        return {name: list(view.cursor(handle.open_db(name, view, create=False))) for name in layout.DATABASES}
+
+
+def copied(store):
+    with sequential_copy(store) as copy, store.with_name("copy").open("wb") as file:
+        copy.write_to(file.write)
+        assert file.tell() == copy.size
+    return store.with_name("copy")
+
+
+@pytest.mark.parametrize("sizes", [[], [1], [100, 70_000] * 150, [3_000_000, 5000]], ids=len)
+def test_copy_has_all_records_and_is_as_small_as_that_of_lmdb(tmp_path, sizes):
+    store = create(tmp_path / "store", sizes)
+    file = copied(store)
+    check_file(file, is_strict=True)
+    assert records_of(file) == records_of(store)
+    with open_handle(store, is_read_only=True) as handle:
+        handle.copy(str(tmp_path), compact=True)
+    assert declared_bytes(file.read_bytes()) == file.stat().st_size == (tmp_path / DATA_FILE).stat().st_size
+
+
+def test_damage_fails_the_copy_or_does_not_reach_it(tmp_path):
+    """O664. Bits are flipped at both ends of the pages, where their headers and items are."""
+    store = create(tmp_path / "store", [1500, 66_000] * 5)
+    copied(store).replace(store / DATA_FILE)
+    intact, expected, chance, failures = (store / DATA_FILE).read_bytes(), records_of(store), Random(1), 0
+    with open_handle(store, is_read_only=True) as handle:
+        size = handle.stat()["psize"]
+    starts = [
+        at for at in range(2 * size, len(intact), size) if intact.startswith((at // size).to_bytes(8, "little"), at)
+    ]
+    for _ in range(300):
+        data = bytearray(intact)
+        data[chance.choice(starts) + chance.randrange(-70, 30) % size] ^= 1 << chance.randrange(8)
+        (store / DATA_FILE).write_bytes(data)
+        try:
+            file = copied(store)
+        except StoreError:
+            failures += 1
+        else:
+            check_file(file, is_strict=True)
+            assert records_of(file) == expected
+    assert failures > 50
+
+
+def replace_file(path):
+    shutil.copy(path, path.with_name("new")).replace(path)
+
+
+def test_copy_continues_after_a_compaction_has_replaced_the_files(tmp_path):
+    """O663."""
+    store = create(tmp_path / "store", [5000])
+    expected = records_of(store)
+    with sequential_copy(store) as copy, (tmp_path / "copy").open("wb") as file:
+        answer(child(store, "clear"))
+        (store / LOCK_FILE).unlink()
+        replace_file(store / DATA_FILE)
+        answer(child(store, "clear"))
+        copy.write_to(file.write)
+    assert records_of(tmp_path / "copy") == expected
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_copy_fails_if_a_writer_has_used_another_lock_file(tmp_path, is_compacted):
+    """O664."""
+    store = create(tmp_path / "store", [5000])
+
+    def take_over():
+        (store / LOCK_FILE).unlink()
+        answer(child(store, "clear"))
+        if not is_compacted:
+            raise CorruptionError("an overwritten page", "a block", "other data")
+        replace_file(store / DATA_FILE)
+
+    with pytest.raises(UnprotectedReadError), sequential_copy(store):
+        take_over()
+
+
+def test_check_reads_each_block_once_although_it_maps_the_file_again(tmp_path, monkeypatch):
+    store, sizes = create(tmp_path / "store", [70_000] * 5), []
+    monkeypatch.setattr(check, "MAPPED_MAX_BYTES", 100_000)
+    check_file(store / DATA_FILE, advance=sizes.append)
+    assert sizes == [len(value) for _, value in records_of(store)[layout.MESSAGES]]
