@@ -4,7 +4,6 @@ import functools
 import os
 import random
 import shutil
-import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -78,16 +77,18 @@ class Environment:
             stack.enter_context(mock.patch.object(LoggedProcess, "server_command", command))
             yield
 
+    def python(self, directory: Path) -> str:
+        """Return the selected interpreter, or "" if there is none. It may be installed in `directory`."""
+        if "newest-python" in self:
+            return installations.newest_python(directory)
+        return "/usr/bin/python3" if "debian-python" in self else ""
+
     def _install(self, directory: Path) -> Path:
         """Return the path of the server's command."""
         server = next((word.removeprefix(SERVER) for word in self.words if word.startswith(SERVER)), None)
         if server and Path(server, "bin", COMMAND).exists():
             return Path(server, "bin", COMMAND).absolute()
-        python = ""
-        if "debian-python" in self:
-            python = "/usr/bin/python3"
-        elif "newest-python" in self:
-            python = installations.newest_python(directory / "python")
+        python = self.python(directory / "python")
         if server and Path(server).is_dir():
             return installations.install(directory / "venv", checkout=Path(server).resolve(), python=python) / COMMAND
         return installations.install(directory / "venv", server, python=python) / COMMAND
@@ -96,33 +97,29 @@ class Environment:
         """Return the directory of a new volume. It is never tmpfs, whose pages would count against a memory limit."""
         image = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=IMAGES)), "image")
         hosts.create_image(image, VOLUME_BYTES)
-        host = stack.enter_context(hosts.running_host(image, memory_bytes=-1))
+        host = stack.enter_context(hosts.running_host(image, memory_bytes=-1, has_overlay="overlayfs" in self))
         if "slow-volume" in self:
             usage = shutil.disk_usage(host.directory)
             with (host.directory / "ballast").open("wb") as ballast:
                 os.posix_fallocate(ballast.fileno(), 0, int(usage.total * FULL_SHARE) - usage.used)
             stack.enter_context(host.slowed(OPERATIONS_PER_S))
-        if "overlayfs" not in self:
-            return host.directory
-        *layers, merged = (host.directory / name for name in ("lower", "upper", "work", "merged"))
-        for directory in (*layers, merged):
-            directory.mkdir()
-        options = ",".join(f"{layer.name}dir={layer}" for layer in layers)
-        subprocess.run(["mount", "-t", "overlay", "-o", options, "overlay", merged], check=True)
-        stack.callback(subprocess.run, ["umount", merged], check=True)
-        return merged
+        return host.overlay or host.directory
+
+    def limit_cgroups(self, stack: ExitStack) -> dict[str, Path]:
+        """Return a new cgroup for each selected limit, by its controller."""
+        cgroups = {}
+        for word, (controller, file, value) in LIMITS.items():
+            if word in self:
+                cgroups[controller] = stack.enter_context(hosts.new_cgroup(controller))
+                (cgroups[controller] / file).write_text(str(value))
+        return cgroups
 
     def _command(self, program: Path, stack: ExitStack) -> list[str]:
         """Return a command for one start, with new cgroups as a restarted container has."""
-        cgroups = []
-        for word, (controller, file, value) in LIMITS.items():
-            if word in self:
-                cgroups.append(stack.enter_context(hosts.new_cgroup(controller)))
-                (cgroups[-1] / file).write_text(str(value))
         unset = ["--unset=PYTHONPATH"]
         if "small-memory" in self:
             unset.append("--unset=NATS_STREAMING_MEMORY_LIMIT")  # the server must find the cgroup's limit itself
-        return hosts.command_in(cgroups, ["env", *unset, str(program)])
+        return hosts.command_in(self.limit_cgroups(stack).values(), ["env", *unset, str(program)])
 
 
 def selected() -> Environment:

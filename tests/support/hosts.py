@@ -50,6 +50,8 @@ class Host:
     directory: Path
     device: Path
     cgroups: dict[str, Path]
+    overlay: Path | None = None
+    """The mount point of an overlay whose layers are on the volume, as a container's own layer is."""
 
     def command(self, *words: str) -> list[str]:
         """Return a command that runs `words` within the host's limits, without a further process."""
@@ -108,8 +110,12 @@ class Host:
 
     def reboot(self) -> None:
         """Empty the volume's page cache by mounting it again. The caller must have stopped its processes."""
+        if self.overlay:
+            _run("umount", self.overlay)
         _run("umount", self.directory)
         _run(*MOUNT, self.device, self.directory)
+        if self.overlay:
+            _mount_overlay(self.directory)
 
 
 def missing_prerequisite(controllers: Iterable[str] = CONTROLLERS) -> str:
@@ -133,7 +139,9 @@ def create_image(image: Path, size_bytes: int) -> None:
 
 
 @contextmanager
-def running_host(image: Path, *, memory_bytes: int, read_ahead_kib: int = 128) -> Iterator[Host]:
+def running_host(
+    image: Path, *, memory_bytes: int, read_ahead_kib: int = 128, has_overlay: bool = False
+) -> Iterator[Host]:
     """Provide a host whose volume is `image`. At the end its processes are killed, and only the image remains."""
     with ExitStack() as stack:
         device = Path(_run("losetup", "--find", "--show", "--direct-io=on", image))
@@ -145,9 +153,12 @@ def running_host(image: Path, *, memory_bytes: int, read_ahead_kib: int = 128) -
         stack.callback(directory.rmdir)
         _run(*MOUNT, device, directory)
         stack.callback(_run, "umount", directory)
+        overlay = _mount_overlay(directory) if has_overlay else None
+        if overlay:
+            stack.callback(_run, "umount", overlay)
         cgroups = {controller: stack.enter_context(new_cgroup(controller)) for controller in CONTROLLERS}
         (cgroups["memory"] / "memory.limit_in_bytes").write_text(str(memory_bytes))
-        yield Host(directory, device, cgroups)
+        yield Host(directory, device, cgroups, overlay)
 
 
 @contextmanager
@@ -165,6 +176,14 @@ def command_in(cgroups: Iterable[Path], words: Sequence[str]) -> list[str]:
     """Return a command that runs `words` in these cgroups, without a further process."""
     joins = "".join(f"echo 0 >{shlex.quote(str(cgroup / 'cgroup.procs'))}; " for cgroup in cgroups)
     return ["sh", "-ec", f'{joins}exec "$@"', "host", *words]
+
+
+def _mount_overlay(volume: Path) -> Path:
+    *layers, merged = (volume / name for name in ("lower", "upper", "work", "merged"))
+    for directory in (*layers, merged):
+        directory.mkdir(exist_ok=True)
+    _run("mount", "-t", "overlay", "-o", ",".join(f"{layer.name}dir={layer}" for layer in layers), "overlay", merged)
+    return merged
 
 
 def _own_cgroup(controller: str) -> Path:

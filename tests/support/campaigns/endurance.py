@@ -13,25 +13,45 @@ import signal
 import sys
 import tempfile
 from pathlib import Path
+from typing import Final
 
+from tests.support import environments
 from tests.support.client_builds import ToolMissingError
 from tests.support.endurance.applications import build_programs
 from tests.support.endurance.run import Endurance, EnduranceError
-from tests.support.hosts import missing_prerequisite
 from tests.support.installations import InstallationError, install
 from tests.support.releases import NEWEST
 
+WORDS: Final = (*environments.PYTHONS, "overlayfs", "cpu-limit")
+"""The words of TEST_ENVIRONMENT that apply. The run has its own memory limit, volumes, network and channels."""
 
-def endure(commit: str | None, minutes: float, cycles: int, seed: int, scratch: Path) -> None:
+
+def selected_environment() -> environments.Environment:
+    """Return the environment that the variable selects. Raises ValueError if the run cannot provide it."""
+    environment = environments.selected()
+    for word in environment.words:
+        if word not in WORDS:
+            allowed = ", ".join(WORDS)
+            raise ValueError(
+                f"{environments.VARIABLE}: the endurance run does not support {word!r}, allowed: {allowed}"
+            )
+    return environment
+
+
+def endure(options: argparse.Namespace, environment: environments.Environment, scratch: Path) -> None:
+    commit, seed = options.commit, options.seed
     programs = build_programs()
     print(f"Seed {seed}: installing {commit or f'{NEWEST} and the checkout'}", flush=True)
-    tested = install(scratch / "tested", commit)
+    python = environment.python(scratch / "python")
+    tested = install(scratch / "tested", commit, python=python)
+    # The last release keeps the default Python, because it may not install with the selected one.
     former = tested if commit else install(scratch / "former", NEWEST)
     directory = Path(tempfile.mkdtemp(prefix=f"endurance-{seed}-"))
-    with Endurance(former, tested, directory, seed) as endurance:
+    with Endurance(former, tested, directory, seed, environment) as endurance:
+        endurance.say(f"the environment is {str(environment) or 'the default'}, with {(tested / 'python').resolve()}")
         endurance.say(f"the logs are in {directory}")
         try:
-            endurance.run(programs, minutes, cycles)
+            endurance.run(programs, options.minutes, options.cycles)
         except BaseException as error:
             endurance.say(f"FAILED: {error if isinstance(error, EnduranceError) else repr(error)}")
             endurance.keep_data()
@@ -53,7 +73,11 @@ def main() -> int:
         parser.error(f"--minutes: must be at least 0, got {options.minutes:g}")
     if options.cycles < 1:
         parser.error(f"--cycles: must be at least 1, got {options.cycles}")
-    if reason := missing_prerequisite():
+    try:
+        environment = selected_environment()
+    except ValueError as error:
+        parser.error(str(error))
+    if reason := environment.missing_prerequisite():
         parser.error(reason)
     if not shutil.which("fincore"):
         parser.error("the run needs fincore, which is part of util-linux")
@@ -61,7 +85,7 @@ def main() -> int:
         signal.signal(number, signal.default_int_handler)  # so that the volumes are thawed and unmounted
     try:
         with tempfile.TemporaryDirectory() as scratch:
-            endure(options.commit, options.minutes, options.cycles, options.seed, Path(scratch))
+            endure(options, environment, Path(scratch))
     except (InstallationError, ToolMissingError) as error:
         parser.error(str(error))
     except EnduranceError:

@@ -7,6 +7,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from server.storage.scrubbing import STATE_FILE, decode_state
+from stan_common.memory_budget import LIMIT_VARIABLE
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.environment import DATA_FILE
 from tests.support.cluster.commands import run
@@ -26,10 +28,11 @@ class InstalledNode(ClusterNode):
             *("-c", str(conf), "-cluster_peers", ",".join(routes), "-cluster_allow_add_remove_node"),
             *("-cluster", routes[name], "-routes", ",".join(routes.values()), "-allow_data_requests"),
         )
-        super().__init__(name, None, host.directory / name, cluster_id=CLUSTER_ID, options=options)
+        super().__init__(name, None, (host.overlay or host.directory) / name, cluster_id=CLUSTER_ID, options=options)
         self.host = host
         self.monitoring_port = free_port()
         self.environment = installed_environment()
+        self.environment.pop(LIMIT_VARIABLE, None)  # tools/soak sets it, but the node must find its cgroup's limit
         self._store_file = self.directory / STORE_DIRECTORY / DATA_FILE
         self._log_file = conf.with_name(f"{name}.log")
         self._checked_lines = 0
@@ -48,6 +51,14 @@ class InstalledNode(ClusterNode):
             if found := re.search(rf"^{name}\b.* (\S+)$", fetch(f"{self.monitoring_url}/metrics").text, re.MULTILINE):
                 return float(found[1])
         return 0
+
+    def saved_scrub(self) -> verdicts.ScrubState:
+        """Return the progress that the node's scrub has saved, which no endpoint shows."""
+        try:
+            history, position, _ = decode_state(self._store_file.with_name(STATE_FILE).read_bytes())
+        except FileNotFoundError:
+            return verdicts.ScrubState()
+        return verdicts.ScrubState(position, history.finished_ns, history.found + history.found_since)
 
     def has_processes(self) -> bool:
         return bool((self.host.cgroups["memory"] / "cgroup.procs").read_text())

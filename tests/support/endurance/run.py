@@ -21,6 +21,7 @@ from tests.support.cold_stores import AGE_NS, PAYLOAD, Contents, Period, add_mes
 from tests.support.endurance import verdicts
 from tests.support.endurance.applications import CHANNEL_LIMITS, PUBLISHED, Applications
 from tests.support.endurance.nodes import InstalledNode
+from tests.support.environments import Environment
 from tests.support.hosts import Host, create_image, running_host
 from tests.support.installations import installed_environment
 from tests.support.ports import HOST, free_port
@@ -64,8 +65,9 @@ def require_none(violations: Sequence[str]) -> None:
 class Endurance(ClusterBase[InstalledNode]):
     """One run. `former` and `tested` are the command directories of two installations, and may be the same."""
 
-    def __init__(self, former: Path, tested: Path, directory: Path, seed: int) -> None:
+    def __init__(self, former: Path, tested: Path, directory: Path, seed: int, environment: Environment) -> None:
         self.nodes = {}
+        self._environment = environment
         self._former, self._tested, self._directory = former, tested, directory
         self._chance = random.Random(seed)
         self._conf = directory / "stan.conf"
@@ -74,6 +76,7 @@ class Endurance(ClusterBase[InstalledNode]):
         self._applications: Applications | None = None
         self._counts = Counter[str]()
         self._scrub_starts_s: list[float] = []
+        self._scrubs_at_start: dict[str, verdicts.ScrubState] = {}
         self._series = defaultdict[tuple[str, str], list[int]](list)
 
     def start(self) -> None:
@@ -84,7 +87,10 @@ class Endurance(ClusterBase[InstalledNode]):
         self._configure()
         for name in NODE_IDS:
             create_image(images / name, VOLUME_BYTES)
-            host = self._stack.enter_context(running_host(images / name, memory_bytes=MEMORY_MIB << 20))
+            host = self._stack.enter_context(
+                running_host(images / name, memory_bytes=MEMORY_MIB << 20, has_overlay="overlayfs" in self._environment)
+            )
+            host.cgroups.update(self._environment.limit_cgroups(self._stack))
             self.nodes[name] = InstalledNode(name, host, routes, self._conf)
             self._stack.callback(self[name].kill)
 
@@ -102,7 +108,7 @@ class Endurance(ClusterBase[InstalledNode]):
         self._upgrade()
         while self._counts["cycle"] < cycles or time.monotonic() < self._started_s + minutes * 60:
             self._cycle()
-        self._await_first_scrub()
+        self._await_scrubs()
         for node in self.nodes.values():
             self._stop(node)
         for node in self.nodes.values():
@@ -218,6 +224,7 @@ class Endurance(ClusterBase[InstalledNode]):
     def _launch(self, installation: Path, *nodes: InstalledNode, options: Sequence[str] = ()) -> None:
         for node in nodes:
             node.command = tuple(node.host.command(str(installation / "nats-streaming-server"), *options))
+            self._scrubs_at_start[node.name] = node.saved_scrub()
             node.spawn()
         for node in nodes:
             self._await(node.is_ready, f"{node.name} is not ready")
@@ -360,15 +367,20 @@ class Endurance(ClusterBase[InstalledNode]):
             self._scrub_starts_s.append(time.time())
             self._await(lambda: self._request("scrub"), "the scrub is refused", COMMAND_POLL_S)
 
-    def _await_first_scrub(self) -> None:
-        """Wait only for the spared node, because a restart returns a scrub to its slow, scheduled pace."""
+    def _await_scrubs(self) -> None:
+        """Wait for a whole pass only on the spared node, because a restart returns a scrub to its scheduled pace."""
 
         def is_done() -> bool:
             return self[SPARED].metric(SCRUBBED_METRIC) >= self._scrub_starts_s[0]
 
+        def faults() -> list[str]:
+            starts = self._scrubs_at_start.items()
+            return [text for name, at in starts for text in verdicts.scrub_faults(name, at, self[name].saved_scrub())]
+
         self._await(is_done, f"{SPARED} has not finished a scrub", COMMAND_POLL_S, WHOLE_STORE_S)
+        self._await_none(faults, COMMAND_POLL_S)
         self._await_none(lambda: verdicts.problems(self._status()), COMMAND_POLL_S)
-        self.say(f"{SPARED} has scrubbed its whole store")
+        self.say(f"{SPARED} has scrubbed its whole store, and every node's scrub has advanced without findings")
 
     def _cycle(self) -> None:
         """Run the events, and return to the same state, so that the samples of all cycles are comparable."""

@@ -7,10 +7,12 @@ import itertools
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from statistics import median
 from typing import Any, Final
 
 from server.broker.delivery.watchdog import STUCK_TEXT
+from store.lmdb.scrub import ScrubPosition
 from tests.support.ledger import Ledger, Numbers
 from tests.support.processes import Run
 
@@ -98,6 +100,26 @@ def problems(status: Sequence[Mapping[str, Any]]) -> list[str]:
             texts.append("a scrub has found damage")
         found += [f"status of {node['node_id']}: {text}" for text in texts]
     return found
+
+
+@dataclass(frozen=True, slots=True)
+class ScrubState:
+    """What a node has saved about its scrubs. `position` is None between passes."""
+
+    position: ScrubPosition | None = None
+    finished_ns: int = 0
+    findings: int = 0
+
+
+def scrub_faults(name: str, at_start: ScrubState, now: ScrubState) -> list[str]:
+    """Report a scrub that has found damage, or is unfinished and has not advanced since the node's last start."""
+    if now.findings:
+        return [f"scrub: {name} has found {now.findings} damaged places"]
+    if now.finished_ns > at_start.finished_ns or (now.finished_ns and now.position is None):
+        return []
+    if now.position in (None, ScrubPosition(), at_start.position):
+        return [f"scrub: {name} has not advanced since its last start, and is at {now.position}"]
+    return []
 
 
 def growth(name: str, samples: Sequence[float], tolerance: float) -> list[str] | None:

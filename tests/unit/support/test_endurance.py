@@ -2,13 +2,17 @@
 
 import pytest
 
+from store.lmdb.scrub import ScrubPosition
+from tests.support.campaigns.endurance import selected_environment
 from tests.support.endurance.verdicts import (
     Checker,
+    ScrubState,
     exits,
     fatal_lines,
     fits_in_memory,
     growth,
     problems,
+    scrub_faults,
     whole_snapshots,
 )
 from tests.support.processes import Run
@@ -95,3 +99,25 @@ def test_bounded_use_is_not_growth(samples: list[int]) -> None:
 
 def test_growth_is_not_judged_in_a_short_run() -> None:
     assert growth("memory", range(0, 1100, 100), 12) is None
+
+
+@pytest.mark.parametrize(
+    ("at_start", "now", "count"),
+    [
+        (ScrubState(ScrubPosition(1)), ScrubState(ScrubPosition(2)), 0),
+        (ScrubState(ScrubPosition(1)), ScrubState(ScrubPosition(1), finished_ns=5), 0),
+        (ScrubState(finished_ns=5), ScrubState(finished_ns=5), 0),
+        (ScrubState(), ScrubState(), 1),
+        (ScrubState(ScrubPosition(1)), ScrubState(ScrubPosition()), 1),
+        (ScrubState(ScrubPosition(1), finished_ns=5), ScrubState(ScrubPosition(1), finished_ns=5), 1),
+        (ScrubState(ScrubPosition(1)), ScrubState(ScrubPosition(2), findings=1), 1),
+    ],
+)
+def test_scrub_must_finish_or_advance_without_findings(at_start: ScrubState, now: ScrubState, count: int) -> None:
+    assert len(scrub_faults("b", at_start, now)) == count
+
+
+def test_environment_that_the_run_cannot_provide_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TEST_ENVIRONMENT", "overlayfs,distant")
+    with pytest.raises(ValueError, match="does not support 'distant', allowed: debian-python, "):
+        selected_environment()
