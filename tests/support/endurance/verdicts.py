@@ -12,7 +12,7 @@ from statistics import median
 from typing import Any, Final
 
 from server.broker.delivery.watchdog import STUCK_TEXT
-from store.lmdb.scrub import ScrubPosition
+from store.lmdb.reading.scrub import ScrubPosition
 from tests.support.ledger import Ledger, Numbers
 from tests.support.processes import Run
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from store.lmdb.scrub import ScrubPosition
+from store.lmdb.reading.scrub import ScrubPosition
 from tests.support.campaigns.endurance import selected_environment
 from tests.support.endurance.verdicts import (
     Checker,
