@@ -19,18 +19,17 @@ _FIELDS_V2: Final = frozenset({b"anon", b"shmem", b"sock", b"kernel_stack", b"pa
 
 @dataclass(frozen=True, slots=True)
 class MemoryGauge:
-    """Measures a cgroup, or else this process and its children, which include the embedded NATS server."""
+    """Measures a cgroup. If it has no statistics, this process and its children, such as NATS, are measured."""
 
     limit_bytes: int
-    cgroup: Path | None
+    cgroup: Path
     process: Path
 
     def used_bytes(self) -> int:
         """Return the unreclaimable memory, or 0 if the system does not report it."""
-        if self.cgroup is not None:
-            with suppress(OSError, ValueError):
-                if used := _in_cgroup((self.cgroup / STATISTICS_FILE).read_bytes()):
-                    return used
+        with suppress(OSError, ValueError):
+            if used := _in_cgroup((self.cgroup / STATISTICS_FILE).read_bytes()):
+                return used
         used = 0
         with suppress(OSError, ValueError):  # there is no /proc, or a child has just exited
             used = _anonymous_bytes(self.process)
@@ -40,14 +39,12 @@ class MemoryGauge:
 
 
 def find_gauge(environment: Mapping[str, str], process: Path = Path("/proc/self")) -> MemoryGauge | None:
-    """Return the gauge of the memory limit, or None if there is no limit.
+    """Return the gauge of the cgroup's memory limit, or None if there is none or the configured limit is 0.
 
-    A cgroup's limit takes precedence over a configured one, because that is where the kernel kills a process.
+    A configured limit only sizes buffers. A server can exceed it for good, which is no reason to withhold messages.
     """
-    if not (limit_bytes := find_limit(environment, process)):
-        return None
-    limit_bytes, cgroup = find_cgroup(process) or (limit_bytes, None)
-    return MemoryGauge(limit_bytes, cgroup, process)
+    limited = find_cgroup(process) if find_limit(environment, process) else None
+    return None if limited is None else MemoryGauge(*limited, process)
 
 
 def _in_cgroup(statistics: bytes) -> int:

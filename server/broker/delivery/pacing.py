@@ -57,13 +57,14 @@ def memory_share(limit_bytes: int, used_bytes: int, clients: int) -> int:
 
     The shares add up to a quarter of the free memory, because one step of deliveries may exceed each by as much again,
     and NATS needs more memory than the bytes that it holds. A total of SMALL_BYTES is allowed until the free memory is
-    half of that, because the backlogs are already part of `used_bytes`.
+    half of that, because the backlogs are already part of `used_bytes`. EVIDENCE_BYTES are always allowed: memory that
+    something else holds stays scarce, and a distant client must still keep up.
     """
     free_bytes = limit_bytes - used_bytes
     if free_bytes >= limit_bytes // 4:
         return 0
     free_bytes -= RESERVED_BYTES
-    total_bytes = max(free_bytes // 4, min(2 * free_bytes, SMALL_BYTES))
+    total_bytes = max(free_bytes // 4, min(2 * free_bytes, SMALL_BYTES), EVIDENCE_BYTES)
     return max(total_bytes // max(clients, 1), LIMIT_MIN_BYTES)
 
 

@@ -22,6 +22,7 @@ V2 = {
     "memory.max": "1000",
     "memory.stat": "anon 60\nfile 900\nsock 6\nshmem 7\nslab_reclaimable 20\nslab_unreclaimable 4\nactive_anon 60",
 }
+WITHOUT_STATISTICS = V2 | {"memory.max": str(MIB), "memory.stat": "unreadable"}
 PROCESSES = {
     "statm": "900 50 20 1 0 1 0",
     f"task/{os.getpid()}/children": "7 ",
@@ -45,15 +46,19 @@ def test_cgroup_with_the_lowest_limit_is_measured_without_its_page_cache(tmp_pat
     assert (gauge.limit_bytes, gauge.used_bytes()) == (1000, 77)
 
 
-@pytest.mark.parametrize("files", [{}, V2 | {"memory.max": str(MIB), "memory.stat": "unreadable"}])
-def test_server_and_its_children_are_measured_if_no_cgroup_reports_its_memory(tmp_path, files):
+def test_server_and_its_children_are_measured_if_no_cgroup_reports_its_memory(tmp_path):
     """B485."""
-    gauge = find_gauge({LIMIT_VARIABLE: "1MB"}, process(tmp_path, PROCESSES | files))
+    gauge = find_gauge({}, process(tmp_path, PROCESSES | WITHOUT_STATISTICS))
     assert (gauge.limit_bytes, gauge.used_bytes()) == (MIB, 35 * mmap.PAGESIZE)
 
 
 def test_memory_counts_as_free_without_proc(tmp_path):
-    assert find_gauge({LIMIT_VARIABLE: "1MB"}, tmp_path).used_bytes() == 0
+    assert find_gauge({}, process(tmp_path, WITHOUT_STATISTICS)).used_bytes() == 0
+
+
+def test_configured_limit_alone_withholds_no_deliveries(tmp_path):
+    """B485: many subscriptions can keep a server above that limit, and nothing kills it there."""
+    assert find_gauge({LIMIT_VARIABLE: "1MB"}, process(tmp_path, PROCESSES)) is None
 
 
 def test_there_is_no_gauge_without_a_limit(tmp_path):

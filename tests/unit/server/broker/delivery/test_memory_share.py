@@ -7,11 +7,11 @@ from dataclasses import dataclass
 import pytest
 
 from server.broker.delivery import context
-from server.broker.delivery.pacing import LIMIT_MIN_BYTES, REPORT_LAG_S
+from server.broker.delivery.pacing import EVIDENCE_BYTES, LIMIT_MIN_BYTES, REPORT_LAG_S, memory_share
 from stan_common.memory_budget import MIB
 from tests.support.leader_harness import Leader, leading
 
-COUNT, PAYLOAD = 20, bytes(LIMIT_MIN_BYTES)
+COUNT, PAYLOAD = 6, bytes(EVIDENCE_BYTES // 2)
 ALL = list(range(1, COUNT + 1))
 
 either_kind = pytest.mark.parametrize("group", ["", "g"])
@@ -28,7 +28,7 @@ class FakeMemory:
 
 @pytest.fixture(autouse=True)
 def frequent_measurements(monkeypatch):
-    monkeypatch.setattr(context, "FLUSH_BYTES", len(PAYLOAD))
+    monkeypatch.setattr(context, "FLUSH_BYTES", LIMIT_MIN_BYTES)
 
 
 @contextmanager
@@ -58,6 +58,12 @@ def test_backlog_is_sent_if_it_fits_or_pacing_is_off(used_mib, pacing, caplog):
         assert "nearly exhausted" not in caplog.text
 
 
+@pytest.mark.parametrize(("clients", "share"), [(0, MIB), (1, MIB), (4, MIB // 4), (100, LIMIT_MIN_BYTES)])
+def test_memory_that_stays_full_leaves_enough_for_a_distant_client(clients, share):
+    """B485."""
+    assert memory_share(64 * MIB, 64 * MIB, clients) == share
+
+
 @either_kind
 def test_only_the_client_with_a_backlog_waits_and_it_resumes_when_memory_is_free(group, caplog):
     """B485."""
@@ -67,12 +73,12 @@ def test_only_the_client_with_a_backlog_waits_and_it_resumes_when_memory_is_free
         publish(leader)
         leader.loop.move(5)
         assert leader.seqs("fast") == ALL
-        assert leader.seqs("slow") == [1]
+        assert leader.seqs("slow") == [1, 2]
         assert caplog.text.count("memory is nearly exhausted") == 1
 
         memory.used_mib = 100
         leader.loop.move(1)
-        assert leader.seqs("slow") == ALL[1:]
+        assert leader.seqs("slow") == ALL[2:]
 
 
 @either_kind
@@ -100,7 +106,7 @@ def test_client_that_stops_reading_gets_no_more_redeliveries_than_its_share():
         memory.used_mib = 256
         leader.leadership.components.probes.check_memory()
         leader.loop.move(5)
-        assert leader.seqs("slow") == ["1r1"]
+        assert leader.seqs("slow") == ["1r1", "2r1"]
 
 
 def deliver_mib(leader: Leader, mib: int, inbox: str = "slow", channel: str = "foo") -> float:
