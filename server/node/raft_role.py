@@ -30,6 +30,7 @@ from server.node.reloader import Reloader, ReloadPlan
 from server.node.routing import ClientRouter
 from server.node.shutdown import Shutdown
 from server.node.space_guard import SpaceGuard
+from server.protocol import local_socket
 from server.runtime import memory
 from server.runtime.memory_gauge import find_gauge
 from server.storage.damage_advice import advice_on
@@ -223,6 +224,10 @@ class RaftRole:
             self._cluster.on_leadership_gained()
         self._promotion = self._loop.create_task(self._promote(term))
 
+    def _cluster_tag(self) -> str:
+        configuration = self.raft.configuration
+        return "" if configuration is None else local_socket.tag(configuration.genesis)
+
     async def _promote(self, term: int) -> None:
         store, ft_group = self._data.store, self._ft_group
         wall_ns, monotonic_ns = clock_functions()
@@ -248,6 +253,7 @@ class RaftRole:
                     may_tighten_limits=self._may_tighten_limits,
                     are_limits_disputed=lambda: self._cluster is not None and self._cluster.are_limits_disputed(),
                     is_clustered=self._cluster is not None,
+                    cluster_tag=self._cluster_tag,
                     lease=self.raft if ft_group is None else FtLease(self.raft, ft_group),
                     wall_ns=wall_ns,
                     monotonic_ns=monotonic_ns,

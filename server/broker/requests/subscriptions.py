@@ -16,6 +16,7 @@ from server.broker.loading import after_load
 from server.broker.requests import subscription_log
 from server.broker.requests.partition import CLOSE, SUBSCRIBE, UNSUBSCRIBE, AbandonedInboxes, ChannelRequest, Partition
 from server.broker.requests.start_position import last_sent_for
+from server.broker.retention.skipped_jobs import SkippedJobs
 from server.broker.retention.sweeper import Sweeper
 from server.broker.shell import Cancellable
 from server.broker.unapplied import AnySubscription, Unapplied
@@ -53,6 +54,7 @@ class Subscriptions:
         unapplied: Unapplied,
         partition: Partition | None,
         *,
+        skipped_jobs: SkippedJobs,
         replace_durable: bool,
     ) -> None:
         self.delivery = delivery
@@ -60,6 +62,7 @@ class Subscriptions:
         self.work_queues = sweeper.room.work_queues
         self.unapplied = unapplied
         self.partition = partition
+        self.skipped_jobs = skipped_jobs
         self.replace_durable = replace_durable
         self.parser = parser
         self.store = context.store
@@ -293,6 +296,7 @@ class Subscriptions:
             )
             if not self.unapplied.is_ending(operation) and self.channels.get(channel.name) is not None:
                 self.delivery.start(record, channel)
+                self.skipped_jobs.report(operation)
 
         self.batches.add(operation, applied, wait_max_s=WAIT_MAX_S)
 

@@ -1,7 +1,7 @@
 """Constructs and connects the components that run while a node is the leader, in dependency order."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final
@@ -40,6 +40,7 @@ from server.broker.requests.transfer import ChannelTransfer, SubjectListener
 from server.broker.retention.holds import Record
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.broker.retention.room import Room
+from server.broker.retention.skipped_jobs import SkippedJobs
 from server.broker.retention.sweeper import Sweeper
 from server.broker.retention.work_queues import WorkQueues
 from server.broker.unapplied import Unapplied
@@ -49,6 +50,7 @@ from server.cluster.partitioning.ownership import Ownership
 from server.cluster.subjects import PREFIX
 from server.config.model import Options, StoreLimits
 from server.extensions.port import BrokerPort, BuildExtensions, DiskRoom, StartScrub
+from server.monitoring.commands import command, connection_options
 from server.nats import reserved
 from server.nats.connection import NatsConnection
 from server.nats.lobby import Lobby
@@ -107,6 +109,12 @@ class NodeServices:
     are_limits_confirmed: Callable[[], bool] = lambda: True
     is_clustered: bool = False
     """True if other nodes share this cluster ID, in which case the duplicate server check is skipped (B146)."""
+    cluster_tag: Callable[[], str] = str
+    """Returns the tag with which `local://` selects this cluster (O870)."""
+
+    def admin_command(self, name: str, arguments: Sequence[str], options: Sequence[str]) -> str:
+        """Return a `stan-admin` command line that reaches this cluster (O855)."""
+        return command(name, arguments, [*options, *connection_options(self.options, self.cluster_tag())])
 
 
 class Components:
@@ -328,6 +336,7 @@ class Components:
             self.sweeper,
             self.unapplied,
             self.partition,
+            skipped_jobs=SkippedJobs(self.state, self.channels, self.unapplied, services.admin_command),
             replace_durable=options.replace_durable,
         )
 
