@@ -90,7 +90,6 @@ nav:
       - docs/operate/troubleshoot.md
       - docs/operate/disk-space.md
       - docs/operate/repair.md
-      - docs/operate/damage.md
       - JetStream:
           - docs/operate/jetstream/README.md
           - docs/operate/jetstream/applications.md
