@@ -107,5 +107,4 @@ nav:
       - docs/reference/sizing.md
       - docs/reference/migration.md
       - docs/reference/builds.md
-      - docs/reference/feature-levels.md
       - docs/reference/earlier-releases.md
