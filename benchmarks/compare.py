@@ -148,7 +148,8 @@ def main(arguments: Sequence[str]) -> int:
     begin_s = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="builds-") as directory:
         try:
-            names = run.select(options.only, {**run.SELECTORS, **{name: (name,) for name in EVENTS}})
+            selectors = {name: words for name, words in run.SELECTORS.items() if name != run.DISK}
+            names = run.select(options.only, selectors | {name: (name,) for name in EVENTS})
             _check_disk(Path(directory))
             run.prepare([name for name in names if name in run.CASES])
             print(f"building {options.commit} (old) and the checkout (new)", file=sys.stderr)

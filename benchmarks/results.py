@@ -14,6 +14,7 @@ FIGURES: Final = {
     "delivery_p50_us": "p50 µs",
     "delivery_p99_us": "p99 µs",
     "neighbour_per_s": "neighbour/s",
+    "operations_per_s": "disk operations/s",
 }
 """The fields of a measurement that `summary` shows, with their headings."""
 

@@ -10,6 +10,7 @@ import os
 import platform
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -23,9 +24,13 @@ from typing import Final
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
+from benchmarks import volume
+from benchmarks.cold_rows import Build
 from benchmarks.loads import AnyLoad, Clients, Load, Row, Steady, Target, alternating
+from benchmarks.rejoin_clusters import NodeExitError
 from benchmarks.results import summary
 from benchmarks.systems import JetStream, Setup, Streaming, System, checkout_server, prepare_checkout
+from tests.support.cloud_volume import missing_prerequisite
 from tests.support.databases import program
 from tests.support.load_programs import OUT, GeneratorError, build, build_applications, settle
 from tests.support.log_reader import WaitError
@@ -34,6 +39,14 @@ from tests.support.server_process import REPOSITORY
 
 WARM_UP_S: Final = 0.2
 ONLY_HELP: Final = "suites, set-ups, loads or SET-UP/LOAD, as listed in benchmarks/README.md"
+
+DISK: Final = "cluster/disk"
+"""The case that counts disk operations. It runs on the emulated volumes of `volume.py`, one system at a time."""
+DISK_WINDOW_S: Final = 30
+"""Linux keeps dirty pages this long by default. A shorter window would overstate a system that does not fsync."""
+
+README_SUITES: Final = ("light", "disk", "steady", "applications", "replicated")
+"""The suites that the README's figures come from."""
 
 SETUPS: Final = {
     "memory": Setup("MEMORY"),
@@ -81,6 +94,7 @@ CASES: Final = {
         f"{setup}/light-{rate}": Case("light", f"{rate} messages/s" if rate else "idle", Steady(rate))
         for setup, rate in (("cluster", 0), ("cluster", 20), ("cluster", 100), ("file", 20), ("memory", 20))
     },
+    DISK: Case("disk", f"{volume.LIGHT_RATE} messages/s", Steady(volume.LIGHT_RATE)),
     **{
         f"{setup}/{name}": Case("steady", title, Steady(500, neighbour))
         for setup in ("file", "cluster")
@@ -103,7 +117,10 @@ CASES: Final = {
 }
 """The cases by SET-UP/LOAD."""
 
-SELECTORS: Final = {name: (case.suite, *name.split("/")) for name, case in CASES.items()}
+SELECTORS: Final = {
+    name: (case.suite, *(() if name == DISK else name.split("/")), *(["readme"] if case.suite in README_SUITES else ()))
+    for name, case in CASES.items()
+}
 """The words that select each case in --only, besides its name."""
 
 
@@ -124,7 +141,9 @@ def prepare(names: Sequence[str]) -> None:
     """Build the load programs of the named cases. Raises ValueError or GeneratorError if a tool is missing."""
     if "sql" in map(setup_of, names) and not program("postgres"):
         raise ValueError("the set-up sql needs PostgreSQL: install it, or select other set-ups with --only")
-    if not all(isinstance(CASES[name].load, Load) for name in names):
+    if DISK in names and (reason := missing_prerequisite()):
+        raise ValueError(f"the suite disk cannot run, so select other suites with --only: {reason}")
+    if not all(name == DISK or isinstance(CASES[name].load, Load) for name in names):
         build_applications()
     build()
 
@@ -150,7 +169,7 @@ def _recording(errors: dict[str, str], name: str) -> Iterator[None]:
     """Record the first failure of a system instead of raising it."""
     try:
         yield
-    except (GeneratorError, WaitError, OSError, RuntimeError) as error:
+    except (GeneratorError, WaitError, NodeExitError, OSError, RuntimeError) as error:
         errors.setdefault(name, str(error))
 
 
@@ -190,11 +209,26 @@ def measure_setup(
             yield name, {**result, "errors": errors | result["errors"]}
 
 
+def measure_disk(systems: Mapping[str, System]) -> Row:
+    """Count the disk operations of each system in one window. A system that fails is listed in `errors`."""
+    runs: dict[str, list[Row]] = {}
+    errors: dict[str, str] = {}
+    for name, system in systems.items():
+        assert isinstance(system, Streaming)
+        build = Build(system, () if name.startswith("original") else (sys.executable, "-P", "-m", "server.admin"))
+        with _recording(errors, name):
+            runs[name] = [{"operations_per_s": volume.light_operations(build, DISK_WINDOW_S)}]
+    return {"runs": runs, "errors": errors}
+
+
 def measure_all(options: argparse.Namespace, names: Sequence[str]) -> Iterator[tuple[str, Row]]:
     """Yield the result of each named case. Each suite has its own servers, so it does not depend on the others."""
-    for (_, setup), cases in groupby(names, lambda name: (CASES[name].suite, setup_of(name))):
+    for (suite, setup), cases in groupby(names, lambda name: (CASES[name].suite, setup_of(name))):
         systems = systems_of(options, setup)
-        yield from measure_setup(systems, list(cases), rounds=options.rounds, seconds=options.seconds)
+        if suite == "disk":
+            yield DISK, measure_disk(systems)
+        else:
+            yield from measure_setup(systems, list(cases), rounds=options.rounds, seconds=options.seconds)
 
 
 def conditions(options: argparse.Namespace, arguments: Sequence[str]) -> Row:
@@ -310,4 +344,5 @@ def main(arguments: Sequence[str]) -> int:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Mounts and cgroups would outlive the process.
     sys.exit(main(sys.argv[1:]))

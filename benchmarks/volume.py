@@ -183,6 +183,14 @@ def running(build: Build | None, names: str, seconds: float) -> Iterator[Trial]:
         yield trial
 
 
+def light_operations(build: Build, seconds: float) -> float:
+    """Return the operations per second of the row `rate` at LIGHT_RATE. Raises RuntimeError if a publish has failed."""
+    ((_, figures),) = measure(build, ["rate"], [LIGHT_RATE], seconds)
+    if figures["failed"]:
+        raise RuntimeError(f"{figures['failed']} publishes have failed")
+    return figures["operations/s"]
+
+
 def measure(
     build: Build | None, only: Sequence[str], rates: Sequence[int], seconds: float
 ) -> Iterator[tuple[str, Figures]]:

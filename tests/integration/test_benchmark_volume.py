@@ -7,6 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from benchmarks import run
+from benchmarks.cold_rows import Build
+from benchmarks.systems import Streaming
 from benchmarks.volume import latency, main
 from tests.support.cloud_volume import CloudVolume, cloud_volume, missing_prerequisite
 
@@ -36,6 +39,17 @@ def test_an_operation_has_up_to_256_kib_and_a_flush_is_free(volume: CloudVolume)
 
 def test_a_failed_publish_counts_as_a_timeout() -> None:
     assert latency([(1, 2), (2, math.inf), (3, 3.5)]) == {"p50 ms": 1000, "p99 ms": 30_000, "failed": 1}
+
+
+def test_run_records_no_disk_operations_for_a_system_whose_publishes_fail(monkeypatch: pytest.MonkeyPatch) -> None:
+    def measure(build: Build, *_: object) -> Iterator[tuple[str, dict[str, float]]]:
+        yield "rate 20", {"operations/s": 44.0, "failed": 2 if build.is_original else 0}
+
+    monkeypatch.setattr("benchmarks.volume.measure", measure)
+    assert run.measure_disk(dict.fromkeys(("ours", "original-sync"), Streaming(()))) == {
+        "runs": {"ours": [{"operations_per_s": 44.0}]},
+        "errors": {"original-sync": "2 publishes have failed"},
+    }
 
 
 def test_the_benchmark_measures_a_standalone_server(capfd: pytest.CaptureFixture[str]) -> None:
