@@ -158,7 +158,7 @@ def test_snapshot_is_installed_in_an_encrypted_store_after_the_key_was_discarded
     Installing a snapshot must not need it, even on Windows, where the snapshot's file is closed and reopened in order
     to rename it.
     """
-    for module in ("backend", "snapshot"):
+    for module in ("backend", "snapshots.snapshot"):
         monkeypatch.setattr(f"store.lmdb.{module}.MOVES_OPEN_FILES", moves_open_files)
     key = OperatorKey(b"k", cipher=Cipher.AES)
     with opened(tmp_path / "follower", operator_key=key, **FOLLOWER) as (store, _):
