@@ -51,8 +51,8 @@ class DiskRoom(Protocol):
     def store_shortage(self, task: str, size: int) -> str:
         """Check that the store of every reachable member can grow by `size` bytes."""
 
-    def stream_shortage(self, task: str, size: int) -> str:
-        """Check that the streams of this node's embedded JetStream can grow by `size` bytes."""
+    def stream_shortage(self, task: str, size: int, backlog_bytes: int) -> str:
+        """Check that the embedded JetStream has room for `size` bytes of maintenance, or for the whole backlog."""
 
 
 class Extension:

@@ -199,12 +199,15 @@ class SpaceGuard:
         place = "for the store" if self._reloader.options.cluster is None else f"on node {quote(least.node_id)}"
         return shortage(place, task, size, rooms[least])
 
-    def stream_shortage(self, task: str, size: int) -> str:
-        """Describe what is missing if `size` bytes of embedded streams would take this node's reserve, or return ""."""
+    def stream_shortage(self, task: str, size: int, backlog_bytes: int) -> str:
+        """Describe what is missing for `size` bytes of embedded streams, or return "" (O618)."""
         options = self._reloader.options
         directory = current_directory(options, self._reloader.stream_storage) if mirrors_to_embedded(options) else None
-        room = None if directory is None else self._storage_space.spare_bytes_in(directory)
-        return "" if room is None else shortage(f"in {quote(str(directory))}", task, size, room)
+        space = None if directory is None else self._storage_space.space_in(directory)
+        # Publishes continue down to the reserve, and limits would remove the messages for which a mirror waits.
+        if space is None or backlog_bytes <= space.available_bytes - space.reserve_bytes:
+            return ""
+        return shortage(f"in {quote(str(directory))}", task, size, space.spare_bytes)
 
     def _claim_space(self, size: int) -> bool:
         return not self._is_paused and self._storage_space.claim(size)

@@ -220,10 +220,10 @@ class StorageSpace:
         spare = {key: (watch.measure() if is_fresh else watch).spare_bytes for key, watch in self._watches.items()}
         return min(spare[None], spare[self._store_directory]) if all(spare.values()) else 0
 
-    def spare_bytes_in(self, directory: Path) -> int | None:
-        """Return how much maintenance may write to `directory`, or None if the node does not use that volume."""
+    def space_in(self, directory: Path) -> DiskSpace | None:
+        """Measure the volume of `directory`, or return None if the node does not use that volume."""
         same = (own for own in self.directories() if device_of(own) == device_of(directory))
-        return next((self._watches[own].measure().spare_bytes for own in same), None)
+        return next((self._watches[own].measure() for own in same), None)
 
     def claim(self, size: int) -> bool:
         """Return whether a follower has the disk space to append `size` bytes of log entries, and if so reserve it.

@@ -1,5 +1,6 @@
 """Maintenance on well-filled volumes stops before publishes are refused, and works once there is room (O615)."""
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -12,6 +13,7 @@ from server.storage.migrate.exporting import ExportOptions, export_data
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.files.room import NoRoomError
+from tests.support.jetstream import stream_of
 from tests.support.raw_client import RawClient
 from tests.support.server_process import REPOSITORY, ServerProcess
 from tests.support.volumes import remount, volume
@@ -50,6 +52,21 @@ async def test_mirror_and_listing_leave_the_space_of_a_running_server(tmp_path: 
         remount(disk, "size=160m")
         server.wait_for_log("Resumed mirroring")
         assert "publishes are refused" not in server.log
+
+
+@pytest.mark.parametrize("age", ["0", "1h"])
+async def test_mirror_continues_if_its_backlog_fits_above_the_reserve(tmp_path: Path, age: str) -> None:
+    """O618: publishes are still accepted there, so limits would remove what a waiting mirror lacks."""
+    with volume(tmp_path / "disk", 160) as disk, ServerProcess(directory=disk / "data") as server:
+        await publish(server, 1)
+        server.stop()
+        remount(disk, f"size={shutil.disk_usage(disk).used + (39 << 20)}")
+        (tmp_path / "stan.conf").write_text('jetstream { max_file: 8GB }, streaming { jetstream { mirror: ["logs"] } }')
+        server.options = ("-c", str(tmp_path / "stan.conf"), "-ma", age)
+        server.start()
+        assert len(await stream_of(server.url, "logs", 10)) == 10
+        await publish(server, 1)
+        assert "not enough disk space" not in server.log
 
 
 async def test_commands_on_stopped_data_are_refused_before_they_write(tmp_path: Path) -> None:

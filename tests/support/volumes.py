@@ -67,4 +67,5 @@ class FakeDisk:
     def store_shortage(self, task: str, size: int) -> str:
         return shortage("here", task, size, self.spare_bytes)
 
-    stream_shortage = store_shortage
+    def stream_shortage(self, task: str, size: int, _backlog_bytes: int) -> str:
+        return self.store_shortage(task, size)

@@ -468,7 +468,7 @@ class Mirror(Runner):
         limits = self._port.configured_limits(self.channel.name)
         if limits.remove_acked or limits.max_age_ns:  # space is freed while the mirror advances
             task, size = "the next step of the mirror", READ_MAX_BYTES
-        if text := self._port.disk.stream_shortage(task, size):
+        if text := self._port.disk.stream_shortage(task, size, self._backlog_bytes):
             # New numbers would be logged as a new error at each attempt.
             advice = "enlarge the volume, or lower the channel's limits"
             raise JetStreamError(earlier if earlier.startswith(SHORTAGE) else f"{text}: {advice}")
