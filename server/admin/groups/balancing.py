@@ -66,7 +66,7 @@ def balance(
     address: ClusterAddress,
     seconds: Annotated[int, typer.Option(min=1, max=60, metavar="N", help="Duration of the measurement.")] = 5,
     max_moves: Annotated[
-        int, typer.Option(min=0, metavar="N", help="PlannedMove at most N channels. With 0, only leaders change.")
+        int, typer.Option(min=0, metavar="N", help="Move at most N channels. With 0, only leaders change.")
     ] = 10,
     groups: Groups = "",
     machine: Machines = None,
