@@ -2,6 +2,7 @@
 
 import ast
 import re
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -49,6 +50,13 @@ def wall_clock_reads(tree: ast.Module) -> Iterator[int]:
 def test_no_module_exceeds_600_lines() -> None:
     counts = {relative(path): line_count(path) for path in written_modules()}
     assert {name: n for name, n in counts.items() if n > MAX_LINES} == {}
+
+
+def test_only_the_errors_that_each_package_has_share_a_class_name() -> None:
+    sources = (path.read_text(encoding="utf-8") for path in package_modules())
+    names = Counter(name for source in sources for name in re.findall(r"(?m)^class ([A-Z]\w*)", source))
+    shared = {name for name, count in names.items() if count > 1}
+    assert shared == {"CorruptionError", "IdentityError", "InvariantError", "SelfCheckError"}
 
 
 def test_every_module_has_a_docstring() -> None:
