@@ -1,7 +1,7 @@
 """Compares ranges of sequences with a plain set."""
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from store.entries.ranges import Ranges
@@ -36,14 +36,15 @@ def test_order_of_adding_does_not_matter(added, random):
 
 
 @given(st.lists(pairs), st.integers(0, 70))
+@example(added=[(1, 1), (3, 5), (7, 8)], floor=2)
 def test_floor_advances_over_contiguous_sequences_and_removes_them(added, floor):
     ranges = Ranges(added)
     expected = as_set(added)
-    while floor + 1 in expected:
-        floor += 1
-    assert Ranges(added).advance_floor(floor) == floor
-    assert ranges.advance_floor(floor) == floor
-    assert as_set(ranges.ranges()) == {seq for seq in expected if seq > floor}
+    advanced = floor
+    while advanced + 1 in expected:
+        advanced += 1
+    assert ranges.advance_floor(floor) == advanced
+    assert as_set(ranges.ranges()) == {seq for seq in expected if seq > advanced}
 
 
 @given(st.lists(pairs), st.integers(1, 70), st.integers(0, 70))
