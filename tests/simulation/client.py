@@ -185,7 +185,7 @@ class Client(Link):
         self.world.note(f"{self.name}: {text}")
         if self.is_judged:
             self.world.disturb(self._confirmed_at, self.world.time.now)
-            if self.world.profile.is_flawless:
+            if self.world.profile.is_flawless and self.world.paused_at < self.world.time.now - self.request_s:
                 self.world.time.fail(ViolationError("R19", f"without any fault, {self.name} got: {text}"))
 
     async def request(self, subject: str, request: Message, response: type[Message]) -> Any:

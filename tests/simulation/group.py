@@ -168,6 +168,14 @@ class Group:
             )
         )
 
+    def needs_a_catch_up_for_a_quorum(self) -> bool:
+        """Return whether a quorum depends on a node that lacks entries which the leader has already trimmed."""
+        if (leader := self.leader()) is None:
+            return False
+        running = self.running()
+        current = [one for one in running if one.log[-1][1] >= leader.log[0][1] and not one.store.state.is_incomplete]
+        return len(current) <= len(self.hosts) // 2 < len(running)
+
     def is_converged(self) -> bool:
         """Return whether the leader serves clients, and every node has durably applied every entry."""
         if not self.is_whole() or not self.leader().serves_clients:

@@ -181,6 +181,11 @@ class Profile:
         """Whether every request must succeed, and clients must notice nothing (B467)."""
         return self.weather in ("calm", "planned")
 
+    @property
+    def may_pause(self) -> bool:
+        """Whether the trailing log is so short that a healthy follower can need a catch-up during a planned change."""
+        return self.weather == "planned" and self.trailing_entries < 30
+
     def global_limits(self, *, is_outdated: bool) -> dict[str, object]:
         """Return the work queue settings. They are global, so that a channel keeps them when it moves."""
         if is_outdated and self.outdated == "all":  # only a work queue inherits `single_active`
@@ -319,9 +324,7 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
     if weather == "calm":
         return profile
     if weather == "planned":
-        # With a shorter log, a healthy follower can need a copy just as the leader stops, which suspends the quorum.
-        trailing = max(profile.trailing_entries, 30)
-        return replace(profile, faults=("planned_change",), fault_interval_s=0.5, trailing_entries=trailing)
+        return replace(profile, faults=("planned_change",), fault_interval_s=0.5)
     if weather == "harmless":
         return replace(profile, faults=HARMLESS, fault_interval_s=0.3)
     further = ("reverted_disk",) * (seed % 2) + ("crash_in_copy",) * 2 * (seed % 3 > 0)

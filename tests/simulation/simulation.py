@@ -90,6 +90,8 @@ class Simulation:
         """The periods in which the links between clients and a running leader may lose or delay messages."""
         self.leader_changes: list[int] = []
         """The times at which a node began to lead, or a cluster group adopted a channel."""
+        self.paused_at = 0.0
+        """The last time at which a planned change had no quorum, because the trailing log was too short (B467)."""
         self._disturbed: list[tuple[int, int]] = []
         self._stored_ranges: list[tuple[int, range]] = []
         """The sequences that the channel `limited` held at each sample."""
@@ -158,6 +160,9 @@ class Simulation:
 
         A stalled load on the leader is a disturbance too.
         """
+        if self.profile.may_pause and group.needs_a_catch_up_for_a_quorum():
+            self.paused_at = self.time.now
+            self.disturb(self.time.now - LOOK_S, self.time.now + LOOK_S)
         leader = group.leader()
         is_serving = leader is not None and leader is before and leader.serves_clients
         if not is_serving or leader.node.last_applied < last_index or leader.stalled_until > self.time.now:
