@@ -1,10 +1,13 @@
 # Builds the files of a release. For a tag, it attaches them to a draft release, which a maintainer publishes.
+# Publishing the release pushes its images to this repository's container registry.
 # Start it manually on a branch to try the builds.
 name: Release
 
 on:
   push:
     tags: ["v*"]
+  release:
+    types: [published]
   workflow_dispatch:
 
 permissions:
@@ -12,6 +15,7 @@ permissions:
 
 jobs:
   build:
+    if: github.event_name != 'release'
     strategy:
       fail-fast: false
       matrix:
@@ -64,3 +68,26 @@ jobs:
           tools/nox -s notes -- "$GITHUB_REF_NAME" >notes.md
           (cd dist && sha256sum -- *) >SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file notes.md dist/* SHA256SUMS
+
+  # The images are not rebuilt, so the registry gets the archives that the maintainer has reviewed.
+  push-images:
+    if: github.event_name == 'release'
+    runs-on: ubuntu-24.04 # it includes skopeo and Python 3.12
+    timeout-minutes: 30
+    permissions:
+      contents: read
+      packages: write
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - name: Push the release's images
+        env:
+          GH_TOKEN: ${{ github.token }}
+          REGISTRY: ghcr.io
+          REGISTRY_AUTH_FILE: ${{ runner.temp }}/registry-auth.json
+          TAG: ${{ github.event.release.tag_name }}
+        run: |
+          gh release download "$TAG" --dir dist --pattern '*.image.tar.gz' --pattern SHA256SUMS
+          printf %s "$GH_TOKEN" | skopeo login --username "$GITHUB_ACTOR" --password-stdin "$REGISTRY"
+          python3 tools/push_images.py "$TAG" dist "$REGISTRY/$GITHUB_REPOSITORY"
