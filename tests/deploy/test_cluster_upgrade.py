@@ -27,7 +27,6 @@ from tests.support.client_worker import ClientWorker, data_of, publish_all
 from tests.support.cluster.agreement import all_follow, end_alike
 from tests.support.cluster.offline import StoppedNode, compare
 from tests.support.cluster_groups import command, group_of
-from tests.support.effort import examples
 from tests.support.failovers import loaded
 from tests.support.message_requests import OK, ask
 from tests.support.nats_process import NatsProcess
@@ -35,7 +34,7 @@ from tests.support.pages import fetch, wait_page
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import RawNats
-from tests.support.releases import NEWEST, OLDER, Release, former, levels
+from tests.support.releases import NEWEST, OLDER, RUN_IN_CI, Release, former, levels
 from tests.support.server_process import SIGTERM_STATUS
 from tests.support.store_digest import digest
 from tests.support.three_nodes import PATIENT, ClusterNode, ThreeNodes, bad_lines
@@ -68,12 +67,6 @@ REPORTED_VERSIONS = {
     "a3dec12": "0.9.0",
 }
 """The version of each earlier release whose nodes send reports to each other."""
-
-LAST_TWO = (OLDER[-1], NEWEST)
-IS_SOAK = examples(1) > 1
-
-REPRESENTATIVES = ("1a748bf", NEWEST)
-"""A release with neither a feature level nor reports, and the last one. `tools/soak` runs them all."""
 
 
 def is_ready(node: ClusterNode) -> bool:
@@ -139,7 +132,7 @@ def known_to_both(store: Store) -> str:
     return digest(store)
 
 
-@pytest.mark.parametrize("former", ["1a748bf", *LAST_TWO] if IS_SOAK else LAST_TWO, indirect=True)
+@pytest.mark.parametrize("former", RUN_IN_CI, indirect=True)
 def test_rolling_upgrade_and_downgrade_lose_no_message(former: Release, tmp_path: Path) -> None:
     """O690, O693: order is preserved, and duplicates are marked as redelivered.
 
@@ -187,7 +180,7 @@ async def bury(nodes: ThreeNodes, *letters: DeadLetter) -> None:
             await grave.publish("dead", b"poison", reply=letter.encode())
 
 
-@pytest.mark.parametrize("former", [*OLDER, NEWEST] if IS_SOAK else REPRESENTATIVES, indirect=True)
+@pytest.mark.parametrize("former", [*OLDER, NEWEST], indirect=True)
 def test_followers_of_an_older_release_apply_admin_changes_from_an_upgraded_leader(
     former: Release, tmp_path: Path
 ) -> None:

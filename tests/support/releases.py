@@ -17,6 +17,9 @@ OLDER = ("5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f", "b5e0044", "8c19
 NEWEST = "a3dec12"
 """The last release. Its data, and that of each one in `OLDER`, is in tests/releases."""
 
+RUN_IN_CI = ("1a748bf", OLDER[-1], NEWEST)
+"""A release with a lower feature level, and the last two. Only `tools/soak --only releases` starts the others."""
+
 
 @dataclass(frozen=True, slots=True)
 class Release:

@@ -68,7 +68,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
         f"{CAMPAIGNS['campaign']} --rounds 1 --classes F{(*range(1, 17), 18)[n % 17]} --seed {n}"
         + " --groups" * (n // 17 % 2)
     ),
-    "releases": lambda _: "python -m pytest -q tests/deploy/test_cluster_upgrade.py",
+    "releases": lambda _: "python -m pytest -q -m older_release tests/deploy",
     "docker": lambda _: "tools/checks/docker -k node_faults",
     "podman": lambda _: "tools/checks/containers -k rolling_upgrade_of_the_manual",
     "arm64": lambda _: "tools/checks/arm64",
