@@ -67,9 +67,16 @@ class Jobs:
     def owed(self, service: Recording) -> list[int]:
         return [seq for seq, job in self._accepted(service.channel) if self._is_owed(service, seq, job)]
 
-    def unfinished_by(self, seq: int, job: Publish, at_ns: int = END_NS) -> str:
-        """Return who still had to finish a job at the given time, or "" if nobody had."""
-        services = self.services(job.channel)
+    def unfinished_by(self, seq: int, job: Publish, at_ns: int = END_NS, *, counts_later: bool = True) -> str:
+        """Return who still had to finish a job at the given time, or "" if nobody had.
+
+        Without `counts_later`, a service that subscribed after that time is ignored, even if it got the job.
+        """
+        services = [
+            one
+            for one in self.services(job.channel)
+            if counts_later or one.name in self._named or any(event.at_ns <= at_ns for event in one.events)
+        ]
         removed = {one.name for one in services if self.removed_ns.get(one.name, END_NS + 1) <= at_ns}
         for one in services:
             if one.name not in removed and not self.is_finished(one, seq, at_ns) and self._is_owed(one, seq, job):

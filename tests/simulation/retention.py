@@ -155,7 +155,9 @@ class Retention:
             seq in self._remembered[name]
             and seq not in recording.seen
             and at_ns >= self._timestamps[name, seq] + self._profile.min_age_s * 10**9
-            and not world.jobs.unfinished_by(seq, world.history.publishes[self._unique_ids[name, seq]], at_ns)
+            and not world.jobs.unfinished_by(
+                seq, world.history.publishes[self._unique_ids[name, seq]], at_ns, counts_later=False
+            )
         ):
             seq += 1
         return seq
