@@ -54,7 +54,7 @@ async def test_console_names_the_durable_that_keeps_a_channel_full_and_a_command
         await page.until(ROWS.format("consumers"), lambda found: any("first (active of 2)" in row for row in found))
         line = await page.run("problems.querySelector('.command button').click(), `${getSelection()}`")
         status = await asyncio.to_thread(in_process, "status", "--monitor", leader.monitoring_url)
-        assert f"to get its jobs, and then remove it: `{line}`" in status.out
+        assert f"has done its jobs, and then remove it: `{line}`" in status.out
         listed = await asyncio.to_thread(in_process, "subs", "ls", "--monitor", follower.monitoring_url)
         assert [line.split()[-1] for line in listed.out.splitlines()[1:]] == ["offline", "active", "standby"]
 

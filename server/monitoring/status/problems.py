@@ -109,9 +109,9 @@ ABSENCES: Final = {
     "unsubscribed": "Start the consumer, with any client ID. To discard its jobs, leave it out of `keep_for` and "
     "remove it",
     "closed": "Only that client ID can resume it. If the ID will not return, subscribe with the same durable name "
-    "and a new ID to get its jobs, and then remove it",
-    "replaced": "Another client has a durable with this name, and gets its jobs if it is the same application. "
-    "Unless this client ID will return, remove it",
+    "and a new ID. Check that the new client has done its jobs, and then remove it",
+    "replaced": "Another client has a durable with this name. If it has skipped these jobs, deliver them with "
+    "`stan-admin durables reset`. Once they are done, and unless this client ID will return, remove it",
 }
 """The advice for an offline durable subscription, whose application may use a new client ID at each start."""
 

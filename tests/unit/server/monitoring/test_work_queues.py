@@ -89,7 +89,7 @@ def test_offline_durable_with_a_backlog_is_listed(durable, group, command):
     [
         ("unsub", False, "Start the consumer, with any client ID."),
         ("subclose", False, "Only that client ID can resume it."),
-        ("subclose", True, "Another client has a durable with this name"),
+        ("subclose", True, "Another client has a durable with this name. If it has skipped these jobs, deliver"),
     ],
 )
 def test_advice_allows_for_a_client_id_that_never_returns(verb, is_replaced, advice):
