@@ -25,16 +25,19 @@ Cause = Requester | str
 
 def describe(channel: Channel, action: str, cause: Cause, **details: int | str) -> str:
     """Return a note. Details that are empty strings are left out."""
-    fields = [f"channel={_quoted(channel.name)}", f"action={action}"]
+    fields = [f"channel={quoted_name(channel.name)}", f"action={action}"]
     fields += [
-        f"{key}={_quoted(value) if isinstance(value, str) else value}" for key, value in details.items() if value != ""
+        f"{key}={quoted_name(value) if isinstance(value, str) else value}"
+        for key, value in details.items()
+        if value != ""
     ]
     if isinstance(cause, Requester):
-        return " ".join([*fields, "reason=operator", f"by={_quoted(cause.name)}", f"via={cause.via}"])
+        return " ".join([*fields, "reason=operator", f"by={quoted_name(cause.name)}", f"via={cause.via}"])
     return " ".join([*fields, f"reason={cause}"])
 
 
-def _quoted(name: str) -> str:
+def quoted_name(name: str) -> str:
+    """Quote a name for a log line, and shorten it if it is very long."""
     return quote(name if len(name) <= NAME_MAX_CHARS else f"{name[:NAME_MAX_CHARS]}...")
 
 

@@ -6,10 +6,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.broker.channels import Channels
-from server.broker.removal_notes import NAME_MAX_CHARS
+from server.broker.removal_notes import NAME_MAX_CHARS, quoted_name
 from server.broker.retention.work_queues import SEARCHED_PER_WORK
 from server.broker.unapplied import Unapplied
-from server.config.units import quote
 from stan_common.rate_limit import RateLimit
 from store.entries.operations import Subscribe
 from store.machine.state import Channel, State, Subscription
@@ -53,7 +52,7 @@ class SkippedJobs:
             'Channel "%s" keeps %d unfinished job(s), sequences %d to %d, for the closed durable %s of client %s,'
             " and the new client %s starts after them%s.%s%s",
             channel.name, sum(last + 1 - first for first, last in jobs), jobs[0][0], jobs[-1][1],
-            _shown(new.durable_name), _shown(slowest.client_id), _shown(new.client_id),
+            quoted_name(new.durable_name), quoted_name(slowest.client_id), quoted_name(new.client_id),
             more, others, self._advice(channel, new, jobs[0][0]),
         )  # fmt: skip
 
@@ -77,7 +76,3 @@ class SkippedJobs:
         options = (f"--client={new.client_id}", f"--to={first_job}", "--close-clients")
         command = self.admin_command("durables reset", (channel.name, new.durable_name), options)
         return f" To deliver everything from sequence {first_job} on to the new client, run: {command}"
-
-
-def _shown(name: str) -> str:
-    return quote(name if len(name) <= NAME_MAX_CHARS else f"{name[:NAME_MAX_CHARS]}...")
