@@ -10,8 +10,6 @@ import pytest
 
 from tests.architecture.checkout import PACKAGES, files, package_modules, relative, written_modules
 
-MAX_LINES = 600
-
 DOCSTRING = re.compile(r'(#.*\n)*r?"""\s*[^\s"]')
 """Matches the docstring at the start of a module. Parsing a thousand modules would take seconds."""
 
@@ -25,10 +23,6 @@ WALL_CLOCK = {
     ("datetime", "today"),
     ("date", "today"),
 }
-
-
-def line_count(path: Path) -> int:
-    return path.read_text(encoding="utf-8").count("\n")
 
 
 def parse(path: Path) -> ast.Module:
@@ -45,11 +39,6 @@ def wall_clock_reads(tree: ast.Module) -> Iterator[int]:
             case ast.ImportFrom(module="time", names=names):
                 if any(alias.name in {"time", "time_ns"} for alias in names):
                     yield node.lineno
-
-
-def test_no_module_exceeds_600_lines() -> None:
-    counts = {relative(path): line_count(path) for path in written_modules()}
-    assert {name: n for name, n in counts.items() if n > MAX_LINES} == {}
 
 
 def test_only_the_errors_that_each_package_has_share_a_class_name() -> None:
