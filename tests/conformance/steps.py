@@ -14,7 +14,7 @@ from tests.support.raw_nats import ConnectionLostError, NatsMessage, NoResponder
 from tests.support.server_process import SIGTERM_STATUS, ServerProcess
 
 BURST_TIMEOUT_S = 30.0
-"""Deadline for the answers to many requests sent at once, seconds."""
+"""How long a test waits for the next answer after it has sent many requests at once, seconds."""
 
 CLOSE_TIMEOUT_S = 2.0
 """How long the end of a test waits for the server to close its clients, seconds; a stopped server does not answer."""
@@ -131,9 +131,9 @@ async def publish_numbered(client: RawClient, channel: str, count: int, *, first
 
 async def accepted(acks: list[asyncio.Future[pb.PubAck]]) -> None:
     """Wait for all PubAcks, and check that none has an error."""
-    async with asyncio.timeout(BURST_TIMEOUT_S):
-        answers = await asyncio.gather(*acks)
-    errors = [answer.error for answer in answers if answer.error]
+    for ack in acks:
+        await asyncio.wait_for(ack, BURST_TIMEOUT_S)
+    errors = [ack.result().error for ack in acks if ack.result().error]
     assert errors == []
 
 

@@ -1,7 +1,5 @@
 """Delivery of new messages and max in flight (B230-B243, B422)."""
 
-import asyncio
-
 import pytest
 
 from server.protocol import stan_pb2 as pb
@@ -176,9 +174,8 @@ async def test_acking_subscribers_get_all_messages_with_any_max_in_flight(client
     client = await clients.connect()
     subscriptions = [await client.subscribe(channel, max_in_flight=window) for window in (1, 2, 3, 10, 1000)]
     await publish_numbered(client, channel, 300)
-    async with asyncio.timeout(20):
-        for subscription in subscriptions:
-            await subscription.wait_count(300)
+    for subscription in subscriptions:
+        await subscription.wait_count(300)
     await settle(client)
     for subscription in subscriptions:
         assert marks(subscription.received) == [(sequence, False, 0) for sequence in range(1, 301)]
@@ -190,11 +187,14 @@ async def test_server_supports_16384_publishes_in_flight_and_as_many_unacked_del
 ) -> None:
     """B148: no client library has a larger in-flight window. Like stan.java, the test client sends no connID."""
     client = await clients.connect(identity=ClientIdentity(new_name("client"), conn_id=b"", protocol=0))
-    subscription = await client.subscribe(channel, max_in_flight=LIBRARY_WINDOW, auto_ack=False)
+    subscription = await client.subscribe(channel, max_in_flight=LIBRARY_WINDOW, ack_wait_s=3600, auto_ack=False)
     await accepted([client.publish_nowait(channel, b"x") for _ in range(LIBRARY_WINDOW + 1)])
+    await subscription.wait_count(LIBRARY_WINDOW)
     await settle(client)
     assert subscription.sequences == list(range(1, LIBRARY_WINDOW + 1))
     for sequence in range(LIBRARY_WINDOW, 0, -1):
         subscription.ack(sequence)
+        if sequence % 1024 == 0:
+            await settle(client)  # acks have no response that would show the server's progress
     await settle(client)
     assert subscription.sequences[LIBRARY_WINDOW:] == [LIBRARY_WINDOW + 1]

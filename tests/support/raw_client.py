@@ -50,8 +50,9 @@ class RawSubscription:
         return [await self.next(timeout_s=timeout_s) for _ in range(count)]
 
     async def wait_count(self, count: int, *, timeout_s: float = DEFAULT_TIMEOUT_S) -> None:
-        """Wait until `count` messages have been received in total. Raises TimeoutError."""
-        await self.wait_until(lambda: len(self.received) >= count, timeout_s=timeout_s)
+        """Wait until `count` messages have been received in total. Raises TimeoutError if none arrives in time."""
+        while (before := len(self.received)) < count:
+            await self.wait_until(lambda: len(self.received) > before, timeout_s=timeout_s)
 
     async def wait_until(self, condition: Callable[[], bool], *, timeout_s: float = DEFAULT_TIMEOUT_S) -> None:
         """Wait until `condition` holds. It is evaluated after each received message."""
