@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -65,3 +66,21 @@ def test_setup_recovers_from_a_failed_creation_and_from_an_interrupted_installat
     assert start(checkout).wait() == 0
     assert (packages / "tea.py").exists()
     assert (packages / "other.py").exists()
+
+
+def test_setup_reinstalls_after_an_upgrade_of_the_system_python(checkout: Path) -> None:
+    assert start(checkout).wait() == 0
+    (library,) = checkout.glob(".venv/lib/python*")
+    library.rename(library.with_name("python3.0"))
+
+    assert start(checkout).wait() == 0
+    assert (library / "site-packages/tea.py").exists()
+
+
+def test_advice_for_an_unsuitable_python_works(checkout: Path) -> None:
+    options = {"cwd": checkout, "env": os.environ | {"PYTHON": "false"}, "text": True}
+    refused = subprocess.run(["tools/setup", "nox"], capture_output=True, check=False, **options)
+    (advice,) = re.findall(r"'(.*)', and then repeat your command", refused.stderr)
+
+    selection = advice.replace("/path/to/python3.11", sys.executable)
+    assert subprocess.call(["sh", "-c", f"{selection}; tools/setup nox"], **options) == 0
