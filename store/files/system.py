@@ -165,7 +165,13 @@ else:
     _FLOCK: Final = struct.Struct("hhqqi0q")
     """Linux's `struct flock`: type, whence, start, length and process ID."""
 
-    _UPTIME_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+    # A Python that was built with old system headers, as some of conda's are, lacks these names. The defaults are the
+    # kernel's numbers, which are the same on all architectures.
+    _SEEK_DATA: Final[int] = getattr(os, "SEEK_DATA", 4 if sys.platform == "darwin" else 3)
+    _SEEK_HOLE: Final[int] = getattr(os, "SEEK_HOLE", 3 if sys.platform == "darwin" else 4)
+    _F_OFD_SETLK: Final[int] = getattr(fcntl, "F_OFD_SETLK", 37)
+
+    _UPTIME_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", 7 if sys.platform == "linux" else time.CLOCK_MONOTONIC)
     """A clock that includes time in suspend, unlike CLOCK_MONOTONIC on Linux and `time.monotonic` on macOS."""
 
     def open_file(path: Path, flags: int, *, is_synced: bool = False) -> int:
@@ -244,12 +250,12 @@ else:
     def next_data(descriptor: int, offset: int) -> range:
         """Return the next byte range with data in a sparse file, from `offset` on. Empty if none. Raises OSError."""
         try:
-            start = os.lseek(descriptor, offset, os.SEEK_DATA)
+            start = os.lseek(descriptor, offset, _SEEK_DATA)
         except OSError as error:
             if error.errno == errno.ENXIO:
                 return range(0)
             raise
-        return range(start, os.lseek(descriptor, start, os.SEEK_HOLE))
+        return range(start, os.lseek(descriptor, start, _SEEK_HOLE))
 
     def sync_file_system(path: Path) -> None:
         """Call syncfs(2) for `path`, if available, because btrfs reports freed space only after it. Raises OSError."""
@@ -321,7 +327,7 @@ else:
         """
         request = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, offsets.start, offsets.stop - offsets.start, 0)
         try:
-            fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, request)
+            fcntl.fcntl(descriptor, _F_OFD_SETLK, request)
         except BlockingIOError:
             return False
         return True

@@ -7,6 +7,7 @@ disconnected by the usual write timeout. The kernel detects a client that disapp
 import asyncio
 import logging
 import socket
+import sys
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -102,5 +103,6 @@ def _set_user_timeout(connected: socket.socket, timeout_s: float) -> None:
 
     Otherwise a client that has disappeared would keep its connection for about 15 minutes.
     """
-    if hasattr(socket, "TCP_USER_TIMEOUT"):  # Linux
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(timeout_s * 1000))
+    if sys.platform == "linux":
+        option = getattr(socket, "TCP_USER_TIMEOUT", 18)  # some of conda's Pythons lack the name
+        connected.setsockopt(socket.IPPROTO_TCP, option, round(timeout_s * 1000))

@@ -277,8 +277,9 @@ def _addresses(receiver: SyslogAddress) -> list[_Address]:
 def _enable_keepalive(connection: socket.socket) -> None:
     """Enable TCP keepalive and a user timeout, so that the kernel detects an unreachable receiver."""
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    if hasattr(socket, "TCP_USER_TIMEOUT"):
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKED_MAX_MS)
+    if sys.platform == "linux":
+        option = getattr(socket, "TCP_USER_TIMEOUT", 18)  # some of conda's Pythons lack the name
+        connection.setsockopt(socket.IPPROTO_TCP, option, UNACKED_MAX_MS)
 
 
 def _message(text: str) -> bytes:

@@ -7,6 +7,7 @@ import pytest
 
 from raft.errors import CorruptionError, IdentityError, JournalInUseError
 from raft.journal.files import open_journal
+from store.files.system import next_data
 from tests.unit.raft.journal.journals import (
     INCARNATION,
     SEGMENT_BYTES,
@@ -217,7 +218,7 @@ class TestPreallocation:
             journal.files.prepare()
             spare = tmp_path / "1.spare"
             with active.open("rb") as opened:
-                hole = os.lseek(opened.fileno(), 0, os.SEEK_HOLE)
+                hole = next_data(opened.fileno(), 0).stop
             sizes.append((hole if hole == size else hole // step * step, spare.stat().st_size if spare.exists() else 0))
         assert sizes == [
             (step, 0),

@@ -25,7 +25,7 @@ def print_text() -> None:
 def wait_full(pipe: int) -> None:
     """Wait until the pipe is full."""
     held = array.array("i", [0])
-    while held[0] < fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ):
+    while held[0] < fcntl.fcntl(pipe, getattr(fcntl, "F_GETPIPE_SZ", 1032)):  # some of conda's Pythons lack the name
         time.sleep(0.01)
         fcntl.ioctl(pipe, termios.FIONREAD, held)
 
