@@ -6,6 +6,8 @@
 # STREAMING_IMAGE selects the image. Compose builds it from this checkout if it is missing. The image defines the health check.
 # To start other nodes without node-1, run `docker compose build` first.
 #
+# CHECKOUT_GID is the group that may read the mounted files, if the checkout was made with umask 027.
+#
 # Give clients all three URLs. The nodes advertise their container addresses, which Docker Desktop's host cannot reach.
 
 services:
@@ -61,6 +63,8 @@ services:
     profiles:
       - monitoring
     restart: unless-stopped
+    group_add:
+      - "${CHECKOUT_GID:-0}"
     ports:
       - "127.0.0.1:9090:9090"
     volumes:
@@ -73,6 +77,8 @@ services:
     profiles:
       - monitoring
     restart: unless-stopped
+    group_add:
+      - "${CHECKOUT_GID:-0}"
     ports:
       - "127.0.0.1:3000:3000"
     volumes:

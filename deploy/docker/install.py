@@ -22,6 +22,12 @@ sys.exit({function}())
 """
 
 
+def make_readable(tree: Path) -> None:
+    """Let every user read a file or directory tree. Copies have the checkout's modes, which depend on its umask."""
+    for path in (tree, *tree.rglob("*")):
+        path.chmod(0o755 if path.is_dir() else 0o644)
+
+
 def main() -> int:
     """Install from the working directory and return the exit status."""
     project = tomllib.loads(Path("pyproject.toml").read_text(encoding="utf-8"))
@@ -34,10 +40,13 @@ def main() -> int:
     for name in project["tool"]["hatch"]["build"]["targets"]["wheel"]["only-include"]:
         is_package = Path(name).is_dir()
         (shutil.copytree if is_package else shutil.copy)(name, library / name)
+        make_readable(library / name)  # before compiling, because bytecode gets the mode of its source
         # The directory is read-only at run time, and startup takes twice as long without cached bytecode.
         if not (compileall.compile_dir if is_package else compileall.compile_file)(library / name, quiet=1):
             return 1
-    shutil.copytree("docs/operate", library / "server" / "admin" / "pages")  # for `stan-admin manual`
+    pages = library / "server" / "admin" / "pages"  # for `stan-admin manual`
+    shutil.copytree("docs/operate", pages)
+    make_readable(pages)
     names = runpy.run_path(str(library / "server" / "version.py"))
     (library / "server" / names["COMMIT_FILE"]).write_text(names["checked_out"](Path()), encoding="utf-8")
     for name, entry in project["project"]["scripts"].items():

@@ -50,6 +50,8 @@ kernel/keys/root_maxbytes 25000000
 END
 fi
 step "tests"
+CHECKOUT_GID=$(stat -c %g deploy)
+export CHECKOUT_GID
 export GOGC=400 # podman and Kubernetes collect garbage less often
 # tools/checks/docker runs the manual's rolling upgrade. `tools/soak --only podman` runs it here too.
 # A test that waits for containers is not stuck: no stacks of its threads.

@@ -32,3 +32,11 @@ def test_files_of_0_8_0_fail_because_every_node_builds_the_image(directory: str,
         pytest.skip(f"{' '.join(command)}: {done.stderr}")
     with pytest.raises(AssertionError, match=f"^{builds} services build an image"):
         assert_one_service_builds_each_tag(done.stdout, ROOT / directory)
+
+
+@pytest.mark.parametrize("file", FILES, ids=lambda file: str(file.relative_to(ROOT)))
+def test_services_that_mount_files_of_the_checkout_are_in_its_group(file: Path) -> None:
+    """After a clone with umask 027, no other user can read those files."""
+    for name, service in yaml.safe_load(file.read_text())["services"].items():
+        if any(volume.startswith(".") for volume in service["volumes"]):
+            assert service.get("group_add") == ["${CHECKOUT_GID:-0}"], name

@@ -5,6 +5,7 @@ import os
 import re
 import shlex
 import shutil
+import stat
 import subprocess
 import sys
 import sysconfig
@@ -94,13 +95,28 @@ def has_system_python() -> bool:
 def test_recipe_of_the_systemd_unit_works_with_the_pip_of_the_system(tmp_path: Path) -> None:
     """Debian 12's pip installs source archives with `setup.py install`, unless it has cached a wheel of them."""
     unit = (REPOSITORY / "deploy/systemd" / f"{SERVER}.service").read_text()
-    recipe = "\n".join(re.findall(r"(?m)^#   (.*/opt/.*)", unit)).replace("/opt/", f"{tmp_path}/")
+    recipe = "\n".join(re.findall(r"(?m)^#   (umask .*|.*/opt/.*)", unit)).replace("/opt/", f"{tmp_path}/")
     variables = installed_environment() | {"PATH": os.defpath, "PIP_NO_CACHE_DIR": "1", "CC": "false"}
     variables["PIP_COMPILE"] = "0"  # saves time
-    subprocess.run(["sh", "-ec", recipe], cwd=REPOSITORY, env=variables, timeout=BUILD_TIMEOUT_S, check=True)
+    subprocess.run(
+        ["sh", "-ec", recipe], cwd=REPOSITORY, env=variables, umask=0o027, timeout=BUILD_TIMEOUT_S, check=True
+    )
+    assert [path for path in tmp_path.rglob("*") if not path.stat().st_mode & stat.S_IROTH] == []
     scripts = tmp_path / SERVER / "bin"
     with ServerProcess(command=[str(scripts / SERVER)], environment=variables) as server:
         assert subprocess.call([scripts / "stan-pub", "-s", server.url, "orders", "tea"], env=variables) == 0
+
+
+@pytest.mark.skipif(not has_system_python(), reason="the system has no Python 3.11 with python3-venv")
+def test_command_of_the_manual_builds_wheels_in_a_new_environment_of_the_system(tmp_path: Path) -> None:
+    """By default, Debian 12's pip needs the package `wheel` to build a dependency that has only a `setup.py`."""
+    (options,) = re.findall(r"`pip wheel (.*) \.`", (REPOSITORY / "docs/operate/install.md").read_text())
+    subprocess.run([SYSTEM_PYTHON, "-m", "venv", tmp_path], check=True)
+    variables = installed_environment() | {"PIP_NO_CACHE_DIR": "1", "CC": "false"}
+    command = [tmp_path / "bin/pip", "wheel", *options.split(), REPOSITORY]
+    subprocess.run(command, cwd=tmp_path, env=variables, timeout=BUILD_TIMEOUT_S, check=True)
+    built = {wheel.name.partition("-")[0] for wheel in tmp_path.glob("wheels/*.whl")}
+    assert built >= {"nats_streaming_server", "asyncio_nats_client", "nkeys"}
 
 
 def test_server_and_client_work_if_the_client_is_installed_last(environment: Environment) -> None:

@@ -41,6 +41,8 @@ docker import --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin PIP_NO_INDEX=
 rm /run/check/base.tar.gz
 
 step "tests"
+CHECKOUT_GID=$(stat -c %g deploy)
+export CHECKOUT_GID
 export BASE_IMAGE CONTAINER_ENGINE=docker STREAMING_IMAGE=localhost/nats-streaming-server:check
 docker build --quiet --tag "$STREAMING_IMAGE" .
 # podman runs the tests of Prometheus and of node faults. `tools/soak --only docker` runs the latter here too.

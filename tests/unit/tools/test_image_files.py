@@ -1,7 +1,13 @@
 """Checks that the Dockerfile is consistent with the code. `tools/check --all containers` builds and runs the image."""
 
 import re
+import shutil
+import stat
+import subprocess
+import venv
 from pathlib import Path
+
+import pytest
 
 from server.cli import alive_command
 from server.version import VERSION
@@ -24,3 +30,23 @@ def test_the_final_image_has_bytecode_for_the_standard_library() -> None:
     """Compiling the standard library in the build stage would have no effect, because only the venv is copied."""
     installed = DOCKERFILE.partition(" AS installed\n")[2].partition("\nFROM ")[0]
     assert re.search(r'-m compileall .*\n.*get_path\("stdlib"\)', installed)
+
+
+@pytest.mark.slow
+def test_every_user_can_read_what_the_image_installs_from_a_private_checkout(tmp_path: Path) -> None:
+    """COPY keeps the modes of the checkout and gives the files to root, but the server runs as another user."""
+    checkout = tmp_path / "checkout"
+    for name in ("server", "raft", "store", "stan_common", "tools", "deploy/docker", "docs/operate"):
+        shutil.copytree(ROOT / name, checkout / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("pyproject.toml", "nats_streaming_commands.py"):
+        shutil.copy(ROOT / name, checkout)
+    subprocess.run(["chmod", "-R", "go=", checkout], check=True)
+
+    image = tmp_path / "image"
+    venv.create(image, symlinks=True)
+    subprocess.run([image / "bin/python", "deploy/docker/install.py"], cwd=checkout, check=True)
+
+    installed = list((image / "lib").rglob("*"))
+    assert {path.suffix for path in installed} >= {".py", ".pyc", ".md"}
+    assert [path for path in installed if not path.stat().st_mode & stat.S_IROTH] == []
+    assert [path for path in installed if path.is_dir() and not path.stat().st_mode & stat.S_IXOTH] == []
