@@ -14,8 +14,11 @@ import nox
 nox.options.sessions = []
 nox.options.error_on_missing_interpreters = True
 
+os.umask(0o022)  # a database server that a session installs runs as another user
+
 ROOT: Final = Path(__file__).resolve().parent
-PROJECT: Final = nox.project.load_toml(ROOT / "pyproject.toml")["project"]
+PYPROJECT: Final = nox.project.load_toml(ROOT / "pyproject.toml")
+PROJECT: Final = PYPROJECT["project"]
 PYTHON: Final = str(ROOT / ".venv/bin/python")
 """The interpreter that `tools/setup` prepares. The checks that have no environment of their own use it."""
 
@@ -219,6 +222,8 @@ def lock(session: nox.Session) -> None:
     session.chdir("requirements")
     comment = "# `tools/nox -s lock` copies these from pyproject.toml, because Dependabot resolves only *.in files."
     Path("runtime.in").write_text("\n".join([comment, *PROJECT["dependencies"], ""]))
+    check = PYPROJECT["dependency-groups"]["check"]
+    Path("dev.in").write_text("\n".join([comment, "-r runtime.in", "-r nox.in", *check, ""]))
     sources = sorted(Path().glob("*.in"))
     platforms = ("--universal", "--python-version=3.11")
     resolve = ("uv", "pip", "compile", "--quiet", "--no-annotate", *platforms)

@@ -3,6 +3,8 @@
 A quick test is one without the marker `slow`, and fails if it is skipped. If CI is set, so does a slow test
 whose reason is not in EXPECTED_SKIPS. On other systems than Linux, a test with the marker `linux` is slow and skipped.
 In a selected environment, every test may be skipped like a slow one.
+
+Without a path, `-m` or `-k`, pytest runs only the quick tests.
 """
 
 import gc
@@ -40,6 +42,8 @@ providers._get_local_constants = lambda: providers._local_constants
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell does that to `command &`, and children inherit it
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
+os.umask(0o022)  # databases and containers run as other users, and read files that the tests write
+
 if sys.platform == "darwin":  # with its default of 256 open files, every server would log a warning
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard_limit, 4096), hard_limit))
@@ -51,6 +55,15 @@ def pytest_configure(config: pytest.Config) -> None:
         environments.selected()
     except ValueError as error:
         raise pytest.UsageError(str(error)) from None
+
+    has_paths = config.args_source is pytest.Config.ArgsSource.ARGS
+    if not (has_paths or config.option.markexpr or config.option.keyword):
+        config.option.markexpr = "not slow"
+        # Some of these import packages that only `tools/check --all` installs.
+        config.option.ignore = [
+            *(config.option.ignore or ()),
+            *(str(config.rootpath / path) for path in SLOW_DIRECTORIES),
+        ]
 
 
 @pytest.fixture(scope="session", autouse=True)

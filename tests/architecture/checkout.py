@@ -1,9 +1,11 @@
 """Lists the files of this checkout that the architecture tests check."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
+
+from pathspec import GitIgnoreSpec
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 PACKAGES: Final = ("server", "raft", "store", "stan_common")
@@ -21,7 +23,8 @@ _WRITTEN_FOLDERS: Final = (
     ".ci",
     ".github",
 )
-_NOT_OURS: Final = frozenset({"node_modules", "__pycache__", "out", "build", "dist"})
+_IGNORED: Final = GitIgnoreSpec.from_lines((ROOT / ".gitignore").read_text(encoding="utf-8").splitlines())
+"""The files that tools leave in a checkout. The quick tier must work without Git."""
 
 
 def relative(path: Path) -> str:
@@ -29,12 +32,14 @@ def relative(path: Path) -> str:
     return path.relative_to(ROOT).as_posix()
 
 
+def _not_ignored(paths: Iterable[Path]) -> list[Path]:
+    return sorted(path for path in paths if not _IGNORED.match_file(relative(path)))
+
+
 def files(*folders: str, suffix: str) -> Iterator[Path]:
     """Yield the files with that suffix below these directories, except for files that tools left there."""
     for folder in folders:
-        for path in sorted((ROOT / folder).rglob(f"*{suffix}")):
-            if _NOT_OURS.isdisjoint(path.relative_to(ROOT).parts):
-                yield path
+        yield from _not_ignored((ROOT / folder).rglob(f"*{suffix}"))
 
 
 def package_modules() -> list[Path]:
@@ -49,12 +54,12 @@ def written_modules() -> list[Path]:
 
 def documents() -> list[Path]:
     """Return the Markdown files, starting with those in the root directory."""
-    return [*sorted(ROOT.glob("*.md")), *files(*_WRITTEN_FOLDERS, suffix=".md")]
+    return [*_not_ignored(ROOT.glob("*.md")), *files(*_WRITTEN_FOLDERS, suffix=".md")]
 
 
 def texts() -> Iterator[tuple[str, str]]:
     """Yield the name and text of each file, except for binary ones such as the tests' certificates and archives."""
-    for path in (*sorted(ROOT.iterdir()), *files(*_WRITTEN_FOLDERS, "clients", suffix="")):
+    for path in (*_not_ignored(ROOT.iterdir()), *files(*_WRITTEN_FOLDERS, "clients", suffix="")):
         if path.is_file() and path.name != ".git":
             with suppress(UnicodeDecodeError):
                 yield relative(path), path.read_text(encoding="utf-8")

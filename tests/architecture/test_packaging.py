@@ -81,6 +81,11 @@ def test_runtime_requirements_are_those_of_pyproject() -> None:
     assert required_by("runtime.in") == project()["project"]["dependencies"], "run tools/nox -s lock"
 
 
+def test_development_requirements_are_those_of_pyproject() -> None:
+    expected = [*required_by("runtime.in"), *required_by("nox.in"), *project()["dependency-groups"]["check"]]
+    assert required_by("dev.in") == expected, "run tools/nox -s lock"
+
+
 @pytest.mark.parametrize("name", LOCKS)
 def test_locked_versions_satisfy_their_requirements(name: str) -> None:
     """`tools/nox -s lock` regenerates the files."""
@@ -109,6 +114,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     build = ("-m", "hatchling", "build", "-d", str(folder), "-t")
     run(*build, "sdist")
     subprocess.run(["tar", "-xf", *folder.glob("*.tar.gz"), "--strip-components=1"], cwd=folder, check=True)
+    subprocess.run(["chmod", "-R", "go=", folder], check=True)  # as in a checkout made with umask 077
     output = run(*build, "wheel", cwd=folder, CFLAGS="-Wall -Wextra -Werror")
     assert "WARNING" not in output or IS_PYTHON_FORCED, output
     (path,) = folder.glob("*.whl")
@@ -121,7 +127,6 @@ def test_wheel_contains_exactly_the_expected_files(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         names = {name for name in archive.namelist() if ".dist-info/" not in name}
     expected = {relative(path) for path in files(*PACKAGES, suffix="") if path.is_file()}
-    expected = {name for name in expected if not name.endswith((".so", ".so.txt"))}  # left by tools/compile
     if not wheel.name.endswith("-py3-none-any.whl"):
         expected |= {RECORD, *(name.removesuffix(".c") + SUFFIX for name in expected if name.endswith(".c"))}
     manual = ROOT / "docs" / "operate"
@@ -191,3 +196,10 @@ def test_wheel_installs_the_commands_and_the_licence(wheel: Path) -> None:
 @pytest.mark.slow
 def test_wheel_passes_check_wheel_contents(wheel: Path) -> None:
     run("-m", "check_wheel_contents", str(wheel))
+
+
+@pytest.mark.slow
+def test_wheel_from_a_private_checkout_is_readable_by_every_user(wheel: Path) -> None:
+    with zipfile.ZipFile(wheel) as archive:
+        modes = {entry.filename: entry.external_attr >> 16 for entry in archive.infolist()}
+    assert [name for name, mode in modes.items() if mode & 0o444 != 0o444] == []

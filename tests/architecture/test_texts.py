@@ -20,6 +20,14 @@ def test_no_file_contains_a_machine_specific_path_or_a_package_registry_host() -
     assert found == []
 
 
+def test_files_that_git_ignores_are_not_checked(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("tests.architecture.checkout.ROOT", tmp_path)
+    for name in ("README.md", "uv.lock", "clients/python/uv.lock", "clients/python/.venv/pyvenv.cfg", "tools/check"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).touch()
+    assert [name for name, _ in texts()] == ["README.md", "tools/check"]
+
+
 def missing_paths(text: str) -> list[str]:
     """Return the source paths that a text mentions but that do not exist."""
     return [path for path in SOURCE_PATH.findall(text) if not (ROOT / path).exists()]

@@ -149,7 +149,7 @@ def check(arguments: Sequence[str], scratch: Path) -> dict[str, str]:
                 sys.exit(f"tools/check: unknown part {name!r} after --all, allowed: {', '.join(parts)}")
             return parts[name].report_if_not_run() or run_in_foreground(parts[name], rest)
         case _:
-            verdicts = run_in_foreground(Step("tests", (*PYTHON, "pytest")), arguments)
+            verdicts = run_in_foreground(Step("tests", (*PYTHON, "pytest", "-m", "slow or not slow")), arguments)
             return verdicts if "FAILED" in verdicts.values() else verdicts | run_steps(STATIC, CORES)
 
 
