@@ -201,17 +201,26 @@ async def settle_all(*clients: RawClient) -> None:
 
 async def wait_total(members: Sequence[RawSubscription], condition: Callable[[list[pb.MsgProto]], bool]) -> None:
     """Wait until `condition` holds for the combined messages of all queue members, or raise TimeoutError."""
-    tasks = [
-        asyncio.ensure_future(
-            member.wait_until(lambda: condition([message for one in members for message in one.received]))
-        )
-        for member in members
-    ]
-    done, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    for task in pending:
-        task.cancel()
-    for task in done:
-        task.result()
+
+    def received() -> list[pb.MsgProto]:
+        return [message for member in members for message in member.received]
+
+    def progress() -> int:
+        return sum(not message.redelivered for message in received())
+
+    while not condition(received()):
+        before = progress()
+        tasks = [asyncio.ensure_future(member.wait_until(lambda: condition(received()))) for member in members]
+        done, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in pending:
+            task.cancel()
+
+        errors = [task.exception() for task in done]
+        if None in errors:
+            return
+        # An idle member times out even while the others receive messages.
+        if progress() == before or not isinstance(errors[0], TimeoutError):
+            raise errors[0]
 
 
 def is_probe(heartbeat: NatsMessage) -> bool:

@@ -55,12 +55,18 @@ class RawSubscription:
             await self.wait_until(lambda: len(self.received) > before, timeout_s=timeout_s)
 
     async def wait_until(self, condition: Callable[[], bool], *, timeout_s: float = DEFAULT_TIMEOUT_S) -> None:
-        """Wait until `condition` holds. It is evaluated after each received message."""
+        """Wait until `condition` holds. It is evaluated after each received message.
+
+        Each new message restarts the timeout. A redelivery does not, because it can repeat forever.
+        """
         try:
-            async with asyncio.timeout(timeout_s):
+            async with asyncio.timeout(timeout_s) as deadline:
                 while not condition():
+                    before = len(self.received)
                     self._changed.clear()
                     await self._changed.wait()
+                    if not all(message.redelivered for message in self.received[before:]):
+                        deadline.reschedule(asyncio.get_running_loop().time() + timeout_s)
         except TimeoutError:
             raise TimeoutError(
                 f"{self.channel}: {len(self.received)} messages, last {self.sequences[-3:]}, after {timeout_s} s"
