@@ -15,6 +15,7 @@ from typing import Final
 from store.files.regions import SharedRegions
 from store.files.resident import read_resident
 from store.files.system import open_file, read_at
+from store.files.volume import mount_of
 
 REQUEST_MAX_BYTES: Final = 128 * 1024
 """The size of one prefetch. Linux ignores what exceeds both the device's read-ahead and its largest request."""
@@ -34,6 +35,8 @@ class RandomReads:
         self.regions = SharedRegions()
         self._nowait_flag: int = getattr(os, "RWF_NOWAIT", 0)
         """It is 0 if this build of Python lacks the flag, or the file system refuses it, as overlayfs and tmpfs do."""
+        self._is_remote = _is_remote(path)
+        """On a network file system, even mapping a cached page can wait for the file server to revalidate the file."""
         try:  # updating the access time can wait for the file system's journal
             self._file = FileIO(open_file(path, os.O_RDONLY | getattr(os, "O_NOATIME", 0)))
         except PermissionError:  # only the owner may use that flag
@@ -62,7 +65,7 @@ class RandomReads:
             except OSError as error:
                 if error.errno in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.EPERM):
                     self._nowait_flag = 0
-        data = None if self._nowait_flag else read_resident(self._file.fileno(), offset, size)
+        data = None if self._nowait_flag or self._is_remote else read_resident(self._file.fileno(), offset, size)
         if data is None:
             raise BlockingIOError
         return data
@@ -73,6 +76,14 @@ class RandomReads:
             with suppress(OSError):  # the read that follows reports it
                 for offset, size in requests(ranges):
                     os.posix_fadvise(self._file.fileno(), offset, size, os.POSIX_FADV_WILLNEED)
+
+
+def _is_remote(path: Path) -> bool:
+    try:
+        mount = mount_of(path)
+    except OSError:
+        return False
+    return mount is not None and mount.is_network
 
 
 def merge(ranges: Iterable[range]) -> list[range]:

@@ -1,7 +1,7 @@
-"""Reads a part of a file only if it is in the page cache, on any Linux file system.
+"""Reads a part of a file only if it is in the page cache, on any local Linux file system.
 
 `mincore` reports which pages of a memory map are cached. The bytes are copied from that map, because `read` could still
-wait for a lock or for an NFS server. Python's `mmap` module has no `mincore`, and its `fstat` would wait on NFS too.
+wait for a lock. Python's `mmap` module has no `mincore`.
 """
 
 import mmap

@@ -13,6 +13,7 @@ import pytest
 
 from store.files import resident
 from store.files.random_reads import RandomReads, requests
+from store.files.volume import Mount
 
 KIB = 1024
 
@@ -44,6 +45,16 @@ def test_cached_pages_are_read_without_nonblocking_reads(tmp_path):
             with pytest.raises(BlockingIOError):
                 file.read_cached(offset, size)
     assert str(tmp_path) not in Path("/proc/self/maps").read_text()
+
+
+@pytest.mark.linux
+@pytest.mark.usefixtures("without_nowait")
+def test_file_on_a_network_file_system_is_not_mapped(tmp_path, monkeypatch):
+    """B75: the NFS client revalidates a file with its server before it maps the file."""
+    (tmp_path / "file").write_bytes(b"data")
+    monkeypatch.setattr("store.files.random_reads.mount_of", lambda _: Mount(tmp_path, "nfs4", ()))
+    with closing(RandomReads(tmp_path / "file")) as file, pytest.raises(BlockingIOError):
+        file.read_cached(0, 4)
 
 
 @pytest.mark.linux
