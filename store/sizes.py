@@ -72,9 +72,6 @@ class BackendSizes:
         """Return how many more bytes can be stored, allowing for the messages that are still waiting to be written."""
         return self._backend.free_bytes() - self.pending_bytes
 
-    def reusable_bytes(self) -> int:
-        return self._backend.reusable_bytes()
-
     @property
     def pending_bytes(self) -> int:
         return self._writing_bytes + self.state.changes.block_bytes

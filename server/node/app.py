@@ -193,6 +193,7 @@ class Server:
             self._reloader, data, cluster, self._ft_group, router, self.shutdown, local.build_extensions, exchange
         )
         self._source.raft, self._source.level = role.raft, role.level
+        self._source.disk_gauge = role.disk_gauge
         self._source.healer = role.healer
         self._source.copier = None if cluster is None else cluster.copier
         files = self._watch_files(data, router, role)

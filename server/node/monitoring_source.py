@@ -5,14 +5,12 @@
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from raft.engine import Role
 from raft.node import RaftNode
-from raft.snapshot.files import bytes_in_transit
 from server.broker.channels import Channels, applicable_limits
 from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
@@ -46,8 +44,9 @@ from server.node.shutdown import Shutdown
 from server.protocol import local_socket
 from server.runtime import descriptors
 from server.runtime.loop_timing import LoopLoad, TimedSelector
+from server.storage.disk_gauge import DiskGauge, DiskUsage
 from server.storage.opening import Data
-from store.files.volume import SIZELESS, read_volume
+from store.files.volume import SIZELESS
 from store.machine.state import State
 from store.store import Store
 
@@ -87,6 +86,7 @@ class NodeMonitoringSource:
     streams: Path | None = None
     """The directory of the embedded JetStream when the store was opened."""
     raft: RaftNode | None = None
+    disk_gauge: DiskGauge | None = None
     healer: Healer | None = None
     copier: "MessageCopier | None" = None
     level: FeatureLevel | None = None
@@ -252,11 +252,10 @@ class NodeMonitoringSource:
             return None
         if now_s >= self._measure_at_s:
             self._measure_at_s, self._measured = now_s + SNAPSHOT_SPACE_INTERVAL_S, None
-            with suppress(OSError):
-                volume = read_volume(data.directory)
-                if volume.total_bytes:
-                    room_bytes = max(volume.free_bytes + bytes_in_transit(data.directory) - volume.reserve_bytes, 0)
-                    self._measured = SnapshotSpace(data.store.copy_bytes(), room_bytes)
+            usage = self._disk_usage()
+            if usage.volume.total_bytes:
+                room_bytes = max(usage.volume.free_bytes + usage.transit_bytes - usage.volume.reserve_bytes, 0)
+                self._measured = SnapshotSpace(data.store.copy_bytes(), room_bytes)
         return self._measured
 
     def descriptors(self) -> tuple[int, int]:
@@ -270,6 +269,9 @@ class NodeMonitoringSource:
     @property
     def _broker(self) -> Components | None:
         return None if self._leadership is None else self._leadership.components
+
+    def _disk_usage(self) -> DiskUsage:
+        return DiskUsage() if self.disk_gauge is None else self.disk_gauge.reading.usage
 
     def _unreadable(self) -> dict[str, int]:
         if self.data is None:
@@ -312,17 +314,17 @@ class NodeMonitoringSource:
             return None
         written = data.writer.totals()
         file_bytes, map_bytes = data.store.sizes()
-        volume = SIZELESS if data.directory is None else read_volume(data.directory)
+        usage = self._disk_usage()
         return StorageStatistics(
             durable_index=data.store.durable_index(),
             pending_bytes=data.store.pending_bytes,
             file_bytes=file_bytes if data.directory is not None else 0,
             map_bytes=map_bytes,
-            disk_free_bytes=-1 if volume is SIZELESS else volume.free_bytes,
+            disk_free_bytes=-1 if usage.volume is SIZELESS else usage.volume.free_bytes,
             is_disk_low=self.router is not None and bool(self.router.refusal),
             stream_sizes=() if self.router is None else self.router.stream_sizes,
             journal_first_index=data.log.first_index,
-            journal_bytes=data.writer.disk_bytes(),
+            journal_bytes=usage.journal_bytes,
             journal_sync_count=written.writes,
             journal_sync_ns=round(written.write_s * 1e9),
             slow_write_ms=self._slow_disk.write_ms,

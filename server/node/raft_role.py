@@ -112,6 +112,7 @@ class RaftRole:
         self._gate = CommitGate(self.raft, data.store)
         self.step_down = StepDown(self.raft, loop, end_leadership=self._end_leadership, on_fatal=shutdown.fail)
         self._space = SpaceGuard(data, self.raft, router, loop, reloader, self.step_down)
+        self.disk_gauge = self._space.gauge
         self._memory_reports = MemoryReports(self._memory, self.raft, loop)
         self._handover = None if cluster is None else Handover(cluster.link, self.raft, router, cluster.secret)
         self.healer = Healer(data, reloader.options, self.raft, cluster, self.step_down, shutdown.fail)

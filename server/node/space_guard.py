@@ -7,6 +7,7 @@ Raft log and the store.
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from raft.engine import Role
@@ -33,9 +34,10 @@ from server.node.stream_storage import current_directory
 from server.protocol import responses
 from server.runtime.timer import RepeatingTimer
 from server.storage.compaction import compactor
+from server.storage.disk_gauge import DiskGauge, Written
 from server.storage.disk_watch import COPIES, MEASURE_INTERVAL_S, DiskSpace, DiskWatch, StorageSpace
 from server.storage.opening import Data
-from server.storage.streams.usage import describe_streams, measure_streams
+from server.storage.streams.usage import StreamSize, describe_streams, measure_streams
 from store.files.room import shortage
 
 if TYPE_CHECKING:
@@ -91,10 +93,20 @@ class SpaceGuard:
         """The IDs of the other cluster members whose low disk space makes this leader refuse publishes."""
         self._last_lsn = data.log.lsn
         self._idle_rounds = 0
+        store_directory = None if reloader.options.store == "SQL" else data.directory
+        self.gauge = DiskGauge(
+            data_directory=data.directory,
+            journal_directory=data.journal_directory,
+            data_file=None if store_directory is None else Path(data.store.place),
+            journal=data.writer,
+            written=self._written,
+            loop=loop,
+        )
         self._storage_space = StorageSpace(
-            store_directory=None if reloader.options.store == "SQL" else data.directory,
+            store_directory=store_directory,
             journal_directory=data.journal_directory,
             store=data.store,
+            gauge=self.gauge,
             user=self,
             loop=loop,
         )
@@ -127,16 +139,13 @@ class SpaceGuard:
 
     async def _watch_streams(self) -> None:
         """Periodically measure JetStream's streams, and warn if they are filling a nearly full volume (O614)."""
-        reloader = self._reloader
         space, due_s = self._storage_space, 0.0
         while True:
             start_s, low = self._loop.time(), space.directories(SpaceLevel.LOW)
-            if (low or start_s >= due_s) and (
-                directory := current_directory(reloader.options, reloader.stream_storage)
-            ):
+            if low or start_s >= due_s:
                 due_s = 0.0 if low else start_s + STREAMS_INTERVAL_S
                 try:
-                    sizes = await asyncio.to_thread(measure_streams, directory, low or space.directories())
+                    sizes = await asyncio.to_thread(self._measure_streams, low or space.directories())
                 except (OSError, RuntimeError) as error:  # the latter if no thread can be started
                     logger.debug("JetStream's streams cannot be measured: %s", error)
                     sizes = []
@@ -148,7 +157,13 @@ class SpaceGuard:
             # With many streams, measuring takes at most a tenth of the time.
             await asyncio.sleep(max(MEASURE_INTERVAL_S, 9 * (self._loop.time() - start_s)))
 
+    def _measure_streams(self, volumes: list[Path]) -> list[StreamSize]:
+        """Return the sizes of the streams. Even finding their directory can block."""
+        directory = current_directory(self._reloader.options, self._reloader.stream_storage)
+        return [] if directory is None else measure_streams(directory, volumes)
+
     def stop(self) -> None:
+        self.gauge.stop()
         self._storage_space.stop()
         self._quorum.timer.stop()
         self._timer.stop()
@@ -303,6 +318,11 @@ class SpaceGuard:
     def unstored_bytes(self) -> int:
         store = self._data.store
         return store.pending_bytes + self._bytes_after(store.last_applied()[0])
+
+    def _written(self) -> Written:
+        journaled = self._data.writer.totals().record_bytes
+        logged = journaled + self._bytes_after(self._data.log.durable_index)
+        return Written(journal_bytes=journaled, store_bytes=logged - self.unstored_bytes())
 
     def _bytes_after(self, index: int) -> int:
         log = self._data.log

@@ -3,8 +3,13 @@
 import threading
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from queue import SimpleQueue
+from typing import TYPE_CHECKING, TypeVar
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -12,14 +17,7 @@ Result = TypeVar("Result")
 
 def start_in_thread(work: Callable[[], Result]) -> Future[Result]:
     future: Future[Result] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(work())
-        except BaseException as error:  # noqa: BLE001  `future.result()` raises it again
-            future.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()
+    threading.Thread(target=_resolve, args=(future, work), daemon=True).start()
     return future
 
 
@@ -27,3 +25,48 @@ def map_in_threads(work: Callable[[Item], Result], items: Iterable[Item]) -> lis
     """Call `work` on all `items` concurrently, one thread each, and return the results in the order of the items."""
     futures = [start_in_thread(partial(work, item)) for item in items]
     return [future.result() for future in futures]
+
+
+class Worker:
+    """A thread for an event loop's frequent blocking calls, one at a time. Starting a thread for each would block."""
+
+    def __init__(self, loop: "AbstractEventLoop", name: str) -> None:
+        self.is_busy = False
+        self._is_stopped = False
+        self._loop = loop
+        self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        threading.Thread(target=self._serve, name=name, daemon=True).start()
+
+    def run(self, work: Callable[[], Result], done: Callable[[Result], None]) -> None:
+        """Call `work` in the thread, and then `done` on the loop. An error goes to the loop's exception handler."""
+        assert not self.is_busy
+        self.is_busy = True
+        future: Future[Result] = Future()
+
+        def job() -> None:
+            _resolve(future, work)
+            with suppress(RuntimeError):  # the loop has been closed
+                self._loop.call_soon_threadsafe(finish)
+
+        def finish() -> None:
+            self.is_busy = False
+            if not self._is_stopped:
+                done(future.result())
+
+        self._jobs.put(job)
+
+    def stop(self) -> None:
+        """Let the thread exit, without waiting for it. The result of a call that is under way is discarded."""
+        self._is_stopped = True
+        self._jobs.put(None)
+
+    def _serve(self) -> None:
+        while (job := self._jobs.get()) is not None:
+            job()
+
+
+def _resolve(future: Future[Result], work: Callable[[], Result]) -> None:
+    try:
+        future.set_result(work())
+    except BaseException as error:  # noqa: BLE001  `future.result()` raises it again
+        future.set_exception(error)

@@ -69,13 +69,10 @@ class Archiving:
                 await asyncio.sleep(SPLITTING_CHECK_S if self.archiver.is_splitting else CHECK_S / 4)
                 if self.archiver.is_behind or store.state.changes.trimmed:  # any removal can complete a slice
                     store.resume_work()
-            try:
-                if storage_space.refusal or (loop.time() >= drain_s and storage_space.is_nearly_full()):
-                    drain_s = loop.time() + DRAIN_INTERVAL_S
-                    self.archiver.drain(store.state)
-                    store.resume_work()
-            except OSError as error:
-                logger.warning("the archive's disk space cannot be measured: %s", error)
+            if storage_space.refusal or (loop.time() >= drain_s and storage_space.is_nearly_full()):
+                drain_s = loop.time() + DRAIN_INTERVAL_S
+                self.archiver.drain(store.state)
+                store.resume_work()
             has_warned = bool(storage_space.refusal) and (has_warned or await asyncio.to_thread(self._warn_of_files))
 
     def _warn_of_files(self) -> bool:

@@ -1,5 +1,6 @@
 """Decides when to compact the store's file (O540-O543, O978), and when to punch holes at its free pages (O977)."""
 
+import logging
 import math
 from collections.abc import Callable
 from typing import Final
@@ -9,6 +10,8 @@ from server.storage.disk_watch import StorageSpace
 from store.constants import PENDING_MAX_BYTES
 from store.lmdb.backend import DataFileSpace
 from store.store import Store
+
+logger = logging.getLogger(__name__)
 
 LOW_DISK_INTERVAL_S: Final = 3
 """The upper limit on `--file_compact_interval` while disk space is low, in seconds."""
@@ -89,7 +92,9 @@ def compactor(store: Store, options: FileOptions, storage_space: StorageSpace) -
         if space.is_compacting:
             last_s = now
             return
-        reusable, room, resume = store.reusable_bytes(), storage_space.room_bytes(), storage_space.resume_bytes()
+        reusable = storage_space.reusable_bytes()
+        room = storage_space.room_bytes()
+        resume = storage_space.resume_bytes()
         kept_bytes = min(kept_bytes, reusable) if now - reclaimed_s < RECLAIM_RETRY_S else 0
         if space.is_reclaiming:
             reclaimed_s = now
@@ -105,6 +110,7 @@ def compactor(store: Store, options: FileOptions, storage_space: StorageSpace) -
             store.compact(resume)
         elif should_reclaim(room, reusable_bytes=reusable, kept_bytes=kept_bytes, resume_bytes=resume):
             reclaimed_s, kept_bytes = now, reusable
+            logger.info("returning the store's free pages to the file system: bytes=%d", reusable)
             store.reclaim(resume)
 
     return check

@@ -1,7 +1,10 @@
-"""Measures the free space on a node's volumes and in its store, and reports threshold crossings (O532, O600).
+"""Watches the free space on a node's volumes and in its store, and reports threshold crossings (O532, O600).
 
 The *level* is OK while the disk reserve is free, LOW once part of it is used, and FULL once half of it is. A leader
 refuses publishes unless its level is OK. The space below the store's own size limit is treated like another volume.
+
+The event loop never waits for a measurement. It uses the gauge's latest reading, and subtracts all that the node has
+written since, so a late reading makes it refuse publishes earlier, and never later.
 """
 
 import asyncio
@@ -15,8 +18,9 @@ from typing import Final, Protocol
 from raft.space import SpaceLevel, headroom_mib
 from server.protocol import responses
 from server.runtime.timer import RepeatingTimer
+from server.storage.disk_gauge import DiskGauge
 from store.files.room import SERVICE_SHARE, STEP_BYTES, device_of, service_bytes
-from store.files.volume import RESERVE_MAX_BYTES, SIZELESS, Volume, read_volume
+from store.files.volume import RESERVE_MAX_BYTES, SIZELESS, Volume
 from store.store import Store
 
 logger = logging.getLogger(__name__)
@@ -117,6 +121,8 @@ class DiskWatch:
     on_change: Callable[[SpaceLevel, DiskSpace], None]
     """Called with the previous level and the new measurement when `level`, `headroom_mib` or `is_tight` changes."""
     is_follower: Callable[[], bool] = lambda: False
+    refresh: Callable[[], None] | None = None
+    """Requests newer data for `measure`, if that uses a reading which can be out of date."""
     level: SpaceLevel = SpaceLevel.OK
     headroom_mib: int = 0
     is_tight: bool = False
@@ -129,13 +135,18 @@ class DiskWatch:
     timer: RepeatingTimer = field(init=False)
 
     def __post_init__(self) -> None:
-        self.timer = RepeatingTimer(self.loop, MEASURE_INTERVAL_S, self._check)
+        self.timer = RepeatingTimer(self.loop, MEASURE_INTERVAL_S, self._tick)
 
     def has_room_for(self, size: int) -> bool:
         """Return whether `size` bytes of entries fit. Until the level is FULL, the leader expects no extra margin."""
         return self.unclaimed_bytes >= size * (CLAIM_FACTOR if self.level is SpaceLevel.FULL else COPIES)
 
-    def _check(self) -> None:
+    def _tick(self) -> None:
+        if self.refresh is not None:
+            self.refresh()
+        self.check()
+
+    def check(self) -> None:
         """Measure the free space, report any change, and schedule the next measurement sooner if little is left."""
         space, before = self.measure(), self.level
         self.unclaimed_bytes = space.available_bytes - space.reserve_bytes // 8
@@ -157,11 +168,13 @@ class StorageSpace:
         store_directory: Path | None,
         journal_directory: Path | None,
         store: Store,
+        gauge: DiskGauge,
         user: SpaceUser,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         """Set up the measurements. The store's or the journal's directory is None if it keeps no local files."""
         self._store = store
+        self._gauge = gauge
         self._user = user
         self._store_directory = store_directory
         reserve = RESERVE_MAX_BYTES
@@ -170,7 +183,8 @@ class StorageSpace:
         limit = DiskWatch(lambda: DiskSpace(store.free_bytes(), reserve), loop, self._store_changed, user.is_follower)
         self._watches: dict[Path | None, DiskWatch] = {None: limit}
         """The space monitor for each directory. The key None stands for the store's own size limit."""
-        if store_directory and journal_directory and store_directory.stat().st_dev == journal_directory.stat().st_dev:
+        self._devices = {path: device_of(path) for path in (store_directory, journal_directory) if path}
+        if store_directory and journal_directory and self._devices[store_directory] == self._devices[journal_directory]:
             journal_directory = store_directory
         for directory in filter(None, (store_directory, journal_directory)):
             measure = partial(
@@ -180,7 +194,7 @@ class StorageSpace:
                 has_journal=directory == journal_directory,
             )
             changed = partial(self._disk_changed, directory)
-            self._watches[directory] = DiskWatch(measure, loop, changed, user.is_follower)
+            self._watches[directory] = DiskWatch(measure, loop, changed, user.is_follower, self._refresh)
 
     @property
     def level(self) -> SpaceLevel:
@@ -221,8 +235,13 @@ class StorageSpace:
         return min(spare[None], spare[self._store_directory]) if all(spare.values()) else 0
 
     def space_in(self, directory: Path) -> DiskSpace | None:
-        """Measure the volume of `directory`, or return None if the node does not use that volume."""
-        same = (own for own in self.directories() if device_of(own) == device_of(directory))
+        """Return the space on the volume of `directory`, or None if the node does not use that volume.
+
+        Only the first call for a directory queries the file system.
+        """
+        if directory not in self._devices:
+            self._devices[directory] = device_of(directory)
+        same = (own for own in self.directories() if self._devices[own] == self._devices[directory])
         return next((self._watches[own].measure() for own in same), None)
 
     def claim(self, size: int) -> bool:
@@ -246,23 +265,30 @@ class StorageSpace:
 
     def room_bytes(self) -> int:
         """Return how much the files on the store's volume can grow before it is nearly full. It can be negative."""
-        directory = self._store_directory
-        return (SIZELESS if directory is None else read_volume(directory)).free_bytes - 2 * self.resume_bytes()
+        return self._store_volume().free_bytes - 2 * self.resume_bytes()
 
     def needs_free_pages(self) -> bool:
         """Return whether giving the store file's unused pages back to the file system would improve the level."""
         if self._store_directory is None:
             return False
-        level, volume = self._watches[self._store_directory].level, read_volume(self._store_directory)
-        reusable = self._store.reusable_bytes()
+        level, volume = self._watches[self._store_directory].level, self._store_volume()
+        reusable = self.reusable_bytes()
         space = partial(space_on, promised_bytes=0, message_max_bytes=self._user.message_max_bytes())
         returned = space(replace(volume, free_bytes=volume.free_bytes + reusable), reusable_bytes=0)
         return returned.level(level) < min(level, space(volume, reusable_bytes=reusable).level(level))
 
     def resume_bytes(self) -> int:
         """Return the free space that the store's volume needs before publishes are accepted again, in bytes."""
-        directory = self._store_directory
-        return service_bytes(SIZELESS if directory is None else read_volume(directory))
+        return service_bytes(self._store_volume())
+
+    def reusable_bytes(self) -> int:
+        """Return the size of the store's free pages, except those that it has returned to the file system."""
+        space = self._store.space()
+        if space is None:
+            return 0
+        allocated = self._gauge.reading.allocated_bytes
+        occupied = space.file_bytes if allocated is None else min(space.file_bytes, allocated)
+        return max(occupied - space.live_bytes, 0)
 
     def start(self) -> None:
         for watch in self._watches.values():
@@ -272,13 +298,28 @@ class StorageSpace:
         for watch in self._watches.values():
             watch.timer.stop()
 
+    def _refresh(self) -> None:
+        self._gauge.refresh(self._check_volumes)
+
+    def _check_volumes(self) -> None:
+        for directory in self.directories():
+            self._watches[directory].check()
+
+    def _store_volume(self) -> Volume:
+        return SIZELESS if self._store_directory is None else self._gauge.reading.volumes[self._store_directory]
+
     def _measure(self, directory: Path, *, has_store: bool, has_journal: bool) -> DiskSpace:
         waiting = self._user.waiting_bytes()
+        written = self._gauge.written_since_reading()
+        promised = 0
+        if has_journal:
+            promised += waiting + self._user.unjournaled_bytes() + written.journal_bytes
+        if has_store:
+            promised += waiting + self._user.unstored_bytes() + written.store_bytes
         return space_on(
-            read_volume(directory),
-            promised_bytes=(waiting + self._user.unjournaled_bytes() if has_journal else 0)
-            + (waiting + self._user.unstored_bytes() if has_store else 0),
-            reusable_bytes=self._store.reusable_bytes() if has_store else 0,
+            self._gauge.reading.volumes[directory],
+            promised_bytes=promised,
+            reusable_bytes=self.reusable_bytes() if has_store else 0,
             message_max_bytes=self._user.message_max_bytes(),
         )
 

@@ -16,7 +16,7 @@ from store.constants import READ_AHEAD_BYTES
 from store.encryption.keyring import received_keyring
 from store.errors import StoreError, WriteError
 from store.files.deleted import Fate, chunks_of, fate_of, is_unlinked, write_back
-from store.files.system import MOVES_OPEN_FILES, allocated_bytes
+from store.files.system import MOVES_OPEN_FILES
 from store.lmdb.environment import Environment
 from store.lmdb.reading.load import load
 from store.lmdb.reading.reader import CommitReader
@@ -315,7 +315,6 @@ class LmdbBackend:
     def reclaim(self, reserve_bytes: int) -> None:
         """Start returning the free pages to the file system, unless that or a compaction is under way."""
         if self._compaction is None and self._reclaiming is None and self._store_directory is not None:
-            logger.info("returning the store's free pages to the file system: bytes=%d", self.reusable_bytes())
             self._reclaiming = Reclaiming(self._environment, reserve_bytes, is_withheld=self._is_withheld)
 
     def _reclaim(self, reclaiming: Reclaiming, least_s: float) -> None:
@@ -417,16 +416,6 @@ class LmdbBackend:
         if self._store_directory is None:  # no other component monitors the MEMORY store's disk space
             growth = min(growth, self._environment.disk_free_bytes())
         return growth + usage.file_bytes - usage.live_bytes
-
-    def reusable_bytes(self) -> int:
-        """Return the bytes in the file's free pages, except pages that compaction has returned to the file system."""
-        with self._shared.in_use() as environment:
-            usage = environment.usage(self.view.transaction)
-        occupied = usage.file_bytes
-        if self._store_directory is not None:
-            with suppress(FileNotFoundError):  # the file may have been unlinked while it is open
-                occupied = min(occupied, allocated_bytes(Path(self.place)))
-        return max(0, occupied - usage.live_bytes)
 
     def copy(self, directory: Path) -> tuple[int, int]:
         with self.reading() as view:

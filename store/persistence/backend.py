@@ -85,9 +85,6 @@ class Backend(BlockSource, LengthReader, Protocol):
     def free_bytes(self) -> int:
         """Return the number of bytes that can still be written, or a very large number if there is no known limit."""
 
-    def reusable_bytes(self) -> int:
-        """Return the disk space that the backend occupies but does not use. Writes fill this space first."""
-
     def copy(self, directory: Path) -> tuple[int, int]:
         """Write a snapshot of the durable state into `directory` as an LMDB file. Return its last index and term.
 

@@ -249,10 +249,6 @@ class SqlBackend:
         """Report unlimited free space, because the database enforces its own limits."""
         return sys.maxsize
 
-    def reusable_bytes(self) -> int:
-        """Return 0, because the database manages its own disk space."""
-        return 0
-
     def copy(self, directory: Path) -> tuple[int, int]:
         return export(self._database, directory, self._identity, self._encryption)
 

@@ -13,7 +13,7 @@ from typing import Final
 from raft.journal.log import BASE_COMMAND, Log, LogEntry, WriteGroup
 from raft.journal.record import decode_records
 from raft.journal.replay import ReplayedLog
-from raft.journal.writer import Done
+from raft.journal.writer import Done, WriteTotals
 from tests.support.moved_loop import Call
 
 from .clock import ProcessLoop, VirtualTime
@@ -87,6 +87,12 @@ class SimulatedWriter:
         self._random = random
         self._tripwire = tripwire
         self._under_way: tuple[WriteGroup, Call] | None = None
+
+    def totals(self) -> WriteTotals:
+        return WriteTotals()
+
+    def disk_bytes(self) -> int:
+        return 0
 
     def submit(self, group: WriteGroup, done: Done) -> None:
         """Write `group`, then call `done`."""

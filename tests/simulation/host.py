@@ -41,6 +41,7 @@ from store.lmdb.environment import StoreIdentity
 from store.machine.owners import mark_restored
 from store.store import Callbacks
 from tests.support import speeds
+from tests.support.inline_worker import InlineWorker
 
 from . import reads
 from .clock import ProcessLoop
@@ -372,6 +373,7 @@ def simulated(world: "Simulation") -> Iterator[None]:
         "server.cluster.snapshots.ThreadPoolExecutor": SnapshotThread,
         "server.node.monitoring_source.NodeMonitoringSource._storage": lambda _source: None,
         "server.node.app.memory": SimpleNamespace(pause_gc=lambda: None, resume_gc=lambda: None),
+        "server.storage.disk_gauge.Worker": InlineWorker,
         "raft.snapshot.files.threading": _NO_THREADS,
         "store.lmdb.backend.threading": _NO_THREADS,
         "store.encryption.operator_key.SCRYPT_COST": 2,

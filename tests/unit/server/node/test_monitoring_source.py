@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from raft.engine import Role
+from raft.journal.writer import MemoryWriter
 from raft.node.statistics import NodeStatistics
 from raft.snapshot.files import SnapshotFiles
 from server.broker.recent_counts import RECENT_NS, REFUSALS_MAX
@@ -19,6 +20,7 @@ from server.monitoring.status.survey import Survey
 from server.node.monitoring_source import LAG_SAMPLE_INTERVAL_S, SNAPSHOT_SPACE_INTERVAL_S, NodeMonitoringSource
 from server.node.shutdown import Shutdown
 from server.runtime.loop_timing import TimedSelector
+from server.storage.disk_gauge import DiskGauge, Written
 from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.volume import Volume
 from tests.support.leader_harness import leading
@@ -172,13 +174,26 @@ def test_lag_counts_committed_but_unapplied_entries_and_is_never_negative():
         assert (health.lag_entries, health.is_leader_known) == expected
 
 
+def gauge_of(directory, volume, monkeypatch):
+    monkeypatch.setattr("server.storage.disk_gauge.read_volume", lambda _path: volume)
+    gauge = DiskGauge(
+        data_directory=directory,
+        journal_directory=None,
+        data_file=None,
+        journal=MemoryWriter(),
+        written=lambda: Written(0, 0),
+        loop=MovedLoop(),
+    )
+    gauge.stop()
+    return gauge
+
+
 def test_metric_of_the_space_available_for_a_snapshot_excludes_the_disk_reserve(tmp_path, monkeypatch):
     """O649: the disk reserve is free space kept so that the journal and the store can always be written."""
     figures = alone(**CLUSTERED)
     figures.data = SimpleNamespace(directory=tmp_path, store=SimpleNamespace(copy_bytes=lambda: 7))
     for total, free, expected in ((400, 150, SnapshotSpace(7, 50)), (400, 50, SnapshotSpace(7, 0)), (0, 0, None)):
-        volume = Volume(total, free)
-        monkeypatch.setattr("server.node.monitoring_source.read_volume", lambda _path, one=volume: one)
+        figures.disk_gauge = gauge_of(tmp_path, Volume(total, free), monkeypatch)
         figures.loop.move(SNAPSHOT_SPACE_INTERVAL_S)
         assert figures.snapshot_space() == expected
 
@@ -189,7 +204,7 @@ def test_snapshot_in_transit_does_not_count_as_missing_space(tmp_path, monkeypat
     sink = SnapshotFiles(tmp_path / SNAPSHOT_DIRECTORY).open_sink(7)
     sink.write(0, bytes(7))
     sink.finish()
-    monkeypatch.setattr("server.node.monitoring_source.read_volume", lambda _path: Volume(400, 103))
+    figures.disk_gauge = gauge_of(tmp_path, Volume(400, 103), monkeypatch)
     assert figures.snapshot_space() == SnapshotSpace(7, 10)
 
 

@@ -15,6 +15,7 @@ from server.node.space_guard import ARCHIVE_RESTART_S, IDLE_ROUNDS, SpaceGuard
 from server.node.stream_storage import StreamStorage
 from server.storage.disk_watch import MEASURE_INTERVAL_S
 from server.storage.opening import open_data
+from tests.support.inline_worker import InlineWorker
 from tests.support.moved_loop import MovedLoop
 from tests.unit.raft.nodes import node_events
 
@@ -30,6 +31,7 @@ def reloader_with(options):
 async def test_idle_journal_deletes_its_obsolete_segments(tmp_path, monkeypatch, rounds, is_shrunk):
     """O601: the disk space is freed even if no entry is written after the log was trimmed."""
     monkeypatch.setattr(files, "segment_bytes_for", lambda _volume: SEGMENT_BYTES)
+    monkeypatch.setattr("server.storage.disk_gauge.Worker", InlineWorker)
     options, loop, leading = Options(store="FILE", dir=str(tmp_path)), MovedLoop(), asyncio.Event()
     data = open_data(options, loop=asyncio.get_running_loop(), on_durable=lambda _index: None, on_fatal=pytest.fail)
     me = Member(data.node_id, data.incarnation)
@@ -65,7 +67,7 @@ async def test_idle_journal_deletes_its_obsolete_segments(tmp_path, monkeypatch,
 
 def test_task_that_monitors_archiving_is_restarted_after_an_error(monkeypatch, caplog):
     """O606: when the disk is nearly full, this task passes removed messages to the operator's archive script."""
-    for name in ("StorageSpace", "DiskWatch", "compactor", "SpaceGuard._tick"):
+    for name in ("DiskGauge", "StorageSpace", "DiskWatch", "compactor", "SpaceGuard._tick"):
         monkeypatch.setattr(f"server.node.space_guard.{name}", MagicMock())
     loop, data = MovedLoop(), MagicMock()
     data.archiving.watch = AsyncMock(side_effect=RuntimeError("can't start new thread"))

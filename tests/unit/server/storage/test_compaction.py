@@ -93,10 +93,10 @@ def test_free_pages_that_could_not_be_returned_are_tried_again_only_later():
     started = []
     store = SimpleNamespace(
         space=lambda: DataFileSpace(9000 * MB, 8000 * MB, 8000 * MB, is_compacting=False),
-        reusable_bytes=lambda: reusable * MB,
         reclaim=lambda _: started.append(now),
     )
     space = SimpleNamespace(
+        reusable_bytes=lambda: reusable * MB,
         room_bytes=lambda: -1,
         resume_bytes=lambda: 320 * MB,
         is_nearly_full=lambda: True,

@@ -4,11 +4,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from raft.journal.writer import MemoryWriter
 from raft.space import SpaceLevel
 from server.protocol import responses
-from server.storage import disk_watch
+from server.storage import disk_gauge
+from server.storage.disk_gauge import DiskGauge, Written
 from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskSpace, DiskWatch, StorageSpace, space_on
 from store.files.volume import Volume
+from tests.support.inline_worker import InlineWorker
 from tests.support.moved_loop import MovedLoop
 
 OK, LOW, FULL = SpaceLevel
@@ -22,9 +25,15 @@ UNUSED = {
     "unstored_bytes": lambda: 0,
     "message_max_bytes": lambda: MIB,
     "is_follower": lambda: False,
+    "written": lambda: Written(0, 0),
     "update": lambda: None,
 }
 """The methods of an empty store and of an idle `SpaceUser`."""
+
+
+@pytest.fixture(autouse=True)
+def _without_threads(monkeypatch):
+    monkeypatch.setattr(disk_gauge, "Worker", InlineWorker)
 
 
 def made(room, *, reserve=100, is_follower=False):
@@ -119,10 +128,20 @@ def test_measurements_continue_after_one_fails():
 
 def watched(usage, store_directory, journal_directory):
     loop = MovedLoop()
+    gauge = DiskGauge(
+        data_directory=store_directory,
+        journal_directory=journal_directory,
+        data_file=store_directory and store_directory / "data.mdb",
+        journal=MemoryWriter(),
+        written=usage["written"],
+        loop=loop,
+    )
+    space = SimpleNamespace(file_bytes=usage["reusable_bytes"](), live_bytes=0)
     room = StorageSpace(
         store_directory=store_directory,
         journal_directory=journal_directory,
-        store=SimpleNamespace(**usage),
+        store=SimpleNamespace(free_bytes=usage["free_bytes"], space=lambda: space),
+        gauge=gauge,
         user=SimpleNamespace(**usage),
         loop=loop,
     )
@@ -148,7 +167,7 @@ def test_nearly_full_store_refuses_publishes_with_its_own_error(tmp_path, caplog
 )
 def test_queued_data_counts_against_the_free_space(tmp_path, monkeypatch, has_store, waiting_mib, unstored_mib, is_low):
     """O600."""
-    monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(GIB, 100 * MIB))
+    monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(GIB, 100 * MIB))
     usage = dict(UNUSED, waiting_bytes=lambda: waiting_mib * MIB, unstored_bytes=lambda: unstored_mib * MIB)
     room, _ = watched(usage, tmp_path if has_store else None, tmp_path)
     room.stop()
@@ -159,7 +178,7 @@ def test_queued_data_counts_against_the_free_space(tmp_path, monkeypatch, has_st
 @pytest.mark.parametrize(("free_mib", "is_nearly_full"), [(50, True), (160, False)])
 def test_disk_is_nearly_full_even_if_the_store_has_free_pages(tmp_path, monkeypatch, free_mib, is_nearly_full):
     """O600."""
-    monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(GIB, free_mib * MIB))
+    monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(GIB, free_mib * MIB))
     room, _ = watched(dict(UNUSED, reusable_bytes=lambda: 900 * MIB), tmp_path, tmp_path)
     room.stop()
     assert (room.refusal, room.is_nearly_full(), room.resume_bytes()) == ("", is_nearly_full, 80 * MIB)
@@ -173,11 +192,35 @@ def test_free_pages_are_needed_only_if_releasing_them_ends_a_shortage(
     tmp_path, monkeypatch, free_mib, reusable_mib, waiting_mib, is_needed
 ):
     """O541."""
-    monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(GIB, free_mib * MIB))
+    monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(GIB, free_mib * MIB))
     usage = dict(UNUSED, reusable_bytes=lambda: reusable_mib * MIB, waiting_bytes=lambda: waiting_mib * MIB)
     room, _ = watched(usage, tmp_path, tmp_path)
     room.stop()
     assert room.needs_free_pages() is is_needed
+
+
+def test_writes_count_against_the_free_space_until_a_later_measurement_includes_them(tmp_path, monkeypatch):
+    """O600."""
+    monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(GIB, 100 * MIB))
+    late = []
+    monkeypatch.setattr(InlineWorker, "run", lambda _self, work, done: late.append((done, work())))
+    size = 0
+    room, loop = watched(dict(UNUSED, written=lambda: Written(size, size)), tmp_path, tmp_path)
+    size = 19 * MIB
+    loop.move(0.1)
+    assert room.refusal == responses.LOW_DISK_SPACE
+
+    for (done, reading), refusal in ((late[0], responses.LOW_DISK_SPACE), (late[-1], "")):
+        done(reading)
+        assert room.refusal == refusal
+    room.stop()
+
+
+def test_holes_in_the_data_file_are_not_reusable(tmp_path, monkeypatch):
+    monkeypatch.setattr(disk_gauge, "allocated_bytes", lambda _: 3 * MIB)
+    room, _ = watched(dict(UNUSED, reusable_bytes=lambda: 900 * MIB), tmp_path, tmp_path)
+    room.stop()
+    assert room.reusable_bytes() == 3 * MIB
 
 
 def test_volume_that_reports_no_size_is_never_full(tmp_path, monkeypatch):
@@ -190,7 +233,7 @@ def test_volume_that_reports_no_size_is_never_full(tmp_path, monkeypatch):
 
 def test_follower_with_a_nearly_full_disk_refuses_large_appends_but_accepts_small_ones(tmp_path, monkeypatch):
     """O603: the cluster must still be able to commit deletes."""
-    monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(GIB, 15 * MIB))
+    monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(GIB, 15 * MIB))
     room, loop = watched(UNUSED, tmp_path, tmp_path)
     assert [room.claim(size) for size in (MIB, MIB, MIB, 1000)] == [True, True, False, True]
     loop.move(MEASURE_INTERVAL_S * 1.5)
@@ -202,7 +245,7 @@ def test_follower_with_a_nearly_full_disk_refuses_large_appends_but_accepts_smal
 @pytest.mark.parametrize("pause_s", [0, MEASURE_INTERVAL_S])
 def test_follower_accepts_only_what_fits_however_late_it_measures_or_writes(tmp_path, monkeypatch, free_mib, pause_s):
     """O603: after a pause, the leader sends its whole backlog at once."""
-    monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(64 * MIB, free_mib * MIB))
+    monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(64 * MIB, free_mib * MIB))
     accepted = 0
     usage = dict(UNUSED, is_follower=lambda: True, unjournaled_bytes=lambda: accepted, unstored_bytes=lambda: accepted)
     room, loop = watched(usage, tmp_path, tmp_path)
@@ -215,7 +258,7 @@ def test_follower_accepts_only_what_fits_however_late_it_measures_or_writes(tmp_
 
 def test_follower_accepts_the_largest_entry_that_its_headroom_lets_the_leader_send(tmp_path, monkeypatch):
     """O603."""
-    monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(256 * MIB, 150 * MIB))
+    monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(256 * MIB, 150 * MIB))
     room, _ = watched(UNUSED, tmp_path, tmp_path)
     room.stop()
     assert room.claim((150 - 32) * MIB // 2)

@@ -90,7 +90,7 @@ def test_idle_store_shrinks_to_its_live_data(tmp_path, kind):
     with opened(None if kind == "MEMORY" else tmp_path, tail_max_bytes=0, **options()) as (store, host):
         mostly_deleted(store)
         expected = digest(store)
-        assert store.reusable_bytes() > 17 * MB
+        assert store.space().file_bytes - store.space().live_bytes > 17 * MB
         store.compact(0)
         finish(store, host)
         space = store.space()

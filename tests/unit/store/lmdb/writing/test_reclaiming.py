@@ -1,5 +1,6 @@
 """Free pages are returned to the file system, and pages that are still in use never are."""
 
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -213,7 +214,7 @@ def test_holes_do_not_count_towards_the_size_of_a_snapshot(tmp_path):
         pages = FreePages(store._backend._environment)
         while pages.release():
             pass
-        assert store.reusable_bytes() < MB
+        assert allocated_bytes(Path(store.place)) - store.space().live_bytes < MB
         store.copy(tmp_path / "copy")
         assert store.copy_bytes() == pytest.approx((tmp_path / "copy" / "data.mdb").stat().st_size, rel=0.05)
 
