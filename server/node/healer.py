@@ -13,20 +13,20 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from raft.node import RaftNode
-from raft.snapshot.files import room_to_receive
 from server.clock import now_ns
 from server.cluster.step_down import StepDown
 from server.config.model import Options
 from server.monitoring.node_status import ScrubStatus
 from server.node.healing import ClusterFacts, HealingStage, HealingState, Observation, next_state, obstacle
 from server.storage.damaged_files import delete_set_aside
+from server.storage.disk_gauge import DiskGauge
 from server.storage.file_watch import FileWatch
 from server.storage.location import find_set_aside
 from server.storage.opening import Data
 from server.storage.scrubbing import Scrubber
 from store.entries import block
 from store.files.directory import STORE_DIRECTORY
-from store.files.volume import read_volume
+from store.files.room import CATCH_UP_SHARE, room_on
 from store.lmdb.reading.scrub import ACCOUNTING, Damage, ScrubPosition
 from store.lmdb.writing.transaction import Patch
 from store.machine.state import Channel
@@ -58,6 +58,7 @@ class Healer:
         cluster: "ClusterNode | None",
         step_down: StepDown,
         on_fatal: Callable[[BaseException], None],
+        gauge: DiskGauge,
     ) -> None:
         self.state = HealingState()
         self.set_aside = ""
@@ -65,6 +66,7 @@ class Healer:
         if data.was_rebuilt and data.directory is not None:
             self.set_aside = ", ".join(map(str, find_set_aside(data.directory)))
         self._data = data
+        self._gauge = gauge
         self._store = data.store
         self._examined = data.store.state
         """The store's state in the last round. Installing a snapshot replaces that object."""
@@ -255,7 +257,8 @@ class Healer:
         statistics = raft.statistics()
         up = [member.node_id for member in raft.up_members()]
         cluster = ClusterFacts(statistics.leader_id or "", statistics.members, up, facts)
-        room_bytes = None if raft.is_replacing_store else room_to_receive(self._data.directory)
+        volume = self._gauge.reading.volumes[self._data.directory]
+        room_bytes = None if raft.is_replacing_store else room_on(volume, CATCH_UP_SHARE)
         return Observation(
             is_damaged=True,
             has_repaired=has_repaired,
@@ -362,7 +365,7 @@ class Healer:
         if self.state.stage is HealingStage.WAITING and now_s >= self._rewrite_at_s:
             self._rewrite_at_s = now_s + REWRITE_RETRY_S
             with suppress(OSError):
-                self._store.compact(2 * read_volume(self._data.directory).reserve_bytes)
+                self._store.compact(2 * self._gauge.reading.volumes[self._data.directory].reserve_bytes)
 
     async def _fetch(self, channel: Channel, seqs: range) -> list[tuple[int, bytes]] | None:
         """Return blocks with the first retained messages of `seqs`, or None if no member supplies them."""

@@ -115,7 +115,7 @@ class RaftRole:
         self.disk_gauge = self._space.gauge
         self._memory_reports = MemoryReports(self._memory, self.raft, loop)
         self._handover = None if cluster is None else Handover(cluster.link, self.raft, router, cluster.secret)
-        self.healer = Healer(data, reloader.options, self.raft, cluster, self.step_down, shutdown.fail)
+        self.healer = Healer(data, reloader.options, self.raft, cluster, self.step_down, shutdown.fail, self.disk_gauge)
         self._apply_limits()
 
     @property

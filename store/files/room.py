@@ -55,7 +55,10 @@ def service_bytes(volume: Volume) -> int:
 
 def room_in(directory: Path, share: float) -> int:
     """Return how much can be written to `directory` while `share` of the reserve stays free. It can be negative."""
-    volume = read_volume(_existing(directory))
+    return room_on(read_volume(_existing(directory)), share)
+
+
+def room_on(volume: Volume, share: float) -> int:
     return volume.free_bytes - int(volume.reserve_bytes * share)
 
 

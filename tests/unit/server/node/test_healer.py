@@ -13,6 +13,7 @@ from server.node.healing import HealingStage
 from store.entries import block
 from store.entries.operations import Expire
 from store.errors import StoreError
+from store.files.volume import Volume
 from store.lmdb.reading.check import check_file
 from tests.unit.store.builders import messages
 from tests.unit.store.damaged_pair import COUNT, Pair
@@ -37,7 +38,8 @@ async def healer(pair, tmp_path, monkeypatch):
     monkeypatch.setattr("server.storage.scrubbing.PAUSE_MAX_S", 0)
     data = SimpleNamespace(store=pair.store, directory=tmp_path, was_rebuilt=False, has_crashed=False)
     options = SimpleNamespace(store="FILE", file=SimpleNamespace(scrub_interval_ns=0))
-    healer = Healer(data, options, Mock(spec=["discard_snapshot"]), None, Mock(spec=[]), pair.host.fatal.append)
+    gauge = SimpleNamespace(reading=SimpleNamespace(volumes={data.directory: Volume(2**30, 2**29)}))
+    healer = Healer(data, options, Mock(spec=["discard_snapshot"]), None, Mock(spec=[]), pair.host.fatal.append, gauge)
     healer.start(dict)
     yield healer
     await healer.stop()
