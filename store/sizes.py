@@ -6,7 +6,6 @@ from store.lmdb.backend import DataFileSpace, LmdbBackend
 from store.machine import owners
 from store.machine.state import State
 from store.persistence.backend import Backend
-from store.persistence.writer import Writer
 
 
 class BackendSizes:
@@ -14,9 +13,7 @@ class BackendSizes:
 
     state: State
     _backend: Backend
-    _broken: BaseException | None
     _directory: DataDirectory | None
-    _writer: Writer
     _writing_bytes: int
 
     @property
@@ -27,28 +24,10 @@ class BackendSizes:
     def place(self) -> str:
         return self._backend.place
 
-    @property
-    def is_broken(self) -> bool:
-        """Whether an error has stopped all writes."""
-        return self._broken is not None
-
     def data_file_fate(self) -> Fate | None:
         """Return what has become of the data file, or None if there is none at the moment. Blocks; thread-safe."""
         backend = self._backend
-        return backend.fate(is_broken=self.is_broken) if isinstance(backend, LmdbBackend) else None
-
-    def has_unlinked_file(self) -> bool:
-        """Return whether the data file exists only as long as it is open. Blocks; thread-safe."""
-        backend = self._backend
-        return isinstance(backend, LmdbBackend) and backend.has_unlinked_file()
-
-    def copy_back(self) -> None:
-        """Restore the deleted file of a broken store, which cannot be compacted (O925). Blocks; runs on any thread."""
-        assert isinstance(self._backend, LmdbBackend)
-        assert self._directory is not None
-        assert self.is_broken
-        self._writer.stop()  # a transaction may have been under way when an entry could not be applied
-        self._backend.copy_back(self._directory.guard)
+        return backend.fate() if isinstance(backend, LmdbBackend) else None
 
     @property
     def message_max_bytes(self) -> int:

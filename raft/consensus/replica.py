@@ -77,6 +77,8 @@ class Replica:
         self.me = me
         self.claim_space: Callable[[int], bool] = lambda _size: True
         """Returns whether there is disk space for entries of this many bytes. If not, this follower declines them."""
+        self.is_withdrawn = False
+        """Whether this node has lost its files, and so must not stand for election."""
         self.declines_entries = False
         """Whether this follower accepts no entries at all. It still responds to the leader, and votes."""
         self._log = log
@@ -239,7 +241,7 @@ class Replica:
 
     @property
     def _may_stand(self) -> bool:
-        return self.is_voter and self._ports.may_apply() and not self.history_check.is_diverged
+        return self.is_voter and self._ports.may_apply() and not (self.history_check.is_diverged or self.is_withdrawn)
 
     def _election_due(self) -> None:
         consensus, configuration = self.consensus, self.configuration

@@ -24,8 +24,9 @@ Rules:
 - A segment is removed only after a durable trim or reset has made all of it obsolete. Segments are removed oldest
   first, and the directory is fsynced after each removal, so that the numbers never have a gap.
 - Files are written, created, renamed and removed only through the data directory's fence (see `store.files.fence`).
-- After a write has failed, nothing more is written. A file that another program has deleted is no such failure, once
-  `rewrite_deleted` has been called (see `held_files`).
+- After a write has failed, nothing more is written.
+- Another program may delete spares and old segments. If it deletes the active segment, no file is created or removed
+  any more, and frames go to the open file until the node notices the loss (see `held_files`).
 """
 
 import errno
@@ -44,9 +45,9 @@ from store.files.system import next_data, open_file, read_at, start_writeback, s
 from store.files.volume import read_volume
 
 from .appender import PAGE_BYTES, Appender, write_all
-from .extent import Extent
+from .extent import Extent, recorded_extents
 from .frame import encode_frame, frame_size, read_frame, reencode_frame
-from .held_files import HeldFiles
+from .held_files import DeletedSegments, HeldFiles
 from .identity import (
     SPARE_SUFFIX,
     JournalIdentity,
@@ -182,6 +183,7 @@ class JournalFiles:
                 self._spares.append(spare)
             else:
                 fence.remove(spare)
+        self._has_extent = False
         self._is_usable = True
         self._should_prepare = True
         self._is_growing = True
@@ -191,9 +193,9 @@ class JournalFiles:
         """
         self._appender = Appender(may_be_direct=is_synced and fence.allows_direct_io, fills_pages=not is_synced)
         self._descriptor = open_file(self._active.file, os.O_RDWR, is_synced=is_synced)
-        self.held = HeldFiles(directory, lock, fence)
+        self._held = HeldFiles(directory, lock, fence)
         try:
-            self.held.start(self._segments)
+            self._held.start(self._segments)
             fence.hold(self._descriptor)
             self._rewrite_last_frame()
             if not is_synced:
@@ -204,7 +206,7 @@ class JournalFiles:
                 sync_directory(directory)
             self._appender.start(self._descriptor, self._active.end)
         except BaseException:
-            self.held.release_all()
+            self._held.release_all()
             os.close(self._descriptor)
             raise
 
@@ -219,31 +221,35 @@ class JournalFiles:
             return sum(_size(entry) for entry in entries)
         return 0
 
-    def rewrite_deleted(self) -> None:
-        """Write back the files that another program has deleted, and block until that has succeeded."""
-        self.held.restore(self._segments, self._resume)
+    def deleted_segments(self) -> DeletedSegments:
+        return self._held.find_deleted(self._segments)
 
-    def rewrite_after_failure(self) -> None:
-        """Like `rewrite_deleted`, but record no extent, because it is unknown what is durable. Recovery needs none."""
-        self.held.has_extent, self.held.unwritten = False, ((), "")
-        os.fstat(self._descriptor)  # this fails if another machine has deleted the file on NFS, so it is lost already
-        self.held.restore(self._segments, lambda: None)
+    def rewrite_small_files(self) -> list[Path]:
+        """Write back the small files that another program has deleted, and return them.
 
-    def _resume(self) -> None:
-        """Continue in the files that now have the segments' names."""
-        self._open_active(self._active.file, self._active.end)
-        self._active.allocated, self._should_prepare = self._active.end, True
-        try:
-            self._sync_segments()
-        except OSError as error:  # a failed fsync must not be retried
-            raise self._failure(self._active.file, error) from error
-        self._record_extent()
+        The extent file, whose name varies, is returned as *.extent. Raises OSError, JournalInUseError or
+        SyncFailedError.
+        """
+        if self._is_wiped():
+            return []
+        rewritten = self._held.rewrite_small_files()
+        if self._has_extent and not recorded_extents(self._directory) and self._directory.is_dir():
+            rewritten.append(self._directory / "*.extent")
 
-    def _open_active(self, file: Path, end: int) -> None:
+        if rewritten:  # the identity file holds the extent too
+            with self._durably(self._active.file):
+                self._sync_segments()
+                self._record_extent()
+        return rewritten
+
+    def _is_wiped(self) -> bool:
+        return self._held.is_gone(self._active)
+
+    def _open_active(self, file: Path) -> None:
         self._descriptor, former = open_file(file, os.O_RDWR, is_synced=self._is_synced), self._descriptor
         os.close(former)
         self._fence.hold(self._descriptor)
-        self._appender.start(self._descriptor, end)
+        self._appender.start(self._descriptor, 0)
 
     def write(self, group: WriteGroup) -> None:
         """Write `group` as one frame, which is durable on return unless fsync is disabled. Raises SyncFailedError."""
@@ -283,6 +289,8 @@ class JournalFiles:
         active = self._active
         if not active.end:  # recovery removes a segment that has no frame
             return False
+        if self._is_wiped():
+            return False
         is_fixed = self._is_synced and not is_final
         size = os.fstat(self._descriptor).st_size
         wanted = max(active.end, self._segment_bytes if is_fixed else min(active.allocated, self._segment_bytes))
@@ -300,9 +308,9 @@ class JournalFiles:
             if error.errno not in (*_DISK_FULL, errno.EFBIG):  # writes that still fit must succeed
                 raise
             logger.warning("cannot record the extent of the journal: %s", error)
-            self.held.has_extent = False
+            self._has_extent = False
             return False
-        self.held.has_extent = True
+        self._has_extent = True
         return True
 
     @property
@@ -314,19 +322,18 @@ class JournalFiles:
         """Turn obsolete segments into spare files, or delete them. Raises SyncFailedError."""
         if self.has_obsolete_segments:
             self.sync()  # recovery needs the first frame of the segment that becomes the oldest
-        while self.has_obsolete_segments:
+        while self.has_obsolete_segments and not self._is_wiped():
             segment = self._segments.pop(0)
-            self.held.release(segment.file)
-            is_removed = False
-            while not is_removed:  # a deleted file interrupts the attempt, and a skipped segment would leave a gap
-                with self._durably(segment.file):
+            self._held.release(segment.file)
+            with self._durably(segment.file):
+                try:
                     self._remove(segment)
-                    sync_directory(self._directory)
-                    is_removed = True
+                except FileNotFoundError as error:
+                    if segment.file.exists():  # otherwise another program was faster
+                        raise self._failure(segment.file, error) from error
+                sync_directory(self._directory)
 
     def _remove(self, segment: LiveSegment) -> None:
-        if not segment.file.exists():  # another program was faster
-            return
         if self._is_growing and self._is_worth_keeping(segment.file):
             spare, allocated = self._make_spare(segment.file), max(segment.end, segment.allocated)
             if spare.stat().st_size > allocated:  # a hole would pass for preallocated space
@@ -346,7 +353,7 @@ class JournalFiles:
         self._is_growing = False
         with self._durably(self._directory):
             while len(self._spares) > 1:
-                self._fence.remove(self._spares.pop())
+                self._fence.remove(self._spares.pop(), missing_ok=True)
             if self._spares and self._spares[0].stat().st_size > BALLAST_BYTES:
                 self._fence.truncate(self._spares[0], BALLAST_BYTES)
 
@@ -372,7 +379,7 @@ class JournalFiles:
     def _sync_segments(self) -> None:
         sync_data(self._descriptor)
         for file in self._unsynced:
-            with suppress(FileNotFoundError):  # it has been recycled, or will be rewritten
+            with suppress(FileNotFoundError):  # it has been recycled or deleted
                 _sync(file)
         self._unsynced = []
 
@@ -398,7 +405,7 @@ class JournalFiles:
             with self._durably(self._directory):
                 volume = read_volume(self._directory)
             active = self._active
-            if not may_preallocate(volume):
+            if not may_preallocate(volume) or self._is_wiped():
                 self._should_prepare = False
             elif (allocated := max(active.end, active.allocated)) < self._segment_bytes:
                 active.allocated = self._fill(active.file, allocated)
@@ -414,7 +421,7 @@ class JournalFiles:
 
     def close(self) -> None:
         os.close(self._descriptor)
-        self.held.close()
+        self._held.close()
 
     @property
     def _active(self) -> LiveSegment:
@@ -424,13 +431,15 @@ class JournalFiles:
         """Start the next segment, reusing a spare file if there is one."""
         number = self._active.number + 1
         file = segment_file(self._directory, number)
-        while self._active.number < number:  # a deleted file interrupts the attempt
+        while self._active.number < number and not self._is_wiped():  # a deleted spare interrupts the attempt
             with self._durably(file):
-                spare = self._spares.pop(0) if self._spares else self._new_spare()
-                self._fence.rename(spare, file)
+                if not self._spares:
+                    self._spares.append(self._new_spare())
+                self._fence.rename(self._spares[0], file)
+                del self._spares[0]
                 sync_directory(self._directory)
-                self._open_active(file, 0)
-                self.held.hold(file)
+                self._open_active(file)
+                self._held.hold(file)
                 if not self._is_synced:
                     self._unsynced.append(self._active.file)
                 self._segments.append(LiveSegment(number, file, allocated=os.fstat(self._descriptor).st_size))
@@ -499,16 +508,18 @@ class JournalFiles:
     def _durably(self, file: Path) -> Iterator[None]:
         """Convert an OSError into SyncFailedError, and mark the journal unusable so that no file is touched again.
 
-        If another program has deleted files, they are rewritten instead, and the rest of the `with` block is skipped.
+        If another program has deleted a spare or the active segment, the rest of the `with` block is skipped instead.
         """
         assert self._is_usable
         try:
             yield
-        except OSError as error:
-            if not self.held.can_explain(error):
+        except FileNotFoundError as error:
+            spares = [spare for spare in self._spares if spare.exists()]
+            if spares == self._spares and not self._is_wiped():
                 raise self._failure(file, error) from error
-            self._spares = [spare for spare in self._spares if spare.exists()]
-            self.held.restore(self._segments, self._resume, is_forced=True)
+            self._spares = spares
+        except OSError as error:
+            raise self._failure(file, error) from error
 
     def _failure(self, file: Path, error: OSError) -> SyncFailedError:
         self._is_usable = False

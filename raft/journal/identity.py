@@ -106,6 +106,19 @@ def read_paired_extent(directory: Path) -> Extent:
     return decode_identity(file.read_bytes(), file)[1] or Extent()
 
 
+def remove_remnants(directory: Path, fence: Fence) -> None:
+    """If `directory` has no segment, remove the files that would make it look like a damaged journal.
+
+    A wipe misses the files that a running node creates or renames meanwhile. Call this only if the store is gone too.
+    """
+    files = list(directory.glob("*"))
+    if any(file.suffix == SEGMENT_SUFFIX for file in files):
+        return
+    for file in files:
+        if file.name == IDENTITY_FILE or file.suffix in (SPARE_SUFFIX, EXTENT_SUFFIX):
+            fence.remove(file, missing_ok=True)
+
+
 def _has_been_written(directory: Path) -> bool:
     files = (file for file in directory.glob("*") if file.suffix in (SEGMENT_SUFFIX, SPARE_SUFFIX, EXTENT_SUFFIX))
     return any(file != segment_file(directory, 1) or file.stat().st_size for file in files)

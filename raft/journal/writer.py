@@ -5,7 +5,6 @@ Rules:
 - Completion is reported through `post` (such as `loop.call_soon_threadsafe`). No callback runs within `submit`.
 - The first failure stops the writer: `on_failure` is posted once, and nothing more is written. A failed fsync is not
   retried, because the kernel may have dropped the dirty pages and would report the retry as successful.
-- The files stay open until `close`, and deleted ones are still rewritten, because they may be the last copy (O925).
 """
 
 import logging
@@ -18,7 +17,7 @@ from time import perf_counter
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
 from raft.constants import PREPARE_IDLE_S
-from raft.errors import InvariantError, SyncFailedError
+from raft.errors import InvariantError, JournalInUseError, SyncFailedError
 from store.errors import StoreError
 
 from .files import JournalFiles
@@ -110,8 +109,6 @@ class FileWriter:
         self._post = post
         self._on_failure = on_failure
         self._guard = guard or (lambda: None)
-        self.held = files.held
-        self.held.guard = self._guard
         self._writes = 0
         self._write_s = 0.0
         self._record_bytes = 0
@@ -131,12 +128,19 @@ class FileWriter:
         """Queue the deletion of obsolete and spare segments for the writer thread. A failure stops the writer."""
         self._jobs.put(_Maintenance.SHRINK)
 
-    def rewrite_deleted(self) -> Future[None]:
-        """Queue a check for deleted files. The future completes when there are none, or `held.unwritten` has them."""
-        checked: Future[None] = Future()
-        checked.set_running_or_notify_cancel()
-        self._jobs.put(checked)
-        return checked
+    def call(self, function: Callable[[JournalFiles], _T]) -> Future[_T]:
+        """Queue `function` for the writer thread. After a failure or `close`, the future never completes."""
+        result: Future[_T] = Future()
+        result.set_running_or_notify_cancel()
+
+        def job() -> None:
+            try:
+                result.set_result(function(self._files))
+            except (OSError, StoreError, JournalInUseError) as error:
+                result.set_exception(error)
+
+        self._jobs.put(job)
+        return result
 
     def totals(self) -> WriteTotals:
         return WriteTotals(self._writes, self._write_s, self._record_bytes)
@@ -150,14 +154,12 @@ class FileWriter:
         self._thread.join()
 
     def _run(self) -> None:
-        job: _Job | None = _Maintenance.SYNC
         try:
             while (job := self._next_job()) is not None:
                 if isinstance(job, tuple):
                     self._write(*job)
-                elif isinstance(job, Future):
-                    self._files.rewrite_deleted()
-                    job.set_result(None)
+                elif callable(job):
+                    job()
                 elif job is _Maintenance.SYNC:
                     self._files.sync()
                 elif self._files.can_shrink:
@@ -166,20 +168,8 @@ class FileWriter:
             self._finish()
         except BaseException as error:  # noqa: BLE001  # whatever stopped the thread, the owner must stop too
             self._post(self._on_failure, error)
-            self._keep_files(job)
         finally:
             self._files.close()
-
-    def _keep_files(self, job: "_Job | None") -> None:
-        """After a failure, run only the checks for deleted files until `close`. `job` is the last one that began."""
-        while job is not None:
-            if isinstance(job, Future) and not job.done():
-                try:
-                    self._files.rewrite_after_failure()
-                except Exception as error:  # noqa: BLE001  such as a lost lock: the files must stay open
-                    self.held.unwritten = self.held.unwritten[0], str(error)
-                job.set_result(None)
-            job = self._jobs.get()
 
     def _finish(self) -> None:
         try:
@@ -190,8 +180,6 @@ class FileWriter:
 
     def _write(self, group: WriteGroup, done: Done) -> None:
         self._guard()
-        if group.last_index > 1:  # a node that has just joined must not wait for its first check
-            self.held.is_watched = True
         begin = perf_counter()
         self._files.write(group)
         self._write_s += perf_counter() - begin
@@ -216,4 +204,4 @@ class _Maintenance(Enum):
     SHRINK = auto()
 
 
-_Job: TypeAlias = tuple[WriteGroup, Done] | _Maintenance | Future[None]
+_Job: TypeAlias = tuple[WriteGroup, Done] | _Maintenance | Callable[[], None]

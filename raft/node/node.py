@@ -95,6 +95,7 @@ class RaftNode(Queries):
         # the last applied index, the store lacks nothing but is damaged.
         self._missing_up_to = align_journal(log, *state_machine.last_applied(), can_fetch=snapshots is not None)
         self._fetch_after_s = float("-inf")
+        self._may_fetch = True
         self._copier = copier
         self._is_incomplete = False
         if not self._missing_up_to:
@@ -210,6 +211,30 @@ class RaftNode(Queries):
         if not self._leader_role.is_stopped:
             self._log.record_trim()
             self._driver.write()
+
+    def discard_entries(self, last_index: int) -> bool:
+        """Trim the entries up to `last_index` and persist that, even if a lagging member then needs a snapshot.
+
+        Return whether all are gone. The log keeps its last two entries, and those from the store's last one onwards.
+        """
+        self._log.trim(min(last_index + 1, self._state_machine.durable_index()))
+        if self._exchange is not None:
+            self._exchange.server.set_log_start(self._log.first_index)
+        self._log.record_trim()
+        self._driver.write()
+        return self._log.first_index > last_index
+
+    def set_withdrawn(self, is_withdrawn: bool, *, may_fetch: bool) -> None:
+        """Keep a node that has lost its files from accepting entries and from standing for election (O921).
+
+        It still votes, by the log in its memory. A leader stays one until its owner transfers the leadership.
+        `may_fetch` is whether a snapshot may replace the store.
+        """
+        self._replica.is_withdrawn = is_withdrawn
+        self._may_fetch = may_fetch
+        if self._exchange is not None and not may_fetch:
+            self._exchange.stop_fetching()
+        self._read_flag()
 
     def set_space(
         self, level: SpaceLevel, headroom_mib: int, room_mib: int = 0, *, claim_space: Callable[[int], bool]
@@ -338,7 +363,7 @@ class RaftNode(Queries):
         self.configure_peers()
 
     def on_snapshot_needed(self, leader: Member, base_index: int) -> None:
-        if self._exchange is not None:
+        if self._exchange is not None and self._may_fetch:
             self._exchange.fetch_snapshot(leader, max(base_index, self._missing_up_to))
             self._read_flag()
 
@@ -375,7 +400,7 @@ class RaftNode(Queries):
         A node that has lost only its store still has a current log, and the quorum may need it.
         """
         self._is_incomplete = self._copier is not None and self._copier.is_incomplete
-        self._replica.declines_entries = self._is_incomplete and not self._missing_up_to
+        self._replica.declines_entries = self._replica.is_withdrawn or (self._is_incomplete and not self._missing_up_to)
 
     def replace_store(self) -> None:
         """Make this follower replace its damaged store with a snapshot from the leader (O912).

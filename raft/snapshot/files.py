@@ -92,7 +92,7 @@ class FileSink:
     def __init__(self, directory: Path) -> None:
         """Create `directory` and an empty snapshot file in it. Raises OSError."""
         self._directory = directory
-        directory.mkdir(mode=0o700, parents=True)
+        directory.mkdir(mode=0o700)
         try:
             self._descriptor = open_file(directory / COPY_FILE, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
         except OSError:
@@ -162,7 +162,7 @@ class SnapshotFiles:
         directory = self._outgoing / snapshot_id.hex()
 
         def create_copy() -> FileSnapshot:
-            directory.mkdir(mode=0o700, parents=True)
+            directory.mkdir(mode=0o700)
             try:
                 index, term = copy(directory)
                 return FileSnapshot(snapshot_id, directory, index, term, copy_key())

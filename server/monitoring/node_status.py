@@ -1,7 +1,7 @@
 """The status of a node, and the rules that decide whether it is live and ready (O304). Pure.
 
 A node is live unless it has had an error that requires a restart. A node that has no leader or is lagging is still
-live, because a restart would not help. So is a node that holds deleted files, which a restart would lose (O927).
+live, because a restart would not help.
 
 A node is ready if it has recovered its state, is connected to NATS with all the permissions that it needs, and can
 write to its store. A cluster node must also be a member and in sync (`raft.consensus.catch_up`), so that stopping one
@@ -21,7 +21,6 @@ from enum import StrEnum
 from typing import Final
 
 from server.cluster.catch_up.progress import CatchUpProgress
-from store.files.deleted import DELETED_TEXT
 
 FAILED: Final = "the server has failed, or is shutting down"
 NO_LEADER: Final = "no leader is known"
@@ -162,7 +161,7 @@ def is_degraded(node: NodeStatus) -> bool:
 
 def live(node: NodeStatus) -> str:
     """Return the reason why the process should be restarted, or an empty string if it is live."""
-    return FAILED if node.is_failed and DELETED_TEXT not in node.damage else ""
+    return FAILED if node.is_failed else ""
 
 
 def ready(node: NodeStatus, *, needs_leader: bool) -> str:

@@ -39,7 +39,6 @@ from server.runtime.timer import RepeatingTimer
 from server.storage.crashes import record_failure, recording_crashes
 from server.storage.damaged_files import DamagedNodeError
 from server.storage.file_access import check_relative_paths, check_shared_storage
-from server.storage.file_watch import FileWatch
 from server.storage.lock import StoreLock
 from server.storage.opening import Data, auto_sync, is_synced, open_data
 from server.storage.streams.layout import record_location
@@ -196,8 +195,6 @@ class Server:
         self._source.disk_gauge = role.disk_gauge
         self._source.healer = role.healer
         self._source.copier = None if cluster is None else cluster.copier
-        files = self._watch_files(data, router, role)
-        self._stops.push_async_callback(files.finish)  # last, because a slow disk must not delay a leadership transfer
         self._stops.push_async_callback(role.stop)
         if cluster is not None and options.cluster is not None:
             from server.cluster.forwarding import Forwarding  # noqa: PLC0415  only clusters need it
@@ -209,23 +206,6 @@ class Server:
             self._until_shutdown(database_watch(self._loop, data.store, role.step_down)).run_now()
             data.store.resume_work()  # an interrupted deletion of rows must not wait for the next entry
         await role.start(self._early.listeners.lobby, self._watch)
-
-    def _watch_files(self, data: Data, router: ClientRouter, role: RaftRole) -> FileWatch:
-        files = FileWatch(data, router.set_store_deleted)
-        role.healer.report_for(files)
-        files.on_waiting = self._early.notifications.delay_kill
-        files.start(self.shutdown.fail)
-        if self._ft_group is not None:
-            self._ft_group.must_stay = partial(self._keep_last_copy, files)
-        return files
-
-    def _keep_last_copy(self, files: FileWatch, error: BaseException) -> bool:
-        """Handle a lost FT lock like other fatal errors if an immediate exit would destroy deleted files (O926)."""
-        if not files.give_up_directory():
-            return False
-        self._fail_all(error)
-        self.shutdown.fail(error)  # Raft ignores the error if it has been closed
-        return True
 
     def _until_shutdown(self, timer: RepeatingTimer) -> RepeatingTimer:
         self._stops.callback(timer.stop)

@@ -20,7 +20,7 @@ from server.monitoring.node_status import ScrubStatus
 from server.node.healing import ClusterFacts, HealingStage, HealingState, Observation, next_state, obstacle
 from server.storage.damaged_files import delete_set_aside
 from server.storage.disk_gauge import DiskGauge
-from server.storage.file_watch import FileWatch
+from server.storage.file_watch import FileLoss, FileWatch
 from server.storage.location import find_set_aside
 from server.storage.opening import Data
 from server.storage.scrubbing import Scrubber
@@ -59,6 +59,7 @@ class Healer:
         step_down: StepDown,
         on_fatal: Callable[[BaseException], None],
         gauge: DiskGauge,
+        refuse_publishes: Callable[[bool], None],
     ) -> None:
         self.state = HealingState()
         self.set_aside = ""
@@ -78,7 +79,8 @@ class Healer:
         self._tasks: set[asyncio.Task[None]] = set()
         self._facts: Callable[[], Mapping[str, NodeFacts]] = dict
         self._repairs = 0
-        self._files: FileWatch | None = None
+        self._refuse_publishes = refuse_publishes
+        self.files = FileWatch(data, raft, self)
         self._rewrite_at_s = float("-inf")
         self.scrubber: Scrubber | None = None
         if options.store == "FILE" and data.directory is not None:
@@ -93,17 +95,15 @@ class Healer:
                 cluster.snapshots.request_scrub = self.scrubber.request
                 cluster.snapshots.may_mend = self._may_mend
 
-    def report_for(self, files: FileWatch) -> None:
-        """Report deleted files like other damage, and have another node lead while this one lacks them."""
-        self._files = files
-        files.listener = self
-
     def on_rewritten(self, text: str) -> None:
         self._remember_repair(text)
 
-    def on_missing(self) -> None:
-        if successor := self._successor():
-            self._step_down.begin("this node's files were deleted", successor)
+    def on_files_checked(self, loss: FileLoss) -> None:
+        self._refuse_publishes(loss is not FileLoss.NONE)
+        self._raft.set_withdrawn(loss is not FileLoss.NONE, may_fetch=loss is not FileLoss.JOURNAL)
+        # This needs no backoff, because a withdrawn node is not elected again.
+        if loss is not FileLoss.NONE and (successor := self._step_down.current_member([self._successor()])):
+            self._step_down.transfer_to(successor, "this node's files were deleted")
 
     def _successor(self) -> str:
         """Return a ready member that could take over, if this node is the leader."""
@@ -118,14 +118,13 @@ class Healer:
         if self._store.state.recounts:
             self._store.resume_work()  # an idle follower applies no entry that would resume them
         self._spawn(self._run())
+        self._spawn(self.files.run())
         if self.scrubber is not None:
             self._spawn(self.scrubber.run())
             if self._data.has_crashed or self.scrubber.damages:
                 self.scrubber.request(from_start=self._data.has_crashed)
 
     async def stop(self) -> None:
-        if self._files is not None:
-            self._files.listener = None
         if self._link is not None:
             self._link.is_closed = True
         for task in self._tasks:
@@ -135,8 +134,8 @@ class Healer:
     @property
     def damage(self) -> str:
         """The damage that has been found and what the node is doing about it, or "" if there is none."""
-        if self._files is not None and self._files.damage:
-            return self._files.damage
+        if self.files.damage:
+            return self.files.damage
         damages = {} if self.scrubber is None else self.scrubber.damages
         more = f" (one of {len(damages)} places)" if len(damages) > 1 else ""
         return "; ".join(filter(None, (damages[min(damages)].text + more if damages else "", self._outlook)))
@@ -310,7 +309,7 @@ class Healer:
         configuration = self._raft.configuration
         statistics = self._raft.statistics()
         is_complete = data.has_joined and statistics.is_member and statistics.is_in_sync
-        if configuration is None or not is_complete or (self._files is not None and self._files.damage):
+        if configuration is None or not is_complete or self.files.damage:
             await asyncio.sleep(IN_SYNC_POLL_S)
             return
         assert data.directory is not None

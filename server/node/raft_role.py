@@ -115,7 +115,16 @@ class RaftRole:
         self.disk_gauge = self._space.gauge
         self._memory_reports = MemoryReports(self._memory, self.raft, loop)
         self._handover = None if cluster is None else Handover(cluster.link, self.raft, router, cluster.secret)
-        self.healer = Healer(data, reloader.options, self.raft, cluster, self.step_down, shutdown.fail, self.disk_gauge)
+        self.healer = Healer(
+            data,
+            reloader.options,
+            self.raft,
+            cluster,
+            self.step_down,
+            shutdown.fail,
+            self.disk_gauge,
+            router.set_store_deleted,
+        )
         self._apply_limits()
 
     @property
@@ -166,6 +175,7 @@ class RaftRole:
                 await self.raft.transfer(TRANSFER_TIMEOUT_S)
             if self._handover is not None:
                 await self._handover.wait()
+            await self.healer.files.finish()
             await self.raft.close()
             if self.healer.scrubber is not None:  # last, because a slow disk must not delay the leadership transfer
                 await self.healer.scrubber.close()

@@ -76,7 +76,7 @@ class ClientRouter:
         self._update_refusal()
 
     def set_store_deleted(self, is_deleted: bool) -> None:
-        """Refuse all publishes while the store's file is deleted, because a restart would lose them."""
+        """Refuse all publishes while the store or the journal is deleted, because a restart would lose them."""
         self._is_store_deleted = is_deleted
         self._update_refusal()
 

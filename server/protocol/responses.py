@@ -54,7 +54,7 @@ FULL_STORE: Final = "stan: publish refused, the store is nearly full"
 """The error for a publish while the store's memory map is nearly used up. The original has no such error."""
 
 DELETED_STORE: Final = "stan: publish refused, the store's file was deleted"
-"""The error for a publish until the server has rewritten that file (O921). The original has no such error."""
+"""The error for a publish while the store or a needed part of the journal is gone (O921). It is not the original's."""
 
 FULL_CHANNEL: Final = "stan: publish refused, the channel is full"
 """The error for a publish that does not fit into a channel with `refuse_when_full` (B474)."""

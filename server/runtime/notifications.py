@@ -66,10 +66,6 @@ class Notifications:
         self._notifier.stop_watchdog()
         self._notifier.stopping()
 
-    def delay_kill(self) -> None:
-        """Request more time for the shutdown from systemd."""
-        self._notifier.extend_timeout()
-
     def close(self) -> None:
         self._notifier.close()
         self._orphans.stop()

@@ -78,10 +78,6 @@ class Notifier:
     def stopping(self) -> None:
         self._report("STOPPING=1")
 
-    def extend_timeout(self) -> None:
-        """Keep systemd from killing a stopping server in the next 30 seconds."""
-        self._send("EXTEND_TIMEOUT_USEC=30000000")
-
     def watchdog(self) -> None:
         self._send("WATCHDOG=1")
 

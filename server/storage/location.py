@@ -198,6 +198,8 @@ def random_node_id() -> str:
 
 def _standalone(directory: DataDirectory, cluster_id: str, stored: StoreIdentity | None) -> DataLocation:
     journal = directory.path / JOURNAL_DIRECTORY
+    if stored is None:
+        journal_identity.remove_remnants(journal, directory.fence)
     identity = read_identity(journal)
     if identity is None and stored is not None:
         raise DataError(
@@ -238,10 +240,14 @@ def _clustered(
 ) -> DataLocation:
     if record is None and (stored is not None or read_identity(directory.path / JOURNAL_DIRECTORY) is not None):
         raise DataError(NOT_CLUSTERED_TEXT)
+    if stored is None and cluster.log_path:  # before the node ID is looked up there
+        journal_identity.remove_remnants(_journal_in(Path(cluster.log_path), cluster_id), directory.fence)
     is_rebuilding = stored is None and find_set_aside(directory.path)  # the store that has the ID was moved
     node_id = record.node_id if record and is_rebuilding else _node_id(cluster_id, cluster, stored, record)
     log_path = cluster.log_path_of(cluster_id, node_id)
     journal = _journal_in(log_path, cluster_id)
+    if stored is None and not cluster.log_path:
+        journal_identity.remove_remnants(journal, directory.fence)
     identity = read_identity(journal)
     wanted = ClusterRecord(
         cluster_id=cluster_id,

@@ -19,7 +19,7 @@ from typing import Final
 from stan_common.memory_budget import LIMIT_BYTES
 from store.constants import MEMORY_DIRECTORY_FREE_MIN_BYTES
 from store.errors import DirectoryInUseError, LockLostError
-from store.files.deleted import Fate, fate_of, recreate_directory
+from store.files.deleted import Fate, fate_of
 from store.files.fence import NO_FENCE, Fence, NfsFence
 from store.files.system import (
     MOVES_OPEN_FILES,
@@ -118,11 +118,7 @@ class DirectoryLock:
             os.close(self._descriptor)
             raise DirectoryInUseError(str(directory))
         self.is_kept = False
-        """Whether a deleted lock file is created again. Otherwise its deletion counts as the loss of the lock."""
-        self.rewrites = 0
-        """How often the lock file was created again."""
-        self.is_lost = False
-        """Set by the owner when another process may have the directory. Every check and `guard` then fails."""
+        """Whether the owner calls `rewrite`. Otherwise a deletion of the lock file counts as the loss of the lock."""
         self._is_direct = False
         self._confirming = threading.RLock()
         self._confirmed_ns = math.inf
@@ -152,16 +148,12 @@ class DirectoryLock:
             try:
                 is_same = os.path.samestat((self.directory / LOCK_FILE).stat(), os.fstat(self._descriptor))
             except FileNotFoundError:
-                try:
-                    is_same = self.is_kept and self._rewrite()
-                except OSError:  # while there is no lock file, no other server can have locked it
-                    is_same = True
+                # While there is no lock file, no other server can have locked it.
+                is_same = self.is_kept and not self._is_overdue and self.fate() is Fate.DELETED
             if not (is_same and self._is_held()):
                 raise LockLostError(str(self.directory))
 
     def _is_held(self) -> bool:
-        if self.is_lost:
-            return False
         return has_lock(self._descriptor) and read_at(self._descriptor, TOKEN_BYTES, 0) == self._token
 
     def fate(self) -> Fate:
@@ -169,20 +161,25 @@ class DirectoryLock:
         with self._confirming:
             return fate_of(self.directory / LOCK_FILE, self._descriptor)
 
-    def rewrite(self) -> None:
-        """Create the lock file again if it was deleted (O923). Thread-safe. Raises LockLostError or OSError."""
+    def rewrite(self) -> bool:
+        """Create the lock file again if it was deleted, and return whether it was (O923).
+
+        Thread-safe. Raises LockLostError or OSError.
+        """
         with self._confirming:
-            if self.fate() is Fate.DELETED and not self._rewrite():
+            if self.fate() is not Fate.DELETED:
+                return False
+            if not self._rewrite():
                 raise LockLostError(str(self.directory))
+            return True
 
     def _rewrite(self) -> bool:
         """Create and lock a new lock file, and return whether that has kept the lock.
 
         If the periodic check is overdue, a standby may have taken over, with a lock file that was deleted in turn.
         """
-        if self._is_overdue or self.fate() is not Fate.DELETED or not self._is_held():
+        if self._is_overdue or not self._is_held():
             return False
-        recreate_directory(self.directory)
         file = self.directory / LOCK_FILE
         try:
             descriptor = open_file(file, os.O_RDWR | os.O_CREAT | os.O_EXCL)
@@ -202,13 +199,7 @@ class DirectoryLock:
             os.close(descriptor)
         if self._is_direct:
             self._bypass_cache()
-        self.rewrites += 1
         return True
-
-    @property
-    def is_renewed(self) -> bool:
-        """Whether `confirm` is called periodically, as in an FT group."""
-        return self._confirmed_ns < math.inf
 
     @property
     def _is_overdue(self) -> bool:
@@ -244,7 +235,7 @@ class DirectoryLock:
         another process may have taken over the data. Does nothing before the first periodic check. Thread-safe.
         """
         # `_is_overdue` would cost a call for each write.
-        if self.is_lost or uptime_ns() - self._confirmed_ns > CONFIRMED_MAX_NS:
+        if uptime_ns() - self._confirmed_ns > CONFIRMED_MAX_NS:
             self.confirm()
 
     def release(self) -> None:

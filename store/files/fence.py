@@ -89,9 +89,6 @@ class Fence:
     def remove(self, file: Path, *, missing_ok: bool = False) -> None:
         file.unlink(missing_ok=missing_ok)
 
-    def recreate(self) -> None:
-        """Create the fence's own directories again, if another program has deleted them."""
-
     def close(self) -> None:
         """Clean up before the directory lock is released."""
 
@@ -186,9 +183,6 @@ class NfsFence(Fence):
         if not self._begin_change(target):
             source.replace(target)
             return
-        if not target.exists():  # another program has deleted it
-            source.replace(self._workspace / _unique_name()).replace(target)
-            return
         original = quote(os.fsencode(target.relative_to(self._directory)), safe="")
         replacement = source.replace(self._workspace / REPLACEMENT_FILE)
         displaced = target.replace(self._workspace / f"{DISPLACED_PREFIX}{original}")
@@ -205,13 +199,6 @@ class NfsFence(Fence):
             if not missing_ok:
                 raise
             self._check_lock()  # the workspace may be what is missing
-
-    def recreate(self) -> None:
-        if self._workspace.is_dir():
-            return
-        self._check_lock()  # a successor may have removed it
-        self._workspace.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._check_lock()  # proves that every successor will list it
 
     def close(self) -> None:
         with suppress(OSError):  # the next owner removes a workspace that is not empty

@@ -1,8 +1,6 @@
 """The store's LMDB backend. The protocols `Backend`, `SlowReader` and `SizeReader` document the methods."""
 
-import errno
 import logging
-import os
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -15,7 +13,7 @@ import lmdb
 from store.constants import READ_AHEAD_BYTES
 from store.encryption.keyring import received_keyring
 from store.errors import StoreError, WriteError
-from store.files.deleted import Fate, chunks_of, fate_of, is_unlinked, write_back
+from store.files.deleted import Fate, fate_of
 from store.files.system import MOVES_OPEN_FILES
 from store.lmdb.environment import Environment
 from store.lmdb.reading.load import load
@@ -62,8 +60,6 @@ class DataFileSpace:
     search_s: float = 0.0
     """The CPU time that LMDB has spent searching fragmented free pages since the last attempt at a compaction."""
     is_reclaiming: bool = False
-    failure: str = ""
-    """Why the last compaction has failed, or "" if it has not."""
 
 
 class LmdbBackend:
@@ -98,10 +94,6 @@ class LmdbBackend:
         self._reclaiming: Reclaiming | None = None
         """A pass that returns free pages without a compaction."""
         self._has_failed = self._is_withheld = False
-        self._failure = ""
-        self._is_watched = False
-        """Whether the owner checks the file's `fate`, and so compacts the store if it is deleted."""
-        self._is_copied_back = False
         self._peak_bytes = environment.usage(self.view.transaction).file_bytes
         self._compacted_view: CommitReader | None = None
         self._patches: list[Patch] = []
@@ -241,7 +233,7 @@ class LmdbBackend:
             if shared is self._at_path:
                 raise
             return None
-        if shared is not self._at_path or (step.damage is not None and self._awaits_rewrite()):
+        if shared is not self._at_path:
             return None
         if step.damage is not None and step.damage.is_bad_page:
             self._has_bad_page = True
@@ -254,20 +246,12 @@ class LmdbBackend:
         damage = Damage(ScrubPosition(), f"another file has taken the place of {self.place}")
         return ScrubStep(ScrubPosition(ACCOUNTING + 1), damage)
 
-    def _awaits_rewrite(self) -> bool:
-        """Return whether a compaction will bring back the deleted file. If that fails, a snapshot may still work."""
-        return self._is_watched and not self._failure and self.fate() is Fate.DELETED
-
-    def fate(self, *, is_broken: bool = False) -> Fate | None:
+    def fate(self) -> Fate | None:
         """Return the fate of the data file, or None while the store is replacing it. Thread-safe. Raises OSError."""
-        self._is_watched = True
-        shared, path = self._at_path, Path(self.place)
-        if self._store_directory is None:
+        shared = self._at_path
+        if shared is None or self._store_directory is None:
             return None
-        if self._is_copied_back or (shared is None and is_broken):  # the file at the path need not be the open one
-            return Fate.PRESENT if path.exists() else Fate.DELETED
-        if shared is None:
-            return None
+        path = Path(self.place)
         with suppress(StoreError), shared.in_use() as environment:  # it is closed once it has been replaced
             if environment.file is not None:
                 fate = fate_of(path, environment.file.fileno())
@@ -275,39 +259,6 @@ class LmdbBackend:
                 fate = Fate.PRESENT if path.exists() else Fate.DELETED
             return fate if shared is self._at_path else None
         return None
-
-    def has_unlinked_file(self) -> bool:
-        """Return whether closing the backend would destroy its data. Thread-safe."""
-        if self._store_directory is None or (self._is_copied_back and Path(self.place).exists()):
-            return False
-        with suppress(StoreError), self.reading() as view:
-            return view.environment.file is not None and is_unlinked(view.environment.file.fileno())
-        return False
-
-    def copy_back(self, guard: Callable[[], None]) -> None:
-        """Copy the deleted data file to its path. The writer thread must have stopped. Raises OSError or StoreError.
-
-        The copy is what a crash would have left: LMDB never overwrites the pages of its last commit.
-        """
-        self._cancel_compaction()
-        environment, path = self._environment, Path(self.place)
-        if environment.file is None:
-            raise StoreError(f"{path} cannot be read on this system")
-        descriptor = environment.file.fileno()
-        size = os.fstat(descriptor).st_size
-        if (free_bytes := environment.disk_free_bytes()) < size:
-            raise OSError(errno.ENOSPC, f"the copy needs {size} bytes, and {free_bytes} are free", str(path))
-
-        def chunks() -> Iterator[bytes]:
-            for chunk in chunks_of(descriptor, size):
-                guard()
-                yield chunk
-            if path.exists():
-                raise OSError(errno.EEXIST, "another file has taken its place, move that away", str(path))
-
-        guard()
-        write_back(path, chunks(), environment.fence)
-        self._is_copied_back = True
 
     def patch(self, patch: Patch) -> None:
         self._patches.append(patch)
@@ -350,7 +301,7 @@ class LmdbBackend:
         if compaction is None or not (compaction.result or compaction.has_failed):
             return None
         self._compaction = None
-        self._has_failed, self._failure = compaction.has_failed, compaction.failure
+        self._has_failed = compaction.has_failed
         self._is_withheld = compaction.is_withheld
         self._writer_state.search.total_s = 0.0
         if compaction.result is None:
@@ -399,7 +350,6 @@ class LmdbBackend:
             has_failed=self._has_failed,
             search_s=self._writer_state.search.total_s,
             is_reclaiming=self._reclaiming is not None,
-            failure=self._failure,
         )
 
     def sizes(self) -> tuple[int, int]:

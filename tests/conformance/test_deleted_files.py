@@ -1,11 +1,13 @@
-"""Running nodes rewrite the files that another program deletes, and lose no message (O920 to O923)."""
+"""A cleanup by age does not stop a running node, and a wipe stays a wipe (O920 to O923)."""
 
 import asyncio
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -18,17 +20,25 @@ from tests.support.nats_process import NatsProcess
 from tests.support.pages import wait_page
 from tests.support.server_process import REPOSITORY, SIGTERM_STATUS, ServerProcess
 from tests.support.three_nodes import ThreeNodes
-from tests.support.volumes import remount, volume
+from tests.support.volumes import volume
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio]
 
 KEY = "the operator's key"
 
 
-def delete_files(directory: Path) -> None:
-    """Delete the files and keep the directories, as a cleanup job does."""
+def clean_up(directory: Path) -> None:
+    """Delete the files that traffic does not modify, as a cleanup by age does."""
+    active = max(directory.rglob("*.segment"))
     for file in [file for file in directory.rglob("*") if file.is_file()]:
-        file.unlink(missing_ok=True)
+        if file != active and file.suffix != ".mdb":
+            file.unlink(missing_ok=True)
+
+
+async def refusal(url: str) -> str:
+    async with Clients(url) as clients:
+        client = await clients.connect()
+        return (await client.publish("orders", b"refused")).error
 
 
 def wait_problems(server: ServerProcess, kind: str, text: str) -> dict:
@@ -38,7 +48,7 @@ def wait_problems(server: ServerProcess, kind: str, text: str) -> dict:
     return find(wait_page(f"{server.monitoring_url}/streaming/statusz", lambda status: bool(find(status))))[0]
 
 
-async def test_encrypted_cluster_survives_a_stop_right_after_all_its_files_are_deleted() -> None:
+async def test_encrypted_cluster_survives_a_stop_right_after_a_cleanup() -> None:
     """O920, O922."""
     with ThreeNodes(cluster_id="test-cluster", options=("-encrypt", "-encryption_key", KEY)) as nodes:
         await publish(nodes.url, 1, 20)
@@ -46,7 +56,7 @@ async def test_encrypted_cluster_survives_a_stop_right_after_all_its_files_are_d
             await asyncio.to_thread(node.wait_for_log, "Store location")
         stopped = nodes.running
         for node in stopped:
-            delete_files(node.home)
+            clean_up(node.home)
         await asyncio.gather(*(asyncio.to_thread(node.stop) for node in stopped))
         for node in stopped:
             node.spawn()
@@ -58,7 +68,7 @@ async def test_active_ft_server_keeps_its_lock_and_rewrites_the_files_for_its_st
     """O920, O923."""
     with NatsProcess() as nats, FtPair(nats.url, tmp_path, cluster_id="test-cluster") as pair:
         await publish(nats.url, 1, 10)
-        delete_files(tmp_path)
+        clean_up(tmp_path)
         await asyncio.to_thread(pair.active.wait_for_log, "identity.json")
         problem = await asyncio.to_thread(wait_problems, pair.active, "store_repaired", "files that another program")
         assert "cleanup" in problem["advice"]
@@ -72,37 +82,82 @@ def has_no_error(status: dict) -> bool:
     return all(problem["kind"] != "store_unreadable" for problem in status["problems"])
 
 
-async def test_node_without_room_refuses_publishes_and_exits_only_after_the_rewrite(tmp_path: Path) -> None:
-    """O921, O922: meanwhile, the commands of the manual save every message."""
-    options, environment = ("-encrypt",), keys(KEY)
-    with volume(tmp_path / "disk", 128) as disk:
-        server = ServerProcess(directory=disk / "data", monitoring=True, options=options, environment=environment)
-        try:
-            server.start()
-            await publish(server.url, 1, 20)
-            remount(disk, f"nr_inodes={used_inodes(disk)}")  # an open file keeps its inode
-            (disk / "data" / "store" / "data.mdb").unlink()
-            problem = await asyncio.to_thread(wait_problems, server, "store_unreadable", "cannot rewrite them yet")
-            assert "damage deleted-files" in problem["advice"]
-            async with Clients(server.url) as clients:
-                client = await clients.connect()
-                assert (await client.publish("orders", b"refused")).error == responses.DELETED_STORE
-            await asyncio.to_thread(save_as_in_the_manual, server, tmp_path)
-            os.kill(server.pid, signal.SIGTERM)
-            await asyncio.to_thread(server.wait_for_log, "the shutdown waits until the deleted files are rewritten")
-            remount(disk, "nr_inodes=1000")
-            assert await asyncio.to_thread(server.wait_end) == SIGTERM_STATUS
-            server.start()
-            await read(server.url, 20)
-        finally:
-            server.kill()
+async def test_cluster_serves_and_restarts_after_a_cleanup_of_old_segments(tmp_path: Path) -> None:
+    """O920: segments have 4 MiB on this volume."""
+    with volume(tmp_path / "disk", 512) as disk, ThreeNodes(cluster_id="test-cluster", directory=disk / "n") as nodes:
+        async with Clients(nodes.url) as clients:
+            client = await clients.connect()
+            for _ in range(10):
+                assert not (await client.publish("large", bytes(500_000))).error
+        await publish(nodes.url, 1, 10)
+        everyone = nodes.running
+        await asyncio.gather(*(asyncio.to_thread(node.stop) for node in everyone))  # the stores now have every entry
+        await start_all(nodes)
+
+        for node in everyone:
+            clean_up(node.log_path)
+        for node in everyone:
+            await asyncio.to_thread(node.wait_for_log, "trimmed the Raft log past")
+            await asyncio.to_thread(node.wait_for_log, "identity.json")
+        await publish(nodes.url, 11, 20)
+        for node in everyone:
+            node.kill()
+        await start_all(nodes)
+        await read(nodes.url, 20)
+
+
+async def start_all(nodes: ThreeNodes) -> None:
+    for node in nodes.nodes.values():
+        node.spawn()
+    for node in nodes.running:
+        await asyncio.to_thread(node.wait_for_log, "Store location")
+    await asyncio.to_thread(nodes.wait_leader)
+
+
+@pytest.mark.parametrize("pattern", ["data.mdb", "*.segment"])
+async def test_leader_without_its_data_hands_over_and_is_no_part_of_a_quorum(pattern: str) -> None:
+    """O921."""
+    with ThreeNodes(cluster_id="test-cluster") as nodes:
+        await publish(nodes.url, 1, 10)
+        damaged = await asyncio.to_thread(nodes.wait_leader)
+        next(damaged.home.rglob(pattern)).unlink()
+        leader = await asyncio.to_thread(nodes.wait_leader, other_than=damaged)
+        await publish(nodes.url, 11, 20)
+
+        (third,) = (node for node in nodes.running if node not in (leader, damaged))
+        async with Clients(nodes.url) as clients:
+            client = await clients.connect()
+            third.kill()
+            with suppress(TimeoutError):
+                assert (await asyncio.wait_for(client.publish("other", b"no quorum"), 2)).error
+            third.spawn()
+            await asyncio.to_thread(damaged.stop)
+            assert not list(damaged.home.rglob(pattern))
+            await asyncio.to_thread(third.wait_for_log, "Store location")
+            await asyncio.to_thread(nodes.wait_leader)
+        await read(nodes.url, 20)
+
+
+async def test_wiped_node_refuses_publishes_stops_and_restarts_empty(tmp_path: Path) -> None:
+    """O921, O922: until it stops, the commands of the manual can save every message."""
+    options, environment, directory = ("-encrypt",), keys(KEY), tmp_path / "data"
+    with ServerProcess(directory=directory, monitoring=True, options=options, environment=environment) as server:
+        await publish(server.url, 1, 20)
+        os.kill(server.pid, signal.SIGSTOP)  # or a new spare file could make the removal fail
+        shutil.rmtree(directory)
+        os.kill(server.pid, signal.SIGCONT)
+        problem = await asyncio.to_thread(wait_problems, server, "store_unreadable", "acknowledges no messages")
+        assert "damage deleted-files" in problem["advice"]
+        assert await refusal(server.url) == responses.DELETED_STORE
+        await asyncio.to_thread(save_as_in_the_manual, server, tmp_path)
+
+        os.kill(server.pid, signal.SIGTERM)
+        assert await asyncio.to_thread(server.wait_end) == SIGTERM_STATUS
+        assert not directory.exists()
+        server.start()
+        await asyncio.to_thread(server.wait_for_log, "contained no data")
     with ServerProcess(directory=tmp_path / "restored", options=options, environment=environment) as restored:
         await read(restored.url, 20)
-
-
-def used_inodes(disk: Path) -> int:
-    found = os.statvfs(disk)
-    return found.f_files - found.f_ffree
 
 
 def save_as_in_the_manual(server: ServerProcess, directory: Path) -> None:

@@ -150,7 +150,6 @@ class Process(Server):
             stops=AsyncExitStack(),
             slow_stops=AsyncExitStack(),
             listeners=SimpleNamespace(lobby=None, monitoring=None),
-            notifications=SimpleNamespace(delay_kill=lambda: None),
         )
         super().__init__(early, loop, SimpleNamespace(watch=lambda: None, longest_s=0.0))
         host.process = self

@@ -89,7 +89,7 @@ class Replacement(CatchUpTarget):
         def post(function: Callable[[], None]) -> None:
             loop.call_soon_threadsafe(function)
 
-        directory.mkdir(mode=0o700, parents=True)
+        directory.mkdir(mode=0o700)
         try:
             backend = LmdbBackend(damaged.open_beside(directory), directory)
         except BaseException:

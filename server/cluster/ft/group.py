@@ -57,8 +57,6 @@ class FtGroup:
         on_fatal: Callable[[BaseException], None],
         **dialling: Unpack[ConnectOptions],
     ) -> None:
-        self.must_stay: Callable[[FtGroupError], bool] = lambda _error: False
-        """Called when the lock is lost. If it returns True, it has stopped the node, and the process must not exit."""
         self._lock = store_lock(options)
         self._clock = clock
         self._loop = loop
@@ -134,9 +132,6 @@ class FtGroup:
         return self._link.publish(self._subject, cluster_pb2.Heartbeat(**asdict(heartbeat)).SerializeToString())
 
     def abort(self, error: FtGroupError) -> None:
-        if self.must_stay(error):
-            self.stop_heartbeats()
-            return
         logger.critical("%s", error)
         output.tear_down()
         os._exit(EXIT_LOST)

@@ -123,7 +123,7 @@ class Standby:
 
         The lock is released again if this is a different store from the one that the last active server was using.
         """
-        # A new lock file in a directory that was deleted would stop the server that can still rewrite it (O928).
+        # A new lock file in a directory that was deleted would stop the server that still has its files open (O928).
         if not self._lock.expires and self._watch.is_other_store(self._lock.store_id()):
             return _Outcome.OTHER_STORE
         if not self._lock.acquire():

@@ -274,7 +274,7 @@ def _of_readiness(node: NodeFacts) -> Iterator[Problem]:
         if node.id:
             advice = "If this persists, see `stan-admin manual damage if-it-does-not-heal`"
         if DELETED_TEXT in node.damage:
-            advice = "Keep it running, and see `stan-admin manual damage deleted-files`"
+            advice = "Restart it if you meant to wipe it, or else first see `stan-admin manual damage deleted-files`"
         yield _at_node(node.id, "store_unreadable", ERROR, node.damage, advice)
     if node.recent_repair:
         advice = "Its disk may be failing, so check or replace it: `stan-admin manual damage`"

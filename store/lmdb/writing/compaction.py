@@ -86,7 +86,6 @@ class Compaction:
         self.result: Environment | None = None
         """The compacted copy of the database, once it is complete. It must replace the source before any write."""
         self.has_failed = False
-        self.failure = ""
         self.has_bad_page = False
         """Whether the first page of a block may be damaged. In the copy, that is an ordinary damaged block."""
         self.peak_bytes = 0
@@ -119,6 +118,8 @@ class Compaction:
         """
         end_s = time.monotonic() + least_s
         try:
+            if self._directory is not None:
+                (self._directory / DATA_FILE).stat()  # a store that was wiped must not come back (O921)
             if self._target is None and self._make_space(least_s):
                 self._target = self._create_target()
             if self._target is not None:
@@ -127,26 +128,21 @@ class Compaction:
                     self._copy(self._target, {name: [] for name in layout.DATABASES}, 0)
         except (StoreError, lmdb.Error, OSError) as error:
             logger.warning("store compaction failed, the store is unchanged: %s", error)
-            self.has_failed, self.failure = True, str(error)
+            self.has_failed = True
             self.discard()
 
     def install(self) -> int | None:
         """Durably rename the complete copy over the data file, and return a descriptor of the old file.
 
-        Returns None for the MEMORY store, or if the old file was deleted. Raises WriteError or OSError, after which the
-        data file is either the old file or the copy.
+        Returns None for the MEMORY store. Raises WriteError or OSError, after which the data file is either the old
+        file or the copy.
         """
         if self._directory is None:
             return None
         workspace = self._fence.workspace(self._directory)
         with ExitStack() as undo:
-            try:
-                descriptor = open_file(self._directory / DATA_FILE, os.O_RDWR)
-                undo.callback(os.close, descriptor)
-            except FileNotFoundError:
-                descriptor = None
-                if not (workspace / COMPACT_FILE).exists():  # the open copy is the last one, and is rewritten in turn
-                    return None
+            descriptor = open_file(self._directory / DATA_FILE, os.O_RDWR)
+            undo.callback(os.close, descriptor)
             replace_store_files(workspace / COMPACT_FILE, workspace / COMPACT_LOCK_FILE, self._directory, self._fence)
             undo.pop_all()
         return descriptor
@@ -172,8 +168,6 @@ class Compaction:
         """
         live_bytes, free_bytes = self._source.usage().live_bytes, self._source.disk_free_bytes()
         if free_bytes < live_bytes + self._reserve_bytes:
-            if not Path(self._source.data_path).exists():  # holes cannot be punched in a deleted file
-                self._reclaiming = None
             if self._reclaiming is not None and self._reclaiming.step(least_s):
                 return False
             if (

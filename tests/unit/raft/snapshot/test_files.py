@@ -239,11 +239,10 @@ def test_sink_that_cannot_be_opened_leaves_no_files(tmp_path):
         FileSink(tmp_path / "2" / "3")
 
 
-def test_sink_recreates_a_directory_that_another_program_has_deleted(tmp_path):
-    """O920."""
-    sink = FileSink(tmp_path / "deleted" / "1")
-    assert [path.name for path in (tmp_path / "deleted").iterdir()] == ["1"]
-    sink.discard()
+def test_sink_does_not_recreate_a_wiped_directory(tmp_path):
+    """O924."""
+    with pytest.raises(FileNotFoundError):
+        FileSink(tmp_path / "deleted" / "1")
 
 
 def test_failed_removal_only_logs_a_warning(files, caplog):

@@ -1,103 +1,114 @@
-"""The check for deleted files lets a node stop, and leaves another server's directory alone (O920 to O925)."""
+"""What a node does when its files are deleted, and whether it can start afterwards (O920, O921, O924, O979)."""
 
 import asyncio
 import shutil
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
+from itertools import compress, product
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from raft.journal.files import JournalFiles
+from raft.journal.alignment import align_journal
 from server.config.model import Options
 from server.storage import file_watch
-from server.storage.file_watch import FileWatch, SmallFiles
+from server.storage.file_watch import FileLoss, FileWatch, loss_of
 from server.storage.opening import Data, open_data
+from store.files.deleted import Fate
 from store.files.directory import DirectoryLock
-
-pytestmark = pytest.mark.asyncio
-
-DEADLINE_S = 20
+from tests.unit.raft.journal.journals import append, open_small, segments, write
 
 
 @asynccontextmanager
-async def opened(directory: Path, on_fatal=pytest.fail) -> AsyncIterator[Data]:
+async def opened(directory: Path) -> AsyncIterator[Data]:
     options, loop = Options(store="FILE", dir=str(directory)), asyncio.get_running_loop()
-    with closing(open_data(options, loop=loop, on_durable=lambda _index: None, on_fatal=on_fatal)) as data:
-        data.has_joined = True  # the files of an empty node are not checked
+    with closing(open_data(options, loop=loop, on_durable=lambda _index: None, on_fatal=pytest.fail)) as data:
         yield data
 
 
-async def test_shutdown_ends_although_every_check_of_the_journal_is_slow(tmp_path, monkeypatch):
-    """O922."""
+def names(directory: Path) -> set[Path]:
+    return {file for file in directory.rglob("*") if file.suffix != ".spare"}
 
-    def slowed(function, seconds: float):
-        return lambda self: (time.sleep(seconds), function(self))[1]
 
-    monkeypatch.setattr(file_watch, "SHORT_INTERVAL_S", 0.01)
-    monkeypatch.setattr(JournalFiles, "rewrite_deleted", slowed(JournalFiles.rewrite_deleted, 0.1))
-    monkeypatch.setattr(SmallFiles, "check", slowed(SmallFiles.check, 0.2))
+@pytest.mark.parametrize("stored_index", [3, 12, 20])
+@pytest.mark.parametrize("deleted", list(product([False, True], repeat=3)))
+def test_node_continues_exactly_if_a_restart_would_have_every_entry(tmp_path, deleted, stored_index):
+    """O920, O921: the three segments end with the entries 8, 16 and 20."""
+    journal = open_small(tmp_path)
+    append(journal, 1, 20)
+    for file in compress(segments(tmp_path), deleted):
+        file.unlink()
+    found = journal.files.deleted_segments()
+    is_needed = deleted[2] or any(last > stored_index for last in compress([8, 16], deleted))
+    for store in Fate:
+        loss = loss_of(store, found, stored_index)
+        assert (loss is FileLoss.NONE) == (not is_needed and not store.is_gone)
+        assert (loss is FileLoss.STORE) == (store.is_gone and not any(deleted))
+
+    if any(deleted) and not is_needed:
+        journal.log.trim(found.last_index + 1)
+        journal.log.record_trim()
+        write(journal)
+    journal.files.close()
+    if not is_needed:
+        reopened = open_small(tmp_path)
+        reopened.files.close()
+        align_journal(reopened.log, stored_index, 1, can_fetch=False)
+        assert reopened.log[-1].index == 20
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("pattern", "loss"), [("data.mdb", FileLoss.STORE), ("*.segment", FileLoss.JOURNAL)])
+async def test_nothing_is_written_back_without_the_store_or_the_journal(tmp_path, pattern, loss):
+    """O921."""
     async with opened(tmp_path) as data:
-        watch = FileWatch(data, lambda _is_deleted: None)
-        watch.start(pytest.fail)
-        await asyncio.wait_for(watch.finish(), DEADLINE_S)
+        listener = Mock()
+        watch = FileWatch(data, Mock(), listener)
+        await watch.check()
+        for name in (pattern, "identity.json", "store.lock"):
+            next(tmp_path.rglob(name)).unlink()
+        left = names(tmp_path)
+        await watch.check()
+        listener.on_files_checked.assert_called_once_with(loss)
+        assert "acknowledges no messages" in watch.damage
+    assert names(tmp_path) == left
 
 
-async def test_deleted_working_directory_is_recreated_for_a_relative_path(tmp_path, monkeypatch):
-    """O920, O922: nothing can be created in a deleted directory, so the shutdown would wait forever."""
-    home = tmp_path / "home"
-    home.mkdir()
-    monkeypatch.chdir(home)
-    async with opened(Path("data")) as data:
-        small = SmallFiles(data.store.directory, data.journal_directory)
-        small.check()
-        shutil.rmtree(home)
-        assert not small.check().obstacle
-        assert (home / "data" / "store.lock").exists()
+@pytest.mark.asyncio
+async def test_nothing_is_written_into_a_directory_that_another_server_has_locked(tmp_path):
+    """O924."""
+    async with opened(tmp_path) as data:
+        watch = FileWatch(data, Mock(), Mock())
+        await watch.check()
+        for name in ("*.dat", "store.lock"):
+            next(tmp_path.glob(name)).unlink()
+        DirectoryLock(tmp_path).release()
+        await watch.check()
+        assert not list(tmp_path.glob("*.dat"))
 
 
-async def test_nothing_of_the_store_is_rewritten_into_a_directory_that_another_server_has_locked(tmp_path):
-    """O924: that server is still starting, so it has no data file yet that would be in the way."""
-    directory = tmp_path / "data"
-    async with opened(directory) as data:
-        watch, small = FileWatch(data, lambda _is_deleted: None), SmallFiles(data.store.directory, directory)
-        small.check()
-        shutil.rmtree(directory / "store")
-        (directory / "store.lock").unlink()
-        other = DirectoryLock(directory)
-        try:
-            await watch._round(data.writer, small)
-            assert "another file has taken the place of store.lock" in watch.damage
-            assert not data.store.space().is_compacting
-            assert not (directory / "store").exists()
-        finally:
-            other.release()
+@pytest.mark.asyncio
+async def test_shutdown_does_not_wait_for_a_check_that_never_ends(tmp_path, monkeypatch):
+    """O922."""
+    monkeypatch.setattr(file_watch, "LAST_CHECK_MAX_S", 0.01)
+    async with opened(tmp_path) as data:
+        data.writer.close()
+        await FileWatch(data, Mock(), Mock()).finish()
 
 
-@pytest.mark.parametrize("failing", ["store", "journal", "watch"])
-async def test_failed_node_rewrites_its_files_before_it_exits(tmp_path, monkeypatch, failing):
-    """O925."""
-
-    def fail_once(*_arguments):
-        monkeypatch.undo()
-        raise ZeroDivisionError
-
-    directory, failed = tmp_path / "data", asyncio.Event()
-    async with opened(directory, lambda _error: failed.set()) as data:
-        watch = FileWatch(data, lambda _is_deleted: None)
-        if failing == "store":
-            with pytest.raises(ZeroDivisionError):
-                data.store.apply(map(fail_once, [None]))
-            monkeypatch.setattr(FileWatch, "_report", lambda *_arguments: failed.set())
-        elif failing == "journal":
-            monkeypatch.setattr(JournalFiles, "rewrite_deleted", fail_once)
-        else:
-            monkeypatch.setattr(FileWatch, "_report", fail_once)
-        watch.start(lambda _error: failed.set())
-        await asyncio.wait_for(failed.wait(), DEADLINE_S)
-        shutil.rmtree(directory)
-        await asyncio.wait_for(watch.finish(), DEADLINE_S)
-        assert (directory / "store" / "data.mdb").exists()
-    async with opened(directory) as reopened:
-        assert reopened.incarnation == data.incarnation
+@pytest.mark.asyncio
+@pytest.mark.parametrize("missed", list(product([False, True], repeat=4)))
+async def test_node_starts_empty_whichever_small_files_a_wipe_has_missed(tmp_path, missed):
+    """O979."""
+    async with opened(tmp_path) as data:
+        journal = data.journal_directory
+    small = [journal / "identity.json", journal / "01-5-0.extent", journal / "1.spare", tmp_path / "store.lock"]
+    for file, is_missed in zip(small, missed, strict=True):
+        file.touch()
+        if not is_missed:
+            file.unlink()
+    shutil.rmtree(tmp_path / "store")
+    segments(journal)[0].unlink()
+    async with opened(tmp_path) as reopened:
+        assert reopened.incarnation != data.incarnation

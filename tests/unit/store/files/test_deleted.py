@@ -1,4 +1,4 @@
-"""Covers store/files/deleted.py, and how the directory lock and the NFS fence survive a deletion (O923, O924)."""
+"""Covers store/files/deleted.py, and how the directory lock survives a deletion (O923, O924)."""
 
 import shutil
 
@@ -6,9 +6,9 @@ import pytest
 
 from store.errors import DirectoryInUseError, LockLostError
 from store.files import directory
-from store.files.deleted import Fate, fate_of, write_back
+from store.files.deleted import Fate, RewriteError, fate_of, write_back
 from store.files.directory import LOCK_FILE, DirectoryLock
-from store.files.fence import NfsFence
+from store.files.fence import NO_FENCE
 
 
 @pytest.mark.parametrize(
@@ -47,9 +47,10 @@ def lock(tmp_path):
 
 
 def test_deleted_lock_file_is_created_and_locked_again(lock):
-    shutil.rmtree(lock.directory)
+    (lock.directory / LOCK_FILE).unlink()
     lock.confirm()
-    assert lock.rewrites == 1
+    assert not any(lock.directory.iterdir())
+    assert lock.rewrite()
     with pytest.raises(DirectoryInUseError):
         DirectoryLock(lock.directory)
 
@@ -73,12 +74,10 @@ def test_stalled_server_does_not_create_the_lock_file(lock, monkeypatch):
     assert not any(lock.directory.iterdir())
 
 
-def test_fence_recreates_its_workspace_only_while_it_has_the_lock(lock):
-    fence, file = NfsFence(lock.directory, lock.confirm), lock.directory / "store" / "file"
+def test_wiped_directory_is_not_recreated(lock):
+    """O924."""
     shutil.rmtree(lock.directory)
-    write_back(file, [b"a", b"b"], fence, size=4)
-    assert file.read_bytes() == b"ab\0\0"
-    shutil.rmtree(lock.directory)
-    DirectoryLock(lock.directory).release()
-    with pytest.raises(LockLostError):
-        fence.recreate()
+    with pytest.raises(FileNotFoundError):
+        lock.rewrite()
+    with pytest.raises(RewriteError):
+        write_back(lock.directory / "file", b"a", NO_FENCE)
