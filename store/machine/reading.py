@@ -1,7 +1,8 @@
 """Looks up messages by sequence or timestamp, in memory or in the backend. Pure, except that it reads blocks.
 
 A slow subscriber reads a block in several steps. The last block read for each channel is therefore cached, split into
-messages. The cache is limited in bytes and evicts the least recently used block.
+messages, and all readers at that place share it. When a reader at another place replaces it, the block stays cached for
+the cursor that read it. The cache is limited in bytes and evicts the least recently used block.
 """
 
 from bisect import bisect_left
@@ -31,8 +32,8 @@ from store.machine.state import Channel
 SPLIT_OVERHEAD_BYTES: Final = 64
 """The memory that a cached message needs in addition to its content, in bytes."""
 
-Split = tuple[int, list[bytes], int]
-"""A cached block: its first sequence, its messages, and its estimated memory use in bytes."""
+ENTRY_OVERHEAD_BYTES: Final = 512
+"""The memory that a cached block needs in addition to its messages, including a cursor that it may keep alive."""
 
 BlockAt = Callable[[int, int], tuple[int, bytes]]
 
@@ -68,6 +69,17 @@ class ReadCursor:
         """Release the unfinished ticket, if there is one."""
         if self.tickets and not self.tickets[-1].is_done:
             self.tickets.pop().release()
+
+
+@dataclass(slots=True)
+class _Split:
+    """A cached block."""
+
+    first_seq: int
+    messages: list[bytes]
+    size: int
+    """The estimated memory use in bytes."""
+    read_by: ReadCursor | None
 
 
 class BlockSource(Protocol):
@@ -122,7 +134,8 @@ class ChannelReader:
         """The highest sequence that could not be read, keyed by channel ID. An unreachable database does not count."""
         self._on_damage = on_damage
         self._reader = reader
-        self._cache: OrderedDict[int, Split] = OrderedDict()
+        self._cache: OrderedDict[int | ReadCursor, _Split] = OrderedDict()
+        """Each block is under one key: its channel's ID if it was read last, and otherwise the cursor that read it."""
         self._cache_bytes = 0
         self._cache_max_bytes = cache_max_bytes
 
@@ -140,13 +153,14 @@ class ChannelReader:
         first = max(seq, channel.first_seq)
         last = min(channel.last_seq, first + max_count - 1)
         # A subscriber with a small window works through a backlog by reading the same block many times.
-        cached = self._cache.get(channel.channel_id)
+        key = cursor if cursor is not None and cursor in self._cache else channel.channel_id
+        cached = self._cache.get(key)
         if cached is not None:
-            cached_seq, split, size = cached
-            start = first - cached_seq
-            end = last + 1 - cached_seq
-            if 0 <= start < end <= len(split) and size <= max_bytes and not is_lost(split[start]):
-                self._cache.move_to_end(channel.channel_id)
+            split = cached.messages
+            start = first - cached.first_seq
+            end = last + 1 - cached.first_seq
+            if 0 <= start < end <= len(split) and cached.size <= max_bytes and not is_lost(split[start]):
+                self._cache.move_to_end(key)
                 return first, split[start:end]
         # Subscribers that are caught up ask for one recent block, which the leader still has as separate messages.
         recent = channel.tail.find(first)
@@ -253,17 +267,24 @@ class ChannelReader:
         recent = channel.tail.find(seq)
         if recent is not None and recent.messages is not None:
             return recent.first_seq, recent.messages
-        cached = self._cache.get(channel.channel_id)
-        if cached is not None and cached[0] <= seq < cached[0] + len(cached[1]):
-            self._cache.move_to_end(channel.channel_id)
-            return cached[0], cached[1]
+
+        for key in (cursor, channel.channel_id):
+            if key is not None and key in self._cache:
+                cached = self._cache[key]
+                if cached.first_seq <= seq < cached.first_seq + len(cached.messages):
+                    self._cache.move_to_end(key)
+                    return cached.first_seq, cached.messages
+                if key is cursor:  # it has left its block
+                    self._cache_bytes -= self._cache.pop(key).size
+
         if recent is not None:
             first_seq = recent.first_seq
             data = recent.data
         else:
             first_seq, data = self.stored_block(channel, seq, size, cursor)
         messages = block.split(data)
-        self._add_to_cache(channel.channel_id, (first_seq, messages, len(data) + SPLIT_OVERHEAD_BYTES * len(messages)))
+        memory_bytes = ENTRY_OVERHEAD_BYTES + len(data) + SPLIT_OVERHEAD_BYTES * len(messages)
+        self._add_to_cache(channel.channel_id, _Split(first_seq, messages, memory_bytes, cursor))
         return first_seq, messages
 
     def stored_block(
@@ -306,12 +327,19 @@ class ChannelReader:
             del self.unreadable[channel_id]
         return None
 
-    def _add_to_cache(self, channel_id: int, split: Split) -> None:
+    def _add_to_cache(self, channel_id: int, split: _Split) -> None:
         replaced = self._cache.pop(channel_id, None)
         if replaced is not None:
-            self._cache_bytes -= replaced[2]
+            owner = replaced.read_by
+            # Another cursor may be in the middle of the block, unless that has only one message.
+            if owner is not None and owner is not split.read_by and len(replaced.messages) > 1:
+                assert owner not in self._cache  # it gave up its previous block before it read this one
+                self._cache[owner] = replaced
+            else:
+                self._cache_bytes -= replaced.size
+
         self._cache[channel_id] = split
-        self._cache_bytes += split[2]
+        self._cache_bytes += split.size
         while self._cache_bytes > self._cache_max_bytes:
-            _, (_, _, size) = self._cache.popitem(last=False)
-            self._cache_bytes -= size
+            _, evicted = self._cache.popitem(last=False)
+            self._cache_bytes -= evicted.size

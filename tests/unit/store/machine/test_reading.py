@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from store.entries import block
 from store.entries.operations import Limits
 from store.errors import CorruptionError, GapError, InvariantError, StoreError, UnreadableError
-from store.machine.reading import SPLIT_OVERHEAD_BYTES, ChannelReader
+from store.machine.reading import ENTRY_OVERHEAD_BYTES, SPLIT_OVERHEAD_BYTES, ChannelReader, ReadCursor
 from store.machine.state import Channel
 from store.machine.tail import Block, Tail
 from tests.unit.store.builders import START_NS, UNLIMITED, message
@@ -76,9 +76,33 @@ def test_block_on_disk_is_read_once_for_consecutive_reads():
     assert disk.reads == 1
 
 
+@pytest.mark.parametrize("max_bytes", [1, 100_000])
+@pytest.mark.parametrize("places", [[1, 21, 41, 61], [1, 1, 1, 1]])
+def test_subscribers_read_each_block_once_whether_or_not_they_are_at_the_same_place(places, max_bytes):
+    channel, disk, reading = make([10] * 8)
+    cursors = {ReadCursor(): place for place in places}
+    for step in range(20):
+        for cursor, place in cursors.items():
+            reading.read_messages(channel, place + step, 1, max_bytes, cursor)
+    assert disk.reads == 2 * len(set(places))
+    assert len(reading._cache) == len(set(places))
+
+
+@given(st.lists(st.tuples(st.integers(0, 5), st.integers(1, 31))), st.integers(0, 6000))
+def test_cache_stays_within_its_limit_however_the_cursors_move(reads, limit):
+    channel, disk, _ = make([10, 1, 10, 10])
+    reading = ChannelReader(disk, lambda: None, cache_max_bytes=limit)
+    cursors = [None, *(ReadCursor() for _ in range(5))]
+    for reader, seq in reads:
+        found = reading.read_messages(channel, seq, 1, 100_000, cursors[reader])
+        assert found == (seq, [message(seq, timestamp_ns=START_NS + seq)])
+        assert sum(split.size for split in reading._cache.values()) == reading._cache_bytes <= limit
+
+
 def test_block_cache_evicts_the_least_recently_used():
     channel, disk, _ = make([10, 10])
-    reading = ChannelReader(disk, lambda: None, cache_max_bytes=2 * (len(disk.blocks[1]) + 10 * SPLIT_OVERHEAD_BYTES))
+    block_bytes = ENTRY_OVERHEAD_BYTES + len(disk.blocks[1]) + 10 * SPLIT_OVERHEAD_BYTES
+    reading = ChannelReader(disk, lambda: None, cache_max_bytes=2 * block_bytes)
     other = Channel(2, "bar", channel.limits, 1, 20)
     third = Channel(3, "baz", channel.limits, 1, 20)
     for one in (channel, other, channel, third):  # the least recently used block is evicted
