@@ -14,6 +14,9 @@ INTERVAL_S: Final = 1.0
 STEPS: Final = 32
 """The usage is rounded up to one of this many fractions of the limit, because every change is sent to every node."""
 
+STEP_MAX_MIB: Final = 8
+"""The largest such fraction. It is well below `pacing.MARGIN_BYTES`, so that rounding holds no deliveries back."""
+
 LIMIT_MAX_MIB: Final = 2**32 - 1
 """The highest limit that a hello can carry."""
 
@@ -42,5 +45,6 @@ class MemoryReports:
     def _report(self) -> None:
         assert self._memory is not None
         limit_mib = min(self._memory.limit_bytes // MIB, LIMIT_MAX_MIB)
-        steps = min(self._memory.used_bytes() * STEPS // self._memory.limit_bytes + 1, STEPS)
-        self._raft.set_memory(limit_mib, limit_mib * steps // STEPS)
+        steps = max(STEPS, limit_mib // STEP_MAX_MIB)
+        used_steps = min(self._memory.used_bytes() * steps // self._memory.limit_bytes + 1, steps)
+        self._raft.set_memory(limit_mib, limit_mib * used_steps // steps)

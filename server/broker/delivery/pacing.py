@@ -34,6 +34,16 @@ LIMIT_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=1024 * 1024)
 LIMIT_NS: Final = 2_000_000_000
 """The time that the bytes in transit should take to arrive."""
 
+MARGIN_BYTES: Final = 32 * 1024 * 1024
+"""The free memory below which shares apply, unless a quarter of the limit is less."""
+
+MARGIN_STEPS: Final = 3
+"""The steps of deliveries that each client with a backlog adds to that margin.
+
+A client gets one more step before it waits, and at least a whole message. The others allow for the copies that exist on
+the way to NATS.
+"""
+
 RESERVED_BYTES: Final = 4 * 1024 * 1024
 """The memory that is not shared out, because the programs' code and the kernel need it."""
 
@@ -52,8 +62,10 @@ class Memory(Protocol):
     def used_bytes(self) -> int: ...
 
 
-def memory_share(limit_bytes: int, used_bytes: int, clients: int) -> int:
-    """Return the bytes that each of `clients` may have in transit, or 0 while a quarter of the memory is free.
+def memory_share(limit_bytes: int, used_bytes: int, clients: int, step_bytes: int) -> int:
+    """Return the bytes that each of `clients` may have in transit, or 0 while enough memory is free.
+
+    `step_bytes` is the most that a client is sent at once.
 
     The shares add up to a quarter of the free memory, because one step of deliveries may exceed each by as much again,
     and NATS needs more memory than the bytes that it holds. A total of SMALL_BYTES is allowed until the free memory is
@@ -61,20 +73,22 @@ def memory_share(limit_bytes: int, used_bytes: int, clients: int) -> int:
     something else holds stays scarce, and a distant client must still keep up.
     """
     free_bytes = limit_bytes - used_bytes
-    if free_bytes >= limit_bytes // 4:
+    margin_bytes = MARGIN_BYTES + MARGIN_STEPS * clients * step_bytes
+    if free_bytes >= min(limit_bytes // 4, margin_bytes):
         return 0
+
     free_bytes -= RESERVED_BYTES
     total_bytes = max(free_bytes // 4, min(2 * free_bytes, SMALL_BYTES), EVIDENCE_BYTES)
     return max(total_bytes // max(clients, 1), LIMIT_MIN_BYTES)
 
 
-def follower_share(reports: Iterable[tuple[int, int]], growth_bytes: int, clients: int) -> int:
+def follower_share(reports: Iterable[tuple[int, int]], growth_bytes: int, clients: int, step_bytes: int) -> int:
     """Return the least share that the followers' memory allows, or 0. `reports` holds their limits and used bytes.
 
     The leader does not know where a client is connected, so recent growth counts against every follower. For the same
     reason, a client without a backlog never waits.
     """
-    shares = (memory_share(limit_bytes, used_bytes + growth_bytes, clients) for limit_bytes, used_bytes in reports)
+    shares = (memory_share(limit, used + growth_bytes, clients, step_bytes) for limit, used in reports)
     return min((max(share, EVIDENCE_BYTES) for share in shares if share), default=0)
 
 

@@ -73,6 +73,8 @@ class Probes:
     """How often any client has become congested. A queue group looks for congested members when this changes."""
     _probed_bytes: int = 0
     """The bytes in transit from which a client is probed, even if it is not paced."""
+    _step_bytes: int = 0
+    """The most bytes that a subscriber has been sent at once."""
     _backlogs: ClientBacklogs = field(default_factory=ClientBacklogs)
     _warned_ns: int = LONG_AGO_NS
     _contacts: dict[str, Contact] = field(default_factory=dict)
@@ -164,6 +166,8 @@ class Probes:
         For a subscriber without `receipts`, `seqs` may include messages that went to other queue members.
         """
         stop = seqs[-1] + 1
+        if size > self._step_bytes:  # noqa: PLR1730  saves a call on the hot path
+            self._step_bytes = size
         for subscriber in subscribers:
             contact, subscriber.sent_ns = subscriber.contact, now_ns
             if is_new:
@@ -262,10 +266,11 @@ class Probes:
         before, clients = self.share_bytes, len(self._unanswered)
         shares = []
         if self.memory is not None:
-            shares.append(pacing.memory_share(self.memory.limit_bytes, self.memory.used_bytes(), clients))
+            used_bytes = self.memory.used_bytes()
+            shares.append(pacing.memory_share(self.memory.limit_bytes, used_bytes, clients, self._step_bytes))
         if self._backlogs.total_bytes > pacing.SMALL_BYTES:  # otherwise backlogs are not what fills a follower
             growth_bytes = self._backlogs.growth_bytes(self.shell.monotonic_ns())
-            shares.append(pacing.follower_share(self.follower_memory(), growth_bytes, clients))
+            shares.append(pacing.follower_share(self.follower_memory(), growth_bytes, clients, self._step_bytes))
         self.share_bytes = min(filter(None, shares), default=0)
         self._probed_bytes = pacing.LIMIT_MIN_BYTES // 2 if self.share_bytes else pacing.EVIDENCE_BYTES
         if before and not self.share_bytes:

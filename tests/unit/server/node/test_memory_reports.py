@@ -23,3 +23,8 @@ def test_leader_receives_the_rounded_usage_of_the_nodes_that_have_a_limit():
     memory.used_bytes = lambda: 2**60
     nodes.move(2 * INTERVAL_S)
     assert reports.received() == [(256 * MIB, 256 * MIB)]
+
+    memory.limit_bytes = 8192 * MIB
+    memory.used_bytes = lambda: 7999 * MIB
+    nodes.move(2 * INTERVAL_S)
+    assert reports.received() == [(8192 * MIB, 8000 * MIB)]

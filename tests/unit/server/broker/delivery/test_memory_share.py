@@ -61,7 +61,18 @@ def test_backlog_is_sent_if_it_fits_or_pacing_is_off(used_mib, pacing, caplog):
 @pytest.mark.parametrize(("clients", "share"), [(0, MIB), (1, MIB), (4, MIB // 4), (100, LIMIT_MIN_BYTES)])
 def test_memory_that_stays_full_leaves_enough_for_a_distant_client(clients, share):
     """B485."""
-    assert memory_share(64 * MIB, 64 * MIB, clients) == share
+    assert memory_share(64 * MIB, 64 * MIB, clients, MIB) == share
+
+
+@pytest.mark.parametrize(
+    ("limit_mib", "clients", "step_mib", "margin_mib"),
+    [(64, 0, 1, 16), (1024, 0, 1, 32), (1024, 8, 1, 56), (1024, 8, 8, 224), (1024, 1000, 1, 256)],
+)
+def test_shares_begin_while_each_clients_next_delivery_still_fits(limit_mib, clients, step_mib, margin_mib):
+    """B485."""
+    used_bytes = (limit_mib - margin_mib) * MIB
+    assert not memory_share(limit_mib * MIB, used_bytes, clients, step_mib * MIB)
+    assert memory_share(limit_mib * MIB, used_bytes + 1, clients, step_mib * MIB)
 
 
 @either_kind
@@ -117,6 +128,26 @@ def deliver_mib(leader: Leader, mib: int, inbox: str = "slow", channel: str = "f
     return len(leader.seqs(inbox)) / 2
 
 
+@pytest.mark.parametrize("is_follower", [False, True])
+def test_burst_is_sent_while_a_fifth_of_a_large_limit_is_free(is_follower):
+    """B485, B486: channel limits could remove the messages that are held back."""
+    memory = FakeMemory(819, 1024 * MIB)
+    with leading_with(None, memory) if is_follower else leading_with(memory) as leader:
+        for number in range(8):
+            leader.silent.add(f"hb.slow{number}")
+            leader.client(f"slow{number}").subscribe("foo", f"slow{number}")
+        assert deliver_mib(leader, 10, "slow7") == 10
+
+
+def test_many_clients_with_large_messages_wait_earlier():
+    """B485: they could exhaust 40 MiB before all of them wait."""
+    with leading_with(FakeMemory(984, 1024 * MIB)) as leader:
+        for number in range(20):
+            leader.silent.add(f"hb.slow{number}")
+            leader.client(f"slow{number}").subscribe("foo", f"slow{number}")
+        assert deliver_mib(leader, 3, "slow19") < 3
+
+
 def test_burst_counts_against_a_follower_until_its_report_can_include_it():
     """B486: 12 MiB are left until only a quarter is free. The report never changes, so the client is elsewhere."""
     with leading_with(None, FakeMemory(10), FakeMemory(36, 64 * MIB)) as leader:
@@ -128,7 +159,7 @@ def test_burst_counts_against_a_follower_until_its_report_can_include_it():
 
 def test_backlog_that_a_report_includes_is_not_counted_again():
     """B486."""
-    with leading_with(None, follower := FakeMemory(170)) as leader:
+    with leading_with(None, follower := FakeMemory(200)) as leader:
         leader.client("slow").subscribe("foo", "slow")
         assert deliver_mib(leader, 12) == 12
         follower.used_mib += 12
