@@ -98,7 +98,10 @@ class Store(BackendSizes):
         self.on_written: Callable[[], None] = lambda: None
         """Called after each transaction of an incomplete store, and when it `needs_replacement`."""
         self.on_notes: Callable[[list[str], int, int], None] = lambda _notes, _index, _time_ns: None
-        """Called with the notes of a committed entry's accepted operations, and the entry's index and time."""
+        """Called with the notes of a committed entry's accepted operations, and the entry's index and time.
+
+        A restart applies an unwritten entry again, which repeats its notes. The callback may use `write_soon`.
+        """
         self.replacements = 0
         """How often a snapshot has replaced the backend, and thereby any damage in it."""
         self._tail_max_bytes = tail_max_bytes
@@ -222,7 +225,6 @@ class Store(BackendSizes):
             changes.block_bytes >= self._due_bytes
             or changes.block_count >= WRITE_DUE_BLOCKS
             or changes.is_cluster_changed  # snapshots need the members, and older releases must see the feature level
-            or changes.deleted
         ):
             self._writer.hurry()
         elif self._writer.postponed_s:
@@ -243,7 +245,6 @@ class Store(BackendSizes):
                 self._waiters.append((index, report))
             else:
                 report()
-            self.write_soon()  # a restart applies an unwritten entry again, which repeats its notes
         return results
 
     def _hide(self, results: Sequence[Result]) -> None:
@@ -439,8 +440,8 @@ class Store(BackendSizes):
     def write_soon(self) -> None:
         """Request that the applied entries be written without a delay or postponement. Does not block.
 
-        The store also skips the delay on its own when many messages are unwritten, a channel is deleted or a
-        cluster-wide field changes, and while it compacts or archives.
+        The store also skips the delay on its own when many messages are unwritten or a cluster-wide field changes,
+        and while it compacts or archives.
         """
         self._writer.hurry()
 

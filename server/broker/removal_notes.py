@@ -47,6 +47,11 @@ def of_deletion(channel: Channel, last_seq: int, cause: Cause) -> str:
     return describe(channel, "delete", cause, **span)
 
 
+def is_of_inactivity(note: str) -> bool:
+    """Return whether `note` describes the deletion of a channel by `max_inactivity`."""
+    return note.endswith(" reason=max_inactivity")
+
+
 def of_consumer(channel: Channel, record: Subscription | QueueGroup, action: str, cause: Cause, **details: int) -> str:
     owner = {"group": record.name} if isinstance(record, QueueGroup) else {"client": record.client_id}
     return describe(channel, action, cause, durable=record.durable_name, **owner, **details)

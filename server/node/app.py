@@ -248,7 +248,7 @@ class Server:
         self._stops.enter_context(recording_crashes(options))  # a new node has a directory only now
         self._stops.callback(self._close, data)
         data.store.read_in_background()
-        data.store.on_notes = log_removals
+        data.store.on_notes = partial(log_removals, data.store)
         self._source.streams = current_directory(options, self._reloader.stream_storage)
         if data.directory is not None and (streams := self._reloader.stream_storage.directory) is not None:
             record_location(data.directory, streams)

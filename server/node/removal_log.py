@@ -4,14 +4,21 @@ import logging
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from server.broker import removal_notes
 from server.runtime.logs.output import RepeatedLine
+from store.store import Store
 
 logger = logging.getLogger(__name__)
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 
 
-def log_removals(notes: list[str], index: int, time_ns: int) -> None:
+def log_removals(store: Store, notes: list[str], index: int, time_ns: int) -> None:
     """Log one line for each note. It has the entry's own time and index, as a node may apply it late, or again."""
     time = _EPOCH + timedelta(microseconds=time_ns // 1000)
     logger.info(RepeatedLine(f"Removal: %s time={time:%Y-%m-%dT%H:%M:%SZ} index={index}", notes))
+
+    # A restart applies an unwritten entry again, which repeats its lines. That is accepted for inactive channels,
+    # because several can expire each second, and a transaction for each would double the disk operations.
+    if not all(map(removal_notes.is_of_inactivity, notes)):
+        store.write_soon()

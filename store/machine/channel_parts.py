@@ -158,6 +158,7 @@ class Messages(ChannelPart):
         state.recounts.pop(channel.channel_id, None)
         del state.channels[channel.name], state.channels_by_id[channel.channel_id]
         state.changes.deleted.append(channel)
+        state.changes.removed_bytes += channel.total_bytes
 
 
 PARTS: Final = (Subscribers(), ExtensionState(), LimitsPart(), MovePart(), Messages())

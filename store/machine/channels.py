@@ -27,7 +27,7 @@ def add(state: State, channel: Channel) -> None:
     extension_state.inherit(state, channel)
     for part in PARTS:
         part.note_changed(state, channel)
-    state.changes.is_cluster_changed = True
+    state.changes.is_counter_changed = True
 
 
 @applies(DeleteChannel)

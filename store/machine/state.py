@@ -297,8 +297,11 @@ class Changes:
     is_cluster_changed: bool = False
     """True if a cluster-wide field of `State` has changed, such as the feature level or the configuration."""
     is_counter_changed: bool = False
-    """True if `next_client_number` or `next_subscription_id` has changed. They are cluster-wide fields, but are not
-    written early, which would cause a transaction every 20 ms while clients keep connecting or subscribing."""
+    """True if `next_channel_id`, `next_client_number` or `next_subscription_id` has changed.
+
+    They are cluster-wide fields, but are not written early. That would cause a transaction every 20 ms while clients
+    keep creating channels, connecting or subscribing.
+    """
     channels: set[int] = field(default_factory=set)
     limits: set[int] = field(default_factory=set)
     """The IDs of the channels whose leader-enforced limits (age, inactivity, subscription count) have changed."""
@@ -333,7 +336,7 @@ class Changes:
     block_count: int = 0
     block_bytes: int = 0
     removed_bytes: int = 0
-    """The size of the messages that were removed from the `trimmed` channels."""
+    """The size of the messages that were removed from the `trimmed` and `deleted` channels."""
     splices: list[Splice] = field(default_factory=list)
     is_copy_changed: bool = False
     """True if an incomplete store has changed. That needs a transaction, although no entry was applied."""

@@ -106,20 +106,18 @@ def test_entries_applied_during_a_write_share_the_next_transaction(place):
 def test_store_delays_its_transaction_until_an_event_makes_it_urgent(tmp_path, monkeypatch):
     """Applied entries are already safe in the journal, so the store writes them to LMDB in delayed batches.
 
-    It writes at once on `write_soon` or `flush`, when much data is waiting, when a channel is deleted, and when the
-    cluster membership changes.
+    It writes at once on `write_soon` or `flush`, when much data is waiting, and when the cluster membership changes.
     """
     monkeypatch.setattr("store.store.WRITE_DELAY_S", 3600)
     monkeypatch.setattr("store.store.WRITE_DUE_BYTES", 10_000)
     monkeypatch.setattr("store.store.WRITE_DUE_BLOCKS", 10)
     with opened(tmp_path) as (store, host):
-        setup(store, CreateChannel(2, "bar", UNLIMITED))
+        setup(store)
         host.run_until(lambda: host.durable == [1])
         for request in (
             store.write_soon,
             lambda: fill(store, 1, size=10_000),
             lambda: fill(store, 9, per_block=1),
-            lambda: store.apply([log_entry(store.last_applied()[0] + 1, [DeleteChannel(2)])]),
             lambda: store.apply([configuration(store.last_applied()[0] + 1, b"members")]),
             store.flush,
         ):

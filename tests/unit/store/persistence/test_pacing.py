@@ -3,7 +3,7 @@
 import pytest
 
 from store.constants import POSTPONED_MAX_S
-from store.entries.operations import CreateChannel, Expire, Limits, SetLimits
+from store.entries.operations import CreateChannel, DeleteChannel, Expire, Limits, SetLimits
 from store.persistence import pacing
 from store.persistence.pacing import OPERATIONS_PER_S, WriteBudget
 from tests.unit.store.builders import SETUP, UNLIMITED, fill, opened, subscribe
@@ -62,7 +62,7 @@ NEEDS = {
     "purge": lambda store: apply(store, Expire(1, 202)),
     "partial purge": lambda store: apply(store, Expire(1, 150)),
     "lower limit": lambda store: apply(store, SetLimits(1, Limits(1, 0, 0))),
-    "new channel": lambda store: apply(store, CreateChannel(2, "bar", UNLIMITED)),
+    "deletion of a large channel": lambda store: apply(store, DeleteChannel(1)),
     "compaction": lambda store: store.compact(0),
 }
 
@@ -83,6 +83,18 @@ def test_ordinary_traffic_stays_postponed(postponing):
     fill(store, 50, per_block=1, size=10_000)
     assert 1 in store.state.subscriptions
     assert store._writer.postponed_s > 3000
+
+
+def test_short_lived_channel_stays_postponed_and_its_id_is_not_reused(postponing, tmp_path):
+    """O975."""
+    store, _ = postponing
+    apply(store, CreateChannel(2, "bar", UNLIMITED))
+    apply(store, DeleteChannel(2))
+    assert store._writer.postponed_s > 3000
+
+    store.close()
+    with opened(tmp_path) as (reopened, _):
+        assert reopened.state.next_channel_id == 3
 
 
 def test_when_durable_waits_for_the_entries_that_were_applied_before(postponing):
