@@ -133,7 +133,11 @@ def sanitizers(session: nox.Session) -> None:
 
 @nox.session(python=False)
 def mysql(session: nox.Session) -> None:
-    """Test the SQL store on MySQL instead of MariaDB: TEST_MYSQLD, or else that of conda-forge."""
+    """Test the SQL store on MySQL instead of MariaDB: TEST_MYSQLD, or else that of conda-forge.
+
+    Arguments go to pytest, and replace the default selection, which is every test that uses a database.
+    """
+    require(os.environ.get("TEST_MYSQLD") or "micromamba")
     session.run("tools/setup", "check")
     files = sorted([*Path("tests/unit").rglob("test_*.py"), *Path("tests/integration").rglob("test_*.py")])
     tests = [file for file in files if re.search(rb"support(\.| import .*)databases", file.read_bytes())]
@@ -142,7 +146,7 @@ def mysql(session: nox.Session) -> None:
             Path(directory).chmod(0o755)  # tests that run as root start the server as another user
             session.run("micromamba", "create", "-qy", "-p", f"{directory}/mysql", "-c", "conda-forge", "mysql-server")
             session.env["TEST_MYSQLD"] = f"{directory}/mysql/bin/mysqld"
-        session.run(PYTHON, "-m", "pytest", "-q", "-k", "mysql", *session.posargs, *tests)
+        session.run(PYTHON, "-m", "pytest", "-q", "-k", "mysql", *(session.posargs or tests))
 
 
 @nox.session(python=False)

@@ -56,7 +56,7 @@ class Database:
         """
         with self._connection_slots:
             session = self._begin(is_snapshot=is_snapshot)
-            connection = Connection(session, self._bulk_insert_limit)
+            connection = Connection(session, self.driver, self._bulk_insert_limit)
             try:
                 yield connection
                 connection.commit()
@@ -131,8 +131,9 @@ class Connection:
     Use it from one thread, and only until the transaction finishes. Every method can raise DatabaseError.
     """
 
-    def __init__(self, session: Session, bulk_insert_limit: int) -> None:
+    def __init__(self, session: Session, driver: Driver, bulk_insert_limit: int) -> None:
         self._session = session
+        self.driver = driver
         self._bulk_insert_limit = bulk_insert_limit
         self._has_failed = False
         self.packed_sizes = session.packed_sizes

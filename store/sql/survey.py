@@ -19,7 +19,7 @@ OLDEST: Final = "SELECT id, seq, timestamp FROM Messages WHERE id=%s AND seq>=%s
 FIGURES: Final = f"SELECT MIN(id), COUNT(*), MIN(seq), MAX(seq), SUM(size), MAX(timestamp) {IN_SPAN}"
 
 ENDS_MAX: Final = 128
-"""The most channels whose first or last row one statement finds. Each can need a few disk reads."""
+"""The most channels whose first or last row one statement finds in PostgreSQL. Each can need a few disk reads."""
 
 
 class RowStamp(NamedTuple):
@@ -137,7 +137,13 @@ def _look_up(connection: Connection, first_seqs: Mapping[int, int]) -> dict[int,
 
 
 def _find_ends(connection: Connection, numbers: list[int], order: str) -> dict[int, RowStamp]:
-    """Return each channel's first row in that order. Unlike a union, this needs only one query plan."""
+    """Return each channel's first row in that order."""
+    if connection.driver == "mysql":
+        # For a correlated subquery, MySQL would read and sort all of the channel's rows.
+        query = f"SELECT id, seq, timestamp FROM Messages WHERE id=%s ORDER BY seq {order} LIMIT 1"  # noqa: S608  not from input
+        return _stamps(query_each(connection, query, [(number,) for number in numbers]))
+
+    # PostgreSQL would plan each part of a union separately, which slows a start with thousands of channels.
     end = f"FROM Messages WHERE Messages.id=Channels.id ORDER BY seq {order} LIMIT 1"
     query = f"SELECT id, (SELECT seq {end}), (SELECT timestamp {end}) FROM Channels WHERE id IN"  # noqa: S608  not from input
     rows: list[Row] = []

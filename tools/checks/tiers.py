@@ -59,6 +59,9 @@ PYTHON_LOOP: Final = (
 SIMULATION: Final = tuple(f"tests/simulation/test_{name}.py" for name in ("seeds", "scenarios", "settings"))
 """The longest tests that run entirely in virtual time."""
 
+ON_MYSQL: Final = tuple(f"tests/unit/store/sql/test_{name}.py" for name in ("plans", "survey", "chunked", "purge"))
+"""The tests that run again on MySQL, whose query plans differ from MariaDB's. `tools/soak` runs the others there."""
+
 UNFAVOURABLE: Final = "debian-python,overlayfs,slow-volume,small-memory,cpu-limit,distant,expiry"
 """The environment of the step `environment`, unless TEST_ENVIRONMENT selects another."""
 
@@ -114,6 +117,7 @@ def remaining_steps() -> list[Step]:
         Step("workflows", nox_session("workflows"), is_optional=True),
         Step("units", (*PYTEST, "-m", "not slow", *ignoring(*in_quick_tier, *UNDER_COVERAGE, *OWN_STEPS))),
         Step("python-loop", (*PYTEST, *PYTHON_LOOP), {"STAN_PURE_PYTHON": "1"}),
+        Step("mysql", (*nox_session("mysql"), *ON_MYSQL), is_optional=True),
         Step("calls", (sys.executable, "benchmarks/calls.py")),
         Step("soak", ("tools/soak", "--minutes", "0", "--seed", "1000", "--only", "simulation,small-memory,fuzz")),
         Step("original", ("tools/soak", "original"), slots=2 * CORES, needs=ORIGINAL_VARIABLE),
