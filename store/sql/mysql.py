@@ -88,6 +88,7 @@ class MysqlSession:
             )
             if source.read_timeout_s:
                 self._limit_table_waits(math.ceil(source.read_timeout_s) + 1)
+            self._disable_skip_scan()
             source_settings = [f"SET {name}={value}" for name, value in source.variables.items()]
             for statement in (f"SET SESSION {limit}", *source_settings, *_SETTINGS):
                 self.execute(statement, ())
@@ -96,6 +97,14 @@ class MysqlSession:
         except BaseException:
             self.close()
             raise
+
+    def _disable_skip_scan(self) -> None:
+        """Keep MySQL from reading a whole channel through the timestamp index to find a few sequences.
+
+        It prefers that to the primary key if its statistics, which may be outdated, show few distinct timestamps.
+        """
+        with contextlib.suppress(pymysql.err.DatabaseError):  # MariaDB and MySQL 5.7 have no skip scan
+            self.execute("SET SESSION optimizer_switch='skip_scan=off'", ())
 
     def _limit_table_waits(self, timeout_s: int) -> None:
         """Keep the retries during a long dump from using up max_connections.

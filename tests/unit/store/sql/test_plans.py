@@ -19,7 +19,7 @@ from store.sql.collect import RowBatch
 from store.sql.lock_keeper import LockKeeper
 from store.sql.reader import TableReader
 from store.sql.write import write
-from tests.support.databases import new_server
+from tests.support.databases import created, new_server
 from tests.unit.store.builders import IDENTITY, SETUP, START_NS, UNLIMITED, connect, fill, opened, subscribe
 from tests.unit.store.places import Tables
 from tests.unit.store.sql.encrypted_tables import info_of, key
@@ -168,3 +168,22 @@ def test_every_statement_in_the_source_was_checked(statements):
     unchecked = {each for each in fragments if not re.search(re.escape(each).replace("%s", r"\S+"), log)}
     only_for_postgres = {"FROM Messages WHERE Messages.id=Channels.id ORDER BY seq ", ") FROM Channels WHERE id IN"}
     assert unchecked == only_for_postgres
+
+
+def rows_read(connection):
+    return sum(int(count) for _, count in connection.rows("SHOW SESSION STATUS LIKE 'Handler_read%'"))
+
+
+def test_mysql_uses_the_primary_key_if_timestamps_repeat():
+    """The timestamp index also has the columns of the primary key, so it covers some queries."""
+    with closing(Tables("mysql", created("mysql")).connect()) as database, database.transaction() as connection:
+        rows = [(1, seq, START_NS) for seq in range(1, 10_001)]
+        rows += [(number, 1, START_NS) for number in range(2, ROWS + 1)]
+        connection.insert("Messages", ("id", "seq", "timestamp"), rows)
+        connection.execute("ANALYZE TABLE Messages")
+
+        before = rows_read(connection)
+        survey.find_newest(connection, (1, 2))
+        connection.rows(survey.OLDEST, (1, 5000))
+        connection.rows(opening.NEXT_MESSAGES, (1, 5000, ROWS))
+        assert rows_read(connection) - before < 2 * ROWS
