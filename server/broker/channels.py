@@ -10,10 +10,11 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from server.broker import protection, removal_notes, removal_steps
+from server.broker import removal_notes, removal_steps
 from server.broker.ingest.batches import Batches, Creation
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.ingest.parser import IngestParser
+from server.broker.limits import protection
 from server.broker.loading import loads_for
 from server.broker.refusal_log import RefusalLog
 from server.config.channel_limits import EffectiveLimits, LimitRules

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
 
-from server.broker import protection
+from server.broker.limits import protection
 from server.config.channel_limits import EffectiveLimits
 from server.config.units import quote
 from server.protocol.data_api import Requester

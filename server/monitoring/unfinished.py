@@ -9,7 +9,7 @@ from functools import lru_cache
 from itertools import islice
 from typing import Final
 
-from server.broker.protection import OMITTED_NAMES, SETTINGS_KEY
+from server.broker.limits.protection import OMITTED_NAMES, SETTINGS_KEY
 from server.broker.queue_mark import QueueMark
 from server.broker.retention.holds import full_name, recorded_keep_for
 from server.config.channel_limits import is_literal

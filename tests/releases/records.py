@@ -18,9 +18,10 @@ from raft.engine import codec
 from raft.journal import extent, frame, identity, record, sealing
 from raft.journal.log import BASE_COMMAND
 from raft.membership import Member
-from server.broker import protection, queue_mark
+from server.broker import queue_mark
 from server.broker.delivery.pending import PendingMessages
 from server.broker.delivery.promises import Promise, Reason
+from server.broker.limits import protection
 from server.broker.requests import marks
 from server.config.channel_limits import EffectiveLimits
 from server.config.nats_jetstream import Identity

@@ -11,8 +11,8 @@ from unittest.mock import patch
 
 import pytest
 
-from server.broker import protection
 from server.broker.channels import REMOVING_LIMITS, Channels
+from server.broker.limits import protection
 from server.cluster import limits, node
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import StoreLimits

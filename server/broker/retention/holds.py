@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterator
 from typing import Literal, NamedTuple
 
-from server.broker import protection
 from server.broker.channels import Channels
+from server.broker.limits import protection
 from server.broker.queue_mark import QueueMark
 from server.config.channel_limits import EffectiveLimits
 from store.entries.operations import Subscribe

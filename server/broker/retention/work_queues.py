@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 
 from server.broker.channels import Channels
 from server.broker.ingest.open_batch import LiveChannel
-from server.broker.protection import recorded_fields
+from server.broker.limits.protection import recorded_fields
 from server.broker.queue_mark import POSITIONS_MAX, UNSUBSCRIBED_MAX, Position, QueueMark, digest, position_key
 from server.broker.retention.holds import (
     Record,

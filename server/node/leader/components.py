@@ -24,8 +24,8 @@ from server.broker.ingest.batches import Batches
 from server.broker.ingest.parser import IngestParser
 from server.broker.ingest.pub_acks import PubAcks
 from server.broker.ingest.trace import Trace
+from server.broker.limits.protection import SETTINGS_KEY
 from server.broker.outgoing_requests import OutgoingRequests
-from server.broker.protection import SETTINGS_KEY
 from server.broker.publish_gate import Destinations, PublishGate
 from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import RecentCount, RefusedWrite

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import pytest
 
-from server.broker import protection
+from server.broker.limits import protection
 from server.cluster.limits import are_confirmed
 from server.config.channel_limits import EffectiveLimits
 from store.entries.operations import NO_LIMITS

@@ -2,8 +2,8 @@
 
 import pytest
 
-from server.broker import protection
 from server.broker.channels import Channels
+from server.broker.limits import protection
 from server.config.model import StoreLimits
 from server.config.work_queue_checks import KEEP_FOR_MAX_BYTES
 from server.protocol.responses import FULL_CHANNEL
