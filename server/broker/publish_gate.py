@@ -20,6 +20,7 @@ from server.errors import RequestError
 from server.protocol import names, responses
 from server.protocol.stan_pb2 import PubMsg
 from store.machine.state import State
+from store.store import Store
 
 
 class UnknownClientError(RequestError):
@@ -30,6 +31,7 @@ class UnknownClientError(RequestError):
 class PublishGate:
     """Checks that a publish is valid and its client registered (B90), and that it can be stored (B93, B97)."""
 
+    store: Store
     state: State
     parser: IngestParser
     channels: Channels
@@ -97,8 +99,8 @@ class PublishGate:
         existing = self.channels.by_name.get(name)
         size = stored_bytes(message, existing.seq + 1 if existing is not None else 1)
         if size > self.parser.max_payload:
-            if size > self.channels.store.message_max_bytes:
-                self.refusal_log.exceeds_column(size, self.channels.store.message_max_bytes)
+            if size > self.store.message_max_bytes:
+                self.refusal_log.exceeds_column(size, self.store.message_max_bytes)
             raise RequestError(responses.MAX_PAYLOAD, field="data", value=size)
         channel = self.channels.find_or_create(name)
         if channel.room >= 0 and not self.room.take(channel, count, size - REDELIVERY_FIELDS_BYTES):

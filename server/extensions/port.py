@@ -137,10 +137,10 @@ class BrokerPort:
         return max(channel.first_seq, self._channels.expired.get(channel.channel_id, 0))
 
     def limits_of(self, name: str) -> EffectiveLimits:
-        return self._channels.limits_of(name)
+        return self._channels.limits.of(name)
 
     def configured_limits(self, name: str) -> EffectiveLimits:
-        return self._channels.configured_limits(name)
+        return self._channels.limits.for_name(name)
 
     def data_max_bytes(self, name: str, count: int) -> int:
         """Return the largest payload size that `append` accepts for each of a channel's next `count` messages."""

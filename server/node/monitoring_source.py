@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from raft.engine import Role
 from raft.node import RaftNode
-from server.broker.channels import Channels, applicable_limits
+from server.broker.channels import Channels
+from server.broker.limits.in_effect import applicable_limits
 from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.clock import now_ns
@@ -122,8 +123,8 @@ class NodeMonitoringSource:
         return None if self.data is None or self.shutdown.is_stopping or self.shutdown.is_fatal else self.data.store
 
     def limits_of(self, name: str) -> EffectiveLimits:
-        if (broker := self._broker) is not None and broker.channels.is_overridden(name):
-            return broker.channels.limits_of(name)
+        if (broker := self._broker) is not None and name in broker.limits.overridden:
+            return broker.limits.of(name)
         if self._rules is None or self._rules[0] is not self.options():  # a reload replaces the options
             self._rules = self.options(), self.options().limits.rules()
         return applicable_limits(self._rules[1], name)

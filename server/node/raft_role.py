@@ -25,6 +25,7 @@ from server.node.leader.commit_gate import CommitGate
 from server.node.leader.components import NodeServices
 from server.node.leader.leadership import Leadership
 from server.node.leader.shell import FtLease
+from server.node.limit_agreement import LimitAgreement
 from server.node.memory_reports import MemoryReports
 from server.node.reloader import Reloader, ReloadPlan
 from server.node.routing import ClientRouter
@@ -83,7 +84,6 @@ class RaftRole:
         self._memory = None if reloader.options.nats_urls else find_gauge(os.environ)
         self._watch: StatusWatch | None = None
         self._is_damage_logged = False
-        self._reloaded_in_term: int | None = None
         self._ended_leaderships = 0
         self._lobby: Lobby | None = None
         self._promotion: asyncio.Task[None] | None = None
@@ -109,6 +109,7 @@ class RaftRole:
         if data.is_diverged:
             _log_diverged()
         self.level = FeatureLevel(lambda: data.store.state.used_level) if cluster is None else cluster.level
+        self._limit_agreement = LimitAgreement(self.raft, cluster, is_ft=group is not None)
         self._gate = CommitGate(self.raft, data.store)
         self.step_down = StepDown(self.raft, loop, end_leadership=self._end_leadership, on_fatal=shutdown.fail)
         self._space = SpaceGuard(data, self.raft, router, loop, reloader, self.step_down)
@@ -189,22 +190,13 @@ class RaftRole:
 
     def apply_reload(self, plan: ReloadPlan) -> None:
         leadership = self._router.leadership
-        self._reloaded_in_term = self.raft.term
+        self._limit_agreement.note_reload()
         if plan.changes_limits:
             self._apply_limits()
             if leadership is not None:
                 leadership.adopt_limits(plan.options.limits)
         if plan.changes_levels and leadership is not None:
             leadership.adopt_trace()
-
-    def _are_limits_confirmed(self) -> bool:
-        """Return whether this node's limits cannot be out of date. An FT server does not know those of the others."""
-        if self._cluster is not None:
-            return self._cluster.are_limits_confirmed(was_reloaded=self._reloaded_in_term == self.raft.term)
-        return self._ft_group is None or self._reloaded_in_term is not None
-
-    def _may_tighten_limits(self) -> bool:
-        return self._cluster is None or self._reloaded_in_term == self.raft.term or self._cluster.have_limits_quorum()
 
     def _apply_limits(self) -> None:
         """Pass the configured channel limits to the cluster node and the archiver, which need them on followers too."""
@@ -260,9 +252,7 @@ class RaftRole:
                     lobby=self._lobby,
                     held=held,
                     missed=None if self._exchange is None else self._exchange.missed,
-                    are_limits_confirmed=self._are_limits_confirmed,
-                    may_tighten_limits=self._may_tighten_limits,
-                    are_limits_disputed=lambda: self._cluster is not None and self._cluster.are_limits_disputed(),
+                    limit_agreement=self._limit_agreement,
                     is_clustered=self._cluster is not None,
                     cluster_tag=self._cluster_tag,
                     lease=self.raft if ft_group is None else FtLease(self.raft, ft_group),

@@ -11,8 +11,9 @@ from unittest.mock import patch
 
 import pytest
 
-from server.broker.channels import REMOVING_LIMITS, Channels
 from server.broker.limits import protection
+from server.broker.limits.in_effect import REMOVING_LIMITS
+from server.broker.retention.limit_replication import LimitReplication
 from server.cluster import limits, node
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import StoreLimits
@@ -72,7 +73,10 @@ class Reconfiguration(Scenario):
 
     def roll_back(self, host: Host) -> None:
         """Let the host lead like release 0.7.0, which neither reads nor updates the record, and upgrade it again."""
-        with patch.object(Channels, "_inherit"), patch.object(Channels, "record_settings"):
+        with (
+            patch.object(protection, "earlier_settings", return_value=None),
+            patch.object(LimitReplication, "record_settings"),
+        ):
             self.restart(host)
             self.begin("" if self.leader() is host.process else host.node_id)
         self.restart(host)

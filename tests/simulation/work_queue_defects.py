@@ -35,7 +35,7 @@ def _without_holds(is_ignored: Callable[[holds.Hold], bool]) -> list[Replacement
 
 
 def _ignore_min_age(removal: AckedRemoval, channel: Channel, *_others: object) -> int:
-    return holds.oldest_hold(removal.state, channel, removal.channels.limits_of(channel.name), removal.channels).seq
+    return holds.oldest_hold(removal.state, channel, removal.channels.limits.of(channel.name), removal.channels).seq
 
 
 def _count_applied_only(self: Room, channel: Channel, added: int, added_bytes: int) -> tuple[int, int]:

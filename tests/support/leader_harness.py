@@ -392,9 +392,11 @@ class Leader:
                 extensions=build_extensions,
                 refusal=self.refusal,
                 is_clustered=self.is_clustered,
-                are_limits_confirmed=lambda: self.are_limits_confirmed,
-                may_tighten_limits=lambda: self.may_tighten_limits,
-                are_limits_disputed=lambda: self.are_limits_disputed,
+                limit_agreement=SimpleNamespace(
+                    is_confirmed=lambda: self.are_limits_confirmed,
+                    may_tighten=lambda: self.may_tighten_limits,
+                    is_disputed=lambda: self.are_limits_disputed,
+                ),
                 lease=self,
                 feature_level=SimpleNamespace(claim=lambda _level: True, refusal=lambda _level: "waiting"),
             )

@@ -5,9 +5,10 @@ from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import Any
 
-from server.broker.channels import Channels, applicable_limits
+from server.broker.channels import Channels
 from server.broker.delivery.ages import Ages
 from server.broker.delivery.promises import Promise, Reason
+from server.broker.limits.in_effect import applicable_limits
 from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import GivenUpCounts
 from server.cluster.catch_up.progress import CatchUpProgress

@@ -96,7 +96,7 @@ class Dispatcher(ABC):
         self.context = context
         self._scheduler, self._progress_queue = context.scheduler, context.progress
         self._probes, self._reservations = context.probes, context.reservations
-        self.limits = context.channels.limits_of(channel.name)
+        self.limits = context.channels.limits.of(channel.name)
         self.subscribers: dict[int, Subscriber] = {}
         """The online subscribers by slot."""
         self.window.counts = context.channels.offline_counts.pop(key, {})

@@ -210,7 +210,7 @@ class DeliveryRouter:
     def adopt_limits(self) -> Iterator[None]:
         for dispatcher in tuple(self.dispatchers.values()):
             if self._is_current(dispatcher) and not self._scheduler.is_stopped:
-                for _ in dispatcher.adopt_limits(self._channels.limits_of(dispatcher.channel.name)):
+                for _ in dispatcher.adopt_limits(self._channels.limits.of(dispatcher.channel.name)):
                     yield
                     if not self._is_current(dispatcher):
                         break

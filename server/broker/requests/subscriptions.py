@@ -170,7 +170,7 @@ class Subscriptions:
                 return
             is_resumed = durable is not None
         if not is_resumed:
-            max_subs = self.channels.limits_of(channel.name).max_subs
+            max_subs = self.channels.limits.of(channel.name).max_subs
             if max_subs and not self.unapplied.can_add_subscription(channel.channel_id, max_subs):
                 raise RequestError(responses.TOO_MANY_SUBSCRIPTIONS, field="subject", value=channel.name)
         key = (channel.channel_id, request.durableName, request.qGroup)
@@ -179,7 +179,7 @@ class Subscriptions:
         last_sent = self._visible_start(request, channel, received_ns) if is_new else 0
         subscription_id = self.unapplied.new_subscription_id() if durable is None else durable.subscription_id
         maybe_sent_to = 0
-        if is_new and request.durableName and self.channels.limits_of(channel.name).is_work_queue:
+        if is_new and request.durableName and self.channels.limits.of(channel.name).is_work_queue:
             last_sent, maybe_sent_to = self.work_queues.begin(
                 channel, key, request.clientID, subscription_id, last_sent
             )
@@ -310,7 +310,7 @@ class Subscriptions:
             return requested
         if (hidden_to := self.work_queues.hidden_to(channel)) <= requested:
             return requested
-        if min_age_ns := self.channels.limits_of(channel.name).min_age_ns:
+        if min_age_ns := self.channels.limits.of(channel.name).min_age_ns:
             young = SubscriptionRequest(startPosition=stan_pb2.TimeDeltaStart, startTimeDelta=min_age_ns - 1)
             hidden_to = min(hidden_to, self.resolve_start(young, channel, now_ns))
         return max(requested, hidden_to)

@@ -114,7 +114,7 @@ class ChannelTransfer:
     @property
     def message_overhead(self) -> int:
         """The number of bytes that `max_bytes` counts for each message in addition to its encoded size."""
-        return self._channels.message_overhead
+        return self._channels.limits.message_overhead
 
     # ---- client requests
 

@@ -18,6 +18,7 @@ from server.broker.ingest.batches import Batches
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.loading import after_load
 from server.broker.retention.arrivals import Arrivals
+from server.broker.retention.limit_replication import LimitReplication
 from server.broker.retention.room import Room
 from server.broker.retention.work_queues import WorkQueues
 from server.broker.shell import Shell
@@ -42,6 +43,7 @@ class AckedRemoval:
     shell: Shell
     batches: Batches
     channels: Channels
+    limit_replication: LimitReplication
     work_queues: WorkQueues
     arrivals: Arrivals
     room: Room
@@ -77,7 +79,7 @@ class AckedRemoval:
         self._busy.discard(channel_id)
         channel = self.state.channels_by_id.get(channel_id)
         # A reload may have turned the work queue into a plain channel.
-        if channel is None or self.shell.is_stopping or not self.channels.limits_of(channel.name).is_work_queue:
+        if channel is None or self.shell.is_stopping or not self.channels.limits.of(channel.name).is_work_queue:
             return
         if (live := self.channels.get(channel.name)) is not None:
             self.work_queues.review_positions(live)  # also after the removal of the last message
@@ -86,7 +88,7 @@ class AckedRemoval:
         if live is None:
             self.check(channel_id, POLL_NS)
             return
-        self.channels.record_settings(live)  # an earlier attempt may have had to wait for the feature level
+        self.limit_replication.record_settings(live)  # an earlier attempt may have had to wait for the feature level
         try:
             wanted = self._first_kept(channel, live, now_ns)
         except NotLoadedError as missing:
@@ -119,7 +121,7 @@ class AckedRemoval:
 
     def _first_kept(self, channel: Channel, live: LiveChannel, now_ns: int) -> int:
         """Return the sequence below which messages can be removed now. This reads the store if `min_age` is set."""
-        limits = self.channels.limits_of(channel.name)
+        limits = self.channels.limits.of(channel.name)
         first_seq = self.work_queues.first_unacked(channel) if limits.remove_acked else channel.first_seq
         if limits.min_age_ns and first_seq > channel.first_seq:
             young = self.store.reads.first_message_at_or_after(channel, now_ns - limits.min_age_ns + 1)

@@ -84,8 +84,8 @@ class Room:
 
     def _excess(self, channel: Channel, added: int, added_bytes: int) -> tuple[int, int]:
         # Until a reload is applied, the store enforces the earlier limits, by removing messages.
-        limits, stored, total = self.channels.limits_of(channel.name), channel.limits, channel.count + added
-        total_bytes = channel.total_bytes + added_bytes + total * self.channels.message_overhead
+        limits, stored, total = self.channels.limits.of(channel.name), channel.limits, channel.count + added
+        total_bytes = channel.total_bytes + added_bytes + total * self.channels.limits.message_overhead
         return (
             total - min(limits.max_msgs or sys.maxsize, stored.max_msgs or sys.maxsize),
             total_bytes - min(limits.max_bytes or sys.maxsize, stored.max_bytes or sys.maxsize),
@@ -118,7 +118,7 @@ class Room:
         """Return the running total of the counted sizes of the oldest messages, for at least `size` bytes if stored."""
         start, ends = live.measured or (channel.first_seq, [0])
         del ends[: min(channel.first_seq - start, len(ends) - 1)]
-        live.measured, overhead = (channel.first_seq, ends), self.channels.message_overhead
+        live.measured, overhead = (channel.first_seq, ends), self.channels.limits.message_overhead
         while ends[-1] - ends[0] < size and len(ends) <= channel.count:
             lengths = self.store.reads.lengths_from(channel, channel.first_seq + len(ends) - 1)
             ends += accumulate((length + overhead for length in lengths), initial=ends.pop())

@@ -35,7 +35,7 @@ class SkippedJobs:
         if not (new.last_sent and new.durable_name) or new.queue_group:
             return
         channel = self.state.channels_by_id[new.channel_id]
-        if not self.channels.limits_of(channel.name).is_work_queue:
+        if not self.channels.limits.of(channel.name).is_work_queue:
             return
         behind = self._closed_behind(channel, new)
         if not behind:

@@ -22,6 +22,7 @@ from server.broker.ingest.open_batch import LiveChannel
 from server.broker.loading import after_load, loads_for
 from server.broker.retention.acked import RETRY_NS, AckedRemoval
 from server.broker.retention.arrivals import AHEAD_MAX_NS, Arrivals
+from server.broker.retention.limit_replication import LimitReplication
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.broker.retention.room import Room
 from server.broker.shell import Cancellable, Shell
@@ -109,6 +110,7 @@ class Sweeper:
     batches: Batches
     shell: Shell
     channels: Channels
+    limit_replication: LimitReplication
     unapplied: Unapplied
     room: Room
     arrivals: Arrivals = field(init=False)
@@ -139,6 +141,7 @@ class Sweeper:
             shell=self.shell,
             batches=self.batches,
             channels=self.channels,
+            limit_replication=self.limit_replication,
             work_queues=self.room.work_queues,
             arrivals=self.arrivals,
             room=self.room,
@@ -149,7 +152,7 @@ class Sweeper:
     def recover(self) -> Iterator[None]:
         """On a new leader, look for expired messages (B328) and restart the inactivity timers (B338), in steps."""
         for channel in tuple(self.state.channels.values()):
-            self.channels.record_settings(self.channels.by_name[channel.name])
+            self.limit_replication.record_settings(self.channels.by_name[channel.name])
             self.channels.note_removed(channel.channel_id)
             self.note_messages(channel.channel_id)
             yield
@@ -233,7 +236,7 @@ class Sweeper:
             self._ages.forget(channel_id)
             self._inactive.forget(channel_id)
             self._schedule_age(channel_id)
-            if self.channels.limits_of(channel.name).is_work_queue:
+            if self.channels.limits.of(channel.name).is_work_queue:
                 self.acked_removal.check(channel_id)
             active_ns = self._active_ns.pop(channel_id, now_ns)
             inactivity_ns = self.channels.expiry_limits_of(channel.name).max_inactivity_ns

@@ -120,19 +120,19 @@ class WorkQueues:
     def first_job(self, channel: Channel) -> int:
         """Return the oldest sequence that a publish must not displace (B475)."""
         self.channels.parser.charge(len(channel.subscription_ids) // SEARCHED_PER_WORK)
-        held = holds(self.state, channel, self.channels.limits_of(channel.name), self.channels, self.flush_acks)
+        held = holds(self.state, channel, self.channels.limits.of(channel.name), self.channels, self.flush_acks)
         starts = (one.last_sent + 1 for one in self.unapplied.new_consumers(channel.channel_id) if one.durable_name)
         return min(channel.last_seq + 1, *(hold.seq for hold in held), *starts)
 
     def first_unacked(self, channel: Channel) -> int:
         """Return the oldest sequence that `remove_acked` must keep, for which every subscription counts (B470)."""
-        oldest = oldest_hold(self.state, channel, self.channels.limits_of(channel.name), self.channels)
+        oldest = oldest_hold(self.state, channel, self.channels.limits.of(channel.name), self.channels)
         return min([oldest.seq, *(one.last_sent + 1 for one in self.unapplied.new_consumers(channel.channel_id))])
 
     def hidden_to(self, live: LiveChannel) -> int:
         """Rule 4: return the last sequence that only a position keeps from `remove_acked`, or 0. Ignores `min_age`."""
         channel = self.state.channels_by_id.get(live.channel_id)
-        if live.mark is None or channel is None or not self.channels.limits_of(live.name).remove_acked:
+        if live.mark is None or channel is None or not self.channels.limits.of(live.name).remove_acked:
             return 0
         self.review_positions(live)
         held = [one.floor for one in live.mark.departures.positions.values()]  # removal lags behind the end of a hold
@@ -169,7 +169,7 @@ class WorkQueues:
 
     def adopt_settings(self, live: LiveChannel) -> None:
         """Follow a change of `keep_for`, whether by a reload, a new leader or a channel move."""
-        limits = self.channels.limits_of(live.name)
+        limits = self.channels.limits.of(live.name)
         if live.mark is None and not limits.is_work_queue:
             return
         mark = self._mark(live)
@@ -235,7 +235,7 @@ class WorkQueues:
     def unsubscribed(self, live: LiveChannel, name: str) -> AnySubscription | None:
         """Return the durable subscription with this name that any client may resume, if there is one."""
         mark = live.mark
-        if mark is None or not mark.unsubscribed or not self.channels.limits_of(live.name).is_work_queue:
+        if mark is None or not mark.unsubscribed or not self.channels.limits.of(live.name).is_work_queue:
             return None
         for one in self._consumers(live):
             if one.durable_name == name and not isinstance(one, QueueGroup) and not one.queue_group:
@@ -246,7 +246,7 @@ class WorkQueues:
 
     def release(self, subscription: AnySubscription, live: LiveChannel) -> bool:
         """Return whether an unsubscribe deletes the subscription's durable. If not, it must only close it."""
-        if not (subscription.durable_name and self.channels.limits_of(live.name).is_work_queue):
+        if not (subscription.durable_name and self.channels.limits.of(live.name).is_work_queue):
             return True
         if self.unapplied.has_other_members(subscription):
             return False
@@ -273,7 +273,7 @@ class WorkQueues:
     def removing(self, record: Record, successor: Subscribe | None = None) -> None:
         """Prepare for an operator's removal of a durable, or for its reset, which replaces it with `successor`."""
         live = self.channels.get(self.state.channels_by_id[record.channel_id].name)
-        if live is None or not self.channels.limits_of(live.name).is_work_queue:
+        if live is None or not self.channels.limits.of(live.name).is_work_queue:
             return
         mark = self._mark(live)
         durables = self._advance(live, *_identity(record))
@@ -294,7 +294,7 @@ class WorkQueues:
         return live.mark
 
     def _load(self, live: LiveChannel) -> QueueMark:
-        configured = self.channels.limits_of(live.name).keep_for
+        configured = self.channels.limits.of(live.name).keep_for
         epoch = self.state.epoch_of(live.name)
         channel = self.state.channels_by_id.get(live.channel_id)
         if channel is None:

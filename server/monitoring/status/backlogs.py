@@ -146,9 +146,9 @@ class BacklogSearch:
                 self._found(WaitingMessages("dead_letters_waiting", name, channel.last_seq + 1 - oldest, oldest))
                 yield 2 * FINDING_US
             registry = self._source.registry_of(name)
-            is_inherited = registry is not None and registry.is_overridden(name)
+            is_inherited = registry is not None and name in registry.limits.overridden
             if registry is not None and is_inherited:
-                limit = registry.waiting_limit(name)
+                limit = registry.limits.waiting_limit(name)
                 self._found(WaitingMessages("settings_inherited", name, channel.count, channel.first_seq, limit=limit))
             if (has_queues or is_inherited) and name not in state.arriving:
                 self._examine_work_queue(state, channel)

@@ -21,10 +21,11 @@ from server.broker.delivery.scheduler import Scheduler
 from server.broker.delivery.watchdog import Watchdog
 from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.batches import Batches
+from server.broker.ingest.open_batch import LiveChannel
 from server.broker.ingest.parser import IngestParser
 from server.broker.ingest.pub_acks import PubAcks
 from server.broker.ingest.trace import Trace
-from server.broker.limits.protection import SETTINGS_KEY
+from server.broker.limits.in_effect import Agreement, LimitsInEffect
 from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.publish_gate import Destinations, PublishGate
 from server.broker.publish_rates import PublishRates
@@ -38,6 +39,7 @@ from server.broker.requests.registration_check import RegistrationCheck
 from server.broker.requests.subscriptions import Subscriptions
 from server.broker.requests.transfer import ChannelTransfer, SubjectListener
 from server.broker.retention.holds import Record
+from server.broker.retention.limit_replication import LimitReplication
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.broker.retention.room import Room
 from server.broker.retention.skipped_jobs import SkippedJobs
@@ -61,7 +63,6 @@ from server.node.leader.proposer import AppliedEntries, Proposer
 from server.node.leader.shell import FtLease, LeaderShell
 from server.protocol.subjects import Subjects
 from store.constants import FILE_MESSAGE_OVERHEAD
-from store.entries.operations import SetExtensionState
 from store.errors import CorruptionError
 from store.machine.state import ClientSubjects
 from store.store import Store
@@ -90,6 +91,7 @@ class NodeServices:
     feature_level: FeatureLevel
     start_scrub: StartScrub
     disk: DiskRoom
+    limit_agreement: Agreement
     memory: Memory | None = None
     """None if there is no memory limit, or the NATS server is external, so that backlogs use no memory here."""
     follower_memory: Callable[[], Iterable[tuple[int, int]]] = tuple
@@ -104,9 +106,6 @@ class NodeServices:
     """The client requests that arrived while the previous leader was handing over to this node."""
     limit_warnings: LimitWarnings = field(default_factory=LimitWarnings)
     """Ensures that each channel limit warning is logged once per process, across leaderships (O215)."""
-    may_tighten_limits: Callable[[], bool] = lambda: True
-    are_limits_disputed: Callable[[], bool] = lambda: False
-    are_limits_confirmed: Callable[[], bool] = lambda: True
     is_clustered: bool = False
     """True if other nodes share this cluster ID, in which case the duplicate server check is skipped (B146)."""
     cluster_tag: Callable[[], str] = str
@@ -163,43 +162,21 @@ class Components:
 
     def adopt_limits(self, limits: StoreLimits) -> Iterator[None]:
         """Use reloaded limits from now on, and return the steps that apply them to what exists already."""
-        self.channels.configure(limits.rules(), limits.max_channels)
-        self.prepare_recording()
+        self.limits.reload(limits.rules())
+        self.channels.max_channels = limits.max_channels
+        self.limit_replication.prepare_recording()
         return self._adopt_limits()
 
     def _adopt_limits(self) -> Iterator[None]:
-        return chain(self.channels.adopt_limits(), self.delivery.adopt_limits(), self.sweeper.adopt_limits())
-
-    def prepare_recording(self) -> None:
-        """Use the feature level of a work queue's record as soon as a queue is configured (B478).
-
-        A level's first use needs every member, and one may be down by the time that the first queue is created.
-        """
-        level = SetExtensionState.level
-        if not self._is_clustered or self.state.used_level >= level or not self.channels.rules.has_work_queues():
-            return
-        if self.batches.feature_level.claim(level):
-            self.batches.add(SetExtensionState(0, SETTINGS_KEY, b""))  # no channel has this ID
-        else:
-            self.shell.call_later(CONFIRMATION_POLL_S, self.prepare_recording)
+        return chain(self.limit_replication.review_all(), self.delivery.adopt_limits(), self.sweeper.adopt_limits())
 
     def await_confirmation(self) -> None:
         """Replace the channels' earlier settings with this node's, once enough members have those (B478, O984)."""
-        channels = self.channels
-        is_settled = bool(channels.disputed) and not channels.is_disputed()
-        has_quorum = channels.awaits_quorum and channels.may_tighten()
-        if is_settled or has_quorum or (channels.awaits_confirmation and channels.is_confirmed()):
-            channels.awaits_confirmation = channels.awaits_quorum = False
+        if self.limits.take_review_request():
             self.shell.schedule_in_slices(self._adopt_limits())
         # A new or moved channel can start to wait at any time.
-        if self._is_clustered or channels.group or channels.inherited or channels.disputed or channels.looser:
+        if self._is_clustered or self.channels.group or self.limits.overridden:
             self.shell.call_later(CONFIRMATION_POLL_S, self.await_confirmation)
-
-    def _flush_acks(self, record: Record) -> int:
-        return self.delivery.flush_acks(record)  # delivery is built later, because it publishes dead letters
-
-    def _last_sent(self, record: Record) -> int:
-        return self.delivery.last_sent(record)
 
     def set_tracing(self, *, is_enabled: bool) -> None:
         context = self.delivery_context
@@ -219,25 +196,39 @@ class Components:
         self.publish_rates = PublishRates(state, self.shell)
         self.pub_acks = PubAcks(self.parser, self.shell)
         self.batches = Batches(self.parser, self.shell, services.feature_level, self.parser.batch, self.pub_acks)
+
+        self.limits = LimitsInEffect(
+            options.limits.rules(),
+            services.limit_agreement,
+            message_overhead=FILE_MESSAGE_OVERHEAD if options.store == "FILE" else 0,
+            is_ft=bool(options.ft_group),
+            is_cluster_group=bool(options.cluster_group),
+        )
         self.channels = Channels(
-            store=services.store,
             state=state,
             parser=self.parser,
             batches=self.batches,
-            rules=options.limits.rules(),
+            limits=self.limits,
             max_channels=options.limits.max_channels,
-            message_overhead=FILE_MESSAGE_OVERHEAD if options.store == "FILE" else 0,
             refusal_log=self.refusal_log,
             group=options.cluster_group,
-            is_confirmed=services.are_limits_confirmed,
-            may_tighten=services.may_tighten_limits,
-            is_ft=bool(options.ft_group),
-            is_disputed=services.are_limits_disputed,
+            on_created=self._record_settings,
+            on_opened=self._review_limits,
         )
         work_queues = WorkQueues(state, self.channels, self.unapplied, self._flush_acks, self._last_sent)
-        self.channels.before_recording = work_queues.adopt_settings
+        self.limit_replication = LimitReplication(
+            store=services.store,
+            state=state,
+            batches=self.batches,
+            channels=self.channels,
+            limits=self.limits,
+            work_queues=work_queues,
+            is_clustered=services.is_clustered,
+        )
+
         self.room = Room(services.store, state, self.batches, self.channels, work_queues)
         self.publish_gate = PublishGate(
+            store=services.store,
             state=state,
             parser=self.parser,
             channels=self.channels,
@@ -261,6 +252,7 @@ class Components:
             batches=self.batches,
             shell=self.shell,
             channels=self.channels,
+            limit_replication=self.limit_replication,
             unapplied=self.unapplied,
             room=self.room,
         )
@@ -358,3 +350,17 @@ class Components:
             _listener=listener,
             _connection=services.connection,
         )
+
+    # ---- calls to components that are constructed later than their callers, because each needs the other
+
+    def _record_settings(self, live: LiveChannel) -> None:
+        self.limit_replication.record_settings(live)
+
+    def _review_limits(self, live: LiveChannel) -> None:
+        self.limit_replication.review(live)
+
+    def _flush_acks(self, record: Record) -> int:
+        return self.delivery.flush_acks(record)  # delivery needs the work queues, because it publishes dead letters
+
+    def _last_sent(self, record: Record) -> int:
+        return self.delivery.last_sent(record)

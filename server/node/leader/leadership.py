@@ -104,7 +104,9 @@ class Leadership:
         await self.shell.run_in_slices(channels.recover())
         if components.partition is not None:
             components.partition.warn_of_others(channels.by_name.keys() - channels.frozen)
-        await write_preamble(state, channels, self._batches, options.cluster_id, is_clustered=services.is_clustered)
+        await write_preamble(
+            state, components.limits, self._batches, options.cluster_id, is_clustered=services.is_clustered
+        )
         self._is_preamble_applied = True
         if self._new_limits is not None:
             self.adopt_limits(self._new_limits)
@@ -137,7 +139,7 @@ class Leadership:
         self.is_serving = True
         self._connect_missed_soon()
         components.watchdog.start()
-        components.prepare_recording()
+        components.limit_replication.prepare_recording()
         components.await_confirmation()
 
     async def _open(self) -> None:
@@ -328,6 +330,6 @@ class Leadership:
         """Apply reloaded channel limits (O227), or save them until the new leader's initial log entries are applied."""
         if not self._is_preamble_applied:
             self._new_limits = limits
-            self.components.channels.awaits_reload = True
+            self.components.limits.expect_reload()
         elif not self.shell.is_ended:
             self.shell.schedule_in_slices(self.components.adopt_limits(limits))

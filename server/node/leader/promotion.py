@@ -12,8 +12,8 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from server.broker import removal_notes, removal_steps
-from server.broker.channels import Channels
 from server.broker.ingest.batches import Batches
+from server.broker.limits.in_effect import LimitsInEffect
 from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.retention.limit_warnings import limits_exceeded, limits_replaced
 from server.errors import AnotherServerError, RequestError
@@ -35,7 +35,7 @@ _Noted = tuple[Operation, str]
 
 
 async def write_preamble(
-    state: State, channels: Channels, batches: Batches, cluster_id: str, *, is_clustered: bool
+    state: State, limits: LimitsInEffect, batches: Batches, cluster_id: str, *, is_clustered: bool
 ) -> None:
     """Write a new leader's initial log entries, and wait until they are applied.
 
@@ -47,12 +47,12 @@ async def write_preamble(
         operations.append((InitCluster(cluster_id, new_token()), ""))
     operations.append((BeginLeadership(SEND_AHEAD_MAX), ""))
     limit_changes: list[tuple[Channel, Limits]] = []
-    await batches.shell.run_in_slices(channels.corrections(limit_changes))
+    await batches.shell.run_in_slices(_find_changes(state, limits, limit_changes))
     entries = [operations]
     await batches.shell.run_in_slices(_divide(limit_changes, entries))
     if is_clustered and (warning := limits_replaced(limit_changes)) is not None:
         logger.warning("%s", warning)
-    overridden = channels.disputed.union(channels.inherited, channels.looser)
+    overridden = limits.overridden
     if overridden:
         logger.warning(
             'keeping the earlier settings of channels, which this configuration weakens: channels=%d first="%s"',
@@ -60,6 +60,15 @@ async def write_preamble(
         )  # fmt: skip
     for entry in entries:
         await _apply(batches, entry)
+
+
+def _find_changes(state: State, limits: LimitsInEffect, changes: list[tuple[Channel, Limits]]) -> Iterator[None]:
+    """Append each channel whose stored limits differ from those in effect to `changes`, together with the latter."""
+    for channel in tuple(state.channels.values()):
+        wanted = limits.for_log(channel.name)
+        if channel.limits != wanted:
+            changes.append((channel, wanted))
+        yield
 
 
 def _divide(changes: Sequence[tuple[Channel, Limits]], entries: list[list[_Noted]]) -> Iterator[None]:

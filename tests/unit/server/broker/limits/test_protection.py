@@ -16,7 +16,7 @@ OUTDATED = StoreLimits(max_msgs=1, max_age_ns=10**9)
 
 
 def in_effect(leader):
-    return leader.leadership.components.channels.limits_of("foo")
+    return leader.leadership.components.channels.limits.of("foo")
 
 
 @pytest.mark.parametrize("is_reloaded", [False, True])
@@ -78,7 +78,7 @@ def test_a_tighter_limit_waits_for_a_quorum_through_elections(tighter):
         me.end("subclose", "foo", "in.late")
         leader.may_tighten_limits = False
         elect(leader, StoreLimits(**tighter))
-        assert [leader.leadership.components.channels.waiting_limit("foo")] == [
+        assert [leader.leadership.components.channels.limits.waiting_limit("foo")] == [
             key.removesuffix("_ns") for key in tighter
         ]
         elect(leader, StoreLimits(**tighter))
@@ -98,7 +98,7 @@ def test_a_new_channel_keeps_the_default_limits_until_there_is_a_quorum(remove_a
         leader.loop.move(3)
         leader.client().publish("foo", 5)
         assert (leader.channel("foo").count, leader.channel("foo").limits.max_msgs) == (5, StoreLimits().max_msgs)
-        assert leader.leadership.components.channels.waiting_limit("foo") == "max_msgs"
+        assert leader.leadership.components.channels.limits.waiting_limit("foo") == "max_msgs"
         leader.may_tighten_limits = True
         leader.loop.move(3)
         assert leader.channel("foo").count == 2

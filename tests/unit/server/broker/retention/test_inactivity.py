@@ -257,7 +257,7 @@ def test_a_deleted_channel_leaves_no_expiry_check_and_no_limits_behind():
         leader.loop.move(5000)
         assert len(looks) <= 1, "what was started already"
         with pytest.raises(KeyError):
-            leader.leadership.components.channels.limits_of("foo")
+            leader.leadership.components.channels.limits.of("foo")
 
 
 # ---- dead letters

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from server.broker.channels import Channels
+from server.broker.limits.in_effect import LimitsInEffect
 from server.config.channel_limits import ChannelLimits, EffectiveLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
@@ -301,7 +301,7 @@ def test_recipient_refuses_a_move_if_its_limits_would_remove_messages(
 ) -> None:
     """O476, O801."""
     own, unlimited = groups.eu.leadership.components.channels, EffectiveLimits(0, 0, 0, 0, 0)
-    monkeypatch.setattr(Channels, "configured_limits", lambda self, _name: limits if self is own else unlimited)
+    monkeypatch.setattr(LimitsInEffect, "for_name", lambda self, _name: limits if self is own.limits else unlimited)
     for leader in (groups.us, groups.eu):
         leader.loop.move(2)
     offer = ask(groups.us, ReadMoveOffer(channel="foo", to="eu")).offer

@@ -1,0 +1,154 @@
+from dataclasses import dataclass
+from itertools import product
+from types import SimpleNamespace
+
+import pytest
+
+from server.broker.limits import protection
+from server.broker.limits.in_effect import TRANSITIONS, LimitEvent, LimitsInEffect, LimitState
+from server.config.model import StoreLimits
+from store.entries.operations import LeaderLimits, Limits
+
+LOWERED = StoreLimits(max_msgs=5)
+UNLIMITED = StoreLimits(max_msgs=0, max_bytes=0)
+QUEUE = StoreLimits(max_msgs=100, remove_acked=True)
+
+
+@dataclass
+class Evidence:
+    undisputed: bool = False
+    quorum: bool = False
+    confirmed: bool = False
+
+    def is_disputed(self):
+        return not self.undisputed
+
+    def may_tighten(self):
+        return self.quorum
+
+    def is_confirmed(self):
+        return self.confirmed
+
+
+def stored(limits):
+    """Return a channel as a leader with these limits has left it."""
+    record = protection.encode(limits.rules().global_limits)
+    return SimpleNamespace(
+        name="foo",
+        limits=Limits(limits.max_msgs, limits.max_bytes, 0, LeaderLimits(0, 0, 0)),
+        extension_state={protection.SETTINGS_KEY: record} if record else {},
+    )
+
+
+def leader(own, evidence, *, is_ft=False, is_cluster_group=False):
+    return LimitsInEffect(own.rules(), evidence, message_overhead=0, is_ft=is_ft, is_cluster_group=is_cluster_group)
+
+
+WAITS = [
+    (StoreLimits(max_msgs=100), LimitState.AWAITING_QUORUM, {"quorum"}),
+    (UNLIMITED, LimitState.DISPUTED, {"undisputed", "quorum"}),
+    (QUEUE, LimitState.AWAITING_CONFIRMATION, {"confirmed"}),
+]
+"""A channel's earlier limits, its state under a leader with lower ones, and the evidence that the leader needs."""
+
+
+def test_only_the_awaited_evidence_ends_a_protection_that_keeps_something():
+    """O984, B478."""
+    ends = {
+        (state, event)
+        for state, row in TRANSITIONS.items()
+        for event, target in row.items()
+        if target is LimitState.OWN and event is not LimitEvent.NOTHING_TO_PROTECT
+    }
+    assert ends == {
+        (LimitState.AWAITING_QUORUM, LimitEvent.QUORUM_REACHED),
+        (LimitState.AWAITING_CONFIRMATION, LimitEvent.CONFIRMED),
+    }
+
+
+def test_the_record_of_a_queue_protects_it_in_every_state():
+    assert {TRANSITIONS[state][LimitEvent.FOUND_QUEUE] for state in LimitState} == {LimitState.AWAITING_CONFIRMATION}
+
+
+def test_every_transition_of_the_table_occurs_and_no_other(monkeypatch):
+    fired = set()
+    fire = LimitsInEffect._fire
+
+    def record(self, name, event, earlier):
+        fired.add((self.state_of(name), event))
+        fire(self, name, event, earlier)
+
+    monkeypatch.setattr(LimitsInEffect, "_fire", record)
+    configurations = (LOWERED, UNLIMITED, QUEUE)
+    for own, earlier, answers in product(configurations, (*configurations, None), product((False, True), repeat=3)):
+        limits = leader(own, Evidence(*answers))
+        if earlier is None:
+            limits.created("foo")
+        else:
+            limits.found(stored(earlier))
+        limits.review("foo")
+        limits.moved_here(stored(QUEUE))
+        limits.review("foo")
+    assert fired == {(state, event) for state, row in TRANSITIONS.items() for event in row}
+
+
+@pytest.mark.parametrize("answers", list(product((False, True), repeat=3)))
+@pytest.mark.parametrize(("earlier", "state", "needed"), WAITS)
+def test_a_lowered_limit_applies_exactly_when_its_evidence_has_arrived(earlier, state, needed, answers):
+    """O984, B478."""
+    evidence = Evidence()
+    limits = leader(LOWERED, evidence)
+    limits.found(stored(earlier))
+    assert limits.review("foo").max_msgs == earlier.max_msgs
+    assert limits.state_of("foo") is state
+    assert not limits.take_review_request()
+
+    evidence.undisputed, evidence.quorum, evidence.confirmed = answers
+    if limits.take_review_request():
+        limits.review("foo")
+    applies = all(getattr(evidence, name) for name in needed)
+    assert limits.for_log("foo").max_msgs == (5 if applies else earlier.max_msgs)
+    assert ("foo" in limits.overridden) != applies
+    assert not limits.take_review_request()
+
+
+@pytest.mark.parametrize("earlier", [wait[0] for wait in WAITS])
+def test_evidence_for_reloaded_limits_does_not_count_for_the_old_ones(earlier):
+    limits = leader(LOWERED, Evidence(undisputed=True, quorum=True, confirmed=True))
+    limits.expect_reload()
+    limits.found(stored(earlier))
+    assert limits.review("foo").max_msgs == earlier.max_msgs
+    limits.reload(StoreLimits(max_msgs=50).rules())
+    assert limits.review("foo").max_msgs == 50
+
+
+def test_a_higher_limit_needs_no_evidence():
+    limits = leader(StoreLimits(max_msgs=100), Evidence())
+    limits.found(stored(LOWERED))
+    assert limits.review("foo").max_msgs == 100
+    assert not limits.overridden
+
+
+@pytest.mark.parametrize(("is_ft", "max_msgs"), [(False, 5), (True, 100)])
+def test_a_quorum_is_enough_for_a_queue_that_refuses_but_an_ft_server_has_none(is_ft, max_msgs):
+    limits = leader(StoreLimits(max_msgs=5, refuse_when_full=True), Evidence(quorum=True), is_ft=is_ft)
+    limits.found(stored(StoreLimits(max_msgs=100, refuse_when_full=True)))
+    assert limits.review("foo").max_msgs == max_msgs
+    assert limits.for_log("foo").max_msgs == 0
+
+
+def test_a_cluster_group_cannot_confirm_limits_for_a_queue_that_it_does_not_list():
+    limits = leader(LOWERED, Evidence(undisputed=True, quorum=True, confirmed=True), is_cluster_group=True)
+    limits.moved_here(stored(QUEUE))
+    assert limits.review("foo").max_msgs == 100
+
+
+def test_a_deleted_channel_waits_for_nothing():
+    evidence = Evidence()
+    limits = leader(LOWERED, evidence)
+    limits.found(stored(UNLIMITED))
+    limits.review("foo")
+    limits.forget("foo")
+    evidence.undisputed = True
+    assert not limits.take_review_request()
+    assert limits.state_of("foo") is LimitState.OWN
