@@ -150,7 +150,7 @@ class Administration:
 
     def purge(self, channel: Channel, ends: Iterator[int], done: Done, note: str) -> None:
         """Remove a channel's oldest messages, with one log entry for each new first sequence that `ends` yields."""
-        self._sweeper.remove(channel, map(partial(self._discarding, channel), ends), done, note)
+        self._sweeper.expiry.remove(channel, map(partial(self._discarding, channel), ends), done, note)
 
     def remove_before(self, channel: Channel, first: int, done: Done, note: str) -> None:
         """Remove the messages below `first`, which must be few, in the log entry of the caller's preceding appends."""

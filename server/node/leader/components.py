@@ -289,7 +289,7 @@ class Components:
             channels=self.channels,
             dead_letter_channels=self.dead_letter_channels,
         )
-        self.delivery = DeliveryRouter(context, self.state, self.parser, self.sweeper.note_activity)
+        self.delivery = DeliveryRouter(context, self.state, self.parser, self.sweeper.inactivity.note_activity)
         self.watchdog = Watchdog(self.delivery.dispatchers, self.scheduler, self.state, shell, context.ages)
 
     def _build_request_handlers(self, services: NodeServices) -> None:

@@ -111,9 +111,9 @@ class Leadership:
         if self._new_limits is not None:
             self.adopt_limits(self._new_limits)
         await self.shell.run_in_slices(components.sweeper.recover())
-        await components.sweeper.wait_for_reads(is_database=options.store == "SQL")
+        await components.sweeper.expiry.wait_for_reads(is_database=options.store == "SQL")
         await self._proposer.barrier()  # commits the channels' settings (B478) and the first removals
-        await components.sweeper.wait_for_removal()
+        await components.sweeper.expiry.wait_for_removal()
         self.listener.listen(components.requests.subject, components.requests.handle)
         if not (services.is_clustered or options.partitioning or options.ft_group):
             await refuse_second_server(

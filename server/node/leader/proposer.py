@@ -145,7 +145,7 @@ class AppliedEntries:
         """Deliver the oldest entry's messages, one dispatcher per step, and then write its PubAcks."""
         try:
             for operation in batch.creations:
-                self.sweeper.note_activity(operation.channel_id)
+                self.sweeper.inactivity.note_activity(operation.channel_id)
             channels = self.state.channels_by_id
             for number, live in enumerate(batch.channels, 1):
                 channel = channels.get(live.channel_id)

@@ -222,7 +222,7 @@ def test_purge_that_waits_for_its_sizes_is_refused_when_the_leadership_ends():
     with leading() as leader:
         leader.client().publish("foo", 5)
         sizes, results = SlowSizes(leader), []
-        leader.leadership.components.sweeper.remove(leader.channel("foo"), iter([3]), results.append)
+        leader.leadership.components.sweeper.expiry.remove(leader.channel("foo"), iter([3]), results.append)
         leader.lose()
         sizes.finish()
         assert ([one.text for one in results], leader.channel("foo").count) == ([responses.NOT_LEADER], 5)

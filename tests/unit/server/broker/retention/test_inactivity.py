@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.broker.retention.sweeper import SEARCH_MAX_COUNT
+from server.broker.retention.inactivity import SEARCH_MAX_COUNT
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.protocol import responses
@@ -37,10 +37,10 @@ def test_an_active_channel_is_checked_once_per_interval_and_not_per_publish(idli
     """B337."""
     me = idling.client()
     me.subscribe("foo", "in")
-    sweeper = idling.leadership.components.sweeper
-    looks, has_consumers = [], sweeper.has_consumers
+    inactivity = idling.leadership.components.sweeper.inactivity
+    looks, has_consumers = [], inactivity.has_consumers
     monkeypatch.setattr(
-        type(sweeper), "has_consumers", lambda _, channel: looks.append(channel.name) or has_consumers(channel)
+        type(inactivity), "has_consumers", lambda _, channel: looks.append(channel.name) or has_consumers(channel)
     )
     for _ in range(100):
         idling.loop.move(0.5)

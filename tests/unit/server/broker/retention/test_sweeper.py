@@ -186,7 +186,7 @@ def test_new_leader_serves_during_a_long_removal_but_withholds_the_expired_messa
 def test_expiry_of_many_channels_queues_no_entries_ahead_of_publishes(monkeypatch):
     """R21: each channel expires a message during every commit, and all of them still get their turn."""
     monkeypatch.setattr("server.broker.ingest.batches.REQUESTS_MAX", 2)
-    monkeypatch.setattr("server.broker.retention.sweeper.REMOVALS_MAX", 4)
+    monkeypatch.setattr("server.broker.retention.expiry.REMOVALS_MAX", 4)
     with leading(limits=StoreLimits(max_age_ns=10 * S), hb_interval_ns=10**15) as leader:
         me, names = leader.client(), [f"c{number}" for number in range(20)]
         for name in names * 25:
