@@ -8,7 +8,7 @@
 - O656: no node diverges, because these faults never fork the history.
 - R20: the log in memory and the data in flight are bounded.
 
-`copying.py` has the invariants of a node whose store is incomplete.
+`copying.py` has the invariants of a node whose store is incomplete, and `invariants` those of single objects.
 """
 
 from collections.abc import Callable
@@ -40,6 +40,7 @@ from tests.support.store_digest import digest, digest_state
 from .copying import CopyChecks
 from .disk import first_known_index
 from .host import Process
+from .invariants.process import check_invariants
 from .stores import DirectReads, offline_store
 from .violation import ViolationError
 
@@ -192,6 +193,7 @@ class Checks:
                         f"{process.host.node_id} in term {node.term} and {other.host.node_id} in term"
                         f" {other.node.term} both serve",
                     )
+        check_invariants(process)
         self._calls += 1
         if self._calls % STATISTICS_EVERY == 0:
             self._look(process)

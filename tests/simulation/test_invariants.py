@@ -1,0 +1,42 @@
+"""The simulation notices when an object breaks an invariant that it states at its fields."""
+
+import pytest
+
+from tests.simulation.client import Client, Subscription
+from tests.simulation.profile import Profile
+from tests.simulation.scenarios import Scenario
+from tests.simulation.violation import ViolationError
+from tests.support.history import Kind
+
+
+def components(leader):
+    return leader._source.router.leadership.components
+
+
+def freeze_an_unknown_channel(leader):
+    components(leader).channels.frozen.add("unknown")
+
+
+def dispute_a_channel_in_the_index_alone(leader):
+    components(leader).limits._disputed.add("a")
+
+
+@pytest.mark.parametrize(
+    ("corrupt", "text"),
+    [
+        (freeze_an_unknown_channel, "an unknown channel is frozen"),
+        (dispute_a_channel_in_the_index_alone, "the index of the disputed channels"),
+    ],
+)
+def test_a_broken_invariant_fails_the_run(corrupt, text):
+    with Scenario(0, Profile()) as world:
+        leader = world.begin("n1")
+        client = Client(world, "me")
+        world.do(client.connect())
+        world.do(Subscription(client, world.record("a", Kind.PLAIN)).open())
+        client.publish("a")
+        world.wait(0.5)
+
+        leader.loop.call_soon(corrupt, leader)
+        with pytest.raises(ViolationError, match=text):
+            world.wait(0.001)
