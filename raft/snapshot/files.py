@@ -162,6 +162,7 @@ class SnapshotFiles:
         directory = self._outgoing / snapshot_id.hex()
 
         def create_copy() -> FileSnapshot:
+            _make_scratch(self._outgoing)
             directory.mkdir(mode=0o700)
             try:
                 index, term = copy(directory)
@@ -177,12 +178,23 @@ class SnapshotFiles:
 
         Raises OSError, including when the snapshot would fill the disk (O604).
         """
+        directory = self.incoming_path()
         require_room(self._incoming, size, "the snapshot", "enlarge the volume", share=CATCH_UP_SHARE)
-        return FileSink(self.incoming_path())
+        return FileSink(directory)
 
     def incoming_path(self) -> Path:
-        """Return an unused path for the directory of an incoming store."""
+        """Return an unused path for the directory of an incoming store. Raises OSError."""
+        _make_scratch(self._incoming)
         return self._incoming / str(next(self._numbers))
+
+
+def _make_scratch(directory: Path) -> None:
+    """Create a directory for transfers, which a cleanup by age removes while it is empty.
+
+    This fails if the data directory is gone, because a wipe must not be undone.
+    """
+    directory.parent.mkdir(mode=0o700, exist_ok=True)
+    directory.mkdir(mode=0o700, exist_ok=True)
 
 
 def _remove_soon(descriptor: int, directory: Path) -> None:

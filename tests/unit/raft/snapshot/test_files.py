@@ -252,3 +252,21 @@ def test_failed_removal_only_logs_a_warning(files, caplog):
     sink.discard()
     await_removals()
     assert [record.levelname for record in caplog.records] == ["WARNING"]
+
+
+def test_transfers_work_after_a_cleanup_has_removed_their_empty_directories(files, tmp_path):
+    shutil.rmtree(tmp_path / "snapshots")
+    results = []
+    files.create(write_copy, at_once, results.append, bytes)
+    assert results[0].size == len(CONTENT)
+    results[0].close()
+    files.open_sink(100).discard()
+    await_removals()
+
+
+def test_a_transfer_does_not_recreate_a_wiped_data_directory(tmp_path):
+    files = SnapshotFiles(tmp_path / "data" / "snapshots")
+    shutil.rmtree(tmp_path / "data")
+    with pytest.raises(FileNotFoundError):
+        files.open_sink(100)
+    assert not (tmp_path / "data").exists()
