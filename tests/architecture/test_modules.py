@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.architecture.checkout import PACKAGES, files, package_modules, relative, written_modules
+from tests.architecture.checkout import PACKAGES, ROOT, files, package_modules, relative, written_modules
 
 DOCSTRING = re.compile(r'(#.*\n)*r?"""\s*[^\s"]')
 """Matches the docstring at the start of a module. Parsing a thousand modules would take seconds."""
@@ -109,3 +109,10 @@ def test_only_the_ingest_package_assigns_to_the_fields_of_the_publish_parser() -
     assignment = re.compile(r"parser\.[\w.]+(\[.*\])? [-+|]?= |del [\w.]*parser\.")
     outside = (path for path in package_modules() if re.match("server/(?!broker/ingest/)", relative(path)))
     assert [relative(path) for path in outside if assignment.search(path.read_text(encoding="utf-8"))] == []
+
+
+def test_the_architecture_lists_every_module_that_starts_a_thread() -> None:
+    section = (ROOT / "internals/design/architecture.md").read_text().partition("\n## Threads\n")[2].split("\n## ")[0]
+    start = re.compile(r"\b(Thread|ThreadPoolExecutor|Worker)\(")
+    starting = {relative(path) for path in package_modules() if start.search(path.read_text(encoding="utf-8"))}
+    assert starting == set(re.findall(r"`([\w/]+\.py)`", section))
