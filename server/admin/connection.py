@@ -208,6 +208,7 @@ async def connected(urls: Sequence[str], security: Security) -> AsyncIterator[Li
         security=security,
         on_disconnected=on_disconnected,
         on_control=on_control,
+        on_closed=None,
     )
     try:
         await link.connect()

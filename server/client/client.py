@@ -75,6 +75,7 @@ class StanClient:
             servers=options.servers,
             security=options.security,
             on_connected=self._reconnected,
+            on_closed=None,
         )
         self._options = options
         self._connection_id = secrets.token_hex(11).encode()

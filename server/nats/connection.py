@@ -92,10 +92,10 @@ class NatsConnection:
         servers: Sequence[str],
         receiver: InputReceiver,
         on_connected: Callable[[], None],
-        on_disconnected: Callable[[str], None],
-        on_closed: Callable[[str], None],
-        on_writable: Callable[[], None],
-        security: Security | None = None,
+        on_disconnected: Callable[[str], None] | None,
+        on_closed: Callable[[str], None] | None,
+        on_writable: Callable[[], None] | None,
+        security: Security,
         follows_announced: bool = True,
         reply_probe_subject: str = "",
         queue_groups: QueueGroupMode = "never",
@@ -113,7 +113,7 @@ class NatsConnection:
         """
         self.name = name
         self._configured = tuple(parse(url) for url in servers)
-        self._security = security or Security()
+        self._security = security
         self._receiver = receiver
         self._on_connected = on_connected
         self._on_disconnected = on_disconnected
@@ -343,7 +343,7 @@ class NatsConnection:
 
     def writing_resumed(self) -> None:
         self._writing_paused = False
-        if self._transport is not None:
+        if self._transport is not None and self._on_writable is not None:
             self._on_writable()
 
     def transport_lost(self, reason: str) -> None:
@@ -360,7 +360,8 @@ class NatsConnection:
         try:
             if not self._closing:
                 logger.error('connection "%s" has been disconnected: %s', self.name, reason)
-                self._on_disconnected(reason)
+                if self._on_disconnected is not None:
+                    self._on_disconnected(reason)
         finally:
             self._lost.set_result(None)
 
@@ -454,7 +455,8 @@ class NatsConnection:
             self._wire.abort(reason)
         if self._dial_result is not None:
             await self._dial_result.close()
-        self._on_closed(reason)
+        if self._on_closed is not None:
+            self._on_closed(reason)
 
     # While connected.
 

@@ -29,7 +29,9 @@ class NoRespondersError(TimeoutError):
 class Link:
     """A NATS connection that dispatches messages to handlers. It resubscribes and calls `on_connected` on each connect.
 
-    `on_control` observes each line from NATS that is not a message, such as INFO, before the connection handles it.
+    `on_closed` has no default, because a server must stop when one of its connections has closed permanently. The other
+    callbacks are optional observers. `on_control` sees each line from NATS that is not a message, such as INFO, before
+    the connection handles it.
     """
 
     def __init__(
@@ -39,10 +41,10 @@ class Link:
         servers: Sequence[str],
         security: Security,
         follows_announced: bool = True,
-        on_connected: Callable[[], None] = lambda: None,
-        on_disconnected: Callable[[str], None] = lambda _reason: None,
-        on_closed: Callable[[str], None] = lambda _reason: None,
-        on_control: Callable[[bytes], None] = lambda _line: None,
+        on_closed: Callable[[str], None] | None,
+        on_connected: Callable[[], None] | None = None,
+        on_disconnected: Callable[[str], None] | None = None,
+        on_control: Callable[[bytes], None] | None = None,
     ) -> None:
         self.sent_count = 0
         self.received_count = 0
@@ -59,7 +61,7 @@ class Link:
             on_connected=self._connected,
             on_disconnected=on_disconnected,
             on_closed=on_closed,
-            on_writable=lambda: None,
+            on_writable=None,
             security=security,
             follows_announced=follows_announced,
         )
@@ -169,7 +171,8 @@ class Link:
     def _connected(self) -> None:
         self._reader.reset()
         self._connected_event.set()
-        self._on_connected()
+        if self._on_connected is not None:
+            self._on_connected()
 
     def on_data(self, data: bytes) -> None:
         for sid, received in self._reader.feed(data).items():
@@ -180,7 +183,8 @@ class Link:
         if self._reader.control:
             lines, self._reader.control = self._reader.control, []
             for line in lines:
-                self._on_control(line)
+                if self._on_control is not None:
+                    self._on_control(line)
                 self.connection.on_control(line)
 
 

@@ -149,7 +149,7 @@ async def scene(servers: tuple[NatsProcess, ServerProcess], request: pytest.Fixt
     url = servers[0].url
     # The channel is named after the test, and CONFIGURATION refers to some of these names.
     channel = request.node.name.replace("_", ".", 1).replace("[", "-").rstrip("]")
-    link = Link(name="test", servers=(url,), security=Security(), follows_announced=False)
+    link = Link(name="test", servers=(url,), security=Security(), follows_announced=False, on_closed=None)
     await link.connect()
     try:
         async with await RawNats.connect(url) as nats:

@@ -23,7 +23,7 @@ def test_invalid_subjects_are_rejected_before_nats_sees_them(caplog: pytest.LogC
     async def run(url: str) -> None:
         lost: list[str] = []
         received: list[bytes] = []
-        link = Link(name="test", servers=(url,), security=Security(), on_disconnected=lost.append)
+        link = Link(name="test", servers=(url,), security=Security(), on_disconnected=lost.append, on_closed=None)
         await link.connect()
         link.listen(">", lambda payload, _reply: received.append(payload))
         output = OutputBuffer(lambda: None, lambda: None)

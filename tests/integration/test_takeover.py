@@ -305,7 +305,7 @@ async def test_leader_of_a_second_cluster_exits(cluster):
 
 
 async def answer_pings_like_the_original(cluster):
-    link = Link(name="original", servers=[cluster.url], security=Security())
+    link = Link(name="original", servers=[cluster.url], security=Security(), on_closed=None)
     await link.connect()
     link.listen(
         "_STAN.discover.test-cluster.pings", lambda ping, reply: ping == ORIGINAL_PING and link.publish(reply, b"\n\1x")

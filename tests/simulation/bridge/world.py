@@ -55,7 +55,7 @@ class World(Simulation):
         self.reload()
         self.loop.owner = self
         with self.loop.running():
-            self._link = Link(name="admin", servers=("nats://127.0.0.1:1",), security=Security())
+            self._link = Link(name="admin", servers=("nats://127.0.0.1:1",), security=Security(), on_closed=None)
         self.do(self._link.connect())
         return self
 

@@ -163,7 +163,7 @@ class Recorder:
             on_disconnected=lambda reason: self._event(f"disconnected: {reason}"),
             on_closed=lambda reason: self._event(f"closed: {reason}"),
             on_writable=lambda: self._event("writable"),
-            security=security,
+            security=security or Security(),
             reply_probe_subject=answers_on,
             queue_groups=queue_groups,
         )

@@ -17,7 +17,7 @@ async def test_request_ends_with_a_reply_a_timeout_no_responders_or_an_error() -
     with NatsProcess() as nats:
         connected = asyncio.Event()
         asked: asyncio.Queue[bytes] = asyncio.Queue()
-        link = Link(name="test", servers=[nats.url], security=Security(), on_connected=connected.set)
+        link = Link(name="test", servers=[nats.url], security=Security(), on_connected=connected.set, on_closed=None)
         await link.connect()
         try:
             with pytest.raises(NoRespondersError):

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow  # a pause of a process can exceed the timeouts fo
 @pytest.mark.asyncio
 async def test_request_made_before_the_connect_is_sent_once_connected() -> None:
     with NatsProcess() as nats:
-        link = Link(name="test", servers=[nats.url], security=Security())
+        link = Link(name="test", servers=[nats.url], security=Security(), on_closed=None)
 
         def answer(_payload: bytes, reply: bytes) -> None:
             link.publish(reply, b'{"type": "info"}')
@@ -38,7 +38,7 @@ async def test_request_timeout_error_suggests_that_jetstream_is_disabled(
     """O624: a disabled JetStream normally causes a no-responders error, but a timeout if a client subscribes to `>`."""
     monkeypatch.setattr(api, "REQUEST_TIMEOUT_S", 0.05)
     with NatsProcess() as nats:
-        link = Link(name="test", servers=[nats.url], security=Security())
+        link = Link(name="test", servers=[nats.url], security=Security(), on_closed=None)
         link.listen(">", lambda _payload, _reply: None)
         await link.connect()
         try:
