@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 class HistoryCheck:
     """Tracks which leadership this node's log agrees with, and whether the node has diverged from its cluster."""
 
-    def __init__(self, log: Log, store: StateMachine, random: RandomSource | None) -> None:
+    def __init__(self, log: Log, store: StateMachine, random: RandomSource | None, *, is_diverged: bool) -> None:
         """Without `random`, this node's leaderships have no ID. A standalone server needs none."""
         self._log = log
         self._random = random
@@ -34,7 +34,7 @@ class HistoryCheck:
         self.followed_history: History = ()
         self.disputed = 0
         """The ID of the latest leadership that lacked an entry that this node has committed, or 0."""
-        self.is_diverged = False
+        self.is_diverged = is_diverged
         """Whether a quorum has continued without such an entry. The node then takes no part in Raft."""
         self._refused: set[Member] = set()  # the candidates that have been logged
 

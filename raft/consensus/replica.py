@@ -71,12 +71,17 @@ class Replica:
         clock: Clock,
         random: RandomSource,
         timing: Timing,
-        records_history: bool = False,
+        claim_space: Callable[[int], bool],
+        records_history: bool,
+        is_diverged: bool,
     ) -> None:
-        """`applied` is the cluster membership that `store` holds, or None if it has none or an outdated one."""
+        """`applied` is the cluster membership that `store` holds, or None if it has none or an outdated one.
+
+        `claim_space` returns whether there is disk space for entries of this many bytes. If not, a follower declines
+        them.
+        """
         self.me = me
-        self.claim_space: Callable[[int], bool] = lambda _size: True
-        """Returns whether there is disk space for entries of this many bytes. If not, this follower declines them."""
+        self._claim_space = claim_space
         self.is_withdrawn = False
         """Whether this node has lost its files, and so must not stand for election."""
         self.declines_entries = False
@@ -85,7 +90,7 @@ class Replica:
         self._ports = ports
         self._clock = clock
         self._timing = timing
-        self.history_check = HistoryCheck(log, store, random if records_history else None)
+        self.history_check = HistoryCheck(log, store, random if records_history else None, is_diverged=is_diverged)
         self._configurations = Configurations(applied)
         self._pre_votes = Ballot()
         self._votes = Ballot()
@@ -372,7 +377,8 @@ class Replica:
             return False
         if message.leadership != self.history_check.followed and not self._accepts_history(member, message):
             return False
-        self._included(term)
+        if term > self._leader_term or self._is_excluded:
+            self._included(term)
         if isinstance(message, AppendEntries) and message.is_patient is not self.is_patient:
             # A promise needs a log on disk, by which the next process knows that there may have been one.
             self.is_patient = message.is_patient and self._timing.stretch > 1 and self._log.durable_index > 1
@@ -435,7 +441,7 @@ class Replica:
         # A log that can be neither applied nor trimmed must not grow without bound (R20).
         is_stuck = self._log.bytes_in_memory > UNAPPLIED_MAX_BYTES and self.consensus.is_paused()
         is_stuck |= self.declines_entries
-        if message.entries and (is_stuck or not self.claim_space(sum(map(len, map(_COMMAND, message.entries))))):
+        if message.entries and (is_stuck or not self._claim_space(sum(map(len, map(_COMMAND, message.entries))))):
             self.consensus.heartbeat(member, message.term)
             # Applying the entries that the log already has may free disk space.
             sent = [

@@ -102,13 +102,13 @@ class FileWriter:
         *,
         post: Post,
         on_failure: Callable[[BaseException], object],
-        guard: Callable[[], None] | None = None,
+        guard: Callable[[], None],
     ) -> None:
         """Start the writer thread. `guard` is called before each write, and raises if writing is no longer allowed."""
         self._files = files
         self._post = post
         self._on_failure = on_failure
-        self._guard = guard or (lambda: None)
+        self._guard = guard
         self._writes = 0
         self._write_s = 0.0
         self._record_bytes = 0

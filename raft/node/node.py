@@ -56,8 +56,8 @@ class RaftNode(Queries):
 
     All calls and callbacks run on the event loop's thread. The journal writer must report completion on that thread,
     and never call `done` inside `submit`. `loop` defaults to the running loop, and `random` to a generator that the
-    system seeds. Without `network`, the node is standalone. Pass `is_diverged` if an earlier run has reported
-    `NodeEvents.on_diverged`.
+    system seeds. Without `network`, the node is standalone. `is_diverged` is whether an earlier run has reported
+    `NodeEvents.on_diverged`. A follower appends entries only if `claim_space` returns true for their size in bytes.
 
     The constructor reconciles the Raft log with the last entry that the store has applied. It raises RecoveryError if
     the journal does not continue from the store's last entry, and SelfCheckError if PySyncObj is not the tested
@@ -72,6 +72,8 @@ class RaftNode(Queries):
         writer: JournalWriter,
         state_machine: StateMachine,
         events: NodeEvents,
+        claim_space: Callable[[int], bool],
+        is_diverged: bool,
         network: Network | None = None,
         snapshots: SnapshotPorts | None = None,
         copier: CatchUpCopier | None = None,
@@ -79,7 +81,6 @@ class RaftNode(Queries):
         loop: CallScheduler | None = None,
         random: RandomSource | None = None,
         timing: Timing | None = None,
-        is_diverged: bool = False,
     ) -> None:
         self.member = member
         self._log = log
@@ -114,11 +115,12 @@ class RaftNode(Queries):
             clock=self._loop.time,
             random=Random(SystemRandom().getrandbits(64)) if random is None else random,  # noqa: S311  only for jitter
             timing=self._timing,
+            claim_space=claim_space,
             records_history=network is not None,
+            is_diverged=is_diverged,
         )
         self._read_flag()
         self._history_check = self._replica.history_check
-        self._history_check.is_diverged = is_diverged
         if self._replica.is_alone:
             # There is no member to fetch a snapshot from, so missing entries raise RecoveryError.
             align_journal(log, *state_machine.last_applied(), can_fetch=False)
@@ -236,14 +238,8 @@ class RaftNode(Queries):
             self._exchange.stop_fetching()
         self._read_flag()
 
-    def set_space(
-        self, level: SpaceLevel, headroom_mib: int, room_mib: int = 0, *, claim_space: Callable[[int], bool]
-    ) -> None:
-        """Report this node's free disk space to the other nodes (O603).
-
-        A follower appends entries only if `claim_space` returns true for their size in bytes.
-        """
-        self._replica.claim_space = claim_space
+    def set_space(self, level: SpaceLevel, headroom_mib: int, room_mib: int = 0) -> None:
+        """Report this node's free disk space to the other nodes (O603)."""
         if self._exchange is not None and level is not SpaceLevel.OK:
             self._exchange.server.remove_unused()
         if self._peers is not None and not self._driver.is_closed:

@@ -36,13 +36,13 @@ class Network:
     carrier: Carrier
     new_session: Callable[[], int]
     """Returns the number of a new link session. It must rise with every call and across restarts, as Unix time does."""
-    settings_digest: Callable[[], int] = lambda: 0
+    settings_digest: Callable[[], int]
     """Returns a hash of the settings that should be equal on all members. Hellos carry it, to reveal a mismatch."""
-    yields_settings: Callable[[], bool] = lambda: False
+    yields_settings: Callable[[], bool]
     """Returns `NodeInfo.yields_settings`, which must change only together with the digest."""
-    feature_level: int = 0
-    copies_messages: bool = False
-    accepts_level: Callable[[int], bool] = lambda _level: True
+    feature_level: int
+    copies_messages: bool
+    accepts_level: Callable[[int], bool]
     """Returns whether a node that announces the given feature level may take part in the cluster.
 
     It is called when a link comes up, and when a node's status, this node's role or the configuration changes.

@@ -151,7 +151,7 @@ class SnapshotFiles:
         copy: Callable[[Path], tuple[int, int]],
         run_in_thread: Callable[[Callable[[], FileSnapshot], Callable[[FileSnapshot | BaseException], None]], None],
         done: Callable[[OpenSnapshot | BaseException], None],
-        copy_key: Callable[[], bytes] = lambda: b"",
+        copy_key: Callable[[], bytes],
     ) -> None:
         """Create an outgoing snapshot by running `copy` in a thread, and pass the snapshot or the error to `done`.
 

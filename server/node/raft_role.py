@@ -99,6 +99,7 @@ class RaftRole:
             writer=data.writer,
             state_machine=data.store,
             events=self,
+            claim_space=self._claim_space,
             network=None if cluster is None else cluster.network,
             snapshots=None if cluster is None else cluster.snapshots,
             copier=None if cluster is None else cluster.copier,
@@ -180,6 +181,10 @@ class RaftRole:
             await self.raft.close()
             if self.healer.scrubber is not None:  # last, because a slow disk must not delay the leadership transfer
                 await self.healer.scrubber.close()
+
+    def _claim_space(self, size: int) -> bool:
+        """Connect the Raft node to the space guard, which needs the node and so is built after it."""
+        return self._space.claim_space(size)
 
     def durable(self, index: int) -> None:
         """Trim the Raft log and let waiting proposals proceed, now that the store has written entries up to `index`."""

@@ -198,7 +198,7 @@ class SpaceGuard:
         self._log_changes(blocking, is_paused=is_paused, is_accepting=is_leader and not own.refusal)
         self._blocking, self._is_paused = blocking, is_paused
         self._data.store.set_space_tight(is_tight=own.is_tight)
-        raft.set_space(own.level, own.headroom_mib, room_mib(own.spare_bytes()), claim_space=self._claim_space)
+        raft.set_space(own.level, own.headroom_mib, room_mib(own.spare_bytes()))
         refusal = responses.LOW_DISK_SPACE if blocking else own.refusal
         self._router.refuse_publishes(refusal, self._shortage(is_leader=is_leader))
 
@@ -224,7 +224,8 @@ class SpaceGuard:
             return ""
         return shortage(f"in {quote(str(directory))}", task, size, space.spare_bytes)
 
-    def _claim_space(self, size: int) -> bool:
+    def claim_space(self, size: int) -> bool:
+        """Return whether this follower may append `size` bytes of entries, and if so reserve the space."""
         return not self._is_paused and self._storage_space.claim(size)
 
     def _shortage(self, *, is_leader: bool) -> str:

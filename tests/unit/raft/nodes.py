@@ -81,6 +81,8 @@ class Harness:
                 resumed=lambda: self.told.append("released"),
             ),
             loop=loop,
+            claim_space=lambda _size: True,
+            is_diverged=False,
             **options,
         )
         if self.node.is_new if is_formed is None else is_formed:
@@ -198,11 +200,12 @@ class Snapshots:
 class Machine:
     """One node of `Nodes`, with its store, disk and recorded notifications."""
 
-    def __init__(self, nodes, me, log, store, *, has_snapshots=True, **options):
+    def __init__(self, nodes, me, log, store, *, has_snapshots=True, is_diverged=False, **options):
         self.nodes, self.me, self.log, self.store = nodes, me, log, store
         self.disk = Disk(nodes.loop)
         self.snapshots = Snapshots(nodes.loop, store)
         self.told, self.links_changed = [], 0
+        self.has_space = True
         sessions = nodes.sessions
 
         def new_session():
@@ -225,11 +228,18 @@ class Machine:
                 diverged=lambda: self.told.append("diverged"),
                 link_changed=self._link_changed,
             ),
+            claim_space=lambda _size: self.has_space,
+            is_diverged=is_diverged,
             network=Network(
                 cluster_id="c",
                 secret=None,
                 carrier=self.wire,
                 new_session=new_session,
+                settings_digest=lambda: 0,
+                yields_settings=lambda: False,
+                feature_level=0,
+                copies_messages=False,
+                accepts_level=lambda _level: True,
             ),
             snapshots=self.snapshots if has_snapshots else None,
             loop=nodes.loop,

@@ -109,6 +109,9 @@ class Peer:
             clock=lambda: cluster.now,
             random=random.Random(seed),
             timing=cluster.timing,
+            claim_space=lambda _size: True,
+            records_history=False,
+            is_diverged=False,
         )
         self.consensus = self.replica.consensus
 

@@ -17,7 +17,7 @@ from tests.unit.raft.journal.journals import append, open_small, segments
 
 
 def stop(journal):
-    FileWriter(journal.files, post=pytest.fail, on_failure=pytest.fail).close()
+    FileWriter(journal.files, post=pytest.fail, on_failure=pytest.fail, guard=lambda: None).close()
 
 
 def filled(directory, last, *, is_stopped=False, **options):

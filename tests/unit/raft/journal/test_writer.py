@@ -47,7 +47,7 @@ async def prepared(files) -> None:
 async def test_group_is_on_disk_when_its_callback_runs(tmp_path):
     journal = open_small(tmp_path / "j")
     loop = asyncio.get_running_loop()
-    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=pytest.fail)
+    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=pytest.fail, guard=lambda: None)
     for index in range(1, 12):
         journal.log.add(command(index), index, 1)
         await written(writer, journal.log)
@@ -70,6 +70,7 @@ async def test_close_writes_what_was_submitted(tmp_path):
         journal.files,
         post=lambda call, argument: posted.append((call, argument)),
         on_failure=pytest.fail,
+        guard=lambda: None,
     )
     groups = []
     for index in range(1, 21):
@@ -91,6 +92,7 @@ async def test_trimmed_segments_are_removed(tmp_path):
         journal.files,
         post=asyncio.get_running_loop().call_soon_threadsafe,
         on_failure=pytest.fail,
+        guard=lambda: None,
     )
     for index in range(1, 41):
         journal.log.add(command(index), index, 1)
@@ -104,7 +106,7 @@ async def test_trimmed_segments_are_removed(tmp_path):
 async def test_idle_writer_preallocates_files(tmp_path):
     journal = open_small(tmp_path)
     loop = asyncio.get_running_loop()
-    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=pytest.fail)
+    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=pytest.fail, guard=lambda: None)
     await prepared(journal.files)
     journal.log.add(command(1), 1, 1)
     await written(writer, journal.log)
@@ -170,7 +172,7 @@ def test_nothing_is_written_after_close(tmp_path):
     def post(*call):
         told.append(call)
 
-    writer = FileWriter(journal.files, post=post, on_failure=print)
+    writer = FileWriter(journal.files, post=post, on_failure=print, guard=lambda: None)
     descriptor = journal.files._descriptor
     writer.close()
     reuse(descriptor, tmp_path / "other")
@@ -189,7 +191,7 @@ def test_nothing_is_written_after_the_writer_thread_has_exited(tmp_path):
             raise RuntimeError("the loop is closed")
         call(argument)
 
-    writer = FileWriter(journal.files, post=post, on_failure=failures.put)
+    writer = FileWriter(journal.files, post=post, on_failure=failures.put, guard=lambda: None)
     descriptor = journal.files._descriptor
     journal.log.add(command(1), 1, 1)
     writer.submit(journal.log.take(), print)
@@ -233,7 +235,7 @@ async def test_explicit_sync_runs_between_groups_and_is_not_counted_as_one(tmp_p
     """O549."""
     journal = open_small(tmp_path)
     loop = asyncio.get_running_loop()
-    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=pytest.fail)
+    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=pytest.fail, guard=lambda: None)
     journal.log.add(command(1), 1, 1)
     writer.sync()
     await written(writer, journal.log)
@@ -259,6 +261,7 @@ async def test_failed_sync_stops_the_writer(tmp_path, monkeypatch):
         journal.files,
         post=loop.call_soon_threadsafe,
         on_failure=failed.set_result,
+        guard=lambda: None,
     )
     writer.sync()
     assert isinstance(await asyncio.wait_for(failed, DEADLINE_S), SyncFailedError)

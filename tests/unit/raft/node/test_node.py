@@ -301,7 +301,7 @@ def test_exception_in_a_completion_callback_is_fatal(harness):
 def fail_write(harness, error):
     """Pass the node's pending write to a real journal writer whose disk raises `error`, and check it is not retried."""
     files = Mock(write=Mock(side_effect=[error, None]), can_prepare=False)
-    writer = FileWriter(files, post=harness.loop.call_soon, on_failure=harness.node.fail)
+    writer = FileWriter(files, post=harness.loop.call_soon, on_failure=harness.node.fail, guard=lambda: None)
     writer.submit(harness.writer.groups[0], harness.writer.done)
     writer.close()
     harness.loop.run()
@@ -472,6 +472,8 @@ def test_runs_on_an_asyncio_loop_with_a_journal_in_memory(new_log):
             writer=MemoryWriter(),
             state_machine=Store(),
             events=node_events(leading=lambda term: leading.set(), lost=leading.clear, fatal=told.append),
+            claim_space=lambda _size: True,
+            is_diverged=False,
         )
         node.form(Configuration.of(GENESIS, [member("a")]))
         node.start()

@@ -24,7 +24,9 @@ class FileMember:
         self.store = store
         self.leading, self.fatal = asyncio.Event(), loop.create_future()
         journal = open_journal(directory, cluster_id="c", node_id="a", new_incarnation="0" * 32)
-        self.writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=self.fail)
+        self.writer = FileWriter(
+            journal.files, post=loop.call_soon_threadsafe, on_failure=self.fail, guard=lambda: None
+        )
         self.node = RaftNode(
             member=member("a"),
             log=journal.log,
@@ -33,6 +35,8 @@ class FileMember:
             events=node_events(
                 leading=lambda term: self.leading.set(), lost=self.leading.clear, fatal=self.fatal.set_result
             ),
+            claim_space=lambda _size: True,
+            is_diverged=False,
         )
         if self.node.is_new:
             self.node.form(Configuration.of(GENESIS, [member("a")]))

@@ -15,13 +15,15 @@ def test_follower_without_disk_space_pauses_and_catches_up_later(loop):
     full = nodes.followers(leader)[0]
     nodes.move(1)
     term, last_index = leader.node.term, full.log[-1][1]
-    full.node.set_space(SpaceLevel.FULL, 1, claim_space=lambda _size: False)
+    full.has_space = False
+    full.node.set_space(SpaceLevel.FULL, 1)
     leader.propose("one", "two")
     nodes.move(10)
     assert leader.node.peer_infos()[full.me].space is SpaceLevel.FULL
     assert (leader.data, full.log[-1][1]) == (["one", "two"], last_index)
     assert (full.node.leader, full.node.term) == (leader.me, term)
-    full.node.set_space(SpaceLevel.OK, 48, claim_space=lambda _size: True)
+    full.has_space = True
+    full.node.set_space(SpaceLevel.OK, 48)
     nodes.move(2)
     assert full.data == leader.data
     info = leader.node.peer_infos()[full.me]
@@ -49,7 +51,8 @@ def test_follower_with_a_full_disk_applies_its_entries_but_accepts_no_more(loop)
     leader.propose("one")
     loop.run()
     assert (full.log[-1], full.data) == (leader.log[-1], [])
-    full.node.set_space(SpaceLevel.FULL, 1, claim_space=lambda _size: False)
+    full.has_space = False
+    full.node.set_space(SpaceLevel.FULL, 1)
     leader.propose("two")
     nodes.heal()
     nodes.move(10)
@@ -62,18 +65,21 @@ def test_no_snapshot_is_made_for_a_follower_until_it_has_disk_space(loop, caplog
     nodes = Nodes(loop, "abc", trailing=TrailingBounds(5, 10**9, 10**9))
     leader = nodes.leader()
     full = nodes.followers(leader)[0]
-    full.node.set_space(SpaceLevel.FULL, 1, claim_space=lambda _size: False)
+    full.has_space = False
+    full.node.set_space(SpaceLevel.FULL, 1)
     for number in range(40):
         leader.propose(str(number))
         nodes.move(0.02)
     leader.node.trim(leader.node.last_applied)
     nodes.move(10)
     assert (leader.snapshots.made, caplog.text.count(MEMBER_IS_FULL)) == (0, 1)
-    full.node.set_space(SpaceLevel.OK, 0, claim_space=lambda _size: True)
+    full.has_space = True
+    full.node.set_space(SpaceLevel.OK, 0)
     nodes.move(5)
     assert (leader.snapshots.made, full.data) == (1, leader.data)
     for level, removals in ((SpaceLevel.OK, 0), (SpaceLevel.LOW, 1)):
-        leader.node.set_space(level, 1, claim_space=lambda _size: True)
+        leader.has_space = True
+        leader.node.set_space(level, 1)
         assert caplog.text.count("removing an unused snapshot") == removals
 
 
@@ -82,7 +88,8 @@ def test_leadership_transfer_skips_a_follower_without_disk_space(loop):
     nodes = Nodes(loop, "abc")
     leader = nodes.leader()
     full, other = nodes.followers(leader)
-    full.node.set_space(SpaceLevel.FULL, 1, claim_space=lambda _size: False)
+    full.has_space = False
+    full.node.set_space(SpaceLevel.FULL, 1)
     nodes.move(1)
     task = begun(loop, leader.node.transfer(1000.0))
     nodes.move(1)

@@ -33,6 +33,8 @@ class Side:
                 settings_digest=lambda: self.settings_digest,
                 feature_level=level,
                 accepts_level=lambda announced: announced >= self.level_min,
+                yields_settings=lambda: False,
+                copies_messages=False,
             ),
             self,
             lambda: self.now,

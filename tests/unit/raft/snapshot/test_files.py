@@ -53,7 +53,7 @@ def limited():
 
 def created(files, copy=write_copy):
     results = []
-    files.create(copy, at_once, results.append)
+    files.create(copy, at_once, results.append, copy_key=bytes)
     (result,) = results
     return result
 
@@ -136,7 +136,7 @@ def test_snapshot_files_are_removed_in_a_background_thread(files, monkeypatch):
 
 def test_snapshot_is_created_on_the_worker_thread(files):
     work, results = [], []
-    files.create(write_copy, lambda make, done: work.append((make, done)), results.append)
+    files.create(write_copy, lambda make, done: work.append((make, done)), results.append, copy_key=bytes)
     assert (len(work), results) == (1, [])
     make, done = work.pop()
     done(make())

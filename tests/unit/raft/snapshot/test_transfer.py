@@ -199,7 +199,7 @@ def test_followers_stores_equal_the_leaders_after_a_transfer_through_files(tmp_p
             OTHER: SnapshotFiles(tmp_path / "memory/snapshots"),
         }
         network = Network(
-            partial(outgoing.create, leader.copy, at_once),
+            partial(outgoing.create, leader.copy, at_once, copy_key=bytes),
             {member: files.open_sink for member, files in incoming.items()},
         )
         for puller in network.pullers.values():

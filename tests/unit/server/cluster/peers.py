@@ -110,6 +110,8 @@ class Peer:
             network=cluster.network,
             snapshots=cluster.snapshots,
             timing=options.timing(),
+            claim_space=lambda _size: True,
+            is_diverged=False,
         )
         step_down = StepDown(self._raft, loop, end_leadership=lambda _candidates: one_turn(), on_fatal=self._failed)
         self._raft.start()

@@ -217,7 +217,8 @@ def test_transfer_to_a_follower_with_a_full_disk_is_refused(three):
     leader = three.leader()
     scene = Scene(three, leader)
     for follower in three.followers(leader):
-        follower.node.set_space(SpaceLevel.FULL, 1, claim_space=lambda _size: False)
+        follower.has_space = False
+        follower.node.set_space(SpaceLevel.FULL, 1)
     three.move(1)
     first, second = sorted(follower.me.node_id for follower in three.followers(leader))
     assert scene.request(first) == [f'the disk is full on "{first}"']
@@ -230,7 +231,8 @@ def test_follower_that_is_short_of_space_is_the_last_candidate(three, short):
     """O962."""
     leader = three.leader()
     follower = three.followers(leader)[short]
-    follower.node.set_space(SpaceLevel.LOW, 1, claim_space=lambda _size: True)
+    follower.has_space = True
+    follower.node.set_space(SpaceLevel.LOW, 1)
     three.move(1)
     assert Scene(three, leader).step_down.candidates()[1:] == [follower.me.node_id]
 

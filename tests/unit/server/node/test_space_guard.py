@@ -43,7 +43,15 @@ async def test_idle_journal_deletes_its_obsolete_segments(tmp_path, monkeypatch,
         apply=lambda entries: [None for _ in entries],
     )
     events = node_events(leading=lambda _term: leading.set(), lost=lambda: None, fatal=pytest.fail)
-    node = RaftNode(member=me, log=data.log, writer=data.writer, state_machine=applied, events=events)
+    node = RaftNode(
+        member=me,
+        log=data.log,
+        writer=data.writer,
+        state_machine=applied,
+        events=events,
+        claim_space=lambda _size: True,
+        is_diverged=False,
+    )
     node.form(Configuration.of(bytes(GENESIS_BYTES), [me]))
     await asyncio.wait_for(leading.wait(), 30)
     for _ in range(12):  # three to a segment
