@@ -41,7 +41,7 @@ class ClusterNode:
     """The cluster components around a Raft node.
 
     Create this first, pass its `network`, `snapshots` and `copier` to the Raft node, and then call `start`.
-    See `Introductions` for `ping_subject`.
+    See `Introductions` for `ping_subject`, and `Snapshots` for `request_scrub` and `may_mend`.
     """
 
     def __init__(
@@ -52,14 +52,15 @@ class ClusterNode:
         server_id: str,
         ping_subject: str,
         data: Data,
-        loop: asyncio.AbstractEventLoop,
         on_fatal: Callable[[BaseException], None],
+        request_scrub: Callable[[], None],
+        may_mend: Callable[[], bool],
         **dialling: Unpack[ConnectOptions],
     ) -> None:
         assert data.directory is not None
         self._options = options
         self._data = data
-        self._loop = loop
+        self._loop = loop = asyncio.get_running_loop()
         self._on_fatal = on_fatal
         self._node: RaftNode | None = None
         self._bootstrap: Bootstrap | None = None
@@ -70,7 +71,7 @@ class ClusterNode:
         self._last_session = 0
         self._limits_digest = 0
         self._has_work_queues = True
-        self.snapshots = Snapshots(data.store, data.directory, loop)
+        self.snapshots = Snapshots(data.store, data.directory, loop, request_scrub=request_scrub, may_mend=may_mend)
         has_file_store = data.store.space() is not None
         self.copier = MessageCopier(data.store, data.directory, self.snapshots) if has_file_store else None
         self.link = RaftConnection(

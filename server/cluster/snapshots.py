@@ -19,10 +19,18 @@ T = TypeVar("T")
 class Snapshots:
     """Creates and installs the snapshots of one store."""
 
-    def __init__(self, store: SnapshotStore, data_directory: Path, loop: asyncio.AbstractEventLoop) -> None:
-        self.request_scrub: Callable[[], None] = lambda: None
+    def __init__(
+        self,
+        store: SnapshotStore,
+        data_directory: Path,
+        loop: asyncio.AbstractEventLoop,
+        *,
+        request_scrub: Callable[[], None],
+        may_mend: Callable[[], bool],
+    ) -> None:
+        self.request_scrub = request_scrub
         """Called whenever another node has requested a whole snapshot, or a record that is damaged."""
-        self.may_mend: Callable[[], bool] = lambda: False
+        self.may_mend = may_mend
         """Returns whether this node should accept a snapshot with damaged messages."""
         self._store = store
         self._directory = data_directory
@@ -58,7 +66,7 @@ class Snapshots:
             return False
 
     def create(self, done: Callable[[OpenSnapshot | BaseException], None]) -> None:
-        self.request_scrub()
+        self.request_scrub()  # a member that rejects a snapshot does not report that, but requests another one
         self._store.when_durable(lambda: self._create(done))  # a member that has lost its store needs recent entries
 
     def _create(self, done: Callable[[OpenSnapshot | BaseException], None]) -> None:

@@ -30,6 +30,7 @@ from server.node.nats_access import NatsAccess
 from server.node.raft_role import RaftRole
 from server.node.removal_log import log_removals
 from server.node.routing import ClientRouter
+from server.node.stages import Stages, TakeoverStatus
 from server.node.stream_storage import current_directory
 from server.protocol.subjects import Subjects
 from server.runtime import memory
@@ -58,7 +59,8 @@ logger = logging.getLogger(__name__)
 class Server:
     """Starts and stops the server's main components, once signal handlers and ports are set up (`EarlyStart`).
 
-    Each component registers its stop callback as it starts.
+    Each stage registers the stop callbacks of what it builds, and returns it. Monitoring finds the results in `Stages`.
+    A component that must call one from a later stage does so through a method at the end of this class.
     """
 
     def __init__(self, early: EarlyStart, loop: asyncio.AbstractEventLoop, selector: TimedSelector) -> None:
@@ -68,12 +70,11 @@ class Server:
         self._server_id = early.server_id
         self.shutdown = early.shutdown
         self._reloader = early.reloader
+        self._stages = Stages()
         self._source = NodeMonitoringSource(
-            self._server_id, lambda: self._reloader.options, self.shutdown, loop, selector, early.nats
+            self._server_id, lambda: self._reloader.options, self.shutdown, loop, selector, early.nats, self._stages
         )
         self._stops = early.stops
-        self._ft_group: FtGroup | None = None
-        self._role: RaftRole | None = None
         self._watch: StatusWatch | None = None
 
     async def start(self) -> None:
@@ -86,7 +87,7 @@ class Server:
         self._stops.callback(self._source.stop)
         self._source.start(self._early.started_ns)
         if self._reloader.options.store == "FILE" and awaits_takeover(Path(self._reloader.options.dir)):
-            self._source.takeover_obstacle = "checking the disk space for an import of the original's data"
+            self._stages.takeover = TakeoverStatus("checking the disk space for an import of the original's data")
         accepting = asyncio.Event()
         self._start_monitoring(accepting)
         self._stops.callback(self._loop.call_later(HOLD_MAX_S, accepting.set).cancel)
@@ -98,12 +99,21 @@ class Server:
     async def _start_components(self, options: Options, nats: NatsAccess) -> None:
         check_relative_paths(options)
         check_shared_storage(options)
-        if self._source.takeover_obstacle:
+        if self._stages.takeover.obstacle:
             from server.node.takeover import check_takeover  # noqa: PLC0415  slow to import, and seldom needed
 
-            await check_takeover(options, self._source)
+            await check_takeover(options, self._stages.takeover)
         reserved.reserve_discovery(Subjects(options.cluster_id, options.discover_prefix).connect)
-        self._source.router = router = ClientRouter(
+
+        self._stages.router = router = self._build_router(options, nats)
+        if options.ft_group:
+            self._stages.ft_group = group = self._build_ft_group(options, nats)
+            await group.join(partial(self._serve, nats, router))
+        else:
+            await self._serve(nats, router)
+
+    def _build_router(self, options: Options, nats: NatsAccess) -> ClientRouter:
+        router = ClientRouter(
             nats.dialling(),
             cluster_id=options.cluster_id,
             server_id=self._server_id,
@@ -112,12 +122,12 @@ class Server:
         )
         nats.connections.append(router.connection)
         self._stops.push_async_callback(router.connection.close)
-        if not options.ft_group:
-            await self._serve(nats, router)
-            return
+        return router
+
+    def _build_ft_group(self, options: Options, nats: NatsAccess) -> "FtGroup":
         from server.cluster.ft.group import FtGroup  # noqa: PLC0415  often unused
 
-        self._ft_group = self._source.ft_group = group = FtGroup(
+        group = FtGroup(
             options,
             server_id=self._server_id,
             clock=SystemClock(),
@@ -128,7 +138,7 @@ class Server:
         nats.connections.append(group.connection)
         self._stops.push_async_callback(group.leave)
         self._stops.callback(group.stop_heartbeats)
-        await group.join(partial(self._serve, nats, router))
+        return group
 
     def _start_monitoring(self, accepting: asyncio.Event) -> None:
         """Start monitoring early, so that it responds while the NATS server or the store is recovering (O310)."""
@@ -157,19 +167,21 @@ class Server:
         if _has_original_files(self._reloader.options):
             from server.node.takeover import take_over  # noqa: PLC0415  slow to import, and seldom needed
 
-            has_just_taken_over = await take_over(self._reloader.options, nats, self._source)
+            has_just_taken_over = await take_over(self._reloader.options, nats, self._stages.takeover, self.shutdown)
             if self.shutdown.is_requested:
                 return
+
         data = await self._open_or_rebuild(nats, lock)
         options = self._reloader.options  # recovery may take long enough for a reload
         if data is None or self.shutdown.is_requested:
             return
-        if self._ft_group is not None:
-            self._ft_group.opened(data.incarnation)
+        if self._stages.ft_group is not None:
+            self._stages.ft_group.opened(data.incarnation)
         memory.resume_gc()
         self._selector.watch()
         for line in banner.recovered_lines(options, data):
             logger.info("%s", line)
+
         await self._connect(router.connection)
         exchange = None if not options.partitioning else await self._start_partitioning(options, nats, router, data)
         if data.directory is not None and not is_synced(options) and options.file.auto_sync_ns > 0:
@@ -180,6 +192,29 @@ class Server:
             may_meet_original = has_just_taken_over or options.partitioning
             ping_subject = "" if may_meet_original else Subjects(options.cluster_id, options.discover_prefix).ping
             cluster = await self._join_cluster(options, options.cluster, nats, data, ping_subject)
+        local = await self._open_local_requests(options, nats, data, exchange)
+
+        self._stages.role = role = RaftRole(
+            self._reloader,
+            data,
+            cluster,
+            self._stages.ft_group,
+            router,
+            self.shutdown,
+            local.build_extensions,
+            exchange,
+        )
+        self._stops.push_async_callback(role.stop)
+        self._connect_role(role, cluster, local)
+        if cluster is not None and options.store == "SQL":
+            self._until_shutdown(database_watch(self._loop, data.store, role.step_down)).run_now()
+            data.store.resume_work()  # an interrupted deletion of rows must not wait for the next entry
+        await role.start(self._early.listeners.lobby, self._watch)
+
+    async def _open_local_requests(
+        self, options: Options, nats: NatsAccess, data: Data, exchange: "ChannelListExchange | None"
+    ) -> LocalRequests:
+        """Prepare the extensions of each leadership, and open the local socket through which operators reach them."""
         jetstream = None if not options.jetstream.is_used else self._connect_jetstream(options, nats)
         meter = LoadMeter(lambda: self._selector.busy_s, lambda: self._source.load.share)
         extensions = partial(
@@ -188,24 +223,16 @@ class Server:
         local = LocalRequests(options.cluster_id, extensions)
         self._stops.callback(local.close)
         await local.open(self._server_id, data.node_id, self._source.cluster_tag)
-        self._role = self._reloader.role = role = RaftRole(
-            self._reloader, data, cluster, self._ft_group, router, self.shutdown, local.build_extensions, exchange
-        )
-        self._source.raft, self._source.level = role.raft, role.level
-        self._source.disk_gauge = role.disk_gauge
-        self._source.healer = role.healer
-        self._source.copier = None if cluster is None else cluster.copier
-        self._stops.push_async_callback(role.stop)
-        if cluster is not None and options.cluster is not None:
+        return local
+
+    def _connect_role(self, role: RaftRole, cluster: "ClusterNode | None", local: LocalRequests) -> None:
+        """Connect the components that `role` was built from, and that in turn need it or its cluster."""
+        self._reloader.role = role
+        if cluster is not None:
             from server.cluster.forwarding import Forwarding  # noqa: PLC0415  only clusters need it
 
-            secret = options.cluster.secret.get_secret_value().encode()
-            self._status_watch().connect(cluster.link, secret)
-            local.forwarding = Forwarding(cluster.link, role.raft, secret, local)
-        if cluster is not None and options.store == "SQL":
-            self._until_shutdown(database_watch(self._loop, data.store, role.step_down)).run_now()
-            data.store.resume_work()  # an interrupted deletion of rows must not wait for the next entry
-        await role.start(self._early.listeners.lobby, self._watch)
+            self._status_watch().connect(cluster.link, cluster.secret)
+            local.forwarding = Forwarding(cluster.link, role.raft, cluster.secret, local)
 
     def _until_shutdown(self, timer: RepeatingTimer) -> RepeatingTimer:
         self._stops.callback(timer.stop)
@@ -226,15 +253,27 @@ class Server:
     async def _open_or_rebuild(self, nats: NatsAccess, lock: StoreLock | None) -> Data | None:
         """Open the node's data, or empty data in place of damaged files. Return None if a shutdown prevents that."""
         try:
-            return await self._open_data(self._reloader.options, lock)
+            return await self._recover(self._reloader.options, lock)
         except DamagedNodeError as damage:
             from server.node.rebuild import Rebuild  # noqa: PLC0415  seldom needed
 
             memory.resume_gc()
             assert self._reloader.options.cluster is not None
-            self._source.rebuild = Rebuild(damage, self._reloader.options.cluster)
-            await self._source.rebuild.run(nats, self.shutdown)
-        return None if self.shutdown.is_requested else await self._open_data(self._reloader.options, lock)
+            self._stages.rebuild = Rebuild(damage, self._reloader.options.cluster)
+            await self._stages.rebuild.run(nats, self.shutdown)
+        return None if self.shutdown.is_requested else await self._recover(self._reloader.options, lock)
+
+    async def _recover(self, options: Options, lock: StoreLock | None) -> Data:
+        """Open the data, record where JetStream's streams are, and register the stop callbacks that need the data."""
+        self._stages.data = data = await self._open_data(options, lock)
+        self._stages.streams = current_directory(options, self._reloader.stream_storage)
+        if data.directory is not None and (streams := self._reloader.stream_storage.directory) is not None:
+            record_location(data.directory, streams)
+        if self._stages.ft_group is not None:
+            self._stops.callback(self._stages.ft_group.stop_heartbeats)
+        if data.archiving is not None:
+            self._early.slow_stops.push_async_callback(asyncio.to_thread, data.archiving.scripts.stop)
+        return data
 
     async def _open_data(self, options: Options, lock: StoreLock | None) -> Data:
         """Open the store and the journal in a thread, so that monitoring and FT heartbeats keep running."""
@@ -244,18 +283,11 @@ class Server:
             open_data, options, loop=self._loop, on_durable=self._durable, on_fatal=self._fail_all, lock=lock
         )
         with recording_crashes(options):
-            self._source.data = data = await asyncio.wrap_future(start_in_thread(opening))
+            data = await asyncio.wrap_future(start_in_thread(opening))
         self._stops.enter_context(recording_crashes(options))  # a new node has a directory only now
         self._stops.callback(self._close, data)
         data.store.read_in_background()
         data.store.on_notes = partial(log_removals, data.store)
-        self._source.streams = current_directory(options, self._reloader.stream_storage)
-        if data.directory is not None and (streams := self._reloader.stream_storage.directory) is not None:
-            record_location(data.directory, streams)
-        if self._ft_group is not None:
-            self._stops.callback(self._ft_group.stop_heartbeats)
-        if data.archiving is not None:
-            self._early.slow_stops.push_async_callback(asyncio.to_thread, data.archiving.scripts.stop)
         return data
 
     def _connect_jetstream(self, options: Options, nats: NatsAccess) -> "JetStreamConnection":
@@ -313,7 +345,8 @@ class Server:
             server_id=self._server_id,
             ping_subject=ping_subject,
             data=data,
-            loop=self._loop,
+            request_scrub=self._request_scrub,
+            may_mend=self._may_mend,
             on_fatal=self.shutdown.fail,
             **nats.dialling(),
         )
@@ -327,11 +360,12 @@ class Server:
 
         The components themselves stop later, when the stack of stop callbacks (`EarlyStart.stops`) is closed.
         """
-        was_running = self._ft_group is not None or (self._role is not None and self._role.has_started)
+        role = self._stages.role
+        was_running = self._stages.ft_group is not None or (role is not None and role.has_started)
         if was_running and not self.shutdown.is_fatal:
             logger.info("Shutting down.")  # a fatal error must be the last log line (O196)
-        if self._ft_group is not None:
-            await self._ft_group.stop_standby()  # no more components start after this
+        if self._stages.ft_group is not None:
+            await self._stages.ft_group.stop_standby()  # no more components start after this
 
     def _close(self, data: Data) -> None:
         record_failure(self._reloader.options, self.shutdown.error)
@@ -342,14 +376,21 @@ class Server:
             record_failure(self._reloader.options, error)
             self.shutdown.is_fatal = True
 
+    def _request_scrub(self) -> None:
+        if self._stages.role is not None:
+            self._stages.role.healer.request_scrub()
+
+    def _may_mend(self) -> bool:
+        return self._stages.role is not None and self._stages.role.healer.may_mend()
+
     def _durable(self, index: int) -> None:
-        if self._role is not None:
-            self._role.durable(index)
+        if self._stages.role is not None:
+            self._stages.role.durable(index)
 
     def _fail_all(self, error: BaseException) -> None:
         """Handle a fatal error of the journal, the store or the leadership: nothing may be acknowledged after it."""
-        if self._role is not None:
-            self._role.raft.fail(error)
+        if self._stages.role is not None:
+            self._stages.role.raft.fail(error)
         else:
             self.shutdown.fail(error)
 

@@ -50,7 +50,7 @@ RECENT_NS: Final = 24 * 3600 * 10**9
 class Healer:
     """Runs a node's scrubber and its repairs. A node without a file store only supplies messages to the others."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  each is a separate collaborator
         self,
         data: Data,
         options: Options,
@@ -59,7 +59,9 @@ class Healer:
         step_down: StepDown,
         on_fatal: Callable[[BaseException], None],
         gauge: DiskGauge,
+        *,
         refuse_publishes: Callable[[bool], None],
+        facts: Callable[[], Mapping[str, "NodeFacts"]],
     ) -> None:
         self.state = HealingState()
         self.set_aside = ""
@@ -77,7 +79,8 @@ class Healer:
         self._on_fatal = on_fatal
         self._found = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._facts: Callable[[], Mapping[str, NodeFacts]] = dict
+        self._facts = facts
+        """Returns what each node has recently reported about itself, by node ID."""
         self._repairs = 0
         self._refuse_publishes = refuse_publishes
         self.files = FileWatch(data, raft, self)
@@ -91,9 +94,6 @@ class Healer:
             from server.cluster.repair_link import RepairLink  # noqa: PLC0415  only clusters need it
 
             self._link = RepairLink(cluster.link, raft, cluster.secret, data.store, self._start_scrub)
-            if self.scrubber is not None:  # a member that rejects a snapshot does not say so, but requests another one
-                cluster.snapshots.request_scrub = self.scrubber.request
-                cluster.snapshots.may_mend = self._may_mend
 
     def on_rewritten(self, text: str) -> None:
         self._remember_repair(text)
@@ -111,9 +111,7 @@ class Healer:
         ready = [name for name in self._step_down.candidates() if name in facts and not facts[name].unready]
         return ready[0] if ready and self._raft.is_serving else ""
 
-    def start(self, facts: "Callable[[], Mapping[str, NodeFacts]]") -> None:
-        """Start the background work. `facts` returns the current status of each node, by node ID."""
-        self._facts = facts
+    def start(self) -> None:
         self._store.on_damage = self._found.set
         if self._store.state.recounts:
             self._store.resume_work()  # an idle follower applies no entry that would resume them
@@ -166,8 +164,14 @@ class Healer:
     def _can_replace(self) -> bool:
         return self._link is not None and self.scrubber is not None
 
-    def _may_mend(self) -> bool:
+    def request_scrub(self) -> None:
+        if self.scrubber is not None:
+            self.scrubber.request()
+
+    def may_mend(self) -> bool:
         """Return whether this member needs its snapshot only because it lags. Other nodes wait for an intact one."""
+        if self.scrubber is None:  # only a file store can mend a snapshot
+            return False
         return self._data.has_joined and not self.set_aside and not self._raft.is_replacing_store
 
     def _record_repair(self, text: str) -> None:

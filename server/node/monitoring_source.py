@@ -1,7 +1,4 @@
-"""Implements `MonitoringSource`: reads the status and statistics of this node's components for monitoring.
-
-`Server` sets each attribute when the component starts.
-"""
+"""Implements `MonitoringSource`: reads the status and statistics of this node's components for monitoring."""
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
@@ -16,7 +13,6 @@ from server.broker.limits.in_effect import applicable_limits
 from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import GivenUp, RecentCount, RefusedWrite
 from server.clock import now_ns
-from server.cluster.feature_level import FeatureLevel
 from server.cluster.quorum_loss import QuorumLoss, find_quorum_loss
 from server.config.channel_limits import EffectiveLimits, LimitRules
 from server.config.model import Options
@@ -35,27 +31,21 @@ from server.monitoring.source import (
     StorageStatistics,
 )
 from server.monitoring.status.slow_disk import DiskSample, SlowDisk
-from server.nats.connection import NatsConnection
-from server.node.healer import Healer
 from server.node.leader.components import Components
 from server.node.leader.leadership import Leadership
 from server.node.nats_access import NatsAccess
-from server.node.routing import ClientRouter
 from server.node.shutdown import Shutdown
+from server.node.stages import Stages
 from server.protocol import local_socket
 from server.runtime import descriptors
 from server.runtime.loop_timing import LoopLoad, TimedSelector
-from server.storage.disk_gauge import DiskGauge, DiskUsage
-from server.storage.opening import Data
+from server.storage.disk_gauge import DiskUsage
 from store.files.volume import SIZELESS
 from store.machine.state import State
 from store.store import Store
 
 if TYPE_CHECKING:
-    from server.cluster.catch_up.copier import MessageCopier
-    from server.cluster.ft.group import FtGroup
     from server.extensions.moves.service import RunningMove
-    from server.node.rebuild import Rebuild
 
 LAG_SAMPLE_INTERVAL_S: Final = 1.0
 
@@ -65,7 +55,7 @@ SNAPSHOT_SPACE_INTERVAL_S: Final = 5.0
 
 @dataclass(slots=True)
 class NodeMonitoringSource:
-    """Monitoring's read-only view of this node. The attribute for a component is None until the component starts."""
+    """Monitoring's read-only view of this node. It works during every stage of startup."""
 
     server_id: str
     options: Callable[[], Options]
@@ -73,24 +63,8 @@ class NodeMonitoringSource:
     shutdown: Shutdown
     loop: asyncio.AbstractEventLoop
     selector: TimedSelector
-    nats: NatsAccess | None = None
-    router: ClientRouter | None = None
-    ft_group: "FtGroup | None" = None
-    takeover: NatsConnection | None = None
-    """The NATS connection of a node that waits for more of the original's nodes to be replaced.
-
-    Such a node is ready, like an FT standby, because a rolling update would otherwise never replace the next one.
-    """
-    takeover_obstacle: str = ""
-    rebuild: "Rebuild | None" = None
-    data: Data | None = None
-    streams: Path | None = None
-    """The directory of the embedded JetStream when the store was opened."""
-    raft: RaftNode | None = None
-    disk_gauge: DiskGauge | None = None
-    healer: Healer | None = None
-    copier: "MessageCopier | None" = None
-    level: FeatureLevel | None = None
+    nats: NatsAccess
+    stages: Stages
     started_ns: int = 0
     _is_caught_up: bool = False
     _measured: SnapshotSpace | None = None
@@ -113,14 +87,16 @@ class NodeMonitoringSource:
         return now_ns()
 
     def cluster_tag(self) -> str:
-        configuration = None if self.raft is None else self.raft.configuration
+        configuration = None if self._raft is None else self._raft.configuration
         return "" if configuration is None else local_socket.tag(configuration.genesis)
 
     def state(self) -> State | None:
-        return None if self.data is None else self.data.store.state
+        return None if self.stages.data is None else self.stages.data.store.state
 
     def store(self) -> Store | None:
-        return None if self.data is None or self.shutdown.is_stopping or self.shutdown.is_fatal else self.data.store
+        if self.stages.data is None or self.shutdown.is_stopping or self.shutdown.is_fatal:
+            return None
+        return self.stages.data.store
 
     def limits_of(self, name: str) -> EffectiveLimits:
         if (broker := self._broker) is not None and name in broker.limits.overridden:
@@ -148,72 +124,77 @@ class NodeMonitoringSource:
         return {} if (broker := self._broker) is None else broker.delivery_context.given_up
 
     def traffic(self) -> NodeTraffic:
-        return NodeTraffic() if self.router is None else self.router.traffic()
+        return NodeTraffic() if self.stages.router is None else self.stages.router.traffic()
 
     def internals(self) -> Internals:
         broker = self._broker
-        child = None if self.nats is None else self.nats.child
+        child = self.nats.child
         return Internals(
-            raft=None if self.raft is None else self.raft.statistics(),
+            raft=None if self._raft is None else self._raft.statistics(),
             delivery=None if broker is None else _delivery(broker),
             storage=self._storage(),
             child=None if child is None else child.statistics(),
-            nats_reconnects=0 if self.router is None else max(self.router.connects - 1, 0),
-            silent_subscriptions=0 if self.router is None else self.router.silent_subscriptions,
+            nats_reconnects=0 if self.stages.router is None else max(self.stages.router.connects - 1, 0),
+            silent_subscriptions=0 if self.stages.router is None else self.stages.router.silent_subscriptions,
             last_loop_lag_ns=self._lag_ns,
             longest_iteration_s=self.selector.longest_s,
             loop_load=self.load.share,
-            level=self.level,
+            level=None if self.stages.role is None else self.stages.role.level,
             is_caught_up=self._has_caught_up(),
-            reachable=() if self.raft is None else {member.node_id for member in self.raft.peer_infos()},
+            reachable=() if self._raft is None else {member.node_id for member in self._raft.peer_infos()},
             quorum_loss=self._quorum_loss(),
         )
 
     def _quorum_loss(self) -> QuorumLoss | None:
-        raft = self.raft
+        raft = self._raft
         return None if raft is None else find_quorum_loss(raft.member, raft.configuration, raft.peer_infos())
 
     def status(self) -> NodeStatus:
-        raft = None if self.raft is None else self.raft.statistics()
+        stages = self.stages
+        raft = None if self._raft is None else self._raft.statistics()
         leadership, broker = self._leadership, self._broker
         is_leading = leadership is not None and leadership.is_serving
         is_clustered = self.options().cluster is not None
-        needs_raft = is_clustered and self.takeover is None
-        waiting_role = "" if self.takeover is None else ROLES[Role.FOLLOWER]  # the former chart's probe needs a role
-        healing = self.healer or self.rebuild
-        damaged_id = "" if self.rebuild is None else self.rebuild.node_id
-        copy = None if self.copier is None else self.copier.progress()
+        needs_raft = is_clustered and stages.takeover.connection is None
+        # The former chart's probe needs a role.
+        waiting_role = "" if stages.takeover.connection is None else ROLES[Role.FOLLOWER]
+
+        role = stages.role
+        healer = None if role is None else role.healer
+        healing = healer or stages.rebuild
+        damaged_id = "" if stages.rebuild is None else stages.rebuild.node_id
+        copy = None if role is None or role.copier is None else role.copier.progress()
         snapshot_status = "" if raft is None else raft.snapshot_status
         return NodeStatus(
             server_id=self.server_id,
             state=self._state(is_clustered=is_clustered),
             role=ROLES[raft.role] if is_clustered and raft is not None else waiting_role,
-            node_id=self.data.node_id if is_clustered and self.data is not None else damaged_id,
+            node_id=stages.data.node_id if is_clustered and stages.data is not None else damaged_id,
             started_ns=self.started_ns,
             is_failed=self.shutdown.is_fatal or self.shutdown.is_stopping,
-            is_recovered=self.data is not None,
+            is_recovered=stages.data is not None,
             is_serving=is_leading and raft is not None and not raft.is_suspended,
             is_clustered=is_clustered,
             is_leader_known=(raft is not None and raft.leader_id is not None and not raft.is_suspended)
-            or (self._is_standby() and self.ft_group is not None and self.ft_group.has_active),
+            or (self._is_standby() and stages.ft_group is not None and stages.ft_group.has_active),
             lag_entries=0 if raft is None else max(raft.commit_index - raft.last_applied, 0),
             is_nats_connected=self._is_connected(),
-            nats_refusal="" if self.nats is None else self.nats.refusal,
-            is_nats_unresponsive=self.router is not None and self.router.connection.is_unresponsive,
+            nats_refusal=self.nats.refusal,
+            is_nats_unresponsive=stages.router is not None and stages.router.connection.is_unresponsive,
             are_queue_groups_blocked=leadership is not None and leadership.are_queue_groups_blocked(),
             is_standby=self._is_standby(),
-            takeover_obstacle=self.takeover_obstacle,
+            takeover_obstacle=stages.takeover.obstacle,
             is_member=not needs_raft or (raft is not None and raft.is_member),
             is_in_sync=not needs_raft or (raft is not None and raft.is_in_sync),
             is_diverged=raft is not None and raft.is_diverged,
             snapshot_status=snapshot_status if copy is None else copy.describe(),
             copy=copy,
-            store_error="" if self.data is None else self.data.store.write_error,
+            store_error="" if stages.data is None else stages.data.store.write_error,
             unreadable=self._unreadable(),
             damage="" if healing is None else healing.damage,
-            set_aside="" if self.healer is None else self.healer.set_aside,
-            scrub=None if self.healer is None else self.healer.status(),
-            space_shortage="" if self.router is None else self.router.shortage,
+            set_aside="" if healer is None else healer.set_aside,
+            scrub=None if healer is None else healer.status(),
+            space_shortage="" if stages.router is None else stages.router.shortage,
             is_backlog_full=broker is not None and broker.publish_gate.is_full,
         )
 
@@ -232,23 +213,24 @@ class NodeMonitoringSource:
         return [] if self._broker is None else self._broker.refusals()
 
     def storage_layout(self) -> StorageLayout | None:
-        if self.data is None or (store := self.store()) is None:
+        stages = self.stages
+        if stages.data is None or (store := self.store()) is None:
             return None
         space, jetstream = store.space(), NatsJetStream.of(self.options())
         return StorageLayout(
-            data=self.data.directory,
-            journal=self.data.journal_directory,
-            streams=Path(jetstream.store_dir) if jetstream.store_dir else self.streams,  # a reload may have set it
+            data=stages.data.directory,
+            journal=stages.data.journal_directory,
+            streams=Path(jetstream.store_dir) if jetstream.store_dir else stages.streams,  # a reload may have set it
             has_jetstream=jetstream.is_enabled,
             live_bytes=0 if space is None else space.live_bytes,
             pending_bytes=store.pending_bytes,
-            message_max_bytes=0 if self.router is None else self.router.parser.max_payload,
+            message_max_bytes=0 if stages.router is None else stages.router.parser.max_payload,
             is_compacted=self.options().file.compact_enabled,
-            is_refusing=self.router is not None and bool(self.router.refusal),
+            is_refusing=stages.router is not None and bool(stages.router.refusal),
         )
 
     def snapshot_space(self) -> SnapshotSpace | None:
-        data, now_s = self.data, self.loop.time()
+        data, now_s = self.stages.data, self.loop.time()
         if data is None or data.directory is None or self.shutdown.is_stopping or self.shutdown.is_fatal:
             return None
         if now_s >= self._measure_at_s:
@@ -260,41 +242,47 @@ class NodeMonitoringSource:
         return self._measured
 
     def descriptors(self) -> tuple[int, int]:
-        child = None if self.nats is None else self.nats.child
+        child = self.nats.child
         return descriptors.usage(0 if child is None else child.statistics().pid)
 
     @property
+    def _raft(self) -> RaftNode | None:
+        return None if self.stages.role is None else self.stages.role.raft
+
+    @property
     def _leadership(self) -> Leadership | None:
-        return None if self.router is None else self.router.leadership
+        return None if self.stages.router is None else self.stages.router.leadership
 
     @property
     def _broker(self) -> Components | None:
         return None if self._leadership is None else self._leadership.components
 
     def _disk_usage(self) -> DiskUsage:
-        return DiskUsage() if self.disk_gauge is None else self.disk_gauge.reading.usage
+        return DiskUsage() if self.stages.role is None else self.stages.role.space.gauge.reading.usage
 
     def _unreadable(self) -> dict[str, int]:
-        if self.data is None:
+        if self.stages.data is None:
             return {}
-        channels, unreadable = self.data.store.state.channels_by_id, self.data.store.unreadable
+        channels, unreadable = self.stages.data.store.state.channels_by_id, self.stages.data.store.unreadable
         return {channels[key].name: seq for key, seq in unreadable.items() if key in channels}
 
     def _is_standby(self) -> bool:
-        return self.takeover is not None or (self.ft_group is not None and self.data is None)
+        return self.stages.takeover.connection is not None or (
+            self.stages.ft_group is not None and self.stages.data is None
+        )
 
     def _is_connected(self) -> bool:
         """Return whether this node is connected to NATS. A standby has only its connection for FT heartbeats."""
-        if self.takeover is not None:
-            return self.takeover.is_connected
-        if self.ft_group is not None and self.data is None:
-            return self.ft_group.connection.is_connected
-        return self.router is not None and self.router.connection.is_connected
+        if self.stages.takeover.connection is not None:
+            return self.stages.takeover.connection.is_connected
+        if self.stages.ft_group is not None and self.stages.data is None:
+            return self.stages.ft_group.connection.is_connected
+        return self.stages.router is not None and self.stages.router.connection.is_connected
 
     def _has_caught_up(self) -> bool:
         """Return whether this node has, at any time since startup, applied all that its leader had committed."""
-        if not self._is_caught_up and self.raft is not None:
-            raft = self.raft.statistics()
+        if not self._is_caught_up and self._raft is not None:
+            raft = self._raft.statistics()
             # A new leader learns the commit index only when its first entry is committed, and then starts serving.
             knows_commit_index = raft.is_serving if raft.role is Role.LEADER else raft.leader_id is not None
             self._is_caught_up = knows_commit_index and raft.last_applied >= raft.commit_index > 0
@@ -305,12 +293,12 @@ class NodeMonitoringSource:
             return ServerState.FAILED
         if self.shutdown.is_stopping:
             return ServerState.SHUTDOWN
-        if self.ft_group is not None:
-            return ServerState.FT_STANDBY if self.data is None else ServerState.FT_ACTIVE
+        if self.stages.ft_group is not None:
+            return ServerState.FT_STANDBY if self.stages.data is None else ServerState.FT_ACTIVE
         return ServerState.CLUSTERED if is_clustered else ServerState.STANDALONE
 
     def _storage(self) -> StorageStatistics | None:
-        data = self.data
+        data = self.stages.data
         if data is None or self.shutdown.is_stopping or self.shutdown.is_fatal:
             return None
         written = data.writer.totals()
@@ -322,8 +310,8 @@ class NodeMonitoringSource:
             file_bytes=file_bytes if data.directory is not None else 0,
             map_bytes=map_bytes,
             disk_free_bytes=-1 if usage.volume is SIZELESS else usage.volume.free_bytes,
-            is_disk_low=self.router is not None and bool(self.router.refusal),
-            stream_sizes=() if self.router is None else self.router.stream_sizes,
+            is_disk_low=self.stages.router is not None and bool(self.stages.router.refusal),
+            stream_sizes=() if self.stages.role is None else self.stages.role.space.stream_sizes,
             journal_first_index=data.log.first_index,
             journal_bytes=usage.journal_bytes,
             journal_sync_count=written.writes,
@@ -335,8 +323,10 @@ class NodeMonitoringSource:
         now_s = self.loop.time()
         self._lag_ns = max(0, round((now_s - due_s) * 1e9))
         self.load.sample(now_s, self.selector.busy_s)
-        if self.data is not None:
-            self._slow_disk.add(DiskSample(now_s, self.data.writer.totals(), self.selector.busy_s, self._lag_ns / 1e9))
+        if self.stages.data is not None:
+            self._slow_disk.add(
+                DiskSample(now_s, self.stages.data.writer.totals(), self.selector.busy_s, self._lag_ns / 1e9)
+            )
         self._timer = self.loop.call_at(now_s + LAG_SAMPLE_INTERVAL_S, self._sample, now_s + LAG_SAMPLE_INTERVAL_S)
 
 

@@ -4,7 +4,7 @@ import asyncio
 import logging
 import os
 import secrets
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from raft.journal.sizing import trailing_bounds_for
@@ -40,9 +40,11 @@ from store.errors import CorruptionError
 from store.files.volume import read_volume
 
 if TYPE_CHECKING:
+    from server.cluster.catch_up.copier import MessageCopier
     from server.cluster.ft.group import FtGroup
     from server.cluster.node import ClusterNode
     from server.cluster.partitioning.exchange import ChannelListExchange
+    from server.monitoring.status.facts import NodeFacts
     from server.monitoring.status.watch import StatusWatch
 
 logger = logging.getLogger(__name__)
@@ -102,7 +104,7 @@ class RaftRole:
             claim_space=self._claim_space,
             network=None if cluster is None else cluster.network,
             snapshots=None if cluster is None else cluster.snapshots,
-            copier=None if cluster is None else cluster.copier,
+            copier=self.copier,
             trailing=trailing,
             timing=None if clustering is None else clustering.timing(),
             is_diverged=data.is_diverged,
@@ -113,8 +115,7 @@ class RaftRole:
         self._limit_agreement = LimitAgreement(self.raft, cluster, is_ft=group is not None)
         self._gate = CommitGate(self.raft, data.store)
         self.step_down = StepDown(self.raft, loop, end_leadership=self._end_leadership, on_fatal=shutdown.fail)
-        self._space = SpaceGuard(data, self.raft, router, loop, reloader, self.step_down)
-        self.disk_gauge = self._space.gauge
+        self.space = SpaceGuard(data, self.raft, router, loop, reloader, self.step_down, self._node_facts)
         self._memory_reports = MemoryReports(self._memory, self.raft, loop)
         self._handover = None if cluster is None else Handover(cluster.link, self.raft, router, cluster.secret)
         self.healer = Healer(
@@ -124,10 +125,15 @@ class RaftRole:
             cluster,
             self.step_down,
             shutdown.fail,
-            self.disk_gauge,
-            router.set_store_deleted,
+            self.space.gauge,
+            refuse_publishes=router.set_store_deleted,
+            facts=self._node_facts,
         )
         self._apply_limits()
+
+    @property
+    def copier(self) -> "MessageCopier | None":
+        return None if self._cluster is None else self._cluster.copier
 
     @property
     def has_started(self) -> bool:
@@ -140,9 +146,8 @@ class RaftRole:
         that prevents it from serving.
         """
         self._watch = watch
-        facts = dict if watch is None else watch.view.node_facts
-        self._space.start(facts)
-        self.healer.start(facts)
+        self.space.start()
+        self.healer.start()
         if self._cluster is not None:
             self._memory_reports.start()
             self.raft.start()
@@ -161,7 +166,7 @@ class RaftRole:
 
     async def stop(self) -> None:
         """Finish the client requests in progress, transfer leadership and close the Raft node."""
-        self._space.stop()
+        self.space.stop()
         self._memory_reports.stop()
         await self.healer.stop()
         await self.step_down.stop()
@@ -184,7 +189,7 @@ class RaftRole:
 
     def _claim_space(self, size: int) -> bool:
         """Connect the Raft node to the space guard, which needs the node and so is built after it."""
-        return self._space.claim_space(size)
+        return self.space.claim_space(size)
 
     def durable(self, index: int) -> None:
         """Trim the Raft log and let waiting proposals proceed, now that the store has written entries up to `index`."""
@@ -223,7 +228,7 @@ class RaftRole:
     def on_link_changed(self) -> None:
         if self._cluster is not None:
             self._cluster.link_changed()
-            self._space.update()
+            self.space.update()
 
     def on_leading(self, term: int) -> None:
         """Start the broker, because this node is now the leader and has applied every entry committed before `term`."""
@@ -231,6 +236,9 @@ class RaftRole:
             logger.info("server became leader, performing leader promotion actions term=%d", term)
             self._cluster.on_leadership_gained()
         self._promotion = self._loop.create_task(self._promote(term))
+
+    def _node_facts(self) -> Mapping[str, "NodeFacts"]:
+        return {} if self._watch is None else self._watch.view.node_facts()
 
     def _cluster_tag(self) -> str:
         configuration = self.raft.configuration
@@ -241,8 +249,8 @@ class RaftRole:
         wall_ns, monotonic_ns = clock_functions()
         held = None if self._handover is None else self._handover.take(term)
         try:
-            self._space.leading()
-            self._router.leadership = leadership = Leadership(
+            self.space.leading()
+            leadership = Leadership(
                 NodeServices(
                     options=self._reloader.options,
                     parser=self._router.parser,
@@ -266,12 +274,13 @@ class RaftRole:
                     on_fatal=self.raft.fail,
                     on_unreadable=self._on_unreadable,
                     start_scrub=self.healer.scrub_all,
-                    disk=self._space,
+                    disk=self.space,
                     memory=self._memory,
                     follower_memory=self._memory_reports.received,
                     refusal=self._router.refusal,
                 )
             )
+            self._router.begin_leadership(leadership)
             await leadership.begin()
             if self._handover is not None and held is not None:
                 leadership.when_answered(self._handover.answered)

@@ -11,7 +11,6 @@ from server.monitoring.source import NodeTraffic
 from server.nats.connection import DEFAULT_MAX_PAYLOAD, ConnectOptions, NatsConnection
 from server.node.leader.leadership import Leadership
 from server.protocol import responses
-from server.storage.streams.usage import StreamSize
 
 logger = logging.getLogger(__name__)
 
@@ -42,8 +41,6 @@ class ClientRouter:
         self._is_store_deleted = False
         self.shortage = ""
         """The description, for operators, of the lack of storage space that is affecting this node. Otherwise empty."""
-        self.stream_sizes: list[StreamSize] = []
-        """The sizes of the embedded JetStream's streams, largest first. Empty if they use little of the node's disk."""
         self.connects = 0
         self._earlier_traffic = NodeTraffic()
         """The client traffic counters accumulated during this process's earlier terms as leader."""
@@ -59,6 +56,10 @@ class ClientRouter:
             queue_groups=queue_groups,
             **dialling,
         )
+
+    def begin_leadership(self, leadership: Leadership) -> None:
+        """Pass client traffic to `leadership` until `end_leadership` is called."""
+        self.leadership = leadership
 
     def end_leadership(self) -> None:
         """Stop serving clients as the leader, if this node was, and add that term's traffic counters to the totals."""

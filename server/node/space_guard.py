@@ -76,10 +76,12 @@ class SpaceGuard:
         loop: asyncio.AbstractEventLoop,
         reloader: Reloader,
         step_down: StepDown,
+        facts: Callable[[], Mapping[str, "NodeFacts"]],
     ) -> None:
         self._step_down = step_down
         self._transfer_backoff = TransferBackoff()
-        self._facts: Callable[[], Mapping[str, NodeFacts]] = dict
+        self._facts = facts
+        """Returns what each node has recently reported about itself, by node ID."""
         self._reloader = reloader
         self._data = data
         self._raft = raft
@@ -113,15 +115,13 @@ class SpaceGuard:
         self._quorum = DiskWatch(self._quorum_space, loop, lambda _before, _space: self.update())
         self._compact_if_due = compactor(data.store, reloader.options.file, self._storage_space)
         self._tasks: list[asyncio.Task[None]] = []
+        self.stream_sizes: list[StreamSize] = []
+        """The sizes of the embedded JetStream's streams, largest first. Empty if they use little of the node's disk."""
         self._stream_advice = ""
         """Advice for operators that names the JetStream streams that fill a nearly full volume, or "" if none."""
 
-    def start(self, facts: Callable[[], Mapping[str, "NodeFacts"]] = dict) -> None:
-        """Measure free disk space now, and then periodically. Call this before the Raft node starts.
-
-        `facts` returns what each node has recently reported about itself.
-        """
-        self._facts = facts
+    def start(self) -> None:
+        """Measure free disk space now, and then periodically. Call this before the Raft node starts."""
         self._storage_space.start()
         self._quorum.timer.run_now()
         if (archiving := self._data.archiving) is not None:
@@ -152,7 +152,8 @@ class SpaceGuard:
                 advice = describe_streams(sizes) if low else ""
                 if advice and not self._stream_advice:
                     logger.warning("disk space is low, and %s", advice)
-                self._router.stream_sizes, self._stream_advice = sizes, advice
+                self.stream_sizes = sizes
+                self._stream_advice = advice
                 self.update()
             # With many streams, measuring takes at most a tenth of the time.
             await asyncio.sleep(max(MEASURE_INTERVAL_S, 9 * (self._loop.time() - start_s)))

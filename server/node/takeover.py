@@ -24,8 +24,9 @@ from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
 from server.nats.link import Link, new_inbox
-from server.node.monitoring_source import NodeMonitoringSource
 from server.node.nats_access import NatsAccess
+from server.node.shutdown import Shutdown
+from server.node.stages import TakeoverStatus
 from server.runtime.background import start_in_thread
 from server.storage.file_access import explain_access_errors
 from server.storage.migrate.ahead import check_room
@@ -57,7 +58,7 @@ class _StoppedError(Exception):
     """A shutdown has interrupted the takeover. The next start continues it."""
 
 
-async def check_takeover(options: Options, status: NodeMonitoringSource) -> None:
+async def check_takeover(options: Options, status: TakeoverStatus) -> None:
     """Let the probe of a rolling update succeed only if the import fits on the volume (O811). Raises NoRoomError.
 
     A cluster node continues without room, because it needs less if another node has already imported the data.
@@ -65,32 +66,32 @@ async def check_takeover(options: Options, status: NodeMonitoringSource) -> None
     try:
         await _in_thread(partial(check_room, Path(options.dir)))
     except NoRoomError as error:
-        status.takeover_obstacle = str(error)
+        status.obstacle = str(error)
         if options.cluster is None:
             raise
     else:
-        status.takeover_obstacle = ""
+        status.obstacle = ""
 
 
-async def take_over(options: Options, nats: NatsAccess, status: NodeMonitoringSource) -> bool:
+async def take_over(options: Options, nats: NatsAccess, status: TakeoverStatus, shutdown: Shutdown) -> bool:
     """Run the takeover until this server's store can be opened, or a shutdown has been requested.
 
     Return whether this start ran the import or the vote.
     """
     with closing(Takeover(options)) as files, suppress(_StoppedError):
         if not await _in_thread(files.begin):
-            status.takeover_obstacle = ""
+            status.obstacle = ""
             return False
         logger.info("Taking over the data of the original server in %s, whose files stay unchanged", quote(options.dir))
         if options.cluster is None:
             await _in_thread(files.read)
-            await _in_thread(partial(files.import_data, _Progress(status)))
+            await _in_thread(partial(files.import_data, _Progress(shutdown)))
             return True
         async with nats.temporary_link() as link:
             try:
-                await _Election(files, link, options.cluster_id, options.cluster, status).run()
+                await _Election(files, link, options.cluster_id, options.cluster, status, shutdown).run()
             finally:
-                status.takeover = None
+                status.connection = None
     return True
 
 
@@ -115,11 +116,11 @@ async def _in_thread(work: Callable[[], _T]) -> _T:
 class _Progress:
     """Logs the progress of the import, and interrupts it at a shutdown."""
 
-    status: NodeMonitoringSource
+    shutdown: Shutdown
     logged_s: float = field(default_factory=time.monotonic)
 
     def __call__(self, done: int, total: int) -> None:
-        if self.status.shutdown.is_requested:
+        if self.shutdown.is_requested:
             raise _StoppedError
         if time.monotonic() - self.logged_s >= PROGRESS_INTERVAL_S:
             self.logged_s = time.monotonic()
@@ -130,11 +131,18 @@ class _Election:
     """Polls the cluster's other replaced nodes until one has imported its data, by the rules of `takeover_vote`."""
 
     def __init__(
-        self, files: Takeover, link: Link, cluster_id: str, cluster: ClusterOptions, status: NodeMonitoringSource
+        self,
+        files: Takeover,
+        link: Link,
+        cluster_id: str,
+        cluster: ClusterOptions,
+        status: TakeoverStatus,
+        shutdown: Shutdown,
     ) -> None:
         self._files = files
         self._link = link
         self._status = status
+        self._shutdown = shutdown
         self._subject = RaftSubjects(cluster_id, cluster.group).takeover
         self._secret = cluster.secret.get_secret_value().encode()
         self._me: TakeoverBallot | None = None
@@ -173,23 +181,23 @@ class _Election:
                 if failure is not None or self._files.record.is_committed:
                     raise
                 logger.warning("This node cannot import its data: %s", error)
-                self._status.takeover_obstacle = str(error)
+                self._status.obstacle = str(error)
                 failure, last_poll = error, self._polls + PATIENCE_POLLS
             await self._poll()
         logger.info("Another node has imported the cluster's data: joining it")
-        self._status.takeover_obstacle = ""
+        self._status.obstacle = ""
         can_compare = any(cluster.can_compare for cluster in self._recent(self._clusters))
         await _in_thread(partial(self._files.join, can_compare=can_compare))
 
     async def _step(self, *, can_import: bool) -> bool:
         """Act on the answers so far. Return True if this node has won the vote and imported its data."""
-        self._status.takeover = None
+        self._status.connection = None
         record, me = self._files.record, self._me
         if me is None:
             if can_import:
                 end = (await _in_thread(self._files.read)).log_end
                 assert end is not None
-                self._status.takeover_obstacle = ""
+                self._status.obstacle = ""
                 await _in_thread(self._files.save)  # the winner may make this incarnation a member
                 self._me = TakeoverBallot(
                     node_id=record.node_id,
@@ -220,7 +228,7 @@ class _Election:
         return [answer for answer, poll in answers.values() if self._polls - poll < PATIENCE_POLLS]
 
     def _report_cluster(self, log_end: LogEnd, cluster: Introduction) -> None:
-        self._status.takeover = None
+        self._status.connection = None
         self._leaderless_polls = 0 if cluster.knows_leader else self._leaderless_polls + 1
         if is_forming(log_end, cluster) and self._leaderless_polls < LEADERLESS_POLLS:
             self._report_once("Waiting until the imported cluster serves, because this node's log has later entries")
@@ -244,7 +252,7 @@ class _Election:
         elif not me.is_quorum(others):
             missing = sorted({*me.voters} - {me.node_id, *(other.node_id for other in others)})
             text = f"Waiting until a quorum of the original's nodes is replaced; missing: {', '.join(missing)}"
-            self._status.takeover = self._link.connection
+            self._status.connection = self._link.connection
         self._report_once(text)
 
     def _report_once(self, text: str) -> None:
@@ -256,7 +264,7 @@ class _Election:
         logger.info("This node has the newest log of a quorum: importing its data term=%d index=%d", *me.log_end)
         work = partial(
             self._files.import_data,
-            _Progress(self._status),
+            _Progress(self._shutdown),
             lambda: other_members(me, [ballot for ballot, _ in self._answers.copy().values()]),
         )
         importing = asyncio.ensure_future(_in_thread(work))
@@ -269,7 +277,7 @@ class _Election:
         self._polls += 1
         self._link.publish(self._subject, POLL_ALL, self._inbox)
         await asyncio.sleep(POLL_INTERVAL_S)
-        if self._status.shutdown.is_requested:
+        if self._shutdown.is_requested:
             raise _StoppedError
 
     def _on_poll(self, _payload: bytes, reply: bytes) -> None:

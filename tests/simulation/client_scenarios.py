@@ -86,7 +86,7 @@ def move_with_extension_state(world: Scenario) -> None:
     world.do(_publish(near, 1, 0.1))
     donor, recipient = (group.leader() for group in world.groups)
     operation = SetExtensionState(donor.store.state.channels["a"].channel_id, "position", b"1")
-    donor.loop.call_soon(donor._source.router.leadership.components.batches.add, operation)
+    donor.loop.call_soon(donor._stages.router.leadership.components.batches.add, operation)
     _move_under_load(world, near, lambda: near.publish("a"))
     if (found := recipient.store.state.channels["a"].extension_state) != {"position": b"1"}:
         raise ViolationError("O700", f"the channel arrived with {found}")

@@ -207,7 +207,7 @@ def copy_through_an_outbox(world: Scenario) -> None:
     world.until(lambda: not client.open, "the publishes did not finish")
     copying = world.loop.start(client.command("change.messages.copy", channel="b", target="dead.scratch"))
     world.until(lambda: _last_seq(world, 1, "_STAN.outbox.us.dead.scratch"), "the outbox was not used")
-    leadership = owner._source.router.leadership
+    leadership = owner._stages.router.leadership
     owner.loop.call_soon(leadership.refuse_publishes, "disk is full")
     world.until(copying.done, "the copy did not end")
     reply = copying.result()

@@ -31,6 +31,7 @@ from server.nats.address import Address
 from server.nats.dial import DialError
 from server.node.app import Server
 from server.node.nats_access import NatsAccess
+from server.node.raft_role import RaftRole
 from server.node.reloader import plan
 from server.node.shutdown import Shutdown
 from server.node.stream_storage import StreamStorage
@@ -157,6 +158,10 @@ class Process(Server):
         loop.start(self._live(options))
 
     @property
+    def _role(self) -> RaftRole | None:
+        return self._stages.role
+
+    @property
     def is_up(self) -> bool:
         """Whether the process is alive and has built its Raft node."""
         return self._role is not None and not self.loop.is_dead
@@ -179,7 +184,7 @@ class Process(Server):
     @property
     def serves_clients(self) -> bool:
         """Whether this node would respond to a client right now."""
-        router = self._source.router
+        router = self._stages.router
         is_ready = self.is_leading and router.leadership is not None and router.leadership.is_serving
         return is_ready and not self.loop.is_paused and self.node.is_confirmed and router.connection.is_connected
 
@@ -238,7 +243,7 @@ class Process(Server):
             has_joined=host.has_joined,
             is_diverged=host.is_diverged,
         )
-        data.host, self._source.data = host, data
+        data.host, self._stages.data = host, data
         self.group.checks.copies.opened(self)
         self.group.checks.loaded(self)
         if host.stored_index == self.group.checks.restored_index:

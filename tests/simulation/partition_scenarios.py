@@ -202,7 +202,7 @@ def healthy_moves_delay_publishers_briefly(world: Scenario) -> None:
         world.wait(0.2)
         if (error := world.do(_move(operator, "a", group.name))) or state.homes != {"a": group.name}:
             raise ViolationError("O476", f"the channel did not move to {group.name}: {error}")
-        diversions = group.leader()._source.router.leadership.components.partition.diversions
+        diversions = group.leader()._stages.router.leadership.components.partition.diversions
         world.until(lambda diversions=diversions: "a" not in diversions, "the fence remains")
         world.wait(0.2)
         is_over.set()

@@ -158,7 +158,7 @@ def closed_for_missed_heartbeats_by_one_group(world: Scenario) -> None:
     client, leader = _connected(world, "me"), world.serving()
     client.subscribe()
     heal = world.network.cut([("c0", "eu1")])
-    leader.loop.call_soon(leader._source.router.leadership.components.clients.time_out, "me")
+    leader.loop.call_soon(leader._stages.router.leadership.components.clients.time_out, "me")
     world.wait(1.0)
     heal()
     (later := _connected(world, "later")).subscribe()

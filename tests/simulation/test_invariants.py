@@ -10,7 +10,7 @@ from tests.support.history import Kind
 
 
 def components(leader):
-    return leader._source.router.leadership.components
+    return leader._stages.router.leadership.components
 
 
 def freeze_an_unknown_channel(leader):

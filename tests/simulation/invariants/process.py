@@ -15,7 +15,7 @@ def check_invariants(process: Process) -> None:
 
 
 def _check_broker(process: Process) -> None:
-    leadership = process._source.router.leadership
+    leadership = process._stages.router.leadership
     if leadership is None or leadership.shell.is_ended:  # the state of an ended leadership is discarded in steps
         return
     check_channels(leadership.components.channels)

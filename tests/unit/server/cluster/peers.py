@@ -91,10 +91,11 @@ class Peer:
             ping_subject="",
             server_id=f"ID{self.node_id}",
             data=data,
+            request_scrub=lambda: None,
+            may_mend=lambda: False,
             servers=(self._url,),
             security=SECURITY,
             follows_announced=True,
-            loop=loop,
             on_fatal=self._failed,
             on_closed=lambda _reason: None,
         )

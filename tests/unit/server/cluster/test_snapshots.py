@@ -22,6 +22,8 @@ from tests.unit.store.lmdb.compaction_steps import apply
 
 T = TypeVar("T")
 
+snapshots_of = partial(Snapshots, request_scrub=lambda: None, may_mend=lambda: False)
+
 
 def opened(home: Path, node_id: str) -> Data:
     """Open and return the data of a clustered node."""
@@ -59,7 +61,10 @@ async def test_snapshot_is_created_transferred_and_installed_without_leftover_fi
     """O426."""
     loop = asyncio.get_running_loop()
     ours, theirs = opened(tmp_path, "a"), opened(tmp_path, "b")
-    sending, receiving = Snapshots(ours.store, tmp_path / "a", loop), Snapshots(theirs.store, tmp_path / "b", loop)
+    sending, receiving = (
+        snapshots_of(ours.store, tmp_path / "a", loop),
+        snapshots_of(theirs.store, tmp_path / "b", loop),
+    )
     snapshot = await ended(sending.create)
     assert (snapshot.index, snapshot.term) == ours.store.last_applied()
     sink = receiving.open_sink(1)
@@ -86,7 +91,7 @@ async def test_snapshot_includes_the_entries_that_were_not_yet_written(tmp_path:
     data = opened(tmp_path, "a")
     apply(data.store)
     apply(data.store)
-    snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop())
+    snapshots = snapshots_of(data.store, tmp_path / "a", asyncio.get_running_loop())
     snapshot = await ended(snapshots.create)
     assert (snapshot.index, snapshot.term) == data.store.last_applied()
     snapshot.close()
@@ -97,7 +102,7 @@ async def test_snapshot_includes_the_entries_that_were_not_yet_written(tmp_path:
 @pytest.mark.asyncio
 async def test_invalid_snapshot_reports_an_error_and_the_next_one_works(tmp_path: Path) -> None:
     data = opened(tmp_path, "a")
-    snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop())
+    snapshots = snapshots_of(data.store, tmp_path / "a", asyncio.get_running_loop())
     sink = snapshots.open_sink(1)
     sink.write(0, b"no database at all" * 1000)
     directory = sink.finish()
@@ -112,10 +117,10 @@ async def test_invalid_snapshot_reports_an_error_and_the_next_one_works(tmp_path
 async def test_start_removes_the_partial_snapshots_of_an_earlier_process(tmp_path: Path) -> None:
     data = opened(tmp_path, "a")
     loop = asyncio.get_running_loop()
-    first = Snapshots(data.store, tmp_path / "a", loop)
+    first = snapshots_of(data.store, tmp_path / "a", loop)
     first.open_sink(1).write(0, b"x")
     first.close()
-    again = Snapshots(data.store, tmp_path / "a", loop)
+    again = snapshots_of(data.store, tmp_path / "a", loop)
     assert [path for path in (tmp_path / "a" / SNAPSHOT_DIRECTORY).rglob("*") if path.is_file()] == []
     again.close()
     data.close()
@@ -128,7 +133,7 @@ async def test_snapshot_that_would_fill_the_disk_is_refused_by_sender_and_receiv
     """O604."""
     data, size = opened(tmp_path, "a"), read_volume(tmp_path).total_bytes
     monkeypatch.setattr(type(data.store), "copy_bytes", lambda _store: size)
-    snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop())
+    snapshots = snapshots_of(data.store, tmp_path / "a", asyncio.get_running_loop())
     with pytest.raises(OSError, match="the snapshot needs"):
         await ended(snapshots.create)
     with pytest.raises(OSError, match="the snapshot needs"):
@@ -145,7 +150,7 @@ async def test_snapshot_never_uses_reserved_disk_space(tmp_path: Path, monkeypat
     monkeypatch.setattr("store.files.room.read_volume", lambda _directory: volume)
     size = volume.free_bytes - volume.reserve_bytes + 1
     monkeypatch.setattr(type(data.store), "copy_bytes", lambda _store: size)
-    snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop())
+    snapshots = snapshots_of(data.store, tmp_path / "a", asyncio.get_running_loop())
     with pytest.raises(OSError, match="the snapshot needs"):
         await ended(snapshots.create)
     snapshots.close()

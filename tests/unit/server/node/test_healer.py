@@ -40,9 +40,17 @@ async def healer(pair, tmp_path, monkeypatch):
     options = SimpleNamespace(store="FILE", file=SimpleNamespace(scrub_interval_ns=0))
     gauge = SimpleNamespace(reading=SimpleNamespace(volumes={data.directory: Volume(2**30, 2**29)}))
     healer = Healer(
-        data, options, Mock(spec=["discard_snapshot"]), None, Mock(spec=[]), pair.host.fatal.append, gauge, Mock()
+        data,
+        options,
+        Mock(spec=["discard_snapshot"]),
+        None,
+        Mock(spec=[]),
+        pair.host.fatal.append,
+        gauge,
+        refuse_publishes=Mock(),
+        facts=dict,
     )
-    healer.start(dict)
+    healer.start()
     yield healer
     await healer.stop()
     await healer.scrubber.close()

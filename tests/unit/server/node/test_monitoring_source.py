@@ -18,7 +18,9 @@ from server.monitoring.status.facts import Facts, NodeFacts, SnapshotSpace
 from server.monitoring.status.problems import find_problems
 from server.monitoring.status.survey import Survey
 from server.node.monitoring_source import LAG_SAMPLE_INTERVAL_S, SNAPSHOT_SPACE_INTERVAL_S, NodeMonitoringSource
+from server.node.nats_access import NatsAccess
 from server.node.shutdown import Shutdown
+from server.node.stages import Stages
 from server.runtime.loop_timing import TimedSelector
 from server.storage.disk_gauge import DiskGauge, Written
 from store.files.directory import SNAPSHOT_DIRECTORY
@@ -75,7 +77,14 @@ def alone(**options: object) -> NodeMonitoringSource:
     """Return the monitoring source of a server that has no components yet. The test adds those it needs."""
     loop = MovedLoop()
     given = Options(cluster_id="orders", **options)  # type: ignore[arg-type]
-    return NodeMonitoringSource("me", lambda: given, Shutdown(loop, Options()), loop, TimedSelector())
+    shutdown = Shutdown(loop, Options())
+    nats = NatsAccess(given, shutdown)
+    return NodeMonitoringSource("me", lambda: given, shutdown, loop, TimedSelector(), nats, Stages())
+
+
+def role_with(raft: Raft | None = None, gauge: DiskGauge | None = None) -> SimpleNamespace:
+    """Return a fake `RaftRole` that has only the given components."""
+    return SimpleNamespace(raft=raft, space=SimpleNamespace(gauge=gauge), healer=None, copier=None, level=None)
 
 
 def router(
@@ -89,14 +98,13 @@ def router(
         connects=connects,
         refusal=refusal,
         shortage=refusal,
-        stream_sizes=(),
         silent_subscriptions=0,
     )
 
 
 def test_delivery_statistics_exist_only_while_the_node_leads(leader):
     figures, me = alone(), leader.client()
-    figures.router = router(leader.leadership)
+    figures.stages.router = router(leader.leadership)
     me.subscribe("foo", "in", max_in_flight=2)
     me.publish("foo", 3)
     leader.loop.move(1.5)
@@ -104,7 +112,7 @@ def test_delivery_statistics_exist_only_while_the_node_leads(leader):
     assert found is not None
     assert (found.subscriptions, found.pending, found.stalled, found.waiting) == (1, 2, 1, 0)
     assert found.delivered == 2
-    figures.router.leadership = None
+    figures.stages.router.leadership = None
     assert figures.internals().delivery is None
 
 
@@ -130,7 +138,7 @@ def test_role_is_reported_only_by_a_running_cluster_member(role, name):
     """O319."""
     figures = alone(**CLUSTERED)
     assert figures.status().role == ""
-    figures.raft = Raft(replace(FOLLOWER, role=role))
+    figures.stages.role = role_with(Raft(replace(FOLLOWER, role=role)))
     assert figures.status().role == name
     figures.options = Options
     assert figures.status().role == ""
@@ -141,7 +149,7 @@ def test_node_id_is_reported_only_by_a_recovered_cluster_member():
     figures = alone(**CLUSTERED)
     assert figures.status().node_id == ""
     store = SimpleNamespace(write_error="", unreadable={}, state=SimpleNamespace(channels_by_id={}))
-    figures.data = SimpleNamespace(node_id="a", store=store)
+    figures.stages.data = SimpleNamespace(node_id="a", store=store)
     assert figures.status().node_id == "a"
     figures.options = Options
     assert figures.status().node_id == ""
@@ -169,7 +177,7 @@ def test_health_probes_fail_while_the_server_stops(attribute):
 def test_lag_counts_committed_but_unapplied_entries_and_is_never_negative():
     figures = alone(**CLUSTERED)
     for applied, leader_id, expected in ((4, "b", (6, True)), (10, None, (0, False)), (11, "a", (0, True))):
-        figures.raft = Raft(replace(FOLLOWER, last_applied=applied, leader_id=leader_id))
+        figures.stages.role = role_with(Raft(replace(FOLLOWER, last_applied=applied, leader_id=leader_id)))
         health = figures.status()
         assert (health.lag_entries, health.is_leader_known) == expected
 
@@ -191,46 +199,47 @@ def gauge_of(directory, volume, monkeypatch):
 def test_metric_of_the_space_available_for_a_snapshot_excludes_the_disk_reserve(tmp_path, monkeypatch):
     """O649: the disk reserve is free space kept so that the journal and the store can always be written."""
     figures = alone(**CLUSTERED)
-    figures.data = SimpleNamespace(directory=tmp_path, store=SimpleNamespace(copy_bytes=lambda: 7))
+    figures.stages.data = SimpleNamespace(directory=tmp_path, store=SimpleNamespace(copy_bytes=lambda: 7))
     for total, free, expected in ((400, 150, SnapshotSpace(7, 50)), (400, 50, SnapshotSpace(7, 0)), (0, 0, None)):
-        figures.disk_gauge = gauge_of(tmp_path, Volume(total, free), monkeypatch)
+        figures.stages.role = role_with(gauge=gauge_of(tmp_path, Volume(total, free), monkeypatch))
         figures.loop.move(SNAPSHOT_SPACE_INTERVAL_S)
         assert figures.snapshot_space() == expected
 
 
 def test_snapshot_in_transit_does_not_count_as_missing_space(tmp_path, monkeypatch):
     figures = alone(**CLUSTERED)
-    figures.data = SimpleNamespace(directory=tmp_path, store=SimpleNamespace(copy_bytes=lambda: 7))
+    figures.stages.data = SimpleNamespace(directory=tmp_path, store=SimpleNamespace(copy_bytes=lambda: 7))
     sink = SnapshotFiles(tmp_path / SNAPSHOT_DIRECTORY).open_sink(7)
     sink.write(0, bytes(7))
     sink.finish()
-    figures.disk_gauge = gauge_of(tmp_path, Volume(400, 103), monkeypatch)
+    figures.stages.role = role_with(gauge=gauge_of(tmp_path, Volume(400, 103), monkeypatch))
     assert figures.snapshot_space() == SnapshotSpace(7, 10)
 
 
 def test_suspended_leader_does_not_count_as_a_known_leader():
     """O304: a leader whose lease has lapsed serves no clients, but may keep its role for a long time."""
     figures = alone(**CLUSTERED)
-    figures.raft = Raft(replace(FOLLOWER, role=Role.LEADER, leader_id="a", is_suspended=True))
+    figures.stages.role = role_with(Raft(replace(FOLLOWER, role=Role.LEADER, leader_id="a", is_suspended=True)))
     assert not figures.status().is_leader_known
 
 
 def test_only_a_leader_with_a_valid_lease_is_serving(leader):
     figures = alone()
-    figures.router = router(leader.leadership)
+    figures.stages.router = router(leader.leadership)
     assert not figures.status().is_serving
-    figures.raft = Raft(replace(FOLLOWER, role=Role.LEADER, leader_id="a"))
+    figures.stages.role = role_with(Raft(replace(FOLLOWER, role=Role.LEADER, leader_id="a")))
     assert figures.status().is_serving
-    figures.raft.figures = replace(figures.raft.figures, is_suspended=True)
+    figures.stages.role.raft.figures = replace(figures.stages.role.raft.figures, is_suspended=True)
     assert not figures.status().is_serving
-    figures.raft.figures = replace(figures.raft.figures, is_suspended=False)
+    figures.stages.role.raft.figures = replace(figures.stages.role.raft.figures, is_suspended=False)
     leader.lose()
     assert not figures.status().is_serving
 
 
 def test_a_node_stays_caught_up_even_if_it_lags_later():
     figures = alone(**CLUSTERED)
-    figures.raft = raft = Raft()
+    raft = Raft()
+    figures.stages.role = role_with(raft)
     for changes, expected in (
         ({"leader_id": None}, False),
         ({"last_applied": 9}, False),
@@ -246,14 +255,14 @@ def test_a_node_stays_caught_up_even_if_it_lags_later():
 @pytest.mark.parametrize(("connects", "again"), [(0, 0), (1, 0), (2, 1), (5, 4)])
 def test_the_first_nats_connection_does_not_count_as_a_reconnect(connects, again):
     figures = alone()
-    figures.router = router(connects=connects)
+    figures.stages.router = router(connects=connects)
     assert figures.internals().nats_reconnects == again
 
 
 def test_status_shows_whether_nats_is_connected():
     figures = alone()
     for connection, expected in ((None, False), (False, False), (True, True)):
-        figures.router = None if connection is None else router(is_connected=connection)
+        figures.stages.router = None if connection is None else router(is_connected=connection)
         assert figures.status().is_nats_connected is expected
 
 
@@ -295,7 +304,7 @@ def test_stop_works_without_a_start():
 def problems(leader, later_ns=0):
     """Return the kind, channel and text of each problem that a survey of `leader` finds `later_ns` from now."""
     source = alone()
-    source.router = router(leader.leadership)
+    source.stages.router = router(leader.leadership)
     survey = Survey(source, lambda: leader.monotonic_ns() + later_ns)
     list(survey.run())
     found, omitted = find_problems(Facts(own=NodeFacts(id="", version="1"), leader=survey.latest))
@@ -340,7 +349,7 @@ def test_publishes_refused_by_max_channels_are_listed_as_a_status_problem():
 def test_leader_without_its_lease_has_no_publish_rates(leader):
     """It reads no publishes, so its rates would fall to 0 while another leader may be serving the clients."""
     source = alone()
-    source.router = router(leader.leadership)
+    source.stages.router = router(leader.leadership)
     assert source.publish_rates() is leader.leadership.components.publish_rates
     leader.leadership.suspend()
     assert source.publish_rates() is None

@@ -45,7 +45,7 @@ class Site:
             archiver=self._archiver,
             tail_max_bytes=0,
         )
-        self.snapshots = Snapshots(self.store, self.directory, loop)
+        self.snapshots = Snapshots(self.store, self.directory, loop, request_scrub=lambda: None, may_mend=lambda: False)
         self.copier = MessageCopier(self.store, self.directory, self.snapshots)
         self.copier.start(self)
 

@@ -1,0 +1,47 @@
+"""Records how far a server has started, because monitoring must respond during every stage (O310)."""
+
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from server.nats.connection import NatsConnection
+from server.node.raft_role import RaftRole
+from server.node.routing import ClientRouter
+from server.storage.opening import Data
+
+if TYPE_CHECKING:
+    from server.cluster.ft.group import FtGroup
+    from server.node.rebuild import Rebuild
+
+
+@dataclass(slots=True)
+class TakeoverStatus:
+    """The progress of a takeover of the original server's data, which `server.node.takeover` keeps up to date."""
+
+    obstacle: str = ""
+    """The reason why the data cannot be imported yet, or an empty string."""
+    connection: NatsConnection | None = None
+    """The NATS connection of a node that waits for more of the original's nodes to be replaced.
+
+    Such a node is ready, like an FT standby, because a rolling update would otherwise never replace the next one.
+    """
+
+
+@dataclass(slots=True)
+class Stages:
+    """What the stages of startup have built so far, in the order in which they run.
+
+    Only `Server` assigns these fields, and it never clears one. A component remains here after it has stopped.
+    """
+
+    takeover: TakeoverStatus = field(default_factory=TakeoverStatus)
+    router: ClientRouter | None = None
+    ft_group: "FtGroup | None" = None
+    """The FT group, if one is configured. A standby runs the later stages only when it becomes active."""
+    rebuild: "Rebuild | None" = None
+    """The replacement of a cluster node's damaged files, if they could not be opened."""
+    data: Data | None = None
+    streams: Path | None = None
+    """The directory of the embedded JetStream when the store was opened."""
+    role: RaftRole | None = None
+    """The Raft node with the components that depend on it. If it exists, so do `router` and `data`."""
