@@ -25,9 +25,7 @@ from pathlib import Path
 from time import monotonic
 
 from store.constants import (
-    TAIL_START_BYTES,
     WAIT_MAX_S,
-    WRITE_DELAY_S,
     WRITE_DUE_BLOCKS,
     WRITE_DUE_BYTES,
 )
@@ -36,26 +34,19 @@ from store.entries.operations import Operation
 from store.errors import InvariantError, NotLoadedError, StoreError
 from store.files.directory import DataDirectory
 from store.files.fence import NO_FENCE, Fence
-from store.lmdb.backend import BAD_PAGE_ERRORS, LmdbBackend
-from store.lmdb.digest_file import DigestFile
-from store.lmdb.environment import Environment
-from store.lmdb.reading.scrub import ScrubPosition, ScrubStep
+from store.lmdb.backend import BAD_PAGE_ERRORS
+from store.lmdb.maintenance import FileMaintenance
 from store.lmdb.snapshots.snapshot import CLOSER_THREAD_NAME
-from store.lmdb.snapshots.supply import CatchUpSource
-from store.lmdb.writing.compaction import STEP_BYTES
-from store.lmdb.writing.completion import PreparedRecords, open_beside
-from store.lmdb.writing.transaction import Patch
-from store.machine import cluster, recounts
+from store.lmdb.writing.completion import PreparedRecords
+from store.machine import cluster, owners, recounts
 from store.machine.apply import apply_entry
 from store.machine.limits import remove_before
 from store.machine.state import Channel, Refusal, Result, State, free_gradually
 from store.machine.tail import Block
 from store.persistence.backend import Backend, Prepared
-from store.persistence.loader import SlowReader
 from store.persistence.pacing import FREED_MIN_BYTES, WriteBudget
 from store.persistence.reads import Reads
 from store.persistence.writer import Writer
-from store.sizes import BackendSizes
 
 logger = logging.getLogger(__name__)
 
@@ -76,10 +67,10 @@ class Callbacks:
         self.post(lambda: self.on_fatal(error))
 
 
-class Store(BackendSizes):
+class Store:
     """The Raft state machine: the replicated state together with its backend. Create it with `open_store`.
 
-    `install` replaces `state` with a new object, so callers must not keep references into the state across that call.
+    `install` replaces `state`, `reads` and `maintenance`, so callers must not keep references to them across that call.
     """
 
     def __init__(
@@ -117,7 +108,6 @@ class Store(BackendSizes):
         self._broken: BaseException | None = None
         self._is_closed = self._is_step_posted = False
         self._thread_id: int | None = None
-        self._slow_reader: SlowReader | None = None
         self._reads_in_background = False
         self._decoded: tuple[int, Entry] | None = None
         """The index and content of the entry that `is_ready_for` has decoded."""
@@ -127,9 +117,7 @@ class Store(BackendSizes):
         """Adopt `backend` and its `state`, which is durable up to entry `index`, and start the writer thread."""
         self.state = state
         self._tail = state.tail
-        self._tail.max_bytes = self._tail_max_bytes
-        if isinstance(backend, LmdbBackend):
-            self._tail.max_bytes = min(self._tail_max_bytes, TAIL_START_BYTES)
+        self._tail.max_bytes = min(self._tail_max_bytes, backend.tail_start_bytes)
         self._index, self._term = index, term
         self._durable_index = self._written_index = self._reported_index = index
         self._writing_bytes = 0
@@ -138,9 +126,14 @@ class Store(BackendSizes):
         """True if a callback is already scheduled to encode more changes for the next transaction."""
         self._backend = backend
         self.reads = self._new_reads()
-        delay_s = WRITE_DELAY_S if isinstance(backend, LmdbBackend) else 0.0
+        self.maintenance = backend.maintenance(self.resume_work)
+        """The maintenance of the data file, or None for an SQL database. Invariant: it belongs to `_backend`."""
         self._writer = Writer(
-            backend.place, self._wake, has_pause=not self.is_commit_point, delay_s=delay_s, directory=self._directory
+            backend.place,
+            self._wake,
+            has_pause=not self.is_commit_point,
+            delay_s=backend.write_delay_s,
+            directory=self._directory,
         )
         self._hidden: deque[Block] = deque()
 
@@ -264,40 +257,17 @@ class Store(BackendSizes):
             if channel is not None:
                 channel.hidden -= created.count
 
-    # ---- compaction
-
-    def compact(self, reserve_bytes: int, step_bytes: int = STEP_BYTES) -> None:
-        """Start rewriting the data file without its free pages, in the background.
-
-        About `step_bytes` are copied after each transaction. `reserve_bytes` is the disk space to leave free.
-        """
-        assert isinstance(self._backend, LmdbBackend)
-        self._backend.compact(reserve_bytes, step_bytes)
-        self.resume_work()
-
-    def reclaim(self, reserve_bytes: int) -> None:
-        """Start punching holes where the data file has free pages, in the background. That needs no room for a copy."""
-        assert isinstance(self._backend, LmdbBackend)
-        self._backend.reclaim(reserve_bytes)
-        self.resume_work()
-
-    def resume_work(self) -> None:
-        """Start a transaction if archiving or compaction needs one. They would otherwise wait for the next entry."""
-        self.write_soon()
-        self._wake()
-
     # ---- reading
 
-    def read_in_background(self, reader: SlowReader | None = None) -> None:
-        """Stop waiting for old messages. From now on, reads can raise NotLoadedError. An SQL store needs `reader`."""
-        self._slow_reader = reader or self._slow_reader
+    def read_in_background(self) -> None:
+        """Stop waiting for old messages. From now on, reads can raise NotLoadedError."""
         self._reads_in_background = True
         self.reads.close()
         self.reads = self._new_reads()
 
     def _new_reads(self) -> Reads:
         backend = self._backend
-        reader = backend if self._reads_in_background and isinstance(backend, LmdbBackend) else self._slow_reader
+        reader = backend.reader if self._reads_in_background else None
         return Reads(self.state, backend, reader, self._callbacks.post, lambda: self.on_damage())  # noqa: PLW0108
 
     @property
@@ -305,18 +275,7 @@ class Store(BackendSizes):
         """`Reads.unreadable`, or nothing if the store is incomplete: a copied message cannot be read until written."""
         return {} if self.state.is_incomplete else self.reads.unreadable
 
-    # ---- scrubbing and repair
-
-    def scrub(self, position: ScrubPosition) -> ScrubStep | None:
-        """Verify a part of the data file, or return None while it is being replaced. Blocks; thread-safe."""
-        assert isinstance(self._backend, LmdbBackend)
-        return self._backend.scrub(position)
-
-    def patch(self, patch: Patch) -> None:
-        """Replace damaged blocks after the next transaction. The state does not change, so this needs no log entry."""
-        assert isinstance(self._backend, LmdbBackend)
-        self._backend.patch(patch)
-        self.resume_work()
+    # ---- removal of damaged messages
 
     def remove_before(self, channel: Channel, first_seq: int) -> None:
         """Remove messages that another member has removed. A committed entry has caused that, so this needs none."""
@@ -347,6 +306,47 @@ class Store(BackendSizes):
         self._is_step_posted = False
         self._process_events()
 
+    # ---- the backend's location and capacity
+
+    def require_maintenance(self) -> FileMaintenance:
+        """Return `maintenance`, for a caller that runs only with a FILE or MEMORY store."""
+        assert self.maintenance is not None
+        return self.maintenance
+
+    @property
+    def directory(self) -> DataDirectory | None:
+        return self._directory
+
+    @property
+    def place(self) -> str:
+        return self._backend.place
+
+    @property
+    def message_max_bytes(self) -> int:
+        """The size of the largest encoded message that can be stored. Larger messages must not be proposed."""
+        return self._backend.message_max_bytes
+
+    def owners_refusal(self, name: str) -> str:
+        """Return why the store has no room to record which cluster group owns the channel `name`, or "" if it has."""
+        return owners.size_refusal(self.state, name, self._backend.cluster_record_max_bytes)
+
+    @property
+    def write_error(self) -> str:
+        """The error that is currently blocking writes while the backend retries. Empty if writes succeed."""
+        return self._backend.write_error
+
+    def sizes(self) -> tuple[int, int]:
+        """Return the bytes that the backend uses and the size to which it can currently grow. 0 means unknown."""
+        return self._backend.sizes()
+
+    def free_bytes(self) -> int:
+        """Return how many more bytes can be stored, allowing for the messages that are still waiting to be written."""
+        return self._backend.free_bytes() - self.pending_bytes
+
+    @property
+    def pending_bytes(self) -> int:
+        return self._writing_bytes + self.state.changes.block_bytes
+
     @property
     def fence(self) -> Fence:
         return NO_FENCE if self._directory is None else self._directory.fence
@@ -362,26 +362,15 @@ class Store(BackendSizes):
             raise StoreError("a channel with damaged messages is being measured again")
         return self._backend.copy(directory)
 
-    def supply(self) -> CatchUpSource:
-        """Return a reader of one commit of a file store, for a cluster member that copies its messages."""
-        assert isinstance(self._backend, LmdbBackend)
-        return self._backend.supply()
-
-    def digest_file(self, token: str) -> DigestFile:
-        """Return the file with the digests of a file store's imported messages, for a cluster with that token."""
-        assert isinstance(self._backend, LmdbBackend)
-        return DigestFile(Path(self._backend.place).parent, self._backend.view.environment.keyring, token)
-
     @property
     def needs_replacement(self) -> bool:
         """Whether a damaged page has stopped the writes of this incomplete store. The node can still vote."""
         failure = self._writer.failure
         return self.state.is_incomplete and failure is not None and isinstance(failure.reason, BAD_PAGE_ERRORS)
 
-    def open_beside(self, directory: Path) -> Environment:
-        """Open or create the file in `directory` that is to replace this damaged file store. Blocks."""
-        assert isinstance(self._backend, LmdbBackend)
-        return open_beside(self._backend.view.environment, directory)
+    def copy_bytes(self) -> int:
+        """Estimate the size of a snapshot in bytes."""
+        return self._backend.copy_bytes(self.state)
 
     def copy_key(self) -> bytes:
         """Return the data keys that another node needs to read this store's snapshots, if any. Thread-safe."""
@@ -444,6 +433,11 @@ class Store(BackendSizes):
         and while it compacts or archives.
         """
         self._writer.hurry()
+
+    def resume_work(self) -> None:
+        """Start a transaction if archiving or compaction needs one. They would otherwise wait for the next entry."""
+        self.write_soon()
+        self._wake()
 
     def end_postponement(self) -> None:
         """Request that the next transaction wait only for the usual delay. Frequent calls cost little."""
@@ -516,8 +510,8 @@ class Store(BackendSizes):
             or self._backend.has_background_work
         ):
             self._is_writing_copy = changes.is_copy_changed
-            if isinstance(self._backend, LmdbBackend):
-                self._backend.may_join = not self._is_space_tight
+            if self.maintenance is not None:
+                self.maintenance.set_joining(has_room=not self._is_space_tight)
             transaction = self._backend.collect(self.state, self._index, self._term)
             self._written_index = self._index
             self._writing_bytes = transaction.block_bytes

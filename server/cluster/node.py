@@ -72,7 +72,7 @@ class ClusterNode:
         self._limits_digest = 0
         self._has_work_queues = True
         self.snapshots = Snapshots(data.store, data.directory, loop, request_scrub=request_scrub, may_mend=may_mend)
-        has_file_store = data.store.space() is not None
+        has_file_store = data.store.maintenance is not None
         self.copier = MessageCopier(data.store, data.directory, self.snapshots) if has_file_store else None
         self.link = RaftConnection(
             subjects=RaftSubjects(cluster_id, options.group),

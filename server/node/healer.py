@@ -351,7 +351,7 @@ class Healer:
             return False
         written: Future[bool] = Future()
         written.set_running_or_notify_cancel()  # the writer sets the result even if this task is cancelled
-        self._store.patch(Patch(damage.channel_id, damage.seqs, blocks, written.set_result))
+        self._store.require_maintenance().patch(Patch(damage.channel_id, damage.seqs, blocks, written.set_result))
         if not await asyncio.wrap_future(written):
             return not blocks  # the removal itself may have deleted the block
         if channel is not None and blocks:
@@ -368,7 +368,9 @@ class Healer:
         if self.state.stage is HealingStage.WAITING and now_s >= self._rewrite_at_s:
             self._rewrite_at_s = now_s + REWRITE_RETRY_S
             with suppress(OSError):
-                self._store.compact(2 * self._gauge.reading.volumes[self._data.directory].reserve_bytes)
+                self._store.require_maintenance().compact(
+                    2 * self._gauge.reading.volumes[self._data.directory].reserve_bytes
+                )
 
     async def _fetch(self, channel: Channel, seqs: range) -> list[tuple[int, bytes]] | None:
         """Return blocks with the first retained messages of `seqs`, or None if no member supplies them."""

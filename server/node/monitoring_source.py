@@ -216,13 +216,13 @@ class NodeMonitoringSource:
         stages = self.stages
         if stages.data is None or (store := self.store()) is None:
             return None
-        space, jetstream = store.space(), NatsJetStream.of(self.options())
+        jetstream = NatsJetStream.of(self.options())
         return StorageLayout(
             data=stages.data.directory,
             journal=stages.data.journal_directory,
             streams=Path(jetstream.store_dir) if jetstream.store_dir else stages.streams,  # a reload may have set it
             has_jetstream=jetstream.is_enabled,
-            live_bytes=0 if space is None else space.live_bytes,
+            live_bytes=0 if store.maintenance is None else store.maintenance.space().live_bytes,
             pending_bytes=store.pending_bytes,
             message_max_bytes=0 if stages.router is None else stages.router.parser.max_payload,
             is_compacted=self.options().file.compact_enabled,

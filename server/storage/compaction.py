@@ -87,8 +87,10 @@ def compactor(store: Store, options: FileOptions, storage_space: StorageSpace) -
 
     def check(now: float) -> None:
         nonlocal last_s, attempted_bytes, kept_bytes, reclaimed_s
-        if not options.compact_enabled or (space := store.space()) is None:
+        maintenance = store.maintenance
+        if not options.compact_enabled or maintenance is None:
             return
+        space = maintenance.space()
         if space.is_compacting:
             last_s = now
             return
@@ -107,10 +109,10 @@ def compactor(store: Store, options: FileOptions, storage_space: StorageSpace) -
             room_bytes=room + reusable,
         ):
             last_s, attempted_bytes = now, space.live_bytes
-            store.compact(resume)
+            maintenance.compact(resume)
         elif should_reclaim(room, reusable_bytes=reusable, kept_bytes=kept_bytes, resume_bytes=resume):
             reclaimed_s, kept_bytes = now, reusable
             logger.info("returning the store's free pages to the file system: bytes=%d", reusable)
-            store.reclaim(resume)
+            maintenance.reclaim(resume)
 
     return check

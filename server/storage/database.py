@@ -100,7 +100,7 @@ def open_standalone(
         max_bytes_of=partial(_enforced_max_bytes, options.limits.rules()),
     )
     store = open_store(None, identity, callbacks, database=backend, is_commit_point=True)
-    store.read_in_background(backend.reader)
+    store.read_in_background()
     backend.on_work = store.resume_work
     return SqlData(identity, stored is None, _log_after(*store.last_applied()), store)
 

@@ -283,9 +283,9 @@ class StorageSpace:
 
     def reusable_bytes(self) -> int:
         """Return the size of the store's free pages, except those that it has returned to the file system."""
-        space = self._store.space()
-        if space is None:
+        if self._store.maintenance is None:
             return 0
+        space = self._store.maintenance.space()
         allocated = self._gauge.reading.allocated_bytes
         occupied = space.file_bytes if allocated is None else min(space.file_bytes, allocated)
         return max(occupied - space.live_bytes, 0)

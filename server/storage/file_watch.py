@@ -144,6 +144,10 @@ class FileWatch:
             async with asyncio.timeout(LAST_CHECK_MAX_S):
                 await self.check()
 
+    def _data_file_fate(self) -> Fate | None:
+        maintenance = self._data.store.maintenance
+        return None if maintenance is None else maintenance.fate()
+
     async def check(self) -> None:
         data = self._data
         if self._small is None or not isinstance(data.writer, FileWriter):
@@ -153,7 +157,7 @@ class FileWatch:
 
         segments = await asyncio.wrap_future(data.writer.call(JournalFiles.deleted_segments))
         with suppress(OSError, RuntimeError):  # the latter if no thread can be started
-            fate = await asyncio.wrap_future(start_in_thread(data.store.data_file_fate))
+            fate = await asyncio.wrap_future(start_in_thread(self._data_file_fate))
             self._store_fate = fate or self._store_fate
 
         former = self._loss

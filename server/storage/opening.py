@@ -306,7 +306,7 @@ def _open_files(
             archiver=None if archiving is None else archiving.archiver,
         )
         if backend is not None:
-            store.read_in_background(backend.reader)
+            store.read_in_background()
         undo.pop_all()
     data = Data(
         node_id=identity.node_id,

@@ -214,7 +214,7 @@ class Scrubber:
 
     def _step(self, position: ScrubPosition) -> ScrubStep | None:
         began_s = time.perf_counter()
-        step = self._store.scrub(position)
+        step = self._store.require_maintenance().scrub(position)
         self._busy_s = time.perf_counter() - began_s
         return step
 

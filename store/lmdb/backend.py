@@ -3,22 +3,21 @@
 import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import lmdb
 
-from store.constants import READ_AHEAD_BYTES
+from store.constants import READ_AHEAD_BYTES, TAIL_START_BYTES, WRITE_DELAY_S
 from store.encryption.keyring import received_keyring
 from store.errors import StoreError, WriteError
-from store.files.deleted import Fate, fate_of
 from store.files.system import MOVES_OPEN_FILES
 from store.lmdb.environment import Environment
+from store.lmdb.maintenance import FileMaintenance
 from store.lmdb.reading.load import load
 from store.lmdb.reading.reader import CommitReader
-from store.lmdb.reading.scrub import ACCOUNTING, Damage, ScrubPosition, ScrubStep, scrub_step
 from store.lmdb.snapshots.snapshot import (
     CLOSER_THREAD_NAME,
     PreparedCopy,
@@ -71,6 +70,8 @@ class LmdbBackend:
 
     message_max_bytes = cluster_record_max_bytes = (1 << 32) - 1  # LMDB's limit on the size of a value
     write_error = ""  # writes are never retried, because a failed disk write stops the process
+    write_delay_s = WRITE_DELAY_S
+    tail_start_bytes = TAIL_START_BYTES
     threads = 4
     first_read_bytes = 0  # one block
     read_ahead_bytes = READ_AHEAD_BYTES
@@ -84,7 +85,7 @@ class LmdbBackend:
         self.may_join = True
         """Whether the disk has room to join blocks. The pages that this frees are not reusable at once."""
         self._writer_state = WriterState()
-        self._store_directory = store_directory
+        self.store_directory = store_directory
         self._archiver = archiver
         self._shared = SharedEnvironment(environment)
         self._collector = Collector()
@@ -92,18 +93,29 @@ class LmdbBackend:
         """Keeps another thread from picking up the LMDB environment while compaction is replacing it."""
         self._compaction: Compaction | None = None
         self._reclaiming: Reclaiming | None = None
-        """A pass that returns free pages without a compaction."""
+        """A pass that returns free pages without a compaction. Invariant: the two never run at the same time."""
         self._has_failed = self._is_withheld = False
         self._peak_bytes = environment.usage(self.view.transaction).file_bytes
         self._compacted_view: CommitReader | None = None
         self._patches: list[Patch] = []
-        self._has_bad_page = False
-        self._at_path: SharedEnvironment | None = self._shared
-        """The environment whose file has the data file's name. It is None while that file is being replaced."""
+        self.has_bad_page = False
+        """Whether a write or a scrub has met a damaged page in the current file."""
+        self.at_path: SharedEnvironment | None = self._shared
+        """The environment whose file has the data file's name. It is None while that file is being replaced.
+
+        Invariant: it is otherwise `_shared`, and both that and `view` belong to `_environment`.
+        """
 
     @property
     def place(self) -> str:
         return self._environment.data_path
+
+    @property
+    def reader(self) -> "LmdbBackend":
+        return self
+
+    def maintenance(self, resume_work: Callable[[], None]) -> FileMaintenance:
+        return FileMaintenance(self, resume_work)
 
     def load(self) -> tuple[State, int, int]:
         state, index, term = load(self._environment)
@@ -200,7 +212,7 @@ class LmdbBackend:
             if self._reclaiming is not None:
                 self._reclaim(self._reclaiming, max(search.last_s, RECLAIM_S))
             if compaction is not None:
-                compaction.has_bad_page = self._has_bad_page
+                compaction.has_bad_page = self.has_bad_page
                 compaction.step(batch, message_keys, search.last_s)
                 if compaction.result is not None:
                     self._compacted_view = CommitReader(compaction.result)
@@ -209,63 +221,22 @@ class LmdbBackend:
 
     def _write(self, environment: Environment, batch: Batch) -> list[bytes]:
         """Commit `batch` on the writer thread. After LMDB has refused a page, avoid damaged blocks from then on."""
-        if not self._has_bad_page:
+        if not self.has_bad_page:
             try:
                 return write(environment, batch, self._archiver, self._writer_state, may_join=self.may_join)
             except BAD_PAGE_ERRORS as error:
                 logger.warning("the store has a damaged page, and is written around it: %s", error)
-            self._has_bad_page = True
+            self.has_bad_page = True
             if self._archiver is not None:
                 self._archiver.begin()  # it finds the files that it has written, as after a crash
         return write(environment, batch, self._archiver, self._writer_state, has_bad_page=True)
-
-    def scrub(self, position: ScrubPosition) -> ScrubStep | None:
-        """Run `scrub_step` on any thread. Return None if the data file is being replaced."""
-        shared = self._at_path
-        if shared is None:
-            return None
-        try:
-            with shared.in_use() as environment:
-                step = self._foreign_file(environment) or scrub_step(environment, position)
-                if step.damage is not None:  # the file may have been replaced during the step
-                    step = self._foreign_file(environment) or step
-        except StoreError:
-            if shared is self._at_path:
-                raise
-            return None
-        if shared is not self._at_path:
-            return None
-        if step.damage is not None and step.damage.is_bad_page:
-            self._has_bad_page = True
-        return step
-
-    def _foreign_file(self, environment: Environment) -> ScrubStep | None:
-        """End the pass if another file has the data file's name. Its content says nothing about this store (O929)."""
-        if environment.file is None or fate_of(Path(self.place), environment.file.fileno()) is not Fate.REPLACED:
-            return None
-        damage = Damage(ScrubPosition(), f"another file has taken the place of {self.place}")
-        return ScrubStep(ScrubPosition(ACCOUNTING + 1), damage)
-
-    def fate(self) -> Fate | None:
-        """Return the fate of the data file, or None while the store is replacing it. Thread-safe. Raises OSError."""
-        shared = self._at_path
-        if shared is None or self._store_directory is None:
-            return None
-        path = Path(self.place)
-        with suppress(StoreError), shared.in_use() as environment:  # it is closed once it has been replaced
-            if environment.file is not None:
-                fate = fate_of(path, environment.file.fileno())
-            else:
-                fate = Fate.PRESENT if path.exists() else Fate.DELETED
-            return fate if shared is self._at_path else None
-        return None
 
     def patch(self, patch: Patch) -> None:
         self._patches.append(patch)
 
     def reclaim(self, reserve_bytes: int) -> None:
         """Start returning the free pages to the file system, unless that or a compaction is under way."""
-        if self._compaction is None and self._reclaiming is None and self._store_directory is not None:
+        if self._compaction is None and self._reclaiming is None and self.store_directory is not None:
             self._reclaiming = Reclaiming(self._environment, reserve_bytes, is_withheld=self._is_withheld)
 
     def _reclaim(self, reclaiming: Reclaiming, least_s: float) -> None:
@@ -288,7 +259,7 @@ class LmdbBackend:
             usage = self._environment.usage(self.view.transaction)
             logger.info("compacting the store: file_bytes=%d live_bytes=%d", usage.file_bytes, usage.live_bytes)
             self._compaction = Compaction(
-                self._environment, self._store_directory, reserve_bytes, step_bytes, is_withheld=self._is_withheld
+                self._environment, self.store_directory, reserve_bytes, step_bytes, is_withheld=self._is_withheld
             )
 
     def _end_compaction(self) -> Callable[[], None] | None:
@@ -306,7 +277,7 @@ class LmdbBackend:
         self._writer_state.search.total_s = 0.0
         if compaction.result is None:
             return None
-        self._at_path = None
+        self.at_path = None
         assert self._compacted_view is not None
         replaced, old_views = self._shared, [self.view]
         with self._switching:
@@ -317,14 +288,14 @@ class LmdbBackend:
         self._writer_state = WriterState(
             self._writer_state.deletions
         )  # the copy has other block boundaries and free pages
-        self._has_bad_page = False
+        self.has_bad_page = False
         file_bytes = compaction.result.usage(self.view.transaction).file_bytes
 
         def replace_file() -> None:
             descriptor = None
             try:
                 descriptor = compaction.install()
-                self._at_path = self._shared
+                self.at_path = self._shared
             finally:
                 old_views.clear()
                 threading.Thread(
@@ -363,9 +334,12 @@ class LmdbBackend:
         with self._shared.in_use() as environment:
             usage = environment.usage(self.view.transaction)
             growth = environment.handle.info()["map_size"] - usage.file_bytes
-        if self._store_directory is None:  # no other component monitors the MEMORY store's disk space
+        if self.store_directory is None:  # no other component monitors the MEMORY store's disk space
             growth = min(growth, self._environment.disk_free_bytes())
         return growth + usage.file_bytes - usage.live_bytes
+
+    def copy_bytes(self, _state: State) -> int:
+        return self.space().live_bytes
 
     def copy(self, directory: Path) -> tuple[int, int]:
         with self.reading() as view:
@@ -398,14 +372,14 @@ class LmdbBackend:
             self._complete(prepared)
             return self
         assert isinstance(prepared, PreparedCopy)
-        self._at_path = None
+        self.at_path = None
         if not MOVES_OPEN_FILES:
             self._shared.close(must_wait=True)
-        environment = prepared.install(self._store_directory)
+        environment = prepared.install(self.store_directory)
         self._shared.close(must_wait=False)  # a copy in progress closes the old file when it finishes
         if self._archiver is not None:
             self._archiver.begin()
-        backend = LmdbBackend(environment, self._store_directory, self._archiver)
+        backend = LmdbBackend(environment, self.store_directory, self._archiver)
         backend._resume_deleting(prepared.state)
         return backend
 

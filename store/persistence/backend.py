@@ -7,10 +7,14 @@ entry. It writes the state as it was when the changes were collected, regardless
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from store.machine.reading import BlockSource, LengthReader
 from store.machine.state import State
+
+if TYPE_CHECKING:
+    from store.lmdb.maintenance import FileMaintenance
+    from store.persistence.loader import SlowReader
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +61,21 @@ class Backend(BlockSource, LengthReader, Protocol):
     def place(self) -> str:
         """A description of the file or database for log and error messages. It contains no secrets."""
 
+    @property
+    def write_delay_s(self) -> float:
+        """How long a transaction that nothing waits for is delayed, so that it contains more changes."""
+
+    @property
+    def tail_start_bytes(self) -> int:
+        """The size limit of the cache of recent messages until a read first misses that cache."""
+
+    @property
+    def reader(self) -> "SlowReader":
+        """The reader through which background threads load old messages."""
+
+    def maintenance(self, resume_work: Callable[[], None], /) -> "FileMaintenance | None":
+        """Return the maintenance of the data file, if there is such a file. `resume_work` starts a transaction."""
+
     def next_block(self, channel_id: int, seq: int) -> int:
         """Return the first sequence of the next block that starts after `seq`, or 0 if none. Raises CorruptionError."""
 
@@ -84,6 +103,9 @@ class Backend(BlockSource, LengthReader, Protocol):
 
     def free_bytes(self) -> int:
         """Return the number of bytes that can still be written, or a very large number if there is no known limit."""
+
+    def copy_bytes(self, state: State, /) -> int:
+        """Estimate the size in bytes of a snapshot of `state`, which is the state that this backend persists."""
 
     def copy(self, directory: Path) -> tuple[int, int]:
         """Write a snapshot of the durable state into `directory` as an LMDB file. Return its last index and term.

@@ -43,6 +43,9 @@ class SqlBackend:
     The backend closes `database`. If the tables belong to no node yet, it records this node as their owner.
     """
 
+    write_delay_s = 0.0
+    tail_start_bytes = sys.maxsize
+
     def __init__(
         self,
         database: Database,
@@ -94,6 +97,9 @@ class SqlBackend:
         assert self._tables is not None
         assert self._sizes is not None
         return bool(self._tables.removals.leftovers or self._sizes.miscounted)
+
+    def maintenance(self, _resume_work: Callable[[], None]) -> None:
+        """Return None, because a database maintains its own files."""
 
     def load(self) -> tuple[State, int, int]:
         """Load the state, and return it with the index and term of the last entry that it contains.
@@ -248,6 +254,10 @@ class SqlBackend:
     def free_bytes(self) -> int:
         """Report unlimited free space, because the database enforces its own limits."""
         return sys.maxsize
+
+    def copy_bytes(self, state: State) -> int:
+        """Add up the sizes of the messages, because a database reports no size."""
+        return sum(channel.total_bytes for channel in state.channels.values())
 
     def copy(self, directory: Path) -> tuple[int, int]:
         return export(self._database, directory, self._identity, self._encryption)

@@ -46,7 +46,7 @@ def _abstain(replica: Replica, *request: object) -> None:
 
 def _supply_newest(supplier: Supplier, *call: object) -> CatchUpSource:
     _supply_for(supplier, *call)
-    return supplier._store.supply()
+    return supplier._store.maintenance.supply()
 
 
 DEFECTS["no_flag"] = Defect(

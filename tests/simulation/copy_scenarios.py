@@ -361,15 +361,15 @@ def compactions_during_a_copy(world: Copies) -> None:
     world.forbid_repeats()
     world.copy_up_to(12)
     for process in world.group.running():
-        process.loop.call_soon(process.store.compact, 0, 4 * COMPACTION_STEP_BYTES)
+        process.loop.call_soon(process.store.maintenance.compact, 0, 4 * COMPACTION_STEP_BYTES)
     leader, member = world.serving(), world.laggards[0].process
     file = member.store._backend.view.environment
     sessions = leader.node._copier._supplier._sessions
     world.until(lambda: getattr(sessions.get(member.host.member), "final", None), "no final round began")
     assert member.store._backend.view.environment is not file
     member.loop.pause(0.4)
-    leader.loop.call_soon(leader.store.compact, 0)
-    member.loop.call_soon(member.store.compact, 0, 1)  # the end of the copy interrupts this one
+    leader.loop.call_soon(leader.store.maintenance.compact, 0)
+    member.loop.call_soon(member.store.maintenance.compact, 0, 1)  # the end of the copy interrupts this one
 
 
 # ---- damage

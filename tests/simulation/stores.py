@@ -164,12 +164,12 @@ class WatchedStore(Store):
         """Start a compaction every `interval_s`, unless one is in progress (O540)."""
         if self.process.is_stopping:
             return
-        space = self.space()
+        space = self.maintenance.space()
         if space.has_failed:
             raise ViolationError("O540", f"a compaction failed on {self.process.host.node_id}")
         if not space.is_compacting:
             self.process.world.counts["compactions"] += 1
-            self.compact(0, COMPACTION_STEP_BYTES)
+            self.maintenance.compact(0, COMPACTION_STEP_BYTES)
         self.process.loop.call_later(interval_s, self.keep_compacting, interval_s)
 
 

@@ -141,7 +141,7 @@ class Rounds:
         while channels:
             some = dict(enumerate(channels[: self._caller.ranges_max]))
             ranges = [MissingRange(own.channel_id, range(own.last_seq, own.last_seq + 1)) for own in some.values()]
-            reading = self._thread.submit(partial(_digests, self._target.store.supply(), ranges))
+            reading = self._thread.submit(partial(_digests, self._target.store.require_maintenance().supply(), ranges))
             async for parts in self._caller.parts(ranges):  # both nodes read at the same time
                 ours = await asyncio.wrap_future(reading)
                 for number, part in parts:

@@ -102,7 +102,11 @@ class Supplier:
         body = pb.Call.FromString(request.body)
         supply = self._supply_for(session, body, request.index)
         self._end_call(session, kept=supply)
-        digests = self._store.digest_file(self._store.state.ack_inbox_token) if body.wants_digests else None
+        digests = (
+            self._store.require_maintenance().digest_file(self._store.state.ack_inbox_token)
+            if body.wants_digests
+            else None
+        )
         session.call = _Call(request.number, supply, _answers(supply, body, digests))
 
     def _supply_for(self, session: _Session, call: pb.Call, required_index: int) -> CatchUpSource:
@@ -111,7 +115,11 @@ class Supplier:
         if self._store.durable_index() < required_index:
             self._store.resume_work()
             raise ObstacleError(f"its store has not reached entry {required_index} yet")
-        supply = session.final if call.is_final and call.topic != pb.Call.CATALOG else self._store.supply()
+        supply = (
+            session.final
+            if call.is_final and call.topic != pb.Call.CATALOG
+            else self._store.require_maintenance().supply()
+        )
         if supply is None:
             raise ObstacleError("its snapshot has expired")
         session.final = supply if call.is_final and call.topic != pb.Call.RECORDS else None

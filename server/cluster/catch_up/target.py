@@ -91,7 +91,7 @@ class Replacement(CatchUpTarget):
 
         directory.mkdir(mode=0o700)
         try:
-            backend = LmdbBackend(damaged.open_beside(directory), directory)
+            backend = LmdbBackend(damaged.require_maintenance().open_beside(directory), directory)
         except BaseException:
             shutil.rmtree(directory, ignore_errors=True)
             raise
@@ -104,7 +104,7 @@ class Replacement(CatchUpTarget):
         try:
             self.store.install(records)
             self.store.close()
-            environment = self._damaged.open_beside(self._directory)
+            environment = self._damaged.require_maintenance().open_beside(self._directory)
         except (StoreError, OSError) as error:
             self._fail(error)
             raise

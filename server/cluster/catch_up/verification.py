@@ -31,7 +31,7 @@ async def verify_import(caller: Caller, target: CatchUpTarget, thread: Executor)
     def in_thread(work: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
         return asyncio.wrap_future(thread.submit(work, *arguments))
 
-    state, own_file = target.store.state, target.store.digest_file("")
+    state, own_file = target.store.state, target.store.require_maintenance().digest_file("")
     tables, theirs = await caller.catalog_with_digests()
     catalog = (await in_thread(PreparedRecords.of, tables)).state
     ours = await in_thread(own_file.read)
@@ -50,7 +50,9 @@ async def verify_import(caller: Caller, target: CatchUpTarget, thread: Executor)
             ranges += differing
     kept_count = sum(own.count for own in state.channels.values()) - sum(len(missing.seqs) for missing in ranges)
     await _replace(caller, target, ranges)
-    await in_thread(target.store.digest_file(catalog.ack_inbox_token).write, theirs)  # this node may become the leader
+    await in_thread(
+        target.store.require_maintenance().digest_file(catalog.ack_inbox_token).write, theirs
+    )  # this node may become the leader
     catch_up.confirm(state, catalog)
     await target.flush()
     await in_thread(own_file.path.unlink)

@@ -190,7 +190,7 @@ def test_one_recheck_notices_a_repair(pair):
     pair.damage(31, PAYLOAD)
     with pytest.raises(DamagedBlockError):
         pair.loaded(pair.store.reads.read_messages, 31, 1, 1)
-    pair.store.patch(Patch(1, range(31, 41), [(31, repair)], patched := Mock()))
+    pair.store.maintenance.patch(Patch(1, range(31, 41), [(31, repair)], patched := Mock()))
     pair.host.run_until(lambda: patched.called)
     found = []
     pair.store.reads.recheck_unreadable(lambda: found.append(dict(pair.store.unreadable)))

@@ -237,7 +237,7 @@ def test_background_reads_agree_with_direct_ones(driver, tail_max_bytes, monkeyp
         reads += [(store.reads.read_messages, channel, seq, 1, 1) for seq in range(1, 62, 4)]
         reads += [(store.reads.next_block, channel, 7)]
         expected = [read(*arguments) for read, *arguments in reads]
-        store.read_in_background(store._backend.reader)
+        store.read_in_background()
         store.reads._loader._post = posted.put
 
         def loaded(read, *arguments):

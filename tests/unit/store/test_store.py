@@ -108,7 +108,7 @@ def test_store_delays_its_transaction_until_an_event_makes_it_urgent(tmp_path, m
 
     It writes at once on `write_soon` or `flush`, when much data is waiting, and when the cluster membership changes.
     """
-    monkeypatch.setattr("store.store.WRITE_DELAY_S", 3600)
+    monkeypatch.setattr("store.lmdb.backend.LmdbBackend.write_delay_s", 3600)
     monkeypatch.setattr("store.store.WRITE_DUE_BYTES", 10_000)
     monkeypatch.setattr("store.store.WRITE_DUE_BLOCKS", 10)
     with opened(tmp_path) as (store, host):
@@ -127,8 +127,8 @@ def test_store_delays_its_transaction_until_an_event_makes_it_urgent(tmp_path, m
             assert store.durable_index() == store.last_applied()[0] - 1
             request()
             host.run_until(lambda: store.durable_index() == store.last_applied()[0])
-        store.compact(0, 1)
-        host.run_until(lambda: not store.space().is_compacting)
+        store.maintenance.compact(0, 1)
+        host.run_until(lambda: not store.maintenance.space().is_compacting)
         fill(store, 1)
     with opened(tmp_path) as (reopened, _):
         assert reopened.last_applied() == store.last_applied()
@@ -139,7 +139,7 @@ def test_client_counter_is_stored_without_triggering_a_transaction_of_its_own(tm
 
     The next regular transaction must store the counter, even if the client has disconnected by then.
     """
-    monkeypatch.setattr("store.store.WRITE_DELAY_S", 3600)
+    monkeypatch.setattr("store.lmdb.backend.LmdbBackend.write_delay_s", 3600)
     with opened(tmp_path) as (store, host):
         setup(store)
         host.run_until(lambda: host.durable == [1])
@@ -545,7 +545,7 @@ def test_cache_of_individual_messages_is_bounded(tmp_path):
 
 
 def test_the_cache_grows_only_after_a_miss(tmp_path, monkeypatch):
-    monkeypatch.setattr("store.store.TAIL_START_BYTES", 1000)
+    monkeypatch.setattr("store.lmdb.backend.LmdbBackend.tail_start_bytes", 1000)
     with opened(tmp_path) as (store, _):
         channel = setup(store)
         for cached_blocks in (0, 1):

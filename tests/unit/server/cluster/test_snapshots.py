@@ -87,7 +87,7 @@ async def test_snapshot_is_created_transferred_and_installed_without_leftover_fi
 @pytest.mark.asyncio
 async def test_snapshot_includes_the_entries_that_were_not_yet_written(tmp_path: Path, monkeypatch) -> None:
     """O975."""
-    monkeypatch.setattr("store.store.WRITE_DELAY_S", 3600)
+    monkeypatch.setattr("store.lmdb.backend.LmdbBackend.write_delay_s", 3600)
     data = opened(tmp_path, "a")
     apply(data.store)
     apply(data.store)

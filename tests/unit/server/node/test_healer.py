@@ -83,7 +83,7 @@ async def test_damage_that_a_removal_finds_is_reported_until_a_purge_passes_it(p
 
 async def test_store_that_cannot_be_scrubbed_is_reported_and_does_not_block_the_healer(pair, healer, monkeypatch):
     """O913."""
-    monkeypatch.setattr(pair.store, "scrub", Mock(side_effect=StoreError("another layout")))
+    monkeypatch.setattr(pair.store.maintenance, "scrub", Mock(side_effect=StoreError("another layout")))
     pair.apply(Expire(1, 25))
     await reach(pair, healer, HealingStage.WAITING)
     pair.apply(Expire(1, 31))

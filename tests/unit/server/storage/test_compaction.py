@@ -102,7 +102,7 @@ def test_free_pages_that_could_not_be_returned_are_tried_again_only_later():
         is_nearly_full=lambda: True,
         needs_free_pages=lambda: False,
     )
-    check = compactor(store, FileOptions(), space)
+    check = compactor(SimpleNamespace(maintenance=store), FileOptions(), space)
     for now, reusable in ((0, 1000), (1, 0), (2, 200), (3, 200), (4, 300), (2 + RECLAIM_RETRY_S, 300)):  # noqa: B007
         check(now)
     assert started == [0, 2, 2 + RECLAIM_RETRY_S]

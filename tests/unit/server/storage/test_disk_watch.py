@@ -140,7 +140,7 @@ def watched(usage, store_directory, journal_directory):
     room = StorageSpace(
         store_directory=store_directory,
         journal_directory=journal_directory,
-        store=SimpleNamespace(free_bytes=usage["free_bytes"], space=lambda: space),
+        store=SimpleNamespace(free_bytes=usage["free_bytes"], maintenance=SimpleNamespace(space=lambda: space)),
         gauge=gauge,
         user=SimpleNamespace(**usage),
         loop=loop,

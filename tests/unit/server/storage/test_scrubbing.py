@@ -41,7 +41,7 @@ def test_step_counts_a_read_for_each_block(tmp_path):
         for _ in range(2):
             fill(store, 1, size=60_000)
             store.flush()
-            reads.append(store.scrub(ScrubPosition.of_message(1, 1)).reads)
+            reads.append(store.maintenance.scrub(ScrubPosition.of_message(1, 1)).reads)
         assert reads[1] == reads[0] + 1
 
 

@@ -30,12 +30,12 @@ def main(directory: Path, seed: int, count: int) -> None:
         StoreIdentity(**IDENTITY),
         Callbacks(host.posted.put, lambda index: print(f"durable {index}", flush=True), stop),
     )
-    store.compact(0, step_bytes=8192)
+    store.maintenance.compact(0, step_bytes=8192)
     for entry in log(seed, count)[store.last_applied()[0] :]:
         store.apply([entry])
         store.write_soon()
         host.run_until(lambda last=entry.index: store.durable_index() >= last)
-    host.run_until(lambda: not store.space().is_compacting)
+    host.run_until(lambda: not store.maintenance.space().is_compacting)
     store.close()
     print("closed", flush=True)
 

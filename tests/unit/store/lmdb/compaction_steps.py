@@ -20,7 +20,7 @@ def mostly_deleted(store):
 
 
 def finish(store, host):
-    host.run_until(lambda: not store.space().is_compacting)
+    host.run_until(lambda: not store.maintenance.space().is_compacting)
     apply(store)
     store.flush()
 

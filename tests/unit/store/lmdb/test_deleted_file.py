@@ -10,12 +10,12 @@ def test_compaction_does_not_bring_back_the_deleted_file(tmp_path):
     """O921."""
     with opened(tmp_path) as (store, host):
         apply(store, *SETUP)
-        assert store.data_file_fate() is Fate.PRESENT
+        assert store.maintenance.fate() is Fate.PRESENT
         (tmp_path / "store" / "data.mdb").unlink()
-        store.compact(0)
+        store.maintenance.compact(0)
         finish(store, host)
-        assert store.data_file_fate() is Fate.DELETED
-        assert "No such file" in store.scrub(ScrubPosition()).damage.text
+        assert store.maintenance.fate() is Fate.DELETED
+        assert "No such file" in store.maintenance.scrub(ScrubPosition()).damage.text
 
 
 def test_scrub_does_not_judge_a_file_that_has_taken_the_place_of_the_store(tmp_path):
@@ -27,6 +27,6 @@ def test_scrub_does_not_judge_a_file_that_has_taken_the_place_of_the_store(tmp_p
         store.flush()
         file.unlink()
         file.write_bytes(older)
-        (step,) = {store.scrub(ScrubPosition(stage)) for stage in range(ACCOUNTING + 1)}
+        (step,) = {store.maintenance.scrub(ScrubPosition(stage)) for stage in range(ACCOUNTING + 1)}
         assert step.damage.text == f"another file has taken the place of {file}"
         assert step.following.stage > ACCOUNTING

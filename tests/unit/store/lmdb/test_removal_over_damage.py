@@ -52,7 +52,7 @@ def test_size_limit_keeps_unreadable_messages_until_they_are_repaired(pair):
     pair.host.run_ready()
     assert (pair.channel.first_seq, pair.expected.first_seq) == (21, 25)
     pair.store.remove_before(pair.channel, 25)
-    pair.store.patch(Patch(1, range(21, 31), [(25, repair)], lambda _: None))
+    pair.store.maintenance.patch(Patch(1, range(21, 31), [(25, repair)], lambda _: None))
     pair.assert_converges()
     pair.store.close()
     check_file(pair.file)

@@ -43,7 +43,7 @@ def postponing(tmp_path, monkeypatch):
     """Yield a store with 2 MB of messages, whose next transaction is postponed for an hour."""
     monkeypatch.setattr(pacing, "POSTPONED_MAX_S", 3600)
     monkeypatch.setattr(pacing, "OPERATIONS_PER_S", 1e-6)
-    monkeypatch.setattr("store.store.WRITE_DELAY_S", 0)
+    monkeypatch.setattr("store.lmdb.backend.LmdbBackend.write_delay_s", 0)
     with opened(tmp_path) as (store, host):
         apply(store, *SETUP)
         fill(store, 200, size=10_000)
@@ -63,7 +63,7 @@ NEEDS = {
     "partial purge": lambda store: apply(store, Expire(1, 150)),
     "lower limit": lambda store: apply(store, SetLimits(1, Limits(1, 0, 0))),
     "deletion of a large channel": lambda store: apply(store, DeleteChannel(1)),
-    "compaction": lambda store: store.compact(0),
+    "compaction": lambda store: store.maintenance.compact(0),
 }
 
 

@@ -91,7 +91,7 @@ def test_huge_gap_takes_one_background_read():
     execute(tables, f"UPDATE Channels SET maxseq={last_seq}")
     backend = tables.backend(IDENTITY)
     with opened(None, database=backend, tail_max_bytes=0) as (store, host):
-        store.read_in_background(backend.reader)
+        store.read_in_background()
         channel, done = store.state.channels["foo"], []
         with pytest.raises(NotLoadedError) as raised:
             store.reads.read_messages(channel, 2, 1, 999)

@@ -65,7 +65,7 @@ class Site:
         """Return what a scrub finds. No transaction may be in progress."""
         position, found = ScrubPosition(), []
         while position.stage < ACCOUNTING:
-            position, damage, *_ = self.store.scrub(position)
+            position, damage, *_ = self.store.maintenance.scrub(position)
             found += [damage.text] if damage else []
         return found
 

@@ -52,7 +52,7 @@ async def test_member_fetches_only_missing_messages_also_across_a_restart(site, 
     with pytest.raises(StoreError, match="incomplete"):
         member.store.copy(member.directory)
     with pytest.raises(StoreError, match="incomplete"):
-        member.store.supply().catalog()
+        member.store.maintenance.supply().catalog()
     await member.copy_from(leader)
     assert leader.sent_bytes // SIZE == 38 + 2  # each start compares one message
     assert_equal(member, leader)
@@ -229,7 +229,7 @@ async def test_records_are_not_installed_without_their_messages(site):
     await member.copy_from(leader, replies=3)
     member.store.flush()
     with pytest.raises(InvariantError, match="its messages differ"):
-        member.store.install(PreparedRecords.of(leader.store.supply().records()))
+        member.store.install(PreparedRecords.of(leader.store.maintenance.supply().records()))
     member.restart()
     assert member.copier.is_incomplete
 

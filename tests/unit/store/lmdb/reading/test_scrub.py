@@ -53,7 +53,7 @@ def move_key(file: Path, old: tuple[int, int], new: tuple[int, int]) -> None:
 def findings(store: Store, between=lambda: None, last_stage=ACCOUNTING - 1) -> list[Damage]:
     position, found = ScrubPosition(), []
     while position.stage <= last_stage:
-        if (step := store.scrub(position)) is not None:
+        if (step := store.maintenance.scrub(position)) is not None:
             position = step.following
             found += filter(None, [step.damage])
         between()
@@ -63,7 +63,7 @@ def findings(store: Store, between=lambda: None, last_stage=ACCOUNTING - 1) -> l
 def patch(store: Store, host, seqs: range) -> bool:
     results = []
     data = block.encode(messages(seqs.start, len(seqs), size=SIZE))
-    store.patch(Patch(1, seqs, [(seqs.start, data)], results.append))
+    store.maintenance.patch(Patch(1, seqs, [(seqs.start, data)], results.append))
     host.run_until(lambda: results)
     return results[0]
 
@@ -148,7 +148,7 @@ def test_damaged_and_missing_blocks_are_found_and_replaced(tmp_path, file):
     with opened(tmp_path) as (store, host):
         found = findings(store)
         assert [damage.seqs for damage in found] == [range(1, 11), range(21, 23), range(23, 31), range(41, 51)]
-        assert [store.scrub(damage.position).damage for damage in found] == found
+        assert [store.maintenance.scrub(damage.position).damage for damage in found] == found
         assert not patch(store, host, range(11, 15))
         assert all(patch(store, host, damage.seqs) for damage in found)
         assert findings(store, last_stage=ACCOUNTING) == []
@@ -173,7 +173,7 @@ def test_pass_ends_without_an_alarm_while_traffic_outruns_it(tmp_path, file, mon
         inodes = set()
 
         def traffic() -> None:
-            store.compact(0)
+            store.maintenance.compact(0)
             fill(store, 150, size=SIZE)
             publish(store, 2, named("two", store.state.channels["two"].last_seq + 1))
             inodes.add(file.stat().st_ino)

@@ -65,7 +65,7 @@ def test_compacted_store_equals_an_uncompacted_one_after_each_transaction(tmp_pa
     state, replaced = history.machine.state, 0
     for index in range(1, 250):
         history.extend(random.randint(0, 3))
-        compacted.compact(0, random.choice([1, 5000]))
+        compacted.maintenance.compact(0, random.choice([1, 5000]))
         before = compacted._environment
         batch = plain._collector.collect(state, index, 1)
         compacted._collector.collect = lambda *_, batch=batch: batch
@@ -73,7 +73,7 @@ def test_compacted_store_equals_an_uncompacted_one_after_each_transaction(tmp_pa
         write(plain._environment, batch)
         replaced += compacted._environment is not before
         assert everything(compacted._environment, state) == everything(plain._environment, state)
-        assert not compacted.space().has_failed
+        assert not compacted.maintenance.space().has_failed
     for backend in backends:
         backend.close()
     assert replaced >= 3
@@ -90,10 +90,10 @@ def test_idle_store_shrinks_to_its_live_data(tmp_path, kind):
     with opened(None if kind == "MEMORY" else tmp_path, tail_max_bytes=0, **options()) as (store, host):
         mostly_deleted(store)
         expected = digest(store)
-        assert store.space().file_bytes - store.space().live_bytes > 17 * MB
-        store.compact(0)
+        assert store.maintenance.space().file_bytes - store.maintenance.space().live_bytes > 17 * MB
+        store.maintenance.compact(0)
         finish(store, host)
-        space = store.space()
+        space = store.maintenance.space()
         assert 2_000_000 < space.live_bytes == space.peak_bytes < space.file_bytes < 2.3 * MB
         assert digest(store) == expected
     if kind != "MEMORY":
@@ -112,9 +112,9 @@ def test_compacted_memory_store_stays_on_its_file_system(tmp_path, monkeypatch):
         parent = Path(store._backend.place).parents[1]
         monkeypatch.setattr("store.files.directory._is_usable_tmpfs", lambda _: False)
         monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-        store.compact(0)
+        store.maintenance.compact(0)
         finish(store, host)
-        assert store.space().file_bytes < 2.3 * MB
+        assert store.maintenance.space().file_bytes < 2.3 * MB
         assert Path(os.fsdecode(store._backend._environment.handle.path())).parents[1] == parent
 
 
@@ -139,8 +139,8 @@ def test_archive_position_survives_compaction(tmp_path):
         archived.apply(InitCluster("test-cluster", "t"), CreateChannel(1, "foo", Limits(25, 0, 0)))
         archived.apply(CreateChannel(2, "large", UNLIMITED))
         archived.fill(20, per_block=1, size=50_000, channel_id=2)
-        archived.store.compact(0, 1)
-        while archived.store.space().is_compacting:
+        archived.store.maintenance.compact(0, 1)
+        while archived.store.maintenance.space().is_compacting:
             archived.fill(7, per_block=7)
         units = [content(unit) for unit in archived.units]
         assert len(units) > 1
@@ -154,12 +154,12 @@ def test_change_that_the_copy_missed_is_detected(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(compaction, "_changed_keys", lambda *_: {name: [] for name in layout.DATABASES})
     with opened(tmp_path) as (store, host):
         mostly_deleted(store)
-        store.compact(0, 200_000)
+        store.maintenance.compact(0, 200_000)
         apply(store)
         store.flush()
         apply(store, DeleteChannel(1))
         finish(store, host)
-        assert store.space().file_bytes > 19 * MB
+        assert store.maintenance.space().file_bytes > 19 * MB
     assert "store compaction failed, the store is unchanged: the copy has" in caplog.text
     assert file_names(tmp_path) == ["data.mdb", "lock.mdb"]
 
@@ -171,7 +171,7 @@ def test_unfinished_copy_is_removed_on_close_or_snapshot_installation(tmp_path, 
     with opened(tmp_path) as (store, _):
         mostly_deleted(store)
         expected = digest(store)
-        store.compact(0, 1)
+        store.maintenance.compact(0, 1)
         apply(store)
         store.flush()
         assert "compact.mdb" in file_names(tmp_path)
@@ -190,7 +190,7 @@ def test_backup_works_during_and_after_compaction(tmp_path):
         try:
             assert reader.stdout.readline() == "reading\n"
             mostly_deleted(store)
-            store.compact(0)
+            store.maintenance.compact(0)
             finish(store, host)
             assert answer(child(tmp_path / "store", "copy", tmp_path / "copy"))[0] == str(store.last_applied()[0])
         finally:

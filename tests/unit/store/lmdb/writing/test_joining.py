@@ -55,6 +55,9 @@ class SlowChannels(Machine):
             self.add(number, size)
             self.commit()
 
+    def scrub(self, position):
+        return self.backend.maintenance(lambda: None).scrub(position)
+
     def compact(self):
         self.backend.compact(0, 100_000)
         while self.backend.space().is_compacting:
@@ -128,8 +131,8 @@ def test_saved_position_of_a_scrub_is_never_joined(store, monkeypatch):
     monkeypatch.setattr("store.lmdb.reading.scrub.STEP_RECORDS", 6)
     store.trickle(59, 10)
     first = ScrubPosition.of_message(0, 0)
-    second = store.backend.scrub(first).following
-    third = store.backend.scrub(second).following
+    second = store.scrub(first).following
+    third = store.scrub(second).following
     store.trickle(1, 10)
     with store.messages_table() as transaction:
         assert not transaction.get(third.key)
@@ -171,11 +174,11 @@ def test_damaged_block_stays_as_it_is_and_can_be_repaired_with_other_boundaries(
     if is_compacted:
         store.compact()
     assert (store.counts(), store.blocks()[11]) == ([10, 10, 50], damaged)
-    seqs = store.backend.scrub(ScrubPosition.of_message(1, 1)).damage.seqs
+    seqs = store.scrub(ScrubPosition.of_message(1, 1)).damage.seqs
     blocks = [(seq, block.encode(messages(seq, number, size=1000))) for seq, number in ((11, 3), (14, 7))]
     store.backend.patch(Patch(1, seqs, blocks, lambda _: None))
     store.commit()
-    assert store.backend.scrub(ScrubPosition.of_message(1, 1)).damage is None
+    assert store.scrub(ScrubPosition.of_message(1, 1)).damage is None
     store.assert_readable()
 
 
@@ -194,7 +197,7 @@ def test_joined_message_is_found_although_a_branch_keeps_its_key(store, monkeypa
     assert store.counts()[0] > 30
     for seq in range(1, 301):
         assert store.backend.view.intact_block(1, seq, may_wait=True), seq
-        assert store.backend.scrub(ScrubPosition.of_message(1, seq)).damage is None
+        assert store.scrub(ScrubPosition.of_message(1, seq)).damage is None
 
 
 def test_compaction_joins_the_small_blocks_of_earlier_releases(store):
@@ -226,7 +229,7 @@ def test_compaction_follows_changes_to_the_blocks_that_it_has_joined(store, seed
         store.commit()
         assert not store.backend.space().has_failed
         files.add(store.backend.view.environment.handle)
-        assert store.backend.scrub(ScrubPosition.of_message(0, 0)).damage is None
+        assert store.scrub(ScrubPosition.of_message(0, 0)).damage is None
     assert len(files) > 3
     store.assert_readable()
     store.backend.close()

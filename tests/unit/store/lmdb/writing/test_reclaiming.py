@@ -135,7 +135,7 @@ def test_holes_are_punched_if_a_compacted_copy_does_not_fit(tmp_path, monkeypatc
 
         disk_bytes = used() + MB
         monkeypatch.setattr(Environment, "disk_free_bytes", lambda _: disk_bytes - used())
-        store.compact(4 * MB)
+        store.maintenance.compact(4 * MB)
         finish(store, host)
         assert (used() < 3 * MB) is can_punch
         assert ("not enough disk space" in caplog.text) is not can_punch
@@ -150,10 +150,10 @@ def test_free_pages_are_returned_without_a_compaction(tmp_path):
         mostly_deleted(store)
         expected = digest(store)
         with store._backend.view.environment.view():
-            store.reclaim(MB)
+            store.maintenance.reclaim(MB)
             apply(store)
             store.flush()
-        host.run_until(lambda: not store.space().is_reclaiming)
+        host.run_until(lambda: not store.maintenance.space().is_reclaiming)
         assert allocated_bytes(file) < 3 * MB < 19 * MB < file.stat().st_size
         assert digest(store) == expected
     check_structure(file)
@@ -193,14 +193,14 @@ def test_file_is_rewritten_if_holes_free_no_space(tmp_path, monkeypatch):
         mostly_deleted(store)
         expected = digest(store)
         monkeypatch.setattr(Environment, "disk_free_bytes", lambda _: volume["free"])
-        store.compact(MB // 2)
+        store.maintenance.compact(MB // 2)
         finish(store, host)
-        assert (store.space().has_failed, volume["free"]) == (True, MB // 2)
+        assert (store.maintenance.space().has_failed, volume["free"]) == (True, MB // 2)
         volume["per_byte"] = 3
-        store.compact(MB // 2)
+        store.maintenance.compact(MB // 2)
         finish(store, host)
-        assert not store.space().has_failed
-        assert store.space().file_bytes < 3 * MB
+        assert not store.maintenance.space().has_failed
+        assert store.maintenance.space().file_bytes < 3 * MB
         assert digest(store) == expected
 
 
@@ -214,7 +214,7 @@ def test_holes_do_not_count_towards_the_size_of_a_snapshot(tmp_path):
         pages = FreePages(store._backend._environment)
         while pages.release():
             pass
-        assert allocated_bytes(Path(store.place)) - store.space().live_bytes < MB
+        assert allocated_bytes(Path(store.place)) - store.maintenance.space().live_bytes < MB
         store.copy(tmp_path / "copy")
         assert store.copy_bytes() == pytest.approx((tmp_path / "copy" / "data.mdb").stat().st_size, rel=0.05)
 
@@ -236,12 +236,12 @@ def test_compaction_completes_only_if_its_copy_fits_outside_the_reserved_disk_sp
             copy(*arguments)
             free_after_steps.append(disk_free_bytes(None))
 
-        disk_bytes = 2 * store.space().live_bytes + reserve + spare_mb * MB
+        disk_bytes = 2 * store.maintenance.space().live_bytes + reserve + spare_mb * MB
         monkeypatch.setattr(Environment, "disk_free_bytes", disk_free_bytes)
         monkeypatch.setattr(Compaction, "_copy", measured_copy)
-        store.compact(reserve)
+        store.maintenance.compact(reserve)
         finish(store, host)
-        assert (store.space().file_bytes < 3 * MB) is is_copied
-        assert store.space().has_failed is not is_copied
+        assert (store.maintenance.space().file_bytes < 3 * MB) is is_copied
+        assert store.maintenance.space().has_failed is not is_copied
         assert bool(free_after_steps) is is_copied
         assert min([*free_after_steps, disk_free_bytes(None)]) >= reserve
