@@ -45,6 +45,7 @@ from store.machine.state import Channel, Refusal, Result, State, free_gradually
 from store.machine.tail import Block
 from store.persistence.backend import Backend, Prepared
 from store.persistence.pacing import FREED_MIN_BYTES, WriteBudget
+from store.persistence.progress import WriteProgress
 from store.persistence.reads import Reads
 from store.persistence.writer import Writer
 
@@ -101,27 +102,37 @@ class Store:
         self._budget = WriteBudget()
         self._is_space_tight = False
         self._waiters: deque[tuple[int, Callable[[], None]]] = deque()
-        """The calls of `when_durable`, as pairs of an index and its callback."""
+        """The calls of `when_durable`, as pairs of an index and its callback.
+
+        Invariant: they are ordered by index, and none is after the last applied entry.
+        """
         self._directory = directory
         self._callbacks = callbacks
         self._is_failure_reported = False
         self._broken: BaseException | None = None
-        self._is_closed = self._is_step_posted = False
+        """The error after which nothing more is applied or written."""
+        self._is_closed = False
+        self._is_step_posted = False
+        """Whether the next step of a recount is scheduled."""
         self._thread_id: int | None = None
         self._reads_in_background = False
         self._decoded: tuple[int, Entry] | None = None
         """The index and content of the entry that `is_ready_for` has decoded."""
-        self._start_from(backend, *backend.load())
+        self._start_from(backend, *backend.load(), is_reported=True)
 
-    def _start_from(self, backend: Backend, state: State, index: int, term: int) -> None:
-        """Adopt `backend` and its `state`, which is durable up to entry `index`, and start the writer thread."""
+    def _start_from(self, backend: Backend, state: State, index: int, term: int, *, is_reported: bool) -> None:
+        """Adopt `backend` and its `state`, which is durable up to entry `index`, and start the writer thread.
+
+        Unless `is_reported`, the owner has yet to be notified that `index` is durable.
+        """
         self.state = state
         self._tail = state.tail
+        """The cache of recent messages. Invariant: both it and `reads` belong to `state`."""
         self._tail.max_bytes = min(self._tail_max_bytes, backend.tail_start_bytes)
-        self._index, self._term = index, term
-        self._durable_index = self._written_index = self._reported_index = index
-        self._writing_bytes = 0
-        self._is_writing_copy = False
+        self._index = index
+        """The last applied entry."""
+        self._term = term
+        self._progress = WriteProgress(index, is_reported=is_reported)
         self._is_collecting = False
         """True if a callback is already scheduled to encode more changes for the next transaction."""
         self._backend = backend
@@ -136,6 +147,7 @@ class Store:
             directory=self._directory,
         )
         self._hidden: deque[Block] = deque()
+        """The blocks that are not durable yet, oldest first. Invariant: it is empty unless `is_commit_point`."""
 
     # ---- the Raft state machine interface
 
@@ -145,11 +157,11 @@ class Store:
 
     def durable_index(self) -> int:
         """Return the index of the last applied entry that would survive a power failure."""
-        return self._durable_index
+        return self._progress.durable_index
 
     def is_full(self) -> bool:
         """Return whether so much data is unwritten that `apply` would block until the backend catches up."""
-        return self._writing_bytes + self.state.changes.block_bytes > self._pending_max_bytes
+        return self._progress.writing_bytes + self.state.changes.block_bytes > self._pending_max_bytes
 
     def configuration(self) -> bytes:
         """Return the data of the last applied Raft configuration entry, or b"" if there has been none."""
@@ -195,7 +207,8 @@ class Store:
     def _apply_one(self, entry: EncodedEntry) -> list[Result]:
         if entry.index != self._index + 1:
             raise InvariantError(f"cannot apply entry {entry.index}: the last applied entry is {self._index}")
-        while self._writing_bytes + self.state.changes.block_bytes > self._pending_max_bytes:  # as in `is_full`
+        # This is `is_full`, without the cost of a call.
+        while self._progress.writing_bytes + self.state.changes.block_bytes > self._pending_max_bytes:
             self._wait()
         results: list[Result] = []
         if entry.is_configuration:
@@ -212,7 +225,7 @@ class Store:
         self._index, self._term = entry.index, entry.term
         if self.is_commit_point:
             self._hide(results)
-        self._tail.evict(self._durable_index)
+        self._tail.evict(self._progress.durable_index)
         changes = self.state.changes
         if (
             changes.block_bytes >= self._due_bytes
@@ -251,7 +264,7 @@ class Store:
                 self._hidden.append(created)
 
     def _reveal_durable(self) -> None:
-        while self._hidden and self._hidden[0].index <= self._durable_index:
+        while self._hidden and self._hidden[0].index <= self._progress.durable_index:
             created = self._hidden.popleft()
             channel = self.state.channels_by_id.get(created.channel_id)
             if channel is not None:
@@ -345,7 +358,7 @@ class Store:
 
     @property
     def pending_bytes(self) -> int:
-        return self._writing_bytes + self.state.changes.block_bytes
+        return self._progress.writing_bytes + self.state.changes.block_bytes
 
     @property
     def fence(self) -> Fence:
@@ -386,7 +399,7 @@ class Store:
 
         Raises CorruptionError, FormatVersionError, IdentityError or StoreError if the snapshot cannot be used.
         """
-        return self._backend.prepare(directory, key, may_mend=may_mend and self._durable_index == self._index)
+        return self._backend.prepare(directory, key, may_mend=may_mend and self._progress.durable_index == self._index)
 
     def install(self, prepared: object) -> None:
         """Durably replace the state with the result of `prepare`, or with `PreparedRecords` once `is_written`.
@@ -419,8 +432,7 @@ class Store:
         threading.Thread(target=free_gradually, args=[self.state], name=CLOSER_THREAD_NAME).start()
         self.replacements += backend is not self._backend
         self.reads.close()
-        self._start_from(backend, prepared.state, prepared.index, prepared.term)
-        self._reported_index = prepared.index - 1
+        self._start_from(backend, prepared.state, prepared.index, prepared.term, is_reported=False)
         self._wake()
         logger.debug("installed a snapshot from another node index=%d term=%d", prepared.index, prepared.term)
 
@@ -451,7 +463,7 @@ class Store:
 
     def when_durable(self, callback: Callable[[], None]) -> None:
         """Write the applied entries soon, and then call `callback`, unless the store fails or is closed first."""
-        if self._durable_index >= self._index:
+        if self._progress.durable_index >= self._index:
             callback()
         else:
             self._waiters.append((self._index, callback))
@@ -460,7 +472,8 @@ class Store:
     @property
     def is_written(self) -> bool:
         """Whether all applied entries and all copied messages are durable."""
-        return self._durable_index >= self._index and not (self.state.changes.is_copy_changed or self._is_writing_copy)
+        has_unwritten_copy = self.state.changes.is_copy_changed or self._progress.is_writing_copy
+        return self._progress.durable_index >= self._index and not has_unwritten_copy
 
     def flush(self) -> None:
         """Block until all applied entries are durable. Raises WriteError."""
@@ -503,18 +516,17 @@ class Store:
             return
         changes = self.state.changes
         if (
-            self._index > self._written_index
+            self._index > self._progress.submitted_index
             or changes.trimmed
             or changes.recounts
             or changes.is_copy_changed
             or self._backend.has_background_work
         ):
-            self._is_writing_copy = changes.is_copy_changed
+            changes_copy = changes.is_copy_changed
             if self.maintenance is not None:
                 self.maintenance.set_joining(has_room=not self._is_space_tight)
             transaction = self._backend.collect(self.state, self._index, self._term)
-            self._written_index = self._index
-            self._writing_bytes = transaction.block_bytes
+            self._progress.submitted(transaction, changes_copy=changes_copy)
             postponed_s = self._budget.spend(transaction.operations, monotonic())
             self._writer.submit(transaction, 0.0 if self._is_space_tight else postponed_s)
 
@@ -546,10 +558,10 @@ class Store:
         if self._is_closed:
             return
         self._take_events()
-        if self._reported_index < self._durable_index:
-            self._reported_index = self._durable_index
-            self._callbacks.on_durable(self._durable_index)
-        while self._waiters and self._waiters[0][0] <= self._durable_index:
+        if self._progress.reported_index < self._progress.durable_index:
+            self._progress.reported()
+            self._callbacks.on_durable(self._progress.durable_index)
+        while self._waiters and self._waiters[0][0] <= self._progress.durable_index:
             self._waiters.popleft()[1]()
         if self.state.is_incomplete:
             self.on_written()
@@ -563,9 +575,7 @@ class Store:
 
     def _take_events(self) -> None:
         for transaction in self._writer.take_events():
-            self._writing_bytes = 0
-            self._is_writing_copy = False
-            self._durable_index = transaction.index
+            self._progress.committed(transaction)
             if self.reads.has_missed:
                 self._tail.max_bytes = self._tail_max_bytes
             self._tail.evict(transaction.index)

@@ -17,6 +17,10 @@ def freeze_an_unknown_channel(leader):
     components(leader).channels.frozen.add("unknown")
 
 
+def count_an_unwritten_entry_as_durable(leader):
+    leader.store._progress.durable_index += 100
+
+
 def dispute_a_channel_in_the_index_alone(leader):
     components(leader).limits._disputed.add("a")
 
@@ -25,6 +29,7 @@ def dispute_a_channel_in_the_index_alone(leader):
     ("corrupt", "text"),
     [
         (freeze_an_unknown_channel, "an unknown channel is frozen"),
+        (count_an_unwritten_entry_as_durable, "an unwritten entry counts as durable"),
         (dispute_a_channel_in_the_index_alone, "the index of the disputed channels"),
     ],
 )

@@ -4,11 +4,14 @@ from tests.simulation.host import Process
 from tests.simulation.violation import ViolationError
 
 from .channels import check_channels
+from .store import check_store
 
 
 def check_invariants(process: Process) -> None:
     """Raise ViolationError if an object of a process that is up breaks one of its invariants."""
     try:
+        if process.data is not None:
+            check_store(process.store)
         _check_broker(process)
     except AssertionError as error:
         raise ViolationError("invariant", f"{process.host.node_id}: {error}") from error
