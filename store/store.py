@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from time import monotonic
+from typing import TypeAlias
 
 from store.constants import (
     WAIT_MAX_S,
@@ -50,6 +51,9 @@ from store.persistence.reads import Reads
 from store.persistence.writer import Writer
 
 logger = logging.getLogger(__name__)
+
+NoteWatcher: TypeAlias = Callable[[list[str], int, int], None]
+"""Receives the notes of an entry's accepted operations, the entry's index, and its time in nanoseconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,15 +89,10 @@ class Store:
         is_commit_point: bool = False,
     ) -> None:
         self.is_commit_point = is_commit_point
-        self.on_damage: Callable[[], None] = lambda: None
-        """Called when a read or a removal meets damaged messages. It must not use the store."""
-        self.on_written: Callable[[], None] = lambda: None
-        """Called after each transaction of an incomplete store, and when it `needs_replacement`."""
-        self.on_notes: Callable[[list[str], int, int], None] = lambda _notes, _index, _time_ns: None
-        """Called with the notes of a committed entry's accepted operations, and the entry's index and time.
-
-        A restart applies an unwritten entry again, which repeats its notes. The callback may use `write_soon`.
-        """
+        self._damage_watchers: list[Callable[[], None]] = []
+        self._note_watchers: list[NoteWatcher] = []
+        self._copy_waiters: list[Callable[[], None]] = []
+        """The callbacks of `when_copy_advances`."""
         self.replacements = 0
         """How often a snapshot has replaced the backend, and thereby any damage in it."""
         self._tail_max_bytes = tail_max_bytes
@@ -148,6 +147,27 @@ class Store:
         )
         self._hidden: deque[Block] = deque()
         """The blocks that are not durable yet, oldest first. Invariant: it is empty unless `is_commit_point`."""
+
+    # ---- observers, on which none of the store's decisions depend
+
+    def watch_damage(self, watcher: Callable[[], None]) -> None:
+        """Call `watcher` whenever a read or a removal meets damaged messages. It must not use the store."""
+        self._damage_watchers.append(watcher)
+
+    def watch_notes(self, watcher: NoteWatcher) -> None:
+        """Call `watcher` for each committed entry with notes. It may use `write_soon`.
+
+        A restart applies an unwritten entry again, which repeats its notes.
+        """
+        self._note_watchers.append(watcher)
+
+    def _report_damage(self) -> None:
+        for watcher in self._damage_watchers:
+            watcher()
+
+    def _report_notes(self, notes: list[str], index: int, time_ns: int) -> None:
+        for watcher in self._note_watchers:
+            watcher(notes, index, time_ns)
 
     # ---- the Raft state machine interface
 
@@ -246,7 +266,7 @@ class Store:
         results = apply_entry(state, entry, index, backend)
         accepted = {position for position, result in enumerate(results) if not isinstance(result, Refusal)}
         if notes := [note.text for note in entry.notes if note.position in accepted]:
-            report = partial(self.on_notes, notes, index, entry.time_ns)
+            report = partial(self._report_notes, notes, index, entry.time_ns)
             if self.is_commit_point:
                 self._waiters.append((index, report))
             else:
@@ -281,7 +301,7 @@ class Store:
     def _new_reads(self) -> Reads:
         backend = self._backend
         reader = backend.reader if self._reads_in_background else None
-        return Reads(self.state, backend, reader, self._callbacks.post, lambda: self.on_damage())  # noqa: PLW0108
+        return Reads(self.state, backend, reader, self._callbacks.post, self._report_damage)
 
     @property
     def unreadable(self) -> Mapping[int, int]:
@@ -297,7 +317,7 @@ class Store:
 
     def _recount(self) -> None:
         """Take a step in each recount, up to the first that needs more, and schedule the next step."""
-        self.on_damage()
+        self._report_damage()
         for channel_id in list(self.state.recounts):
             channel, schedule = self.state.channels_by_id[channel_id], self._callbacks.post
             try:
@@ -469,6 +489,10 @@ class Store:
             self._waiters.append((self._index, callback))
             self.write_soon()
 
+    def when_copy_advances(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once, at the latest after this incomplete store's next transaction or its failure."""
+        self._copy_waiters.append(callback)
+
     @property
     def is_written(self) -> bool:
         """Whether all applied entries and all copied messages are durable."""
@@ -564,7 +588,10 @@ class Store:
         while self._waiters and self._waiters[0][0] <= self._progress.durable_index:
             self._waiters.popleft()[1]()
         if self.state.is_incomplete:
-            self.on_written()
+            waiters = self._copy_waiters
+            self._copy_waiters = []
+            for waiter in waiters:
+                waiter()
         if self._writer.failure is not None and not (self._is_failure_reported or self.needs_replacement):
             self._is_failure_reported = True
             self._callbacks.on_fatal(self._writer.failure)

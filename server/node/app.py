@@ -287,7 +287,7 @@ class Server:
         self._stops.enter_context(recording_crashes(options))  # a new node has a directory only now
         self._stops.callback(self._close, data)
         data.store.read_in_background()
-        data.store.on_notes = partial(log_removals, data.store)
+        data.store.watch_notes(partial(log_removals, data.store))
         return data
 
     def _connect_jetstream(self, options: Options, nats: NatsAccess) -> "JetStreamConnection":

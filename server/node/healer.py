@@ -112,7 +112,7 @@ class Healer:
         return ready[0] if ready and self._raft.is_serving else ""
 
     def start(self) -> None:
-        self._store.on_damage = self._found.set
+        self._store.watch_damage(self._found.set)
         if self._store.state.recounts:
             self._store.resume_work()  # an idle follower applies no entry that would resume them
         self._spawn(self._run())

@@ -101,7 +101,7 @@ def open_standalone(
     )
     store = open_store(None, identity, callbacks, database=backend, is_commit_point=True)
     store.read_in_background()
-    backend.on_work = store.resume_work
+    backend.watch_work(store.resume_work)
     return SqlData(identity, stored is None, _log_after(*store.last_applied()), store)
 
 
@@ -127,6 +127,7 @@ class ClusteredDatabase(LockedDatabase):
             is_caching=is_caching,
             is_clustered=True,
             operator_key=operator_key,
+            max_bytes_of=lambda _name: 0,  # a cluster node counts the rows of every channel, whatever its limit
         )
 
 

@@ -87,7 +87,7 @@ class Replay:
 
     clients: dict[str, ClientInfo]
     channels: dict[str, ChannelState]
-    max_subs: Callable[[str], int] = lambda _: 0
+    max_subs: Callable[[str], int]
     """A function that returns a channel's configured limit on subscriptions, or 0 if it has none or it is unknown."""
     changes: list[Change] = field(default_factory=list)
     """Subscriptions that could not be imported, for the import report."""

@@ -61,7 +61,7 @@ class Reads(ChannelReader):
         if channel is not None and seq >= channel.first_seq and self.unreadable.get(channel_id) != seq:
             self.note_unreadable(channel_id, seq)
 
-    def recheck_unreadable(self, done: Callable[[], object] = lambda: None) -> None:
+    def recheck_unreadable(self, done: Callable[[], object]) -> None:
         """Forget the unreadable messages that have been removed or can be read again, and then call `done`."""
 
         def attempt() -> None:

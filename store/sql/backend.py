@@ -55,7 +55,7 @@ class SqlBackend:
         is_caching: bool = True,
         is_clustered: bool = False,
         operator_key: OperatorKey | None = None,
-        max_bytes_of: Callable[[str], int] = lambda _name: 0,
+        max_bytes_of: Callable[[str], int],
     ) -> None:
         """Create the backend. `keeper` must already hold the database's lock.
 
@@ -71,8 +71,7 @@ class SqlBackend:
         self._is_clustered = is_clustered
         self._operator_key = operator_key
         self._max_bytes_of = max_bytes_of
-        self.on_work: Callable[[], None] = lambda: None
-        """Called on another thread when `has_background_work` has become true."""
+        self._work_watchers: list[Callable[[], None]] = []
         self._encryption: Encryption | None = None
         self._stopping = threading.Event()
         self._write_outage = Outage(database.place, self._stopping)
@@ -97,6 +96,17 @@ class SqlBackend:
         assert self._tables is not None
         assert self._sizes is not None
         return bool(self._tables.removals.leftovers or self._sizes.miscounted)
+
+    def watch_work(self, watcher: Callable[[], None]) -> None:
+        """From now on, call `watcher` on another thread whenever `has_background_work` has become true.
+
+        That thread starts in `load`, before the store that would be notified is complete.
+        """
+        self._work_watchers.append(watcher)
+
+    def _report_work(self) -> None:
+        for watcher in self._work_watchers:
+            watcher()
 
     def maintenance(self, _resume_work: Callable[[], None]) -> None:
         """Return None, because a database maintains its own files."""
@@ -151,7 +161,7 @@ class SqlBackend:
             state.channels.values(),
             is_clustered=self._is_clustered,
             uncounted=uncounted,
-            on_miscount=lambda: self.on_work(),  # noqa: PLW0108  it is set later
+            on_miscount=self._report_work,
         )
         self.reader.start_from(state)
 

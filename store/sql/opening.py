@@ -172,13 +172,18 @@ def _original_has_written(connection: Connection, position: pb.Position) -> bool
     )
 
 
+def always_count(_name: str, _max_bytes: int) -> bool:
+    """Have `read_rows` count the rows of every channel, instead of trusting its stored totals."""
+    return True
+
+
 def read_rows(
     connection: Connection,
     place: str,
     stored: StoredInfo,
     *,
     takes_unicode: bool = True,
-    must_count: MustCount = lambda _name, _max_bytes: True,
+    must_count: MustCount,
 ) -> StoredRows:
     """Read the rows of all tables, with only per-channel statistics for Messages. Raises CorruptionError."""
     channels, pending, survey = _survey(connection, place, stored)

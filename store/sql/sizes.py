@@ -115,7 +115,7 @@ class MessageSizes:
         *,
         is_clustered: bool = False,
         uncounted: Container[int] = (),
-        on_miscount: Callable[[], None] = lambda: None,
+        on_miscount: Callable[[], None],
     ) -> None:
         """Start reading the sizes of the messages in `channels`, the stored channels, in a background thread.
 

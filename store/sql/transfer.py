@@ -76,7 +76,9 @@ def _export(
     stored = opening.read_info(connection, place)
     if stored is None:
         raise StoreError(f"{place} holds no data")
-    state, _ = load_tables(opening.read_rows(connection, place, stored), is_caching=True)
+    state, _ = load_tables(
+        opening.read_rows(connection, place, stored, must_count=opening.always_count), is_caching=True
+    )
     position = stored.info.position
     live_rows = _without_gaps(_live_rows(connection, state), state)
     blocks: dict[int, list[lmdb_batch.Stored]] = {}

@@ -32,7 +32,6 @@ class CatchUpTarget:
         self._error = ""
         self._directory = directory
         self._written = asyncio.Event()
-        store.on_written = self._written.set
 
     @property
     def failure(self) -> str:
@@ -74,6 +73,7 @@ class CatchUpTarget:
         while not (self.failure or is_done()):
             self.store.write_soon()
             self._written.clear()
+            self.store.when_copy_advances(self._written.set)
             await self._written.wait()
         if self.failure:
             raise ObstacleError(self.failure)

@@ -21,7 +21,7 @@ from store.original.stored import ChannelState, StoredSubscription
 from store.sql.database import Connection, Database
 from store.sql.load import StoredRows, original_clients
 from store.sql.lock_row import LockRow
-from store.sql.opening import StoredInfo, find, read_rows
+from store.sql.opening import StoredInfo, always_count, find, read_rows
 from store.sql.pending import PendingRow, PendingTable
 from store.sql.sessions import activity_markers
 
@@ -50,7 +50,7 @@ def opened(options: SqlOptions, reading: ReadOptions) -> Iterator[OriginalData]:
 
 def _read(database: Database, connection: Connection, stored: StoredInfo, reading: ReadOptions) -> OriginalData:
     place = database.place
-    rows = read_rows(connection, place, stored)
+    rows = read_rows(connection, place, stored, must_count=always_count)
     ids = {name: channel_id for channel_id, name, *_ in rows.channels}
     before = activity_markers(connection)
 

@@ -39,9 +39,13 @@ class CheckedFile:
     term: int
 
 
+def without_keys(_wrapped: bytes | None) -> None:
+    """Unwrap no data keys, so that a file can be verified without the operator's key."""
+
+
 def check_file(
     path: Path,
-    keyring_of: Callable[[bytes | None], Keyring | None] = lambda _: None,
+    keyring_of: Callable[[bytes | None], Keyring | None] = without_keys,
     *,
     is_strict: bool = False,
     advance: Callable[[int], None] = lambda _: None,

@@ -89,7 +89,7 @@ def copy_bytes(directory: Path) -> int:
             return sum((stat["overflow_pages"] + stat["leaf_pages"] // 2) * stat["psize"] for stat in stats)
 
 
-def compact(directory: Path, *, is_synced: bool, check_room: Callable[[int], None] = lambda _size: None) -> None:
+def compact(directory: Path, *, is_synced: bool, check_room: Callable[[int], None]) -> None:
     """Replace the data file in `directory` with a copy that has only its records. The file must not be open.
 
     LMDB's own compacting copy takes pages whole, and the unused end of a page can still hold an earlier value.

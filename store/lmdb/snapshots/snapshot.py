@@ -20,7 +20,7 @@ import lmdb
 
 from stan_common.memory_budget import scaled
 from store.constants import NEW_STORE_INDEX
-from store.encryption.keyring import Keyring, open_keyring
+from store.encryption.keyring import Keyring
 from store.errors import CorruptionError, EncryptionKeyError, IdentityError, StoreError, WriteError
 from store.files.fence import NO_FENCE, Fence
 from store.files.room import require_room
@@ -256,11 +256,16 @@ def _reading_ahead(environment: Environment, output: int) -> Iterator[None]:
         thread.join()
 
 
+def _compact(directory: Path, *, is_synced: bool) -> None:
+    """Rewrite a copy without its free pages, and without checking the free disk space before each step."""
+    compact(directory, is_synced=is_synced, check_room=lambda _size: None)
+
+
 def _change_engine(directory: Path, *, is_synced: bool) -> None:
     """Rewrite a copy in the format of new files. If the disk has no room for that, the copy is still usable."""
     try:
         require_room(directory, copy_bytes(directory), "the conversion", "enlarge the volume")
-        compact(directory, is_synced=is_synced)
+        _compact(directory, is_synced=is_synced)
     except (StoreError, OSError) as error:
         logger.warning("cannot convert a copy of the store to the format of LMDB 0.9: %s", error)
 
@@ -281,7 +286,7 @@ def prepare_copy(
     identity: StoreIdentity,
     *,
     is_synced: bool,
-    keyring_of: Callable[[bytes | None], Keyring | None] = lambda wrapped: open_keyring(wrapped, None),
+    keyring_of: Callable[[bytes | None], Keyring | None],
     own: BlockAt | None = None,
     is_random: bool = False,
     advance: Callable[[int], None] = lambda _: None,
@@ -314,7 +319,7 @@ def prepare_copy(
                 raise
             if is_converted or needs_conversion(environment.handle):
                 environment.close()
-                rewrite = compact if is_converted else _change_engine
+                rewrite = _compact if is_converted else _change_engine
                 rewrite(directory, is_synced=is_synced)
                 environment = _open_copy(directory, identity, is_synced=is_synced, keyring_of=lambda _: keyring)
             if is_random:

@@ -55,6 +55,7 @@ class Tables(NamedTuple):
             is_caching=self.is_caching,
             is_clustered=self.is_clustered,
             operator_key=self.operator_key,
+            max_bytes_of=lambda _name: 0,
         )
 
 

@@ -19,7 +19,7 @@ def test_only_notes_of_accepted_and_committed_operations_are_reported(tmp_path, 
     """O934: without a journal, an entry is committed once the store has written it."""
     reported = []
     with opened(tmp_path, is_commit_point=is_commit_point) as (store, host):
-        store.on_notes = lambda *arguments: reported.append(arguments)
+        store.watch_notes(lambda *arguments: reported.append(arguments))
         apply(store, [(1, "refused"), (2, "done"), (3, "no such operation")])
         assert bool(reported) != is_commit_point
         host.run_until(lambda: 2 in host.durable)

@@ -22,7 +22,7 @@ def noting(**limits):
     """Provide a leader, and the list that receives the notes of its entries."""
     with leading(limits=StoreLimits(**limits), allow_data_requests=True, hb_interval_ns=10**15) as leader:
         notes = []
-        leader.store.on_notes = lambda texts, _index, _time_ns: notes.extend(texts)
+        leader.store.watch_notes(lambda texts, _index, _time_ns: notes.extend(texts))
         yield leader, notes
 
 

@@ -148,7 +148,7 @@ def test_interrupted_conversion_resumes_and_leaves_no_plain_text(tmp_path, monke
     assert data_key_ids(store.environment) == {keyring.newest_id}
     assert store.is_readable  # in free pages
     store.environment.close()
-    compact(tmp_path, is_synced=False)
+    compact(tmp_path, is_synced=False, check_room=lambda _size: None)
     assert not store.is_readable
     store.environment = open_environment(tmp_path, IDENTITY, is_synced=False, operator_key=operator_key())
     assert [store.read(first) for first in range(1, 101, 10)] == content
@@ -225,7 +225,7 @@ def test_compacted_file_has_no_deleted_bytes_behind_a_shorter_value(tmp_path, mo
         for value in (b"secret" * 650, b"kept" * 600):
             with handle.begin(write=True, db=messages) as transaction:
                 transaction.cursor().putmulti((key, value) for key in keys)
-    compact(tmp_path, is_synced=False)
+    compact(tmp_path, is_synced=False, check_room=lambda _size: None)
     assert (tmp_path / "data.mdb").read_bytes().count(b"secret") == 0
     assert sorted(path.name for path in tmp_path.iterdir()) == ["data.mdb", "lock.mdb"]
     with open_handle(tmp_path) as handle, handle.begin(db=handle.open_db(layout.MESSAGES)) as transaction:

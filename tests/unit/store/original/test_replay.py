@@ -60,7 +60,10 @@ def delete(channel_id=0):
 def replayed(*entries, replay=None, max_subs=0):
     """Replay `entries`. By default the clients a, b and c are connected, and `foo` has ID 7 and messages 1 to 3."""
     if replay is None:
-        replay, entries = Replay({}, {}), (*map(connect, "abc"), of_channel(7, publish(3)), *entries)
+        replay, entries = (
+            Replay({}, {}, max_subs=lambda _: 0),
+            (*map(connect, "abc"), of_channel(7, publish(3)), *entries),
+        )
     replay.max_subs = {"foo": max_subs}.__getitem__
     replay.run(lambda: map(RaftOperation.FromString, entries))
     return replay
@@ -259,7 +262,7 @@ def test_higher_id_recreates_a_channel():
 def from_snapshot(*states):
     """Return a replay that starts with the client a, and the channel `foo` with ID 7 and these subscriptions."""
     channel = protobuf("foo", 1, 3, b"", 0, 7) + b"".join(field(4, protobuf(state)) for state in states)
-    return Replay(*read_snapshot(snapshot([protobuf("a", "hb")], [channel]), "state.bin"))
+    return Replay(*read_snapshot(snapshot([protobuf("a", "hb")], [channel]), "state.bin"), max_subs=lambda _: 0)
 
 
 def test_replaying_entries_that_the_snapshot_already_includes_gives_the_same_state():
@@ -289,7 +292,7 @@ def test_entries_before_damage_stay_applied():
         yield from map(RaftOperation.FromString, (*entries, disconnect("a")))
         raise CorruptionError("raft.log", "an entry", "garbage")
 
-    replay = Replay({}, {})
+    replay = Replay({}, {}, max_subs=lambda _: 0)
     with pytest.raises(CorruptionError):
         replay.run(log)
     assert subscriptions(replay) == {"j": ("b", 1, {1})}

@@ -98,7 +98,9 @@ def take_over_from_the_original(tables):
         sessions.activity_markers(connection)
         stored = opening.read_info(connection, database.place)
         list(opening.original_messages(connection, database.place, stored))
-        opening.fill_gaps(connection, opening.read_rows(connection, database.place, stored))
+        opening.fill_gaps(
+            connection, opening.read_rows(connection, database.place, stored, must_count=opening.always_count)
+        )
 
 
 def export_and_encrypt(tables, directory):

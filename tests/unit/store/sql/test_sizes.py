@@ -46,7 +46,7 @@ def test_sizes_are_loaded_at_startup_and_then_need_no_database(filled):
     """O565."""
     tables, channels, expected = filled
     database = tables.connect()
-    sizes = MessageSizes(database, channels)
+    sizes = MessageSizes(database, channels, on_miscount=lambda: None)
     wait_until_read()
     database.close()
     assert [sizes.at(1, seq)[0] for seq in range(1, COUNT + 1)] == expected
@@ -57,12 +57,12 @@ def test_sizes_are_loaded_at_startup_and_then_need_no_database(filled):
 def test_size_that_is_not_loaded_yet_is_read_on_demand(filled):
     tables, channels, expected = filled
     database = tables.connect()
-    sizes = MessageSizes(database, channels)
+    sizes = MessageSizes(database, channels, on_miscount=lambda: None)
     sizes.close()
     assert [sizes.at(1, seq)[0] for seq in range(COUNT, 0, -1)] == expected[::-1]
     with database.transaction() as connection:
         connection.execute("DELETE FROM Messages WHERE seq=2")
-    lacking = MessageSizes(database, channels, is_clustered=True)
+    lacking = MessageSizes(database, channels, is_clustered=True, on_miscount=lambda: None)
     lacking.close()
     wait_until_read()
     with pytest.raises(CorruptionError, match=r"^channel 3 is damaged: expected all messages from 1 to 3, found 2"):
@@ -77,7 +77,7 @@ def test_sizes_add_up_if_rows_are_deleted_before_they_are_read(filled):
     database = tables.connect()
     with database.transaction() as connection:
         connection.execute("DELETE FROM Messages WHERE seq IN (1, 15, 20, 35)")
-    sizes = MessageSizes(database, channels)
+    sizes = MessageSizes(database, channels, on_miscount=lambda: None)
     wait_until_read()
     found = [sizes.at(1, seq)[0] for seq in range(1, COUNT + 1)]
     database.close()

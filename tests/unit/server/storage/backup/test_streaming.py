@@ -184,7 +184,7 @@ def test_only_a_backup_to_a_file_starts_again_after_a_takeover(data, tmp_path):
 def test_store_of_the_newer_engine_is_backed_up_through_a_temporary_copy(data, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(environment, "ENGINE", 1)
-        compact(data / "store", is_synced=False)
+        compact(data / "store", is_synced=False, check_room=lambda _size: None)
     with lmdb.open(str(data / "store"), readonly=True) as handle:
         assert handle.lib_version()[0] == 1
     file, stream = data / "store" / "data.mdb", Pipe()

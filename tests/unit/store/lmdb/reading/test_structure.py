@@ -46,7 +46,7 @@ def test_store_of_the_newer_engine_opens_and_its_copies_are_converted(tmp_path):
     with closing(open_environment(store, IDENTITY, is_synced=False)) as environment:
         copy_environment(environment, tmp_path)
     assert (engine_of(store), engine_of(tmp_path)) == (1, 0)
-    prepare_copy(store, IDENTITY, is_synced=False).environment.close()
+    prepare_copy(store, IDENTITY, is_synced=False, keyring_of=lambda _: None).environment.close()
     assert engine_of(store) == 0
 
 

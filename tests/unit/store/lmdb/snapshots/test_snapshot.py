@@ -160,7 +160,7 @@ def test_copy_with_a_damaged_applied_index_is_removed(environment, directory):
 
 
 def test_prepared_copy_has_the_leaders_state_and_this_nodes_identity(machine, copy):
-    prepared = prepare_copy(copy, FOLLOWER, is_synced=True)
+    prepared = prepare_copy(copy, FOLLOWER, is_synced=True, keyring_of=lambda _: None)
     assert (prepared.index, prepared.term, prepared.configuration) == (77, 5, b"members")
     assert digest_state(prepared.state) == digest_state(machine.state)
     assert prepared.environment.identity == FOLLOWER
@@ -171,7 +171,7 @@ def test_prepared_copy_has_the_leaders_state_and_this_nodes_identity(machine, co
 def test_discarded_copy_leaves_no_files_or_descriptors(copy):
     gc.collect()  # garbage from earlier tests may hold descriptors
     before = descriptors()
-    prepared = prepare_copy(copy, FOLLOWER, is_synced=True)
+    prepared = prepare_copy(copy, FOLLOWER, is_synced=True, keyring_of=lambda _: None)
     assert descriptors() > before
     for _ in range(2):
         prepared.discard()
@@ -183,13 +183,13 @@ def refused(copy, error, text):
     gc.collect()  # garbage from earlier tests may hold descriptors
     before = descriptors()
     with pytest.raises(error, match=text):
-        prepare_copy(copy, FOLLOWER, is_synced=True)
+        prepare_copy(copy, FOLLOWER, is_synced=True, keyring_of=lambda _: None)
     assert (copy.exists(), descriptors()) == (False, before)
 
 
 def test_copy_of_another_cluster_is_refused(copy):
     with pytest.raises(IdentityError, match='cluster ID "other" does not match recovered value of "c"'):
-        prepare_copy(copy, StoreIdentity("other", "n", "i"), is_synced=True)
+        prepare_copy(copy, StoreIdentity("other", "n", "i"), is_synced=True, keyring_of=lambda _: None)
     assert not copy.exists()
 
 
@@ -283,7 +283,7 @@ def test_snapshot_with_a_flipped_bit_in_a_page_header_is_refused_or_loads_unchan
         directory.mkdir()
         (directory / "data.mdb").write_bytes(damaged)
         try:
-            prepared = prepare_copy(directory, FOLLOWER, is_synced=False)
+            prepared = prepare_copy(directory, FOLLOWER, is_synced=False, keyring_of=lambda _: None)
         except StoreError:
             outcomes.append("refused")
         else:
@@ -306,7 +306,7 @@ def test_installed_copy_replaces_the_stores_files(copy, tmp_path):
     store = tmp_path / "store"
     store.mkdir()
     old = open_environment(store, FOLLOWER, is_synced=True)
-    prepared = prepare_copy(copy, FOLLOWER, is_synced=True)
+    prepared = prepare_copy(copy, FOLLOWER, is_synced=True, keyring_of=lambda _: None)
     inodes = [(copy / name).stat().st_ino for name in ("data.mdb", "lock.mdb")]
     installed = prepared.install(store)
     prepared.discard()
@@ -323,7 +323,7 @@ def test_installed_copy_replaces_the_stores_files(copy, tmp_path):
 
 
 def test_copy_installed_in_a_memory_store_is_unlinked(copy):
-    prepared = prepare_copy(copy, FOLLOWER, is_synced=False)
+    prepared = prepare_copy(copy, FOLLOWER, is_synced=False, keyring_of=lambda _: None)
     installed = prepared.install(None)
     assert not copy.exists()
     assert load(installed)[1:] == (77, 5)
@@ -333,7 +333,7 @@ def test_copy_installed_in_a_memory_store_is_unlinked(copy):
 def test_failed_installation_leaks_no_descriptors(copy, tmp_path):
     gc.collect()  # garbage from earlier tests may hold descriptors
     before = descriptors()
-    prepared = prepare_copy(copy, FOLLOWER, is_synced=True)
+    prepared = prepare_copy(copy, FOLLOWER, is_synced=True, keyring_of=lambda _: None)
     with pytest.raises(WriteError, match=r"nowhere/data\.mdb failed"):
         prepared.install(tmp_path / "nowhere")
     prepared.discard()
