@@ -36,7 +36,7 @@ from store.errors import InvariantError, NotLoadedError, StoreError
 from store.files.directory import DataDirectory
 from store.files.fence import NO_FENCE, Fence
 from store.lmdb.backend import BAD_PAGE_ERRORS
-from store.lmdb.maintenance import FileMaintenance
+from store.lmdb.maintenance import FileMaintenance, maintenance_of
 from store.lmdb.snapshots.snapshot import CLOSER_THREAD_NAME
 from store.lmdb.writing.completion import PreparedRecords
 from store.machine import cluster, owners, recounts
@@ -136,7 +136,7 @@ class Store:
         """True if a callback is already scheduled to encode more changes for the next transaction."""
         self._backend = backend
         self.reads = self._new_reads()
-        self.maintenance = backend.maintenance(self.resume_work)
+        self.maintenance = maintenance_of(backend, self.resume_work)
         """The maintenance of the data file, or None for an SQL database. Invariant: it belongs to `_backend`."""
         self._writer = Writer(
             backend.place,

@@ -15,7 +15,6 @@ from store.encryption.keyring import received_keyring
 from store.errors import StoreError, WriteError
 from store.files.system import MOVES_OPEN_FILES
 from store.lmdb.environment import Environment
-from store.lmdb.maintenance import FileMaintenance
 from store.lmdb.reading.load import load
 from store.lmdb.reading.reader import CommitReader
 from store.lmdb.snapshots.snapshot import (
@@ -113,9 +112,6 @@ class LmdbBackend:
     @property
     def reader(self) -> "LmdbBackend":
         return self
-
-    def maintenance(self, resume_work: Callable[[], None]) -> FileMaintenance:
-        return FileMaintenance(self, resume_work)
 
     def load(self) -> tuple[State, int, int]:
         state, index, term = load(self._environment)

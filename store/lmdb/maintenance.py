@@ -7,10 +7,10 @@ backend, which runs a step of it on the writer thread after each transaction.
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from store.errors import StoreError
 from store.files.deleted import Fate, fate_of
+from store.lmdb.backend import DataFileSpace, LmdbBackend
 from store.lmdb.digest_file import DigestFile
 from store.lmdb.environment import Environment
 from store.lmdb.reading.scrub import ACCOUNTING, Damage, ScrubPosition, ScrubStep, scrub_step
@@ -18,9 +18,7 @@ from store.lmdb.snapshots.supply import CatchUpSource
 from store.lmdb.writing.compaction import STEP_BYTES
 from store.lmdb.writing.completion import open_beside
 from store.lmdb.writing.transaction import Patch
-
-if TYPE_CHECKING:
-    from store.lmdb.backend import DataFileSpace, LmdbBackend
+from store.persistence.backend import Backend
 
 
 class FileMaintenance:
@@ -29,14 +27,14 @@ class FileMaintenance:
     Installing a snapshot replaces `Store.maintenance`, so callers must not keep a reference to it.
     """
 
-    def __init__(self, backend: "LmdbBackend", resume_work: Callable[[], None]) -> None:
+    def __init__(self, backend: LmdbBackend, resume_work: Callable[[], None]) -> None:
         self._backend = backend
         self._resume_work = resume_work
         """Starts a transaction. Queued work would otherwise wait for the next log entry."""
 
     # ---- space
 
-    def space(self) -> "DataFileSpace":
+    def space(self) -> DataFileSpace:
         return self._backend.space()
 
     def compact(self, reserve_bytes: int, step_bytes: int = STEP_BYTES) -> None:
@@ -126,3 +124,8 @@ class FileMaintenance:
     def open_beside(self, directory: Path) -> Environment:
         """Open or create the file in `directory` that is to replace this damaged one. Blocks."""
         return open_beside(self._backend.view.environment, directory)
+
+
+def maintenance_of(backend: Backend, resume_work: Callable[[], None]) -> FileMaintenance | None:
+    """Return the maintenance of the backend's data file, or None for a database, which maintains its own files."""
+    return FileMaintenance(backend, resume_work) if isinstance(backend, LmdbBackend) else None

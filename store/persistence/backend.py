@@ -7,14 +7,11 @@ entry. It writes the state as it was when the changes were collected, regardless
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol, runtime_checkable
+from typing import Protocol, runtime_checkable
 
 from store.machine.reading import BlockSource, LengthReader
 from store.machine.state import State
-
-if TYPE_CHECKING:
-    from store.lmdb.maintenance import FileMaintenance
-    from store.persistence.loader import SlowReader
+from store.persistence.loader import SlowReader
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,11 +67,8 @@ class Backend(BlockSource, LengthReader, Protocol):
         """The size limit of the cache of recent messages until a read first misses that cache."""
 
     @property
-    def reader(self) -> "SlowReader":
+    def reader(self) -> SlowReader:
         """The reader through which background threads load old messages."""
-
-    def maintenance(self, resume_work: Callable[[], None], /) -> "FileMaintenance | None":
-        """Return the maintenance of the data file, if there is such a file. `resume_work` starts a transaction."""
 
     def next_block(self, channel_id: int, seq: int) -> int:
         """Return the first sequence of the next block that starts after `seq`, or 0 if none. Raises CorruptionError."""

@@ -108,9 +108,6 @@ class SqlBackend:
         for watcher in self._work_watchers:
             watcher()
 
-    def maintenance(self, _resume_work: Callable[[], None]) -> None:
-        """Return None, because a database maintains its own files."""
-
     def load(self) -> tuple[State, int, int]:
         """Load the state, and return it with the index and term of the last entry that it contains.
 

@@ -14,6 +14,7 @@ from store.entries.operations import CreateChannel, DeleteChannel, Expire, Limit
 from store.lmdb import layout, stored
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.environment import StoreIdentity, open_environment
+from store.lmdb.maintenance import FileMaintenance
 from store.lmdb.reading.check import check_file
 from store.lmdb.reading.scrub import ScrubPosition
 from store.lmdb.writing import allocation, joining
@@ -56,7 +57,7 @@ class SlowChannels(Machine):
             self.commit()
 
     def scrub(self, position):
-        return self.backend.maintenance(lambda: None).scrub(position)
+        return FileMaintenance(self.backend, lambda: None).scrub(position)
 
     def compact(self):
         self.backend.compact(0, 100_000)
