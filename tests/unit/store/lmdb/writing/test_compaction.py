@@ -65,7 +65,7 @@ def test_compacted_store_equals_an_uncompacted_one_after_each_transaction(tmp_pa
     state, replaced = history.machine.state, 0
     for index in range(1, 250):
         history.extend(random.randint(0, 3))
-        compacted.maintenance.compact(0, random.choice([1, 5000]))
+        compacted.compact(0, random.choice([1, 5000]))
         before = compacted._environment
         batch = plain._collector.collect(state, index, 1)
         compacted._collector.collect = lambda *_, batch=batch: batch
@@ -73,7 +73,7 @@ def test_compacted_store_equals_an_uncompacted_one_after_each_transaction(tmp_pa
         write(plain._environment, batch)
         replaced += compacted._environment is not before
         assert everything(compacted._environment, state) == everything(plain._environment, state)
-        assert not compacted.maintenance.space().has_failed
+        assert not compacted.space().has_failed
     for backend in backends:
         backend.close()
     assert replaced >= 3
