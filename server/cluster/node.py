@@ -6,11 +6,11 @@ import logging
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Unpack
 
 from raft.node import RaftNode
-from raft.peers.frame import NodeInfo
 from raft.peers.peers import Network
 from server.clock import now_ns
 from server.cluster.bootstrap import Bootstrap, announce_bootstrap
@@ -18,7 +18,7 @@ from server.cluster.catch_up.copier import MessageCopier
 from server.cluster.connection import RaftConnection
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.introductions import Introductions
-from server.cluster.limits import are_confirmed, are_disputed, digest_of, have_quorum, limits_mismatch_warning
+from server.cluster.limits import digest_of, limits_mismatch_warning
 from server.cluster.members import MemberRequests
 from server.cluster.snapshots import Snapshots
 from server.cluster.step_down import StepDown
@@ -35,6 +35,19 @@ logger = logging.getLogger(__name__)
 
 
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+
+
+@dataclass(frozen=True, slots=True)
+class _Running:
+    """The Raft node, and the components that `ClusterNode.start` builds around it."""
+
+    node: RaftNode
+    members: MemberRequests
+    introductions: Introductions
+    announcements: RepeatingTimer | None
+    """The timer with which a node announces that it is bootstrapping a cluster alone. None on other nodes."""
+    bootstrap: Bootstrap
+    bootstrap_task: asyncio.Task[None]
 
 
 class ClusterNode:
@@ -58,18 +71,16 @@ class ClusterNode:
         **dialling: Unpack[ConnectOptions],
     ) -> None:
         assert data.directory is not None
-        self._options = options
+        self.options = options
         self._data = data
-        self._loop = loop = asyncio.get_running_loop()
+        loop = asyncio.get_running_loop()
         self._on_fatal = on_fatal
-        self._node: RaftNode | None = None
-        self._bootstrap: Bootstrap | None = None
-        self._task: asyncio.Task[None] | None = None
-        self._members: MemberRequests | None = None
-        self._introductions: Introductions | None = None
+        self._running: _Running | None = None
+        """The components that need the Raft node, or None before `start`."""
         self._ping_subject = ping_subject
         self._last_session = 0
-        self._limits_digest = 0
+        self.limits_digest = 0
+        """The digest of its limits that this node announces. `adopt_limits` sets it before Raft starts."""
         self._has_work_queues = True
         self.snapshots = Snapshots(data.store, data.directory, loop, request_scrub=request_scrub, may_mend=may_mend)
         has_file_store = data.store.maintenance is not None
@@ -89,10 +100,9 @@ class ClusterNode:
 
             self.link.listen(machines_subject(cluster_id), report_machine)
         self._server_id = server_id
-        self._announcements: RepeatingTimer | None = None
         self.level = FeatureLevel(
             applied=lambda: data.store.state.used_level,
-            announced=lambda: {} if self._node is None else self._node.feature_levels(),
+            announced=lambda: {} if self._running is None else self._running.node.feature_levels(),
             is_cluster_group=bool(options.group),
         )
         self.secret = options.secret.get_secret_value().encode()
@@ -101,7 +111,7 @@ class ClusterNode:
             secret=self.secret or None,
             carrier=self.link,
             new_session=self._new_session,
-            settings_digest=lambda: self._limits_digest,
+            settings_digest=lambda: self.limits_digest,
             yields_settings=lambda: not self._has_work_queues,
             feature_level=FEATURE_LEVEL,
             copies_messages=has_file_store,
@@ -110,49 +120,23 @@ class ClusterNode:
 
     def adopt_limits(self, limits: StoreLimits) -> None:
         """Announce a digest of `limits` to the other nodes, so that a new leader can warn if their limits differ."""
-        self._limits_digest = digest_of(limits)
+        self.limits_digest = digest_of(limits)
         self._has_work_queues = limits.rules().has_work_queues()
-
-    def are_limits_confirmed(self, *, was_reloaded: bool) -> bool:
-        if self._is_alone_after_restore():
-            return was_reloaded
-        return are_confirmed(self._limits_digest, self._other_digests(), was_reloaded=was_reloaded)
-
-    def have_limits_quorum(self) -> bool:
-        return not self._is_alone_after_restore() and have_quorum(self._limits_digest, self._other_digests())
-
-    def _is_alone_after_restore(self) -> bool:
-        """Return whether the node is the only member until its peers join, so that nobody has agreed to its limits."""
-        has_peers = any(peer != self._data.node_id for peer in self._options.peers)
-        return has_peers and bool(self._data.store.state.restored_ns) and not self._other_members()
-
-    def are_limits_disputed(self) -> bool:
-        return are_disputed(self._limits_digest, self._other_members())
-
-    def _other_digests(self) -> list[int | None]:
-        return [None if info is None else info.settings_digest for info in self._other_members()]
-
-    def _other_members(self) -> list[NodeInfo | None]:
-        """Return what each other member announces, or None if it is unreachable."""
-        assert self._node is not None
-        infos = {member.node_id: info for member, info in self._node.peer_infos().items()}
-        return [infos.get(one) for one in self._node.statistics().members if one != self._data.node_id]
 
     async def connect(self) -> None:
         """Open the Raft connection. Raises NatsUnavailableError, or OptionError if NATS's max_payload is too small."""
         await self.link.connect()
         await self.link.connection.barrier()  # the limit of an account arrives in a second INFO
         name = f"max_payload of the NATS server {self.link.connection.connected_url}"
-        self._options.check_max_payload(self.link.connection.max_payload, self._data.node_id, name)
+        self.options.check_max_payload(self.link.connection.max_payload, self._data.node_id, name)
 
     def start(self, node: RaftNode, step_down: StepDown) -> None:
-        self._node = node
         if self.copier is not None:
             self.copier.start(node)
-        self._members = MemberRequests(
-            self.link, node, self.level, step_down, allows_changes=self._options.allow_add_remove_node
+        members = MemberRequests(
+            self.link, node, self.level, step_down, allows_changes=self.options.allow_add_remove_node
         )
-        self._introductions = Introductions(
+        introductions = Introductions(
             self.link,
             node,
             lambda: self._data.store.state,
@@ -160,59 +144,62 @@ class ClusterNode:
             ping_subject=self._ping_subject,
             on_fatal=self._on_fatal,
         )
-        if self._options.bootstrap and not self._options.peers:
-            self._announcements = announce_bootstrap(self.link, self._server_id, self._on_fatal)
-        self._bootstrap = Bootstrap(node, self.link)
-        self._task = self._loop.create_task(self._run_bootstrap(self._bootstrap))
+
+        announcements = None
+        if self.options.bootstrap and not self.options.peers:
+            announcements = announce_bootstrap(self.link, self._server_id, self._on_fatal)
+        bootstrap = Bootstrap(node, self.link)
+        task = asyncio.create_task(self._run_bootstrap(bootstrap))
+        self._running = _Running(node, members, introductions, announcements, bootstrap, task)
 
     def on_leadership_gained(self) -> None:
         """Start handling membership requests as the new leader, and warn if other members have different limits."""
-        if self._node is not None:
-            members = () if self._node.configuration is None else self._node.configuration.members
-            warning = limits_mismatch_warning(self._limits_digest, members, self._node.peer_infos())
-            if warning is not None:
-                logger.warning("%s", warning)
-        if self._members is not None:
-            self._members.open()
-        if self._introductions is not None:
-            self._introductions.begin_leadership()
+        if self._running is None:
+            return
+        node = self._running.node
+        members = () if node.configuration is None else node.configuration.members
+        warning = limits_mismatch_warning(self.limits_digest, members, node.peer_infos())
+        if warning is not None:
+            logger.warning("%s", warning)
+
+        self._running.members.open()
+        self._running.introductions.begin_leadership()
 
     def on_leadership_lost(self) -> None:
         self.level.end_leadership()
-        if self._members is not None:
-            self._members.close()
-        if self._introductions is not None:
-            self._introductions.end_leadership()
+        if self._running is not None:
+            self._running.members.close()
+            self._running.introductions.end_leadership()
 
     def link_changed(self) -> None:
-        if self._bootstrap is not None:
-            self._bootstrap.changed()
+        if self._running is not None:
+            self._running.bootstrap.changed()
 
     async def stop(self) -> None:
         """Stop trying to form or join a cluster, and stop announcing that this node is bootstrapping one."""
-        if self._announcements is not None:
-            self._announcements.stop()
-        if self._task is not None:
-            self._task.cancel()
-            with suppress(asyncio.CancelledError):
-                await self._task
+        if self._running is None:
+            return
+        if self._running.announcements is not None:
+            self._running.announcements.stop()
+        self._running.bootstrap_task.cancel()
+        with suppress(asyncio.CancelledError):
+            await self._running.bootstrap_task
 
     async def close(self) -> None:
         """Disconnect, and wait for snapshot work in progress. Call this after the Raft node is closed."""
-        if self._introductions is not None:
-            self._introductions.end_leadership()
+        if self._running is not None:
+            self._running.introductions.end_leadership()
         await self.link.close()
         if self.copier is not None:
             self.copier.close()
         self.snapshots.close()
 
     async def _run_bootstrap(self, bootstrap: Bootstrap) -> None:
-        assert self._node is not None
         assert self._data.directory is not None
         try:
             await bootstrap.run(
-                peers=self._options.peers,
-                bootstrap=self._options.bootstrap,
+                peers=self.options.peers,
+                bootstrap=self.options.bootstrap,
                 has_joined=self._data.has_joined,
                 is_taken_over=self._data.directory.name == OWN_DIRECTORY,
                 was_rebuilt=self._data.was_rebuilt,
@@ -223,12 +210,12 @@ class ClusterNode:
             self._on_fatal(error)
 
     def _received(self, payloads: list[bytes]) -> None:
-        if self._node is not None:
-            self._node.receive(payloads)
+        if self._running is not None:
+            self._running.node.receive(payloads)
 
     def _restarted(self) -> None:
-        if self._node is not None:
-            self._node.link_restarted()
+        if self._running is not None:
+            self._running.node.link_restarted()
 
     def _new_session(self) -> int:
         self._last_session = max(self._last_session + 1, now_ns())

@@ -3,6 +3,9 @@
 from typing import TYPE_CHECKING
 
 from raft.node import RaftNode
+from raft.peers.frame import NodeInfo
+from server.cluster.limits import are_confirmed, are_disputed, have_quorum
+from store.store import Store
 
 if TYPE_CHECKING:
     from server.cluster.node import ClusterNode
@@ -11,8 +14,9 @@ if TYPE_CHECKING:
 class LimitAgreement:
     """Implements `Agreement` from the limits that the cluster members announce, and from the operator's reloads."""
 
-    def __init__(self, raft: RaftNode, cluster: "ClusterNode | None", *, is_ft: bool) -> None:
+    def __init__(self, raft: RaftNode, store: Store, cluster: "ClusterNode | None", *, is_ft: bool) -> None:
         self._raft = raft
+        self._store = store
         self._cluster = cluster
         self._is_ft = is_ft
         self._reloaded_in_term: int | None = None
@@ -21,17 +25,37 @@ class LimitAgreement:
         self._reloaded_in_term = self._raft.term
 
     def is_disputed(self) -> bool:
-        return self._cluster is not None and self._cluster.are_limits_disputed()
+        return self._cluster is not None and are_disputed(self._cluster.limits_digest, self._other_members())
 
     def may_tighten(self) -> bool:
-        return self._cluster is None or self._was_reloaded_in_this_term() or self._cluster.have_limits_quorum()
+        if self._cluster is None or self._was_reloaded_in_this_term():
+            return True
+        if self._is_alone_after_restore(self._cluster):
+            return False
+        return have_quorum(self._cluster.limits_digest, self._other_digests())
 
     def is_confirmed(self) -> bool:
         if self._cluster is not None:
-            return self._cluster.are_limits_confirmed(was_reloaded=self._was_reloaded_in_this_term())
+            was_reloaded = self._was_reloaded_in_this_term()
+            if self._is_alone_after_restore(self._cluster):
+                return was_reloaded
+            return are_confirmed(self._cluster.limits_digest, self._other_digests(), was_reloaded=was_reloaded)
         if self._is_ft:  # it does not know the limits of the other servers
             return self._reloaded_in_term is not None
         return True
 
     def _was_reloaded_in_this_term(self) -> bool:
         return self._reloaded_in_term == self._raft.term
+
+    def _is_alone_after_restore(self, cluster: "ClusterNode") -> bool:
+        """Return whether the node is the only member until its peers join, so that nobody has agreed to its limits."""
+        has_peers = any(peer != self._raft.member.node_id for peer in cluster.options.peers)
+        return has_peers and bool(self._store.state.restored_ns) and not self._other_members()
+
+    def _other_digests(self) -> list[int | None]:
+        return [None if info is None else info.settings_digest for info in self._other_members()]
+
+    def _other_members(self) -> list[NodeInfo | None]:
+        """Return what each other member announces, or None if it is unreachable."""
+        infos = {member.node_id: info for member, info in self._raft.peer_infos().items()}
+        return [infos.get(one) for one in self._raft.statistics().members if one != self._raft.member.node_id]
