@@ -26,7 +26,7 @@ class FeatureLevel:
 
     applied: Callable[[], int]
     """Returns the highest feature level that the applied log entries have recorded as used, or 0."""
-    announced: Callable[[], Mapping[Member, int]] = dict
+    announced: Callable[[], Mapping[Member, int]]
     """Returns the level of every other member and reachable node. It is 0 for one that is down or announces none."""
     is_cluster_group: bool = False
     _claimed: int = 0

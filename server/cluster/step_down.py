@@ -90,7 +90,7 @@ class StepDown:
     def transfer_to(self, node_id: str, reason: str) -> None:
         """Step down without the backoff. The caller has just checked that `node_id` can take over."""
         logger.warning("transferring leadership because %s", reason)
-        self._task = self._loop.create_task(self._run(node_id))
+        self._task = self._loop.create_task(self._run(node_id, done=lambda _error: None))
 
     def current_member(self, node_ids: Container[str]) -> str:
         """Return the most up-to-date one of `node_ids` if it can take over from this node now, and otherwise ""."""
@@ -184,7 +184,7 @@ class StepDown:
                 return f"node {quote(peer.node_id)} is still catching up"
         return "it cannot be reached" if node_id else "no other member can be reached"
 
-    async def _run(self, node_id: str = "", done: MembershipCallback = lambda _error: None) -> None:
+    async def _run(self, node_id: str, done: MembershipCallback) -> None:
         term = self._node.term
         try:
             successor = await self._end_leadership([node_id] if node_id else self.candidates())

@@ -111,7 +111,10 @@ class RaftRole:
         )
         if data.is_diverged:
             _log_diverged()
-        self.level = FeatureLevel(lambda: data.store.state.used_level) if cluster is None else cluster.level
+        if cluster is None:
+            self.level = FeatureLevel(lambda: data.store.state.used_level, announced=dict)  # there are no other nodes
+        else:
+            self.level = cluster.level
         self._limit_agreement = LimitAgreement(self.raft, data.store, cluster, is_ft=group is not None)
         self._gate = CommitGate(self.raft, data.store)
         self.step_down = StepDown(self.raft, loop, end_leadership=self._end_leadership, on_fatal=shutdown.fail)

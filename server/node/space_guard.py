@@ -112,7 +112,10 @@ class SpaceGuard:
             user=self,
             loop=loop,
         )
-        self._quorum = DiskWatch(self._quorum_space, loop, lambda _before, _space: self.update())
+        # Only a leader acts on the space of the quorum.
+        self._quorum = DiskWatch(
+            self._quorum_space, loop, lambda _before, _space: self.update(), is_follower=lambda: False
+        )
         self._compact_if_due = compactor(data.store, reloader.options.file, self._storage_space)
         self._tasks: list[asyncio.Task[None]] = []
         self.stream_sizes: list[StreamSize] = []

@@ -85,7 +85,7 @@ async def take_over(options: Options, nats: NatsAccess, status: TakeoverStatus, 
         logger.info("Taking over the data of the original server in %s, whose files stay unchanged", quote(options.dir))
         if options.cluster is None:
             await _in_thread(files.read)
-            await _in_thread(partial(files.import_data, _Progress(shutdown)))
+            await _in_thread(partial(files.import_data, _Progress(shutdown), others=tuple))
             return True
         async with nats.temporary_link() as link:
             try:

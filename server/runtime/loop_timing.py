@@ -105,15 +105,15 @@ class TimedSelector(selectors.DefaultSelector):
 
 @dataclass(frozen=True, slots=True)
 class LoadMeter:
-    """The functions that report an event loop's busy time and load. By default, both return 0."""
+    """The functions that report an event loop's busy time and load."""
 
-    busy_s: Callable[[], float] = float
+    busy_s: Callable[[], float]
     """Returns the total time for which the loop has been busy, in seconds."""
-    share: Callable[[], float] = float
+    share: Callable[[], float]
     """Returns the load, from 0 to 1."""
 
 
-IDLE: Final = LoadMeter()
+IDLE: Final = LoadMeter(busy_s=lambda: 0.0, share=lambda: 0.0)
 
 
 class LoopLoad:

@@ -120,7 +120,7 @@ class DiskWatch:
     loop: asyncio.AbstractEventLoop
     on_change: Callable[[SpaceLevel, DiskSpace], None]
     """Called with the previous level and the new measurement when `level`, `headroom_mib` or `is_tight` changes."""
-    is_follower: Callable[[], bool] = lambda: False
+    is_follower: Callable[[], bool]
     refresh: Callable[[], None] | None = None
     """Requests newer data for `measure`, if that uses a reading which can be out of date."""
     level: SpaceLevel = SpaceLevel.OK

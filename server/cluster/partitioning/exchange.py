@@ -70,7 +70,7 @@ class ChannelListExchange:
         server_id: str,
         loop: asyncio.AbstractEventLoop,
         on_fatal: Callable[[PartitioningError], None],
-        may_send: Callable[[], bool] = lambda: True,
+        may_send: Callable[[], bool],
         clients: Subjects | None = None,
         **dialling: Unpack[ConnectOptions],
     ) -> None:

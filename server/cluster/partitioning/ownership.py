@@ -19,7 +19,7 @@ class Ownership:
     `homes` returns the cluster group that now owns each channel that has been moved.
     """
 
-    def __init__(self, channels: Iterable[str], group: str = "", homes: Callable[[], Mapping[str, str]] = dict) -> None:
+    def __init__(self, channels: Iterable[str], group: str, homes: Callable[[], Mapping[str, str]]) -> None:
         self._list = Sublist(channels)
         self._widest = self._list.widest()
         self._group = group

@@ -216,6 +216,8 @@ def _extend_to_last_seq(source: OriginalData, reader: MessageReader, target: Imp
 
 
 def _database_runs(source: OriginalData, reader: MessageReader) -> Iterator[Run]:
+    if source.rows is None:
+        return
     name = f'{source.place}, channel "{reader.channel}"'
     for payload in source.rows(reader.channel):
         try:

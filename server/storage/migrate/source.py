@@ -127,15 +127,15 @@ class OriginalData:
     """Whether the given key decrypted at least one message. It is set only after the messages have been copied."""
     byte_limits: dict[str, int] = field(default_factory=dict)
     """The max_bytes limit of each channel, if the source records it."""
-    rows: Callable[[str], Iterator[bytes]] = lambda _: iter(())
-    """A function that yields a channel's encoded messages from the SQL database, in sequence order."""
+    rows: Callable[[str], Iterator[bytes]] | None
+    """A function that yields a channel's encoded messages from the SQL database in order. None for a file store."""
     total_bytes: int = 0
     fingerprint: str = ""
     """A hash of the data to import and of the options for reading it, used to detect that either has changed."""
     changes: list[Change] = field(default_factory=list)
     losses: list[ImportLoss] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    confirm: Callable[[], None] = lambda: None
+    confirm: Callable[[], None]
     """Raises DataError if a server has modified the data during the import. Call it after everything has been read."""
     may_be_in_use: bool = True
     """Whether the import could not rule out that an idle server still uses the data. If so, the user is warned."""
@@ -161,8 +161,8 @@ def opened(directory: Path, reading: ReadOptions) -> Iterator[OriginalData]:
     """Lock and read the original server's file store in `directory`. Raises DataError, StoreError, OSError."""
     info = read_info(directory, reading)
     with unused(directory) as (confirm, is_certain):
-        source = read_data(directory, info, reading)
-        source.confirm, source.may_be_in_use = confirm, not is_certain
+        source = read_data(directory, info, reading, confirm)
+        source.may_be_in_use = not is_certain
         yield source
 
 
@@ -195,9 +195,16 @@ def content(path: Path) -> Iterator[Buffer]:
             yield data
 
 
-def list_messages(directory: Path, info: ServerInfo, reading: ReadOptions) -> OriginalData:
+def list_messages(directory: Path, info: ServerInfo, reading: ReadOptions, confirm: Callable[[], None]) -> OriginalData:
     """Find the channels and their message files, which a running original may delete at any time."""
-    source = OriginalData(place=str(directory), reading=reading, checksum=checksum(reading.polynomial), info=info)
+    source = OriginalData(
+        place=str(directory),
+        reading=reading,
+        checksum=checksum(reading.polynomial),
+        info=info,
+        rows=None,
+        confirm=confirm,
+    )
     for entry in sorted(directory.iterdir()):
         if entry.name == OWN_DIRECTORY:
             if (entry / STORE_DIRECTORY).exists():
@@ -210,9 +217,9 @@ def list_messages(directory: Path, info: ServerInfo, reading: ReadOptions) -> Or
     return source
 
 
-def read_data(directory: Path, info: ServerInfo, reading: ReadOptions) -> OriginalData:
+def read_data(directory: Path, info: ServerInfo, reading: ReadOptions, confirm: Callable[[], None]) -> OriginalData:
     """Read a stopped original's file store, which the caller has locked. Raises DataError, StoreError, OSError."""
-    source = list_messages(directory, info, reading)
+    source = list_messages(directory, info, reading, confirm)
     if info.node_id:
         read_cluster(source)
     else:

@@ -155,14 +155,14 @@ class Takeover:
             log_path=self._log_path,
             limits=self._options.limits.rules(),
         )
-        self._source = source = read_data(self._directory, self._info, reading)
-        source.confirm, self._log_end = self._confirm, source.log_end
+        self._source = source = read_data(self._directory, self._info, reading, self._confirm)
+        self._log_end = source.log_end
         _check_lossless(source)
         if not self._is_surely_unused:
             logger.warning("cannot check whether the original server is still using %s", quote(source.place))
         return source
 
-    def import_data(self, progress: Progress, others: Callable[[], Iterable[Member]] = tuple) -> None:
+    def import_data(self, progress: Progress, others: Callable[[], Iterable[Member]]) -> None:
         """Import the data and commit. `others` is called after the copy, and returns the cluster's other members."""
         source = self._source
         with _staged(self._staging, source, self._operator_key()) as (target, identity):
@@ -257,7 +257,7 @@ def import_ahead(directory: Path, reading: ReadOptions, key: OperatorKey | None,
         if info.node_id and not digest_files(staging):  # an earlier release has copied without digests
             shutil.rmtree(staging, ignore_errors=True)
         files = shared.stamps(read_note(staging).files)
-        source = list_messages(directory, info, reading)
+        source = list_messages(directory, info, reading, confirm=lambda: None)  # the original may still be writing
         with _staged(staging, source, key) as (target, _):
             trim_copied(source, target)  # a takeover leaves this to the limits, because it reads the removed blocks
             skip_copied(source, target)

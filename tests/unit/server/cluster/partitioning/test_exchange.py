@@ -45,7 +45,7 @@ class Side:
         self.leads = leads
         self.fatal: asyncio.Queue[PartitioningError] = asyncio.Queue()
         self.exchange = ChannelListExchange(
-            Ownership(channels) if homes is None else Ownership(channels, server_id, lambda: homes),
+            Ownership(channels, "", dict) if homes is None else Ownership(channels, server_id, lambda: homes),
             cluster_id="c",
             server_id=server_id,
             may_send=lambda: self.leads,

@@ -36,9 +36,9 @@ def test_entries_cover_all_owned_channels_without_overlap() -> None:
     ("other", "common"),
     [
         (of("us", "bills"), None),
-        (Ownership(["stock"]), "stock"),
-        (Ownership(["orders.eu"]), None),  # the cluster group "us" owns it, and objects
-        (Ownership(["orders.*"]), "orders.*"),
+        (Ownership(["stock"], "", dict), "stock"),
+        (Ownership(["orders.eu"], "", dict), None),  # the cluster group "us" owns it, and objects
+        (Ownership(["orders.*"], "", dict), "orders.*"),
         (of("us", "orders.us"), "orders.us"),
     ],
 )
@@ -48,7 +48,7 @@ def test_moved_channel_conflicts_only_with_servers_that_never_gave_it_up(other: 
 
 
 def test_starting_node_that_missed_a_channel_move_causes_no_conflict() -> None:
-    late = Ownership(["orders.>"], "eu")
+    late = Ownership(["orders.>"], "eu", dict)
     assert of("us", "bills").common_with(announced(late)) == "orders.>"
     assert of("us", "bills").common_with(announced(late), may_lag=True) is None
 

@@ -94,7 +94,7 @@ def serve(directory):
         with closing(Takeover(Options(store="FILE", dir=str(directory)))) as files:
             if files.begin():
                 files.read()
-                files.import_data(QUIET)
+                files.import_data(QUIET, others=tuple)
     if own_directory(directory) == directory and not (directory / "store").exists():
         restore(BACKUP[0], directory)  # `imported` expects a store that has been initialised
     return imported(directory)[1]

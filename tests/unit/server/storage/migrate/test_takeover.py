@@ -33,7 +33,7 @@ def start(directory, **options):
     with closing(Takeover(Options(store="FILE", dir=str(directory), **options))) as files:
         if files.begin():
             files.read()
-            files.import_data(QUIET)
+            files.import_data(QUIET, others=tuple)
     return {name: list(found) for name, found in imported(find_data_paths(directory).path)[1].items()}
 
 
