@@ -4,16 +4,18 @@ Only the leader's configuration takes effect, but a node with an outdated one ca
 applies higher limits at once, and keeps a channel's earlier limits in place of lower ones until it has evidence that
 the operator wants them (O984, B478). `Agreement` supplies the evidence, and `TRANSITIONS` lists what it changes.
 
-For example, a lowered `max_msgs` takes effect:
+For example, a lowered `max_msgs` takes effect at once if the leader is reloaded with it while the channel has the
+leader's own limits. If a node becomes the leader with it, or the channel still keeps earlier limits, it takes effect:
 
-- on a standalone server, as soon as the server starts or is reloaded with it;
-- for a plain channel in a cluster, when the leader has it and either was reloaded in its term or finds the same
-  limits on a quorum. An FT server does not wait. A channel that had no limits at all first waits for any dispute
-  to end;
-- for a work queue, when the leader has it and its configuration is confirmed. If that configuration has
+- on a standalone server, at once;
+- for a plain channel in a cluster, when the leader either was reloaded in its term or finds that a quorum has all of
+  its limits. An FT server does not wait. A channel that had no limits at all first waits for any dispute to end;
+- for a recorded work queue, when the leader's configuration is confirmed. If that configuration has
   `refuse_when_full`, the evidence for a plain channel is enough in a cluster, because no unfinished job is deleted.
 
-A reload of the leader applies at once to every channel that already has the leader's own limits.
+There are two exceptions for work queues. In a cluster group whose limits have no entry for the queue, no evidence is
+enough for settings that could lose or reorder an unfinished job. And if the higher limits of two limited configurations
+would leave a queue unlimited, it keeps a size limit and refuses publishes while it waits (`protection.combine`).
 
 Once the limit is in effect, `LimitReplication` proposes it, and every node deletes the oldest messages above it when it
 applies that entry. A channel with `refuse_when_full` loses only finished jobs, and otherwise refuses publishes.
@@ -40,9 +42,12 @@ class LimitState(StrEnum):
     OWN = auto()
     """This node's configuration applies unchanged. Every channel begins in this state."""
     DISPUTED = auto()
-    """No limit removes anything, because the channel may be a work queue whose leader could not record that."""
+    """The channel may be a work queue whose leader could not record that, so `REMOVING_LIMITS` do not apply.
+
+    This node's `remove_acked` does apply.
+    """
     AWAITING_QUORUM = auto()
-    """Each limit of a plain channel is the higher of this node's and the earlier one."""
+    """Each limit of a plain channel is the higher of this node's and the earlier one, and `remove_acked` waits."""
     AWAITING_CONFIRMATION = auto()
     """A work queue keeps every job that either this node's settings or the recorded ones keep."""
 
@@ -104,9 +109,10 @@ class Agreement(Protocol):
         """Return whether a quorum has these limits, the leader was reloaded in its term, or there is no cluster."""
 
     def is_confirmed(self) -> bool:
-        """Return whether all members have these limits. After a reload in the leader's term, the running ones suffice.
+        """Return whether all members have these limits.
 
-        A standalone server is always confirmed, and an FT server once it has been reloaded while active.
+        After a reload in the leader's term, the running members suffice if they are a quorum. A standalone server is
+        always confirmed, and an FT server once it has been reloaded while active.
         """
 
 
