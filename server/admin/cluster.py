@@ -265,9 +265,7 @@ class MembershipClient:
             ) from error
         return members
 
-    async def _change(
-        self, subject: str, node_id: str, is_done: Callable[[Members], bool] = lambda _now: False
-    ) -> None:
+    async def _change(self, subject: str, node_id: str, is_done: Callable[[Members], bool] | None = None) -> None:
         """Send a membership change or leadership transfer, and retry until a leader applies or refuses it.
 
         Retrying also stops if `is_done` returns true for the current membership.
@@ -277,7 +275,7 @@ class MembershipClient:
         unsubscribed: set[Members] = set()
 
         async def send(now: Members) -> None:
-            if is_done(now):
+            if is_done is not None and is_done(now):
                 return
             self._check_accepts_changes(now)
             try:

@@ -1,8 +1,9 @@
 """Fetches a range of stored messages, or those in it that contain a text, with one reply in memory at a time."""
 
 from base64 import b64decode
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Protocol
 
 from google.protobuf.message import DecodeError
 
@@ -29,6 +30,16 @@ class Gap:
         return f"{which} {f'unreadable: {self.damage}' if self.damage else 'no longer stored'}"
 
 
+class ProgressDisplay(Protocol):
+    """Shows how far a `Cursor` is while it waits for the server."""
+
+    def show_progress(self) -> None:
+        """Update the display. This is called before each request."""
+
+    def hide_progress(self) -> None:
+        """Clear the display after a series of requests has succeeded or failed, before anything else is printed."""
+
+
 class Cursor:
     """Yields the messages that `request` selects, and the gaps between them, in as many requests as needed.
 
@@ -36,11 +47,9 @@ class Cursor:
     0 until then.
     """
 
-    def __init__(self, address: ClusterAddress, request: ReadMessages) -> None:
+    def __init__(self, address: ClusterAddress, request: ReadMessages, progress: ProgressDisplay | None = None) -> None:
         self.first = self.next = self.end = 0
-        self.on_request: Callable[[], None] = lambda: None
-        self.on_reply: Callable[[], None] = lambda: None
-        """Called after a series of requests has succeeded or failed, before anything is yielded or printed."""
+        self._progress = progress
         self._address, self._request = address, request
 
     def __iter__(self) -> Iterator[MsgProto | Gap]:
@@ -63,7 +72,8 @@ class Cursor:
         """Return the next reply that has something to yield, or the last one."""
         try:
             while True:
-                self.on_request()
+                if self._progress is not None:
+                    self._progress.show_progress()
                 reply = await data.request(self._request)
                 self._check(reply)
                 if not self.first:
@@ -73,7 +83,8 @@ class Cursor:
                     return reply
                 self._advance(reply)
         finally:
-            self.on_reply()
+            if self._progress is not None:
+                self._progress.hide_progress()
 
     def _check(self, reply: MessagePage) -> None:
         if self._request.contains and not reply.is_filtered:

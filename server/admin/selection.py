@@ -82,7 +82,8 @@ class MessageSelection:
         self.request = ReadMessages.model_validate(
             {"channel": channel, "count": count, "contains": text.hex() or None} | given
         )
-        self._cursor = Cursor(address, self.request)
+        self._cursor = Cursor(address, self.request, progress=self)
+        self._is_json = False
         self._listed = self._missed = 0
         self._has_progress_line = False
 
@@ -90,17 +91,12 @@ class MessageSelection:
     def listing(self, *, as_json: bool) -> Iterator[Iterator[MsgProto]]:
         """Yield the messages to print. Afterwards, say what was left out, and exit with an error after damage."""
         cursor = self._cursor
-
-        def is_line_open() -> bool:  # a JSON element's line ends only when the next one is known
-            return as_json and self._listed > 0 and sys.stdout.isatty()
-
-        cursor.on_request = lambda: self._show_progress(is_line_open=is_line_open())
-        cursor.on_reply = self._hide_progress
+        self._is_json = as_json
         try:
             yield self._messages()
         except (KeyboardInterrupt, typer.Exit) as error:
             is_interrupted = isinstance(error, KeyboardInterrupt)
-            if is_line_open():
+            if self._is_line_open():
                 print()
             if 0 < cursor.next <= cursor.end:
                 warn(f"{'interrupted' if is_interrupted else 'the listing is incomplete'}; {self._continuation}")
@@ -142,16 +138,20 @@ class MessageSelection:
         if self._missed:
             fail(f"the listing is incomplete: {counted(self._missed, 'message')} could not be {verb}")
 
-    def _show_progress(self, *, is_line_open: bool) -> None:
+    def _is_line_open(self) -> bool:
+        # A JSON element's line ends only when the next one is known.
+        return self._is_json and self._listed > 0 and sys.stdout.isatty()
+
+    def show_progress(self) -> None:
         sys.stdout.flush()  # the next match may be minutes away
         cursor = self._cursor
-        if self.request.contains and cursor.first and sys.stderr.isatty() and not is_line_open:
+        if self.request.contains and cursor.first and sys.stderr.isatty() and not self._is_line_open():
             done, total = cursor.next - cursor.first, cursor.end + 1 - cursor.first
             text = f"searched {done:,} of {total:,} messages ({100 * done // total}%), found {self._listed:,}"
             self._has_progress_line = True
             print(f"\r{text}\x1b[K", end="", file=sys.stderr, flush=True)
 
-    def _hide_progress(self) -> None:
+    def hide_progress(self) -> None:
         if self._has_progress_line:
             self._has_progress_line = False
             print("\r\x1b[K", end="", file=sys.stderr, flush=True)

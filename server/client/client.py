@@ -125,7 +125,7 @@ class StanClient:
         channel: str,
         *,
         max_in_flight: int,
-        on_acked: Acked = lambda _now_ns, _sent_ns: None,
+        on_acked: Acked | None = None,
         ack_timeout_ns: int = ACK_TIMEOUT_NS,
     ) -> Publisher:
         """Create a publisher for `channel`. Raises ClientError if the name is invalid."""

@@ -45,7 +45,7 @@ class Publisher:
         channel: str,
         publish_prefix: str,
         max_in_flight: int,
-        on_acked: Acked,
+        on_acked: Acked | None,
         ack_timeout_ns: int,
     ) -> None:
         assert max_in_flight >= 1
@@ -175,7 +175,8 @@ class Publisher:
                 sent.append(message[0])
         if sent:
             self._is_refused = False
-            self._on_acked(monotonic_ns(), sent)
+            if self._on_acked is not None:
+                self._on_acked(monotonic_ns(), sent)
         self._refusals += received.no_responders
         if self._refusals and self._refusals >= len(unacked) - len(self._unsent):
             # Every message in flight had no responders, so none is stored and all can be resent in order.

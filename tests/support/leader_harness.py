@@ -20,6 +20,7 @@ from raft.errors import NotLeaderError
 from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Applied, Outcome, Unknown
 from server.broker.ingest.parser import IngestParser
+from server.broker.retention.limit_warnings import LimitWarnings
 from server.config.model import Options, StoreLimits
 from server.errors import InvariantError, NatsUnavailableError
 from server.monitoring.source import DeliveryStatistics
@@ -398,6 +399,13 @@ class Leader:
                     is_disputed=lambda: self.are_limits_disputed,
                 ),
                 lease=self,
+                memory=None,
+                follower_memory=tuple,
+                missed=None,
+                lobby=None,
+                held=None,
+                limit_warnings=LimitWarnings(),
+                cluster_tag=lambda: "",
                 feature_level=SimpleNamespace(claim=lambda _level: True, refusal=lambda _level: "waiting"),
             )
         )

@@ -4,6 +4,7 @@ import json
 
 from server.monitoring.console.details import respond
 from server.monitoring.response import CHUNK_US
+from server.monitoring.status.activities import UNCHECKED
 from server.monitoring.status.facts import RecentLoss
 from server.monitoring.status.survey import Survey
 from tests.support.leader_harness import Leader
@@ -30,6 +31,6 @@ def losses(survey: Survey) -> list[RecentLoss]:
 
 
 def read(source, path, query=""):
-    response = respond(source, path, f"channel=foo&callback=f&{query}")
+    response = respond(source, path, f"channel=foo&callback=f&{query}", lambda: UNCHECKED)
     assert "Access-Control-Allow-Origin" not in dict(response.headers)
     return json.loads("".join(response.body))

@@ -20,7 +20,7 @@ class OwnershipClaims:
 
     state: State
     group: str
-    epoch_of_move: Callable[[str], int] = lambda _name: 1
+    epoch_of_move: Callable[[str], int]
     """Returns the epoch that the unfinished move of a channel to this group would give it."""
 
     def claim(self, name: str, *, is_owned: bool) -> Claim:

@@ -44,7 +44,7 @@ Building = Generator[Fragment, None, Document]
 
 
 def respond(
-    source: MonitoringSource, path: str, query: str, activities: Callable[[], Activities] = Activities
+    source: MonitoringSource, path: str, query: str, activities: Callable[[], Activities]
 ) -> EndpointResponse | None:
     """Return the response, or None for another path. A failure is reported in the document's `error`."""
     if path not in (DETAILS, MESSAGES):

@@ -18,16 +18,16 @@ STATES: Final = {"stuck": "stuck", "late_acks": "late_acks", "unresponsive": ""}
 class Activities:
     """What one node knows about consumers. The functions take a consumer's ID. See `classify` for the results."""
 
-    problem: Callable[[int], str | None] = lambda _key: None
-    rates: Callable[[int], Activity] = lambda _key: Activity()
-    unresponsive: Callable[[int], str | None] = lambda _key: None
+    problem: Callable[[int], str | None]
+    rates: Callable[[int], Activity]
+    unresponsive: Callable[[int], str | None]
 
     @classmethod
     def from_findings(
         cls,
         findings: Mapping[int, WaitingMessages],
         default: str | None,
-        rates: Callable[[int], Activity] = lambda _key: Activity(),
+        rates: Callable[[int], Activity],
     ) -> "Activities":
         """`findings` has the kinds in `STATES`, by consumer ID. `default` is the problem of all other consumers."""
 
@@ -47,7 +47,11 @@ class Activities:
         return classify(rates, self.problem(key), is_online=is_online, has_backlog=has_backlog)
 
 
-UNCHECKED: Final = Activities()
+def _unmeasured(_key: int) -> Activity:
+    return Activity()
+
+
+UNCHECKED: Final = Activities.from_findings({}, None, _unmeasured)
 
 
 def reported(leader: LeaderFacts) -> Activities:
@@ -55,4 +59,4 @@ def reported(leader: LeaderFacts) -> Activities:
     listed = sum(map(len, (leader.unowned, leader.stale, leader.future, leader.losses, leader.backlogs)))
     listed += sum(bool(copy.trouble) for copy in leader.copies) + sum(bool(move.error) for move in leader.moves)
     findings = {one.consumer_id: one for one in leader.backlogs if one.kind in STATES}
-    return Activities.from_findings(findings, "" if listed >= leader.problem_count else None)
+    return Activities.from_findings(findings, "" if listed >= leader.problem_count else None, _unmeasured)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
@@ -70,7 +70,7 @@ from store.store import Store
 CONFIRMATION_POLL_S: Final = 1.0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class NodeServices:
     """The long-lived resources and callbacks that the broker uses whenever this node is the leader."""
 
@@ -92,23 +92,23 @@ class NodeServices:
     start_scrub: StartScrub
     disk: DiskRoom
     limit_agreement: Agreement
-    memory: Memory | None = None
+    memory: Memory | None
     """None if there is no memory limit, or the NATS server is external, so that backlogs use no memory here."""
-    follower_memory: Callable[[], Iterable[tuple[int, int]]] = tuple
+    follower_memory: Callable[[], Iterable[tuple[int, int]]]
     """Returns the memory limit and the used bytes of each reachable node that reports them."""
-    refusal: str = ""
+    refusal: str
     """The error with which a new leader refuses publishes because storage is nearly full, or "" to accept them."""
-    missed: MissedConnects | None = None
+    missed: MissedConnects | None
     """With partitioning, recent connect requests, from which this leader registers the clients that it missed."""
-    lobby: Lobby | None = None
+    lobby: Lobby | None
     """The temporary NATS connection that holds the client requests that arrived while the server was starting."""
-    held: HeldRequests | None = None
+    held: HeldRequests | None
     """The client requests that arrived while the previous leader was handing over to this node."""
-    limit_warnings: LimitWarnings = field(default_factory=LimitWarnings)
+    limit_warnings: LimitWarnings
     """Ensures that each channel limit warning is logged once per process, across leaderships (O215)."""
-    is_clustered: bool = False
+    is_clustered: bool
     """True if other nodes share this cluster ID, in which case the duplicate server check is skipped (B146)."""
-    cluster_tag: Callable[[], str] = str
+    cluster_tag: Callable[[], str]
     """Returns the tag with which `local://` selects this cluster (O870)."""
 
     def admin_command(self, name: str, arguments: Sequence[str], options: Sequence[str]) -> str:

@@ -17,7 +17,7 @@ def view(home: str | None = None, epoch: int = 0, **fields: object) -> Ownership
     state = State(**fields)
     if home is not None:
         state.set_owner("c", home, epoch)
-    return OwnershipClaims(state, "m")
+    return OwnershipClaims(state, "m", epoch_of_move=lambda _name: 1)
 
 
 def stored(last_timestamp_ns: int = 5) -> dict[str, Channel]:
