@@ -21,6 +21,11 @@ def count_an_unwritten_entry_as_durable(leader):
     leader.store._progress.durable_index += 100
 
 
+def send_too_far_ahead(leader):
+    (dispatcher,) = components(leader).delivery.dispatchers.values()
+    dispatcher.window.sent_to(dispatcher.log.send_limit + 2)
+
+
 def dispute_a_channel_in_the_index_alone(leader):
     components(leader).limits._disputed.add("a")
 
@@ -30,6 +35,7 @@ def dispute_a_channel_in_the_index_alone(leader):
     [
         (freeze_an_unknown_channel, "an unknown channel is frozen"),
         (count_an_unwritten_entry_as_durable, "an unwritten entry counts as durable"),
+        (send_too_far_ahead, "too far ahead of the log"),
         (dispute_a_channel_in_the_index_alone, "the index of the disputed channels"),
     ],
 )

@@ -87,25 +87,34 @@ class Dispatcher(ABC):
 
     record: Subscription | QueueGroup
     window: Window
+    """The messages that are sent and not acknowledged."""
 
     def __init__(self, key: int, channel: Channel, context: DeliveryContext) -> None:
         """The subclass must have set `record` and `window`."""
         self.key = key
-        """The ID of the subscription or queue group."""
+        """The ID of the subscription or queue group. Invariant: the router lists this dispatcher under it."""
         self.channel = channel
         self.context = context
         self._scheduler, self._progress_queue = context.scheduler, context.progress
         self._probes, self._reservations = context.probes, context.reservations
         self.limits = context.channels.limits.of(channel.name)
         self.subscribers: dict[int, Subscriber] = {}
-        """The online subscribers by slot."""
+        """The online subscribers by slot. Invariant: each refers to this dispatcher, and `Probes` tracks it."""
         self.window.counts = context.channels.offline_counts.pop(key, {})
         self.schedule = Schedule(self.window)
         self.redelivery = Redelivery(self, context.scheduler, context.probes)
         self.role: ActiveRole | None = None
-        """The role of the active member, if this is a queue group with `single_active`."""
+        """The role of the active member, if this is a queue group with `single_active`.
+
+        Invariant: the role is vacant, or its holder is online.
+        """
         last_sent = self.window.next_seq - 1
         self.log = LogPosition(last_sent, last_sent + SEND_AHEAD_MAX, self.record.lost)
+        """How much of the delivery is replicated.
+
+        Invariant: no message above `log.send_limit` is pending, so the next leader knows which ones may have been sent
+        (B394). `window.next_seq` can be higher, because it skips the messages that limits have removed.
+        """
         self.lost_at_resume = 0
         """The total of lost messages while the durable was offline. `log.lost` takes several steps to reach it."""
         self.acks = 0
@@ -337,7 +346,8 @@ class Dispatcher(ABC):
 
     def _take_counts(self) -> tuple[tuple[tuple[int, int], ...], int]:
         """Return what to replicate: changed tallies by sequence, and the total lost to limits (0 if unchanged)."""
-        lost, self.log.is_lost_reported = 0 if self.log.is_lost_reported else self.log.lost, True
+        lost = 0 if self.log.is_lost_reported else self.log.lost
+        self.log.is_lost_reported = True
         if (retries := self.redelivery.retries) is None:
             return (), lost
         tallies = retries.pending.take_tallies(TALLIES_MAX)
@@ -374,7 +384,8 @@ class Dispatcher(ABC):
         return self.context.given_up.of(self.key, self.channel.name, self.record)
 
     def _note_lost(self, count: int) -> None:
-        self.log.lost, self.log.is_lost_reported = self.log.lost + count, False
+        self.log.lost += count
+        self.log.is_lost_reported = False
         self.context.lost += count
 
     # ---- reading

@@ -41,7 +41,7 @@ class LogPosition:
     """The last sent sequence that is committed, which limits how far delivery may run ahead. It is not read from the
     store, because an SQL store shows an entry's effects before the database has committed them (O522)."""
     send_limit: int
-    """The highest sequence that may be sent, which is SEND_AHEAD_MAX above `last_sent`."""
+    """The highest sequence that may be sent. Invariant: it is SEND_AHEAD_MAX above `last_sent`."""
     lost: int
     """The number of messages that channel limits removed before they were acknowledged."""
     is_lost_reported: bool = True

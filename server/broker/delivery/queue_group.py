@@ -66,7 +66,10 @@ class QueueGroupDispatcher(Dispatcher):
         once the messages of its slot's previous owner are reassigned."""
         self._choice: MemberChoice[QueueMember] = MemberChoice(self.window.held, self.window.changed)
         self._present: set[int] = set()
-        """The slots of the members that are neither absent nor standbys. Redelivery pauses while there are none."""
+        """The slots of the members that are neither absent nor standbys. Redelivery pauses while there are none.
+
+        Invariant: like the slots in `_choice` and `_congested`, they are in `_members`.
+        """
         self._congested: set[int] = set()
         """The slots whose clients were congested at their last `refresh`. Like `_choice`, it lags behind a recovery."""
         self._congestions = context.probes.congestions
@@ -78,7 +81,10 @@ class QueueGroupDispatcher(Dispatcher):
         self._vacating: set[int] = set()
         """The slots of the removed members whose messages are being reassigned."""
         self._joining: dict[int, QueueMember] = {}
-        """The new members that wait, in order, until the messages of their slot's previous owner are reassigned."""
+        """The new members that wait, in order, until the messages of their slot's previous owner are reassigned.
+
+        Invariant: none of their slots is in `_members`.
+        """
         if self.limits.single_active:
             self.role = ActiveRole(self)
 

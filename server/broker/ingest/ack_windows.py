@@ -36,7 +36,7 @@ class AckWindow:
         self.is_acked: bytearray = bytearray()
         """Byte `i` is 1 if the sent sequence `base + i` was acked out of order. Bytes below `floor` are unused."""
         self.ahead: int = 0
-        """The number of sequences above `floor` that are acked."""
+        """The number of sequences above `floor` that are acked. Invariant: `is_acked` has that many from `floor`."""
         self.counts: dict[int, int] = {}
         """The redelivery counts of pending sequences."""
         self.forget: Callable[[int], None] = forget_nothing

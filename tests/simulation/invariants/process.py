@@ -4,6 +4,7 @@ from tests.simulation.host import Process
 from tests.simulation.violation import ViolationError
 
 from .channels import check_channels
+from .delivery import check_delivery
 from .store import check_store
 
 
@@ -22,3 +23,4 @@ def _check_broker(process: Process) -> None:
     if leadership is None or leadership.shell.is_ended:  # the state of an ended leadership is discarded in steps
         return
     check_channels(leadership.components.channels)
+    check_delivery(leadership.components.delivery)
