@@ -230,6 +230,7 @@ class LimitsInEffect:
             self._fire(channel.name, LimitEvent.FOUND_PLAIN, channel.limits)
 
     def created(self, name: str) -> None:
+        self.forget(name)  # after the end of the leadership, the registry is emptied before this object
         if not self._agreement.may_tighten() and not self._own_limits(name).refuse_when_full:
             self._fire(name, LimitEvent.CREATED_WITHOUT_QUORUM, protection.DEFAULT_LIMITS)
 

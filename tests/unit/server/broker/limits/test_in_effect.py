@@ -152,3 +152,13 @@ def test_a_deleted_channel_waits_for_nothing():
     evidence.undisputed = True
     assert not limits.take_review_request()
     assert limits.state_of("foo") is LimitState.OWN
+
+
+def test_a_channel_can_be_created_under_a_name_that_is_not_cleared_yet():
+    limits = leader(LOWERED, Evidence())
+    limits.found(stored(QUEUE))
+    limits.review("foo")
+
+    limits.created("foo")
+
+    assert limits.state_of("foo") is LimitState.AWAITING_QUORUM
