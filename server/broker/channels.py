@@ -119,7 +119,8 @@ class Channels:
     """The first unexpired sequence, by the ID of each channel whose expired messages are still being removed (B328)."""
     unexpiring: set[str] = field(default_factory=set)
     """The names of the channels in which an extension keeps its own data, which must not expire."""
-    bridge: ChannelBridge = field(default_factory=ChannelBridge)
+    bridge: ChannelBridge = field(init=False)
+    """Decides which messages a mirror still needs. It needs this registry, so `build_extensions` connects the two."""
     observers: list[Callable[[int], None]] = field(default_factory=list)
     """The extensions' callbacks that receive the ID of each channel that has new messages to read."""
     offline_counts: dict[int, dict[int, int]] = field(default_factory=dict)

@@ -4,8 +4,8 @@ For speed, the parser remembers the client and the channel of an accepted publis
 if both its client and its channel are remembered. No check here may depend on the combination of the two.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from server.broker.channels import Channels
@@ -139,20 +139,30 @@ class ChannelList(Protocol):
     def has(self, channel: str) -> bool: ...
 
 
+class Forwarder(Protocol):
+    """Carries the server's own messages to the channels of other cluster groups. `Outboxes` implements it."""
+
+    def route(self, target: str, size: int) -> str | None:
+        """Return the target channel or its outbox for a message of `size` bytes, or None to retry later."""
+
+    async def probe(self, target: str) -> str:
+        """Return why messages cannot reach a target channel, or ""."""
+
+
 @dataclass(slots=True)
 class Destinations:
     """Decides where messages that the server publishes itself are stored: in their target channel, or in an outbox."""
 
     own_channels: ChannelList | None
     """The channels that this server owns. None without partitioning, when it owns all."""
-    route: Callable[[str, int], str | None] | None = None
-    """Given a target channel and a message size, returns that channel or its outbox, or None to retry later."""
-    probe: Callable[[str], Awaitable[str]] | None = None
-    """Returns why messages cannot reach a target channel, or "". The outbox extension sets it."""
+    forwarder: Forwarder | None = field(init=False)
+    """None outside a cluster group. It needs the broker, so `build_extensions` connects the two."""
 
     async def trouble(self, name: str) -> str:
         """Return why the server cannot publish its own messages, such as dead letters, to `name` now, or ""."""
-        return self._refusal(name) if self.probe is None else await self.probe(name)
+        if self.forwarder is None:
+            return self._refusal(name)
+        return await self.forwarder.probe(name)
 
     def is_local(self, name: str) -> bool:
         return self.own_channels is None or self.own_channels.has(name)
@@ -165,8 +175,8 @@ class Destinations:
 
         Append the message before yielding to the event loop. Raises RequestError if it cannot reach `name`.
         """
-        if self.route is not None:
-            return self.route(name, len(reply.encode()) + len(data))
+        if self.forwarder is not None:
+            return self.forwarder.route(name, len(reply.encode()) + len(data))
         if refusal := self._refusal(name):
             raise RequestError(refusal, field="channel", value=name)
         return name

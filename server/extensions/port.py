@@ -13,7 +13,7 @@ from server.broker.channels import ChannelBridge, Channels, Feed
 from server.broker.ingest.batches import Batches, Done
 from server.broker.ingest.open_batch import stored_bytes
 from server.broker.outgoing_requests import OutgoingRequests
-from server.broker.publish_gate import Destinations, PublishGate
+from server.broker.publish_gate import Destinations, Forwarder, PublishGate
 from server.broker.requests.administration import Administration
 from server.broker.requests.transfer import ChannelTransfer, SubjectListener
 from server.broker.shell import Shell
@@ -162,9 +162,10 @@ class BrokerPort:
     def bridge(self) -> ChannelBridge:
         return self._channels.bridge
 
-    def set_bridge(self, bridge: ChannelBridge) -> None:
-        """Register the extension that mirrors channels, which the broker calls as it creates or deletes one."""
+    def connect(self, bridge: ChannelBridge, forwarder: Forwarder | None) -> None:
+        """Give the broker the extensions that it calls. They need this port, so they are constructed after it."""
         self._channels.bridge = bridge
+        self.destinations.forwarder = forwarder
 
     # ---- writing
 
@@ -224,3 +225,4 @@ class BrokerPort:
 
 
 BuildExtensions = Callable[[BrokerPort], Sequence[Extension]]
+"""Constructs the extensions of one leadership, and calls `BrokerPort.connect`."""

@@ -43,17 +43,21 @@ def build_extensions(
     has_data_api = port.options.allow_data_requests
     extensions: list[Extension] = []
     handlers: Handlers = {}
+
+    bridge: FormerMirrors
     if jetstream is not None:
         from server.extensions.jetstream.mirrors import Mirrors
 
-        mirrors = Mirrors(port, jetstream)
+        bridge = mirrors = Mirrors(port, jetstream)
         extensions.append(mirrors)
         if has_data_api:
             from server.extensions.jetstream import commands
 
             handlers |= commands.handlers(mirrors)
     else:
-        port.set_bridge(FormerMirrors(port))
+        bridge = FormerMirrors(port)
+
+    outboxes = None
     if port.transfer is not None and port.options.cluster_group:
         from server.extensions.moves.protocol import record_of
         from server.extensions.moves.service import Moves
@@ -66,7 +70,8 @@ def build_extensions(
 
         owners = Owners(port, port.transfer, heard_groups, epoch_of_move)
         moves = Moves(port, port.transfer)
-        extensions += moves, Outboxes(port), owners
+        outboxes = Outboxes(port)
+        extensions += moves, outboxes, owners
         if has_data_api:
             from server.extensions.moves import commands as move_commands
             from server.extensions.owners import commands as owner_commands
@@ -76,6 +81,8 @@ def build_extensions(
         from server.extensions.owners.lost_subscriptions import StandaloneRestore
 
         extensions.append(StandaloneRestore(port))
+    port.connect(bridge, outboxes)
+
     if has_data_api:
         from server.extensions.data_api.service import DataApi
 

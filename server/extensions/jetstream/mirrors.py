@@ -119,7 +119,6 @@ class Mirrors(Extension, FormerMirrors):
             setting = f'jetstream source "{name}={source.stream}{selected}"'
             port.feeds[name] = Feed(setting, POSITION_KEY, options.refuse_publishes)
             port.unexpiring.add(POSITION_CHANNEL_PREFIX + name)
-        port.set_bridge(self)
 
     def recover(self) -> Iterator[None]:
         """Start the mirrors that must record their starting point before clients publish.

@@ -28,7 +28,6 @@ class Outboxes(Extension):
         self._senders: dict[str, OutboxSender] = {}
         self._leadership = 1 + secrets.randbits(63)
         """The number that identifies this leadership. It is random, because terms repeat after a restore."""
-        port.destinations.route, port.destinations.probe = self._route, self._probe
 
     def listen(self) -> None:
         self._port.listen(f"{subject_prefix(self._port.options.cluster_id)}>", OutboxReceiver(self._port).handle)
@@ -57,7 +56,7 @@ class Outboxes(Extension):
             self._port.shell.start(run, f'Forwarding messages to channel "{sender.target}"', retry_s=RESTART_S)
         return self._senders[name]
 
-    def _route(self, target: str, size: int) -> str | None:
+    def route(self, target: str, size: int) -> str | None:
         """Return the channel or outbox to which a message for `target` is appended, or None if it must wait.
 
         An outbox accepts messages only while the target's owner is responding. Raises RequestError.
@@ -80,7 +79,7 @@ class Outboxes(Extension):
             raise RequestError(port.level_refusal(SetExtensionState.level), field="channel", value=target)
         return name if sender.admit() else None
 
-    async def _probe(self, target: str) -> str:
+    async def probe(self, target: str) -> str:
         """Return the reason why messages cannot be forwarded to the channel `target` now, or "" if they can."""
         port = self._port
         if port.serves(target):

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from server.broker.channels import ChannelBridge
 from server.extensions.data_api.service import DataApi
 from server.extensions.jetstream.commands import POLL_S, handlers
 from server.extensions.port import Extension
@@ -61,6 +62,7 @@ def leader(jetstream: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
     """A leader with the offline durable 1, which has acknowledged the first of three messages."""
 
     def build(port: Any) -> list[Extension]:
+        port.connect(ChannelBridge(), None)
         mirror = jetstream.mirror
         mirrors = SimpleNamespace(port=port, jetstream=jetstream, complete=mirror.refresh, mirror_of=lambda _: mirror)
         return [DataApi(port, handlers(mirrors))]

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from server.broker.channels import ChannelBridge
 from server.config.jetstream import JetStreamOptions
 from server.extensions.data_api.service import DataApi
 from server.extensions.jetstream.commands import handlers
@@ -52,6 +53,7 @@ def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     bridge.started.set()
 
     def build(port: Any) -> list[DataApi]:
+        port.connect(ChannelBridge(), None)
         mirrors = SimpleNamespace(port=port, jetstream=SimpleNamespace(link=bridge), complete=bridge.started.wait)
         mirrors.mirrors_and_sources = lambda: bridge.copies
         return [DataApi(port, handlers(mirrors))]

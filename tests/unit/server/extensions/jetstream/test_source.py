@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 
+from server.broker.channels import ChannelBridge
 from server.errors import RequestError
 from server.extensions.jetstream import position_channel
 from server.extensions.jetstream.binding import BINDING_KEY, Binding
@@ -25,6 +26,7 @@ def parts(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Leader, BrokerPort]
     ports: list[BrokerPort] = []
 
     def build(port: BrokerPort) -> list[Extension]:
+        port.connect(ChannelBridge(), None)
         ports.append(port)
         return []
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from server.broker.channels import ChannelBridge
 from server.extensions.data_api.service import DataApi
 from server.extensions.jetstream import verification
 from server.extensions.jetstream.commands import handlers
@@ -62,6 +63,7 @@ def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bridge]:
     bridge: Any = Bridge()
 
     def build(port: Any) -> list[DataApi]:
+        port.connect(ChannelBridge(), None)
         mirrors = SimpleNamespace(port=port, jetstream=bridge, complete=bridge.refresh, mirror_of=lambda _: bridge)
         return [DataApi(port, handlers(mirrors))]
 
