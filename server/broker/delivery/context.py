@@ -71,7 +71,7 @@ class DeliveryContext:
         bound = self.read_max_bytes
         if expired := self.channels.expired:
             seq = max(seq, expired.get(channel.channel_id, 0))
-        max_bytes = min(max_bytes, bound or max_bytes, self.probes.share_bytes or max_bytes)
+        max_bytes = min(max_bytes, bound or max_bytes, self.probes.share.limit_bytes or max_bytes)
         return self.store.reads.read_messages(channel, seq, max_count if bound else 1, max_bytes, cursor)
 
     def count_dropped(self, given_up: GivenUp) -> None:

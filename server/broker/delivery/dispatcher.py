@@ -424,7 +424,9 @@ class Dispatcher(ABC):
         seqs: list[int] = []
         to_send: list[bytes] = []
         size_max = self.context.max_payload - REDELIVERY_FIELDS_BYTES
-        done, budget, is_readable = 0, min(self._step_bytes, self._probes.share_bytes or STEP_MAX_BYTES), True
+        budget = min(self._step_bytes, self._probes.share.limit_bytes or STEP_MAX_BYTES)
+        done = 0
+        is_readable = True
         while done < len(pending) and budget > 0:
             span = pending[bisect_left(pending, pending[done] + RANGE_MAX, done) - 1] - pending[done] + 1
             try:

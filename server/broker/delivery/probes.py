@@ -9,14 +9,14 @@ answer that skips a probe shows that the connection was interrupted, whereas a c
 import logging
 import secrets
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final
 
 from server.broker.delivery import pacing
 from server.broker.delivery.alarms import Alarm, Alarms
-from server.broker.delivery.pacing import ClientBacklogs, Memory
+from server.broker.delivery.memory_share import MemoryShare
 from server.broker.delivery.subscriber import LONG_AGO_NS, Contact, Probe, Receipts, Subscriber, SubscriberDispatcher
 from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
@@ -40,9 +40,6 @@ REPEATS_PER_TICK: Final = 200
 ANSWER_COST: Final = 2
 """The work budget that one reply to a probe uses. It is small, so that 10,000 replies do not delay publishes."""
 
-WARNING_INTERVAL_NS: Final = 60_000_000_000
-"""The minimum interval between warnings that deliveries wait for memory."""
-
 PROBE, RECEIPT = b"p", b"d"
 """The letters in a reply subject that show whether the reply belongs to a probe or to a delivered message."""
 
@@ -57,12 +54,7 @@ class Probes:
     heartbeats: Heartbeats
     timeout_ns: int
     pacing: str
-    memory: Memory | None = None
-    """None if there is no memory limit, or the NATS server is external."""
-    follower_memory: Callable[[], Iterable[tuple[int, int]]] = tuple
-    """Returns the memory limit and the used bytes of each reachable node that reports them."""
-    share_bytes: int = 0
-    """The most bytes that may be in transit to any client while memory is nearly exhausted, and otherwise 0 (B485)."""
+    share: MemoryShare
     inbox_prefix: str = field(default_factory=lambda: f"_INBOX.{secrets.token_hex(11)}")
     """The prefix of reply subjects. It is random, so that late replies to an earlier leadership are not received."""
     reconnected_ns: int = LONG_AGO_NS
@@ -75,8 +67,6 @@ class Probes:
     """The bytes in transit from which a client is probed, even if it is not paced."""
     _step_bytes: int = 0
     """The most bytes that a subscriber has been sent at once."""
-    _backlogs: ClientBacklogs = field(default_factory=ClientBacklogs)
-    _warned_ns: int = LONG_AGO_NS
     _contacts: dict[str, Contact] = field(default_factory=dict)
     _contact_count: int = 0
     _dropped: dict[str, None] = field(default_factory=dict)
@@ -123,7 +113,7 @@ class Probes:
         contact.waiting.pop(number, None)
         if not contact.subscribers:
             del self._contacts[contact.client_id]
-            self._count_backlog(contact, 0, self.shell.monotonic_ns())
+            self.share.count_backlog(contact, 0, self.shell.monotonic_ns())
             if self._unanswered.pop(contact.number, None) and contact.limit_bytes:
                 self._dropped[contact.client_id] = None
                 if len(self._dropped) > pacing.DROPPED_MAX:
@@ -235,45 +225,29 @@ class Probes:
             self._send(contact.probe)
 
     def _check_transit(self, contact: Contact, last_receiver: int, now_ns: int) -> None:
-        self._count_backlog(contact, max(contact.transit_bytes - pacing.EVIDENCE_BYTES, 0), now_ns)
+        self.share.count_backlog(contact, max(contact.transit_bytes - pacing.EVIDENCE_BYTES, 0), now_ns)
         if contact.transit_bytes < pacing.EVIDENCE_BYTES:
             contact.backlog_since_ns = None
         elif contact.backlog_since_ns is None:
             contact.backlog_since_ns = now_ns
-        is_over_share = 0 < self.share_bytes <= contact.transit_bytes
+        is_over_share = 0 < self.share.limit_bytes <= contact.transit_bytes
         is_large = contact.transit_bytes >= (contact.limit_bytes // 2 or self._probed_bytes)
         if (is_large or is_over_share) and self.pacing != "never":
             self._probe(contact)
         contact.congested_by = last_receiver if is_over_share or 0 < contact.limit_bytes <= contact.transit_bytes else 0
         self.congestions += contact.congested_by > 0
-        if is_over_share and contact.congested_by and now_ns >= self._warned_ns + WARNING_INTERVAL_NS:
-            self._warned_ns = now_ns
-            logger.warning(
-                "memory is nearly exhausted, holding back deliveries to clients with a backlog: client=%s bytes=%d",
-                contact.client_id, contact.transit_bytes,
-            )  # fmt: skip
-
-    def _count_backlog(self, contact: Contact, size: int, now_ns: int) -> None:
-        if size != contact.counted_bytes:
-            self._backlogs.add(size - contact.counted_bytes, now_ns)
-            contact.counted_bytes = size
+        if is_over_share and contact.congested_by:
+            self.share.warn_of_holding_back(contact, now_ns)
 
     def check_memory(self) -> None:
         """Measure the memory, and set each client's share. A client that exceeds it waits after its next delivery."""
         if self.pacing == "never":
             return
+        before = self.share.limit_bytes
         # Only the clients that have yet to answer a probe can have a backlog.
-        before, clients = self.share_bytes, len(self._unanswered)
-        shares = []
-        if self.memory is not None:
-            used_bytes = self.memory.used_bytes()
-            shares.append(pacing.memory_share(self.memory.limit_bytes, used_bytes, clients, self._step_bytes))
-        if self._backlogs.total_bytes > pacing.SMALL_BYTES:  # otherwise backlogs are not what fills a follower
-            growth_bytes = self._backlogs.growth_bytes(self.shell.monotonic_ns())
-            shares.append(pacing.follower_share(self.follower_memory(), growth_bytes, clients, self._step_bytes))
-        self.share_bytes = min(filter(None, shares), default=0)
-        self._probed_bytes = pacing.LIMIT_MIN_BYTES // 2 if self.share_bytes else pacing.EVIDENCE_BYTES
-        if before and not self.share_bytes:
+        self.share.measure(len(self._unanswered), self._step_bytes)
+        self._probed_bytes = pacing.LIMIT_MIN_BYTES // 2 if self.share.limit_bytes else pacing.EVIDENCE_BYTES
+        if before and not self.share.limit_bytes:
             self.shell.schedule_in_slices(self._release_steps())
 
     def _release_steps(self) -> Iterator[None]:
@@ -405,7 +379,7 @@ class Probes:
     # ---- timer
 
     def _tick(self) -> None:
-        if self.share_bytes:  # a congested client has an unanswered probe, so the ticks continue while it waits
+        if self.share.limit_bytes:  # a congested client has an unanswered probe, so the ticks continue for it
             self.check_memory()
         if not run_slice(self._tick_steps(), self.shell.monotonic_ns):
             self._alarm.set(self.shell.monotonic_ns() + 1)

@@ -12,6 +12,7 @@ from server.broker.channels import Channels
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dispatcher import Dispatcher
+from server.broker.delivery.memory_share import MemoryShare
 from server.broker.delivery.pacing import Memory
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.progress import ProgressQueue
@@ -266,8 +267,9 @@ class Components:
             heartbeats=self.heartbeats,
             timeout_ns=options.hb_timeout_ns,
             pacing=options.pacing,
-            memory=services.memory,
-            follower_memory=services.follower_memory,
+            share=MemoryShare(
+                memory=services.memory, follower_memory=services.follower_memory, monotonic_ns=shell.monotonic_ns
+            ),
         )
         self.dead_letter_channels = DeadLetterChannels(
             self.batches, self.publish_gate, self.destinations, shell.monotonic_ns

@@ -36,8 +36,8 @@ def leading_with(memory: FakeMemory | None, *followers: FakeMemory, **options: o
     """Provide a leader whose client `slow` answers no probe."""
     with leading(**options) as leader:
         probes = leader.leadership.components.probes
-        probes.memory = memory
-        probes.follower_memory = lambda: [(one.limit_bytes, one.used_bytes()) for one in followers]
+        probes.share.memory = memory
+        probes.share.follower_memory = lambda: [(one.limit_bytes, one.used_bytes()) for one in followers]
         leader.silent.add("hb.slow")
         yield leader
 
