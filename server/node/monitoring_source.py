@@ -340,8 +340,8 @@ def _delivery(broker: Components) -> DeliveryStatistics:
     return DeliveryStatistics(
         subscriptions=broker.delivery.subscription_count,
         pending=watchdog.pending,
-        delivered=context.delivered,
-        redelivered=context.redelivered,
+        delivered=context.totals.delivered,
+        redelivered=context.totals.redelivered,
         stalled=watchdog.stalled,
         waiting=watchdog.waiting,
     )

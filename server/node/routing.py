@@ -105,13 +105,14 @@ class ClientRouter:
         )
         if self.leadership is None:
             return past
-        sent = self.leadership.delivery_context
+        components = self.leadership.components
+        sent = components.delivery_context.totals
         return replace(
             past,
             out_msgs=past.out_msgs + sent.delivered + sent.redelivered,
             out_bytes=past.out_bytes + sent.sent_bytes,
             redelivered_msgs=past.redelivered_msgs + sent.redelivered,
-            lost_msgs=past.lost_msgs + sent.lost + sent.channels.refusal_log.lost_dead_letters,
+            lost_msgs=past.lost_msgs + sent.lost + components.refusal_log.lost_dead_letters,
             dead_letters=past.dead_letters + sent.dead_letters,
             dropped_msgs=past.dropped_msgs + sent.dropped,
         )

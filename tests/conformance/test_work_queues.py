@@ -46,7 +46,7 @@ async def test_messages_are_removed_up_to_the_first_unacknowledged_one(server, c
     ack(jobs, 3, 5)
     assert not await stored(server)
     await publish_numbered(client, "jobs", 1)
-    assert server.leader.leadership.components.delivery.context.lost == 0
+    assert server.leader.leadership.components.delivery.context.totals.lost == 0
     assert "Reached limits" not in caplog.text
 
 
@@ -229,7 +229,7 @@ async def test_a_subscription_that_is_not_durable_never_causes_a_refusal(server,
     viewer.auto_ack = True
     await asyncio.sleep(61)
     assert (set(viewer.sequences), await stored(server)) == ({1, 4, 5, 6}, range(0))
-    assert server.leader.leadership.components.delivery.context.lost == 3
+    assert server.leader.leadership.components.delivery.context.totals.lost == 3
 
 
 @pytest.mark.parametrize("lowered", [{"max_msgs": 2}, {"max_bytes": 2500}])

@@ -82,4 +82,4 @@ def transcript(seed: int) -> object:
                 pending.update(message.sequence for message in received)
                 seen.append((step, name, [(message.sequence, message.redeliveryCount) for message in received]))
             seen.append(state_of(leader))
-        return seen, leader.delivery(), leader.leadership.components.delivery.context.sent_bytes
+        return seen, leader.delivery(), leader.leadership.components.delivery.context.totals.sent_bytes

@@ -10,8 +10,8 @@ def exact_statistics(delivery: DeliveryRouter) -> DeliveryStatistics:
     return DeliveryStatistics(
         subscriptions=delivery.subscription_count,
         pending=sum(pending for pending, _ in counts),
-        delivered=delivery.context.delivered,
-        redelivered=delivery.context.redelivered,
+        delivered=delivery.context.totals.delivered,
+        redelivered=delivery.context.totals.redelivered,
         stalled=sum(stalled for _, stalled in counts),
         waiting=sum(dispatcher.is_stuck() for dispatcher in delivery.dispatchers.values()),
     )

@@ -28,6 +28,20 @@ FLUSH_BYTES: Final = scaled(4 * 1024 * 1024, at_least=128 * 1024)
 The memory is measured each time, because deliveries can fill it faster than a timer would notice."""
 
 
+@dataclass(slots=True)
+class DeliveryTotals:
+    """The counts of one leadership, for monitoring. No decision depends on them."""
+
+    delivered: int = 0
+    redelivered: int = 0
+    lost: int = 0
+    """The number of messages that channel limits removed before a subscription acknowledged them."""
+    dead_letters: int = 0
+    dropped: int = 0
+    """The number of messages that reached `max_deliveries` and were dropped for lack of a dead-letter channel."""
+    sent_bytes: int = 0
+
+
 @dataclass(slots=True, kw_only=True)
 class DeliveryContext:
     """The components and counters that all message dispatchers share while this node is the leader."""
@@ -49,18 +63,11 @@ class DeliveryContext:
     channels: Channels
     dead_letter_channels: DeadLetterChannels
     trace: Trace | None = None
-    delivered: int = 0
-    redelivered: int = 0
-    lost: int = 0
-    """The number of messages that channel limits removed before a subscription acknowledged them."""
-    dead_letters: int = 0
-    dropped: int = 0
-    """The number of messages that reached `max_deliveries` and were dropped for lack of a dead-letter channel."""
+    totals: DeliveryTotals = field(default_factory=DeliveryTotals)
     given_up: GivenUpCounts = field(default_factory=GivenUpCounts)
     ages: dict[int, Ages] = field(default_factory=dict)
     """The watchdog's samples, by the ID of each subscription or queue group that has pending messages."""
     unflushed_bytes: int = 0
-    sent_bytes: int = 0
 
     def set_max_payload(self, max_payload: int) -> None:
         self.max_payload = max_payload
@@ -75,20 +82,20 @@ class DeliveryContext:
         return self.store.reads.read_messages(channel, seq, max_count if bound else 1, max_bytes, cursor)
 
     def count_dropped(self, given_up: GivenUp) -> None:
-        self.dropped += 1
+        self.totals.dropped += 1
         given_up.dropped.add(1, self.monotonic_ns())
 
     def count_dead_letters(self, given_up: GivenUp, count: int) -> None:
-        self.dead_letters += count
+        self.totals.dead_letters += count
         given_up.dead_letters.add(count, self.monotonic_ns())
 
     def resent(self, frames: list[bytes]) -> None:
-        self.redelivered += len(frames)
+        self.totals.redelivered += len(frames)
         self.sent(sum(map(len, frames)))
 
     def sent(self, size: int) -> None:
         """Count `size` bytes of deliveries in the output buffer, and flush it whenever FLUSH_BYTES have accumulated."""
-        self.sent_bytes += size
+        self.totals.sent_bytes += size
         self.unflushed_bytes += size
         if self.unflushed_bytes >= FLUSH_BYTES:
             self.unflushed_bytes = 0

@@ -386,7 +386,7 @@ class Dispatcher(ABC):
     def _note_lost(self, count: int) -> None:
         self.log.lost += count
         self.log.is_lost_reported = False
-        self.context.lost += count
+        self.context.totals.lost += count
 
     # ---- reading
 
@@ -402,7 +402,7 @@ class Dispatcher(ABC):
             self._skip_unsendable(first, messages)
             return
         self.send_new(first, sendable, size)
-        context.delivered += len(messages)
+        context.totals.delivered += len(messages)
         context.sent(size)
 
     def _skip_unsendable(self, first: int, messages: list[bytes]) -> None:

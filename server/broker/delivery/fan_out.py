@@ -29,7 +29,7 @@ def fan_out(context: DeliveryContext, waiting: deque[Dispatcher], last: int, mes
         heads = [dispatcher.subscribers[0].frame_head for dispatcher in served for _ in messages]
         delivery_frames_to(heads, messages * len(served), context.output.parts)
         PlainDispatcher.note_sent(context, served, seqs, size)
-        context.delivered += len(heads)
+        context.totals.delivered += len(heads)
         context.sent(size * len(served))
 
 

@@ -49,7 +49,8 @@ class Leadership:
 
     def __init__(self, services: NodeServices) -> None:
         self._services = services
-        self._parser, self._connection, self._store = services.parser, services.connection, services.store
+        self._parser = services.parser
+        self._connection = services.connection
         self.shell = LeaderShell(
             owner=self,
             loop=services.loop,
@@ -70,7 +71,6 @@ class Leadership:
         self.components = components = Components(services, self.shell, self.listener)
         self._batches, self._proposer, self._clients = components.batches, components.proposer, components.clients
         self._delivery, self._scheduler = components.delivery, components.scheduler
-        self.delivery_context, self._channels = components.delivery_context, components.channels
         self.shell.at_end(self._discard_state)
         self.is_serving = False
         """Whether this leader serves clients: NATS has confirmed its subscriptions, and it has not begun to stop."""
@@ -99,7 +99,8 @@ class Leadership:
         await self.shell.guard(self._begin)
 
     async def _begin(self) -> None:
-        services, components, channels = self._services, self.components, self._channels
+        services, components = self._services, self.components
+        channels = components.channels
         state, options = services.store.state, services.options
         await self.shell.run_in_slices(channels.recover())
         if components.partition is not None:
@@ -212,7 +213,7 @@ class Leadership:
     def _discard_state(self) -> None:
         self._parser.end_leadership()
         meters = self.components.publish_rates.clear_in_steps()
-        self.shell.clean_up(chain(self._delivery.discard_state(), self._channels.clear_in_steps(), meters))
+        self.shell.clean_up(chain(self._delivery.discard_state(), self.components.channels.clear_in_steps(), meters))
 
     async def stop(self) -> None:
         """End the leadership gracefully, committing all queued operations and the final deliveries and acks (O234).
@@ -296,8 +297,8 @@ class Leadership:
     def _adopt_max_payload(self) -> None:
         """Limit the size of a publish to the smallest of NATS's max_payload and the log's and store's size limits."""
         allowed = self._connection.max_payload
-        self.delivery_context.set_max_payload(allowed)
-        self._parser.set_max_payload(min(allowed, MESSAGE_MAX_BYTES, self._store.message_max_bytes))
+        self.components.delivery_context.set_max_payload(allowed)
+        self._parser.set_max_payload(min(allowed, MESSAGE_MAX_BYTES, self._services.store.message_max_bytes))
 
     def on_writable(self) -> None:
         """Resume delivering messages to subscribers, because the NATS connection's write buffer has drained."""

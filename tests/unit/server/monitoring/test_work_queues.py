@@ -188,7 +188,7 @@ def test_messages_removed_after_their_ack_are_not_reported_as_lost(group, delay_
         assert watcher.problems() == []
         channel = watcher.channel()
         assert (channel["msgs"], [one["lost_count"] for one in channel["subscriptions"]]) == (0, [0, 0])
-        assert leader.leadership.components.delivery.context.lost == 0
+        assert leader.leadership.components.delivery.context.totals.lost == 0
 
 
 def test_the_active_member_is_shown():

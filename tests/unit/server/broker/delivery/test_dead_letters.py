@@ -35,7 +35,7 @@ def test_an_unacked_message_is_dead_lettered_with_its_origin_after_max_deliverie
         assert leader.delivery().pending == 0
         assert letters(leader) == [(DeadLetter("foo", 2, durable, group, 3), b"bad")]
         delivery = leader.leadership.components.delivery.context
-        assert (delivery.dead_letters, delivery.dropped, delivery.lost) == (1, 0, 0)
+        assert (delivery.totals.dead_letters, delivery.totals.dropped, delivery.totals.lost) == (1, 0, 0)
 
 
 @pytest.mark.parametrize(("target", "outcome"), [("dead", 'is moved to "dead"'), ("", "is dropped")])
@@ -131,7 +131,7 @@ def test_without_a_dead_letter_channel_the_message_is_dropped_and_counted():
         leader.loop.move(10)
         assert leader.seqs("in") == [1, "1r1", 2, "2r1"]
         assert (sub.floor, leader.delivery().pending) == (2, 0)
-        assert leader.leadership.components.delivery.context.dropped == 2
+        assert leader.leadership.components.delivery.context.totals.dropped == 2
         assert set(leader.store.state.channels) == {"foo"}
 
 
@@ -280,7 +280,7 @@ def test_a_new_leader_redelivers_a_message_once_before_dropping_it_for_max_deliv
         leader.restart()
         leader.loop.move(10)
         assert leader.seqs("in") == ["1r1", "2r1"]
-        assert leader.leadership.components.delivery.context.dropped == 2
+        assert leader.leadership.components.delivery.context.totals.dropped == 2
 
 
 @pytest.mark.parametrize("group", ["", "g"])

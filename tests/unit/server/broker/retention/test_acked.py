@@ -59,7 +59,7 @@ def test_a_subscription_starts_after_a_removal_that_is_not_applied(queue):
     apply_all(queue)
     me.publish("foo")
     apply_all(queue)
-    assert (queue.seqs("replay"), queue.leadership.components.delivery.context.lost) == ([4], 0)
+    assert (queue.seqs("replay"), queue.leadership.components.delivery.context.totals.lost) == ([4], 0)
 
 
 @pytest.mark.parametrize("closes", ["subscription", "client"])

@@ -304,12 +304,12 @@ def test_work_per_event_loop_iteration_is_bounded_under_mixed_load(seed: int) ->
             operation(world)
             world.run(world.random.choice((2, 10, 40)))
         delivery = world.leader.leadership.components.delivery.context
-        wanted = delivery.redelivered + 1000
+        wanted = delivery.totals.redelivered + 1000
         world.everything_is_due()
         for _ in range(3000):
-            if delivery.redelivered < wanted:
+            if delivery.totals.redelivered < wanted:
                 world.run(1)
-        assert delivery.redelivered >= wanted, "a leader that does nothing would keep the bound, too"
+        assert delivery.totals.redelivered >= wanted, "a leader that does nothing would keep the bound, too"
 
 
 def lines_per_redelivery(members: int, room: int) -> float:
