@@ -40,6 +40,10 @@ COMPARED: Final = 64
 _UNKNOWN: Final = "an earlier release may have copied part of the stream, but its position has expired"
 
 
+class UnknownPositionError(JetStreamError):
+    """The search for an expired position was inconclusive, so the operator must supply the sequence."""
+
+
 def find(port: BrokerPort, name: str) -> Channel | None:
     return port.state.channels.get(POSITION_CHANNEL_PREFIX + name)
 
@@ -49,10 +53,10 @@ def _last_messages(port: BrokerPort, channel: Channel, count: int) -> list[Store
     return [StoredMessage.FromString(data) for seq in sequences if (data := stored_message(port.store, channel, seq))]
 
 
-async def read(shared: Shared, name: str, info: Info, last_error: str) -> SourcePosition | None:
+async def read(shared: Shared, name: str, info: Info, search_error: str) -> SourcePosition | None:
     """Return the position that an earlier release left for channel `name`, or None. Raises JetStreamError.
 
-    `last_error` is the source's previous error. If it asked the operator for a sequence, no search is repeated.
+    `search_error` is the text of the source's previous error if that was an UnknownPositionError, and otherwise "".
     """
     port, stream, state = shared.port, info["config"]["name"], state_of(info)
     channel, target = find(port, name), port.state.channels.get(name)
@@ -67,8 +71,8 @@ async def read(shared: Shared, name: str, info: Info, last_error: str) -> Source
         )
 
     if channel is None or not channel.last_seq:
-        if last_error.startswith(_UNKNOWN):  # the search is expensive, and would have the same result
-            raise JetStreamError(last_error)
+        if search_error:  # the search is expensive, and would have the same result
+            raise UnknownPositionError(search_error)
         if not (target and copied_to and shared.has_deleted_channels) or BINDING_KEY in target.extension_state:
             return None
         return after(await _search(shared, target, stream, target.last_timestamp_ns + clock_lead_ns + CLOCK_SLACK_NS))
@@ -136,7 +140,7 @@ async def _search(shared: Shared, channel: Channel, stream: str, until_ns: int) 
         logger.warning('Channel "%s" already has stream "%s" up to sequence %d', channel.name, stream, matches[0])
         return matches[0]
     if samples and (not tail or await _has_any(port, channel, samples.union(recent))):
-        raise JetStreamError(
+        raise UnknownPositionError(
             f"{_UNKNOWN}. Publish the stream sequence of the last message that the channel has received, or 0 to copy "
             f"all: stan-pub {shlex.quote(POSITION_CHANNEL_PREFIX + channel.name)} SEQUENCE"
         )

@@ -75,6 +75,8 @@ class Runner(ABC):
 
     def __init__(self, shared: Shared, name: str, check_slots: asyncio.Semaphore | None = None) -> None:
         self.name, self.state = name, BridgeState()
+        self._error_type: type[Exception] | None = None
+        """The type of the exception that `state.error` describes, unless that is empty."""
         self._shared, self._port, self._jetstream = shared, shared.port, shared.jetstream
         self._check_slots = check_slots
         self._checked_on = 0
@@ -143,6 +145,7 @@ class Runner(ABC):
         try:
             self._handle(await getattr(self, self.state.stage.value)())
         except (ServerError, CorruptionError) as error:
+            self._error_type = type(error)
             event = BridgeEvent.INTERRUPTED if isinstance(error, ConsumerLostError) else BridgeEvent.ERROR
             self._handle(event, error.wire_text if isinstance(error, RequestError) else str(error))
 

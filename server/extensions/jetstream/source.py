@@ -142,7 +142,8 @@ class Source(Runner):
         self._selection.warn_of_other_subjects(info)
         await self._selection.check(self._jetstream, info)
         if before is None:
-            read = partial(position_channel.read, self._shared, self.name, info, self.state.error)
+            search_error = self.state.error if self._error_type is position_channel.UnknownPositionError else ""
+            read = partial(position_channel.read, self._shared, self.name, info, search_error)
             before = await until_loaded(self._port.shell, read)
         self._seen = state = stream_view.state_of(info := await self._end_mirror(info, before))
         step = SourceStep(await self._place(self._position or before, state))
