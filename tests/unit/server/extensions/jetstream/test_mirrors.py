@@ -20,7 +20,8 @@ from tests.support.leader_harness import Leader, assert_ended, leading
 
 @pytest.fixture
 def leader(monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
-    connection = JetStreamConnection(servers=("nats://127.0.0.1:1",), security=Security())  # never dialled
+    # The connection is never dialled.
+    connection = JetStreamConnection(servers=("nats://127.0.0.1:1",), security=Security(), on_closed=pytest.fail)
     monkeypatch.setattr(leader_harness, "build_extensions", partial(build_extensions, jetstream=connection))
     with leading(jetstream=JetStreamOptions(mirror=("foo",))) as leader:
         yield leader
