@@ -131,7 +131,7 @@ class StreamingEndpoints:
         channel, _, service = path.removeprefix(SERVICE).removeprefix("/").partition("/")
         return service_fragments(self.source, channel or query.channel, service or query.service)
 
-    def _fragments(self, endpoint: JsonEndpoint, query: Query) -> Fragments:  # noqa: PLR0911  a case per endpoint
+    def _fragments(self, endpoint: JsonEndpoint, query: Query) -> Fragments:
         """Return the body of a JSON endpoint. Raises NotFoundError if the requested client or channel is unknown."""
         # Before recovery, the endpoints report an empty state (O310).
         state = self.source.state() or State()

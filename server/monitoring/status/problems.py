@@ -202,7 +202,7 @@ def _worst(problems: Iterable[Problem]) -> list[Problem]:
     return listed[:PROBLEMS_MAX]
 
 
-def _no_leader(facts: Facts) -> Problem:  # noqa: PLR0911  one for each cause
+def _no_leader(facts: Facts) -> Problem:
     if facts.awaits_takeover:
         text = "this node has replaced the original server, and serves nothing until a quorum of the nodes has"
         return Problem("no_quorum", ERROR, CLUSTER, text, "Replace the other nodes; this node's log lists them")
