@@ -30,6 +30,8 @@ from .dial import NO_SERVERS, DialError, DialResult, Security, dial
 from .lines import frame, pub_head, sub_line
 from .optional_subjects import OptionalSubjects
 from .queue_groups import QueueGroups
+from .refusals import Refusals
+from .subscriptions import NatsSubscriptions
 from .wire import InputReceiver, Wire
 
 RECONNECT_WAIT_S: Final = 0.25
@@ -121,27 +123,21 @@ class NatsConnection:
         self._on_writable = on_writable
         self._follows_announced = follows_announced
         self._discovered: tuple[Address, ...] = ()
-        self._subscriptions: dict[int, str] = {}
-        self._only_new: set[int] = set()
         self._queue_groups = QueueGroups(queue_groups)
+        self._subscriptions = NatsSubscriptions(self._queue_groups)
         self._has_warned_of_queues = False
-        self._last_sid = 0
         self._answers_on = reply_probe_subject
-        self._refused: dict[str, str] = {}
-        """The NATS server's error for each subject that it denies to this connection.
-
-        The key "" is used if the error does not say which subscription was refused.
-        """
+        self._refusals = Refusals()
         self.optional_subjects = OptionalSubjects()
-        self._retried: set[str] = set()
-        """The denied subjects that were just retried. Any that NATS does not deny again by the next PONG is allowed."""
         self._permissions_changed = asyncio.Event()
         """Set when the NATS server may have started to permit a subject that it denied. It wakes `wait_permitted`."""
         self._dial_result: DialResult | None = None
         self._transport: asyncio.Transport | None = None
         self._wire: Wire | None = None
+        """The asyncio protocol of `_transport`. Both are None exactly while the connection is down."""
         self._lost: asyncio.Future[None] | None = None
-        self._pongs: deque[asyncio.Future[None] | None] = deque()  # one per PING sent; None if it has no waiter
+        self._pongs: deque[asyncio.Future[None] | None] = deque()
+        """The waiter, if any, of each unanswered PING. It is empty while the connection is down."""
         self._timer: asyncio.TimerHandle | None = None
         self._ping_interval_s = PING_INTERVAL_S
         self._missed_pings = 0
@@ -193,7 +189,7 @@ class NatsConnection:
     @property
     def refusal(self) -> str:
         """The NATS server's error if it currently denies a subscription or the replies to clients, otherwise ""."""
-        return next(iter(self._refused.values()), "")
+        return self._refusals.first_error
 
     def set_security(self, security: Security) -> None:
         """Use new credentials and TLS settings from the next reconnect on.
@@ -270,18 +266,13 @@ class NatsConnection:
         Await `barrier` to be sure that NATS has the subscription. `only_new` excludes earlier messages that are still
         in transit between NATS servers, if this connection uses queue groups. Raises SubjectError.
         """
-        line = sub_line(subject, self._last_sid + 1, only_new=only_new and self.uses_queue_groups)
-        self._last_sid += 1
-        self._subscriptions[self._last_sid] = subject
-        if only_new:
-            self._only_new.add(self._last_sid)
+        sid, line = self._subscriptions.add(subject, only_new=only_new)
         self.write((line,))
-        return self._last_sid
+        return sid
 
     def unsubscribe(self, sid: int) -> None:
         """Remove a subscription. Messages in flight may still arrive. Raises KeyError for an unknown ID."""
-        self._refused.pop(self._subscriptions.pop(sid), None)
-        self._only_new.discard(sid)
+        self._refusals.discard(self._subscriptions.remove(sid))
         self._permissions_changed.set()
         self.write((b"UNSUB %d\r\n" % sid,))
 
@@ -302,7 +293,7 @@ class NatsConnection:
             self._permissions_changed.clear()
             with suppress(NatsUnavailableError):
                 await self.barrier()
-                if not self._refused:
+                if not self._refusals.first_error:
                     return
             await self._permissions_changed.wait()
 
@@ -350,7 +341,7 @@ class NatsConnection:
         """Mark the connection as down. Tasks that wait for NATS to confirm their writes get NatsUnavailableError."""
         assert self._lost is not None
         self._transport = self._wire = None
-        self._refused.clear()  # all subjects are requested again after the reconnect
+        self._refusals.clear()  # all subjects are requested again after the reconnect
         if self._timer is not None:
             self._timer.cancel()
         while self._pongs:
@@ -424,7 +415,7 @@ class NatsConnection:
         self._queue_groups.connected(
             result.info, url_count=len(self._configured), is_embedded=not self._follows_announced
         )
-        self._send_subscriptions(self._subscriptions.items())
+        self._send_subscriptions(self._subscriptions.subjects)
         self._ping(None)
         self._missed_pings, self._pinged_s = MISSED_PINGS_MAX - 1, None
         self._timer = loop.call_later(FIRST_PONG_S, self._tick)
@@ -482,8 +473,8 @@ class NatsConnection:
     def _on_server_error(self, fault: control.ErrorLine) -> None:
         assert self._wire is not None
         if (sid := fault.revoked_queue_sid) is not None:  # a reload; an ordinary subscription may still be permitted
-            if sid in self._subscriptions:
-                self.write((sub_line(self._subscriptions[sid], sid, only_new=True),))
+            if sid in self._subscriptions.subjects:
+                self.write((sub_line(self._subscriptions.subjects[sid], sid, only_new=True),))
             return
         if fault.denies_new_queue:  # `sub_line` has also requested an ordinary subscription, which has its own errors
             if not self._has_warned_of_queues:
@@ -516,15 +507,13 @@ class NatsConnection:
         denied subscription or reply subject is logged only once. Other errors are rate limited.
         """
         subject = fault.subject
-        is_subscribed = not subject or subject in self._subscriptions.values()
+        is_subscribed = not subject or subject in self._subscriptions.subjects.values()
         if not (fault.denies_subscription and is_subscribed) and not (
             fault.denies_publish and subject == self._answers_on
         ):
             return self._log_limit.admit(fault.kind, monotonic_ns())
-        is_known = subject in self._refused or _without_inbox(fault.text) in map(_without_inbox, self._refused.values())
-        self._refused[subject] = fault.text
-        self._retried.discard(subject)
-        return None if is_known else 0
+        is_new = self._refusals.add(subject, fault.text)
+        return 0 if is_new else None
 
     def _retry_refused(self) -> asyncio.Future[None] | None:
         """Retry the subjects that the NATS server denied, since it does not announce changes of permissions.
@@ -533,14 +522,9 @@ class NatsConnection:
         precedes that PONG.
         """
         self.optional_subjects.denied.clear()
-        if not self._refused:
+        if not self._refusals.first_error:
             return None
-        self._retried = set(self._refused)
-        self._send_subscriptions(
-            (sid, subject)
-            for sid, subject in self._subscriptions.items()
-            if not self._retried.isdisjoint((subject, ""))
-        )
+        self._send_subscriptions(self._refusals.begin_retry(self._subscriptions.subjects))
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         waiter.add_done_callback(self._on_retry_confirmed)
         return waiter
@@ -548,24 +532,17 @@ class NatsConnection:
     def _on_retry_confirmed(self, waiter: asyncio.Future[None]) -> None:
         if waiter.exception() is not None:  # the connection was lost before the PONG
             return
-        for subject in self._retried & self._refused.keys():
-            del self._refused[subject]
+        for subject in self._refusals.end_retry():
             verb = "publish" if subject == self._answers_on else "subscribe"
             logger.info('connection "%s" may now %s to "%s"', self.name, verb, subject or ">")
         self._permissions_changed.set()
 
-    def _send_subscriptions(self, subscriptions: Iterable[tuple[int, str]]) -> None:
-        """Send SUB lines for `subscriptions`, and check that this connection may publish replies to clients.
+    def _send_subscriptions(self, sids: Iterable[int]) -> None:
+        """Send SUB lines for `sids`, and check that this connection may publish replies to clients.
 
         The check is an empty message to a sample reply subject. The NATS server returns an error if that is denied.
         """
-        queued = self._only_new if self.uses_queue_groups else ()
-        lines = [sub_line(subject, sid, only_new=sid in queued) for sid, subject in subscriptions]
+        lines = [self._subscriptions.line(sid) for sid in sids]
         if self._answers_on:
             lines.append(frame(pub_head(self._answers_on), b""))
         self.write(lines)
-
-
-def _without_inbox(refusal: str) -> str:
-    """Cut an error message off at the inbox subject, which differs for each request, so that repeats compare equal."""
-    return refusal.partition("_INBOX.")[0]

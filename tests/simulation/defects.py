@@ -34,7 +34,7 @@ from server.extensions.moves.moves_pb2 import Envelope
 from server.extensions.moves.protocol import MoveEvent
 from server.extensions.outbox.outbox_pb2 import Position
 from server.extensions.outbox.receiver import OutboxReceiver
-from server.nats import connection
+from server.nats import subscriptions
 from server.nats.lines import sub_line
 from store.machine import subscribers
 from store.machine.state import Subscription
@@ -393,7 +393,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "older_messages": Defect(
         "a leader also receives what was sent before it subscribed",
-        lambda: [(connection, "sub_line", lambda subject, sid, only_new: sub_line(subject, sid))],
+        lambda: [(subscriptions, "sub_line", lambda subject, sid, only_new: sub_line(subject, sid))],
         "late_publish_at_the_next_leader",
         ("R2", "R18"),
     ),

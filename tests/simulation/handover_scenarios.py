@@ -94,7 +94,7 @@ def handover_past_an_older_node(world: Scenario) -> None:
     leader, client = world.begin(), Client(world, "me")
     older = world.process(leader._role.step_down.candidates()[0])._role._handover
     older._link.unsubscribe(
-        next(sid for sid, one in older._link.connection._subscriptions.items() if one == older._subject)
+        next(sid for sid, one in older._link.connection._subscriptions.subjects.items() if one == older._subject)
     )
     world.do(client.connect())
     leader.give_way()
