@@ -28,24 +28,11 @@ from raft.peers.peers import Peers
 from raft.snapshot.exchange import SnapshotExchange
 
 from .follow_ups import FollowUps
+from .spares import SMALL_BYTES, SpareBatcher
 from .wakeup import CallScheduler, Wakeup
 
 GATED = (AppendResponse, VoteRequest, VoteResponse)
 """The message types that report this node's log or vote, and so are sent only after the journal's fsync."""
-
-SPARE_INTERVAL_S: Final = 0.025
-"""The interval at which small entries go to the *spares*, the followers that the quorum does not need. Sending and
-writing several together saves CPU time."""
-
-STALL_S: Final = 0.003
-"""The interval between checks for a stalled follower or disk. An entry that stays uncommitted from one check to the
-next goes to the spares at once."""
-
-BUSY_S: Final = STALL_S
-"""Entries that are further apart than this go to the spares at once, because each would cost a check for a stall."""
-
-SMALL_BYTES: Final = 16 * 1024
-"""The size of an entry or a journal write below which its fixed cost dominates, so that batching pays."""
 
 UNAPPLIED_MAX: Final = 32
 """The number of small committed entries that a busy follower applies together."""
@@ -126,10 +113,7 @@ class Driver:
         self._loop = loop
         self._follow_ups = follow_ups
         self._wakeup = Wakeup(loop, self._on_timer)
-        self._spare_wakeup = Wakeup(loop, self._check_for_stall)
-        self._spares_due_s = self._proposed_s = -math.inf
-        self._awaited_index = 0
-        """The entry that must be committed by the next check for a stall."""
+        self._spares = SpareBatcher(replica, log, loop)
         self._timer_role = Role.FOLLOWER
         """The Raft role that this node had when the timer was last set. Each role has different deadlines."""
         self._step_is_due = False
@@ -154,7 +138,7 @@ class Driver:
         """Cancel the timer, and ignore all further requests for work."""
         self.is_closed = True
         self._wakeup.set(None)
-        self._spare_wakeup.set(None)
+        self._spares.close()
         if self._became_idle is not None:
             self._became_idle.set()
 
@@ -198,37 +182,10 @@ class Driver:
     def replicate(self) -> None:
         """Send newly proposed entries to the followers, and start writing them to the journal."""
         if self._peers is not None:
-            self._send_proposed()
+            self._spares.send_proposed()
         self.write()
         if self._log.in_flight is None:  # a log without a journal has no write to wait for
             self.step_soon()
-
-    def _send_proposed(self) -> None:
-        previous_s, self._proposed_s = self._proposed_s, self._loop.time()
-        is_due = self._proposed_s >= self._spares_due_s or self._proposed_s > previous_s + BUSY_S
-        # While this node's own disk is behind, the quorum needs one more follower.
-        if is_due or self._log.in_flight is not None or len(self._log[-1].command) >= SMALL_BYTES:
-            self._flush_spares()
-        else:
-            had_spares = bool(self._replica.spares)
-            self._replica.flush_to_quorum()
-            if self._replica.spares and not had_spares:
-                self._await_commit()
-
-    def _await_commit(self) -> None:
-        self._awaited_index = self._log[-1].index
-        self._spare_wakeup.set(self._loop.time() + STALL_S)
-
-    def _check_for_stall(self) -> None:
-        """Keep the spares waiting only while new entries arrive and the earlier ones are committed without them."""
-        if self._awaited_index <= min(self._consensus.commit_index, self._log[-1].index - 1) and self._replica.spares:
-            self._await_commit()
-        elif self._replica.spares:
-            self._flush_spares()
-
-    def _flush_spares(self) -> None:
-        self._spares_due_s = self._loop.time() + SPARE_INTERVAL_S
-        self._replica.flush()
 
     def set_timer(self) -> None:
         """Schedule a wakeup for the earliest timeout of Raft, the links to other nodes and the snapshot transfers."""

@@ -19,9 +19,9 @@ _SLICE_NS: Final = (100_000_000, 0)
 PATHS: Final[dict[str, dict[str, tuple[float, float]]]] = {
     "follow-ups": {"raft.node.follow_ups.FOLLOW_UP_WITHIN_S": (math.inf, 0)},
     "spares": {
-        "raft.node.driver.BUSY_S": (1e9, 0),
-        "raft.node.driver.SPARE_INTERVAL_S": (1e9, 0),
-        "raft.node.driver.STALL_S": (0.02, 0),
+        "raft.node.spares.BUSY_S": (1e9, 0),
+        "raft.node.spares.SPARE_INTERVAL_S": (1e9, 0),
+        "raft.node.spares.STALL_S": (0.02, 0),
     },
     "applying": {"raft.engine.consensus.APPLY_SLICE_S": (0.1, 0), "raft.node.driver.UNAPPLIED_MAX": (1000, 0)},
     "patience": {"raft.engine.ports.Timing.slow_round_trip_s": (math.inf, 0)},

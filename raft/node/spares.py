@@ -1,0 +1,72 @@
+"""Decides when a busy leader sends small entries to the followers that the quorum does not need."""
+
+import math
+from typing import Final
+
+from raft.consensus.replica import Replica
+from raft.journal.log import Log
+
+from .wakeup import CallScheduler, Wakeup
+
+SPARE_INTERVAL_S: Final = 0.025
+"""The interval at which small entries go to the *spares*, the followers that the quorum does not need. Sending and
+writing several together saves CPU time."""
+
+STALL_S: Final = 0.003
+"""The interval between checks for a stalled follower or disk. An entry that stays uncommitted from one check to the
+next goes to the spares at once."""
+
+BUSY_S: Final = STALL_S
+"""Entries that are further apart than this go to the spares at once, because each would cost a check for a stall."""
+
+SMALL_BYTES: Final = 16 * 1024
+"""The size of an entry or a journal write below which its fixed cost dominates, so that batching pays."""
+
+
+class SpareBatcher:
+    """Sends proposed entries to a quorum at once, and to the spares in batches."""
+
+    def __init__(self, replica: Replica, log: Log, loop: CallScheduler) -> None:
+        self._replica = replica
+        self._log = log
+        self._loop = loop
+        self._wakeup = Wakeup(loop, self._check_for_stall)
+        self._due_s = -math.inf
+        """The clock time from which the next proposal goes to the spares too."""
+        self._proposed_s = -math.inf
+        """The clock time of the latest proposal."""
+        self._awaited_index = 0
+        """The entry that must be committed by the next check for a stall."""
+
+    def close(self) -> None:
+        self._wakeup.set(None)
+
+    def send_proposed(self) -> None:
+        """Send the entry that was just proposed to the followers that must have it now."""
+        previous_s = self._proposed_s
+        self._proposed_s = self._loop.time()
+        is_due = self._proposed_s >= self._due_s or self._proposed_s > previous_s + BUSY_S
+        # While this node's own disk is behind, the quorum needs one more follower.
+        if is_due or self._log.in_flight is not None or len(self._log[-1].command) >= SMALL_BYTES:
+            self._flush_spares()
+        else:
+            had_spares = bool(self._replica.spares)
+            self._replica.flush_to_quorum()
+            if self._replica.spares and not had_spares:
+                self._await_commit()
+
+    def _await_commit(self) -> None:
+        self._awaited_index = self._log[-1].index
+        self._wakeup.set(self._loop.time() + STALL_S)
+
+    def _check_for_stall(self) -> None:
+        """Keep the spares waiting only while new entries arrive and the earlier ones are committed without them."""
+        committed = self._replica.consensus.commit_index
+        if self._awaited_index <= min(committed, self._log[-1].index - 1) and self._replica.spares:
+            self._await_commit()
+        elif self._replica.spares:
+            self._flush_spares()
+
+    def _flush_spares(self) -> None:
+        self._due_s = self._loop.time() + SPARE_INTERVAL_S
+        self._replica.flush()
