@@ -17,7 +17,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from random import Random, SystemRandom
-from typing import Final
 
 from raft.consensus.admission import Admission, MembershipCallback
 from raft.consensus.history_check import align_history
@@ -42,13 +41,11 @@ from .leader_role import LeaderRole
 from .lease_keeper import LeaseKeeper
 from .proposals import Done, Proposals
 from .queries import Queries
+from .snapshot_need import SnapshotNeed
 from .wakeup import CallScheduler
 
 logger = logging.getLogger(__name__)
 engine_logger = logging.getLogger("raft.engine")  # for Raft-internal events (O429)
-
-LEADER_WRITE_S: Final = 0.5
-"""The time in which a leader's store usually writes an entry. A snapshot that is requested sooner would be too old."""
 
 
 class RaftNode(Queries):
@@ -92,14 +89,10 @@ class RaftNode(Queries):
         """The queue of follow-ups. The server uses it too, so that a publish can complete in one loop iteration."""
         self._proposals = Proposals()
         self._trailing_bounds = TrailingBounds(0, 0) if network is None else trailing or TrailingBounds()
-        # If not 0, the store lacks entries up to this index that the log lacks too, so it needs a snapshot. If it is
-        # the last applied index, the store lacks nothing but is damaged.
-        self._missing_up_to = align_journal(log, *state_machine.last_applied(), can_fetch=snapshots is not None)
-        self._fetch_after_s = float("-inf")
+        missing_up_to = align_journal(log, *state_machine.last_applied(), can_fetch=snapshots is not None)
+        self._need = SnapshotNeed(missing_up_to, copier)
         self._may_fetch = True
-        self._copier = copier
-        self._is_incomplete = False
-        if not self._missing_up_to:
+        if not missing_up_to:
             align_history(log, state_machine)
         self._trailing = TrailingEntries(log, self.last_applied)
         self._peers = None if network is None else Peers(member, network, self, self._loop.time)
@@ -111,7 +104,7 @@ class RaftNode(Queries):
             store=state_machine,
             ports=self,
             # A store that needs a snapshot may hold an outdated configuration.
-            applied=None if self._missing_up_to else decode_optional_configuration(state_machine.configuration()),
+            applied=None if missing_up_to else decode_optional_configuration(state_machine.configuration()),
             clock=self._loop.time,
             random=Random(SystemRandom().getrandbits(64)) if random is None else random,  # noqa: S311  only for jitter
             timing=self._timing,
@@ -201,7 +194,7 @@ class RaftNode(Queries):
         index = self._trailing.trim_index(durable_index, self._trailing_bounds)
         if self._exchange is not None and self._log.bytes_in_memory < self._trailing_bounds.hold_bytes_max:
             index = self._exchange.trim_limit(index, self._log.first_index)
-        if index and not self._missing_up_to:
+        if index and not self._need.missing_up_to:
             self._log.trim(index)
             if self._exchange is not None:
                 self._exchange.server.set_log_start(self._log[0].index)
@@ -323,7 +316,7 @@ class RaftNode(Queries):
     # ---- calls from `Consensus`, `Replica` and `Driver`
 
     def may_apply(self) -> bool:
-        needs_snapshot = self._missing_up_to or self._is_incomplete
+        needs_snapshot = self._need.missing_up_to or self._need.is_incomplete
         return not (needs_snapshot or self._state_machine.is_full() or self._driver.is_closed)
 
     def on_store_ready(self) -> None:
@@ -360,7 +353,7 @@ class RaftNode(Queries):
 
     def on_snapshot_needed(self, leader: Member, base_index: int) -> None:
         if self._exchange is not None and self._may_fetch:
-            self._exchange.fetch_snapshot(leader, max(base_index, self._missing_up_to))
+            self._exchange.fetch_snapshot(leader, max(base_index, self._need.missing_up_to))
             self._read_flag()
 
     def on_diverged(self) -> None:
@@ -382,21 +375,18 @@ class RaftNode(Queries):
 
     @property
     def is_replacing_store(self) -> bool:
-        return 0 < self._missing_up_to == self.last_applied
+        return 0 < self._need.missing_up_to == self.last_applied
 
     @property
     def required_entry(self) -> tuple[int, int]:
         """The index and term of a committed entry that a snapshot must contain, or this node would forget entries."""
-        index, applied = max(self._missing_up_to, 1), self._state_machine.last_applied()
+        index, applied = max(self._need.missing_up_to, 1), self._state_machine.last_applied()
         return applied if applied[0] >= index else (index, self._log[index - self._log.first_index].term)
 
     def _read_flag(self) -> None:
-        """Follow the store's flag. A node that cannot be elected must not get a longer log than those that can.
-
-        A node that has lost only its store still has a current log, and the quorum may need it.
-        """
-        self._is_incomplete = self._copier is not None and self._copier.is_incomplete
-        self._replica.declines_entries = self._replica.is_withdrawn or (self._is_incomplete and not self._missing_up_to)
+        """Read whether the store holds an unfinished copy, and decide whether the replica accepts entries."""
+        self._need.read_flag()
+        self._replica.declines_entries = self._replica.is_withdrawn or self._need.declines_entries
 
     def replace_store(self) -> None:
         """Make this follower replace its damaged store with a snapshot from the leader (O912).
@@ -404,18 +394,13 @@ class RaftNode(Queries):
         Until then it applies nothing and does not stand for election. It still votes and acknowledges entries, because
         those promises rest on its journal.
         """
-        if (
-            self.role is Role.FOLLOWER
-            and self._exchange is not None
-            and not (self._missing_up_to or self._is_incomplete)
-        ):
-            self._missing_up_to = self.last_applied
-            self._fetch_after_s = self._loop.time() + LEADER_WRITE_S
+        if self.role is Role.FOLLOWER and self._exchange is not None:
+            self._need.store_damaged(self.last_applied, self._loop.time())
 
     def keep_store(self) -> None:
         """Cancel `replace_store`, so that this node applies entries and can be elected again."""
         if self.is_replacing_store and self._exchange is not None:
-            self._missing_up_to = 0
+            self._need.store_usable()
             self._exchange.stop_fetching()
             self._driver.tick_soon()
 
@@ -427,7 +412,7 @@ class RaftNode(Queries):
     def install_snapshot(self, prepared: PreparedSnapshot) -> None:
         """Replace the store's state with a fetched snapshot, unless it contains nothing new or has another history."""
         check = self._history_check
-        oldest = self.last_applied if self.is_replacing_store or self._is_incomplete else self.last_applied + 1
+        oldest = self.last_applied if self.is_replacing_store or self._need.is_incomplete else self.last_applied + 1
         if self._driver.is_closed or prepared.index < oldest or check.is_abandoned(prepared):
             prepared.discard()
             return
@@ -441,7 +426,7 @@ class RaftNode(Queries):
             assert self._exchange is not None
             self._exchange.ports.install(prepared)
             self._exchange.stop_fetching()
-            self._missing_up_to = 0
+            self._need.store_usable()
             self._read_flag()
             self._replica.installed(index, term, decode_optional_configuration(self._state_machine.configuration()))
             self._trailing = TrailingEntries(self._log, index)
@@ -533,6 +518,6 @@ class RaftNode(Queries):
             return
         if isinstance(message, AppendResponse):
             self._leader_role.response_received()
-        needs_snapshot = self._missing_up_to or self._is_incomplete
-        if needs_snapshot and self.leader == member and self._loop.time() >= self._fetch_after_s:
+        needs_snapshot = self._need.missing_up_to or self._need.is_incomplete
+        if needs_snapshot and self.leader == member and self._loop.time() >= self._need.fetch_after_s:
             self.on_snapshot_needed(member, self.last_applied)

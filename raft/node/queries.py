@@ -15,6 +15,7 @@ from .driver import Driver
 from .leader_role import LeaderRole
 from .lease_keeper import LeaseKeeper
 from .proposals import Proposals
+from .snapshot_need import SnapshotNeed
 from .statistics import NodeStatistics, peer_statistics
 
 
@@ -25,10 +26,10 @@ class Queries:
     _driver: Driver
     _exchange: SnapshotExchange | None
     _history_check: HistoryCheck
-    _is_incomplete: bool
     _leader_role: LeaderRole
     _lease: LeaseKeeper
     _log: Log
+    _need: SnapshotNeed
     _peers: Peers | None
     _proposals: Proposals
     _replica: Replica
@@ -79,7 +80,7 @@ class Queries:
     @property
     def is_new(self) -> bool:
         """Whether this node's journal and store have never been part of a cluster."""
-        return self.configuration is None and self._consensus.last_index <= 1 and not self._is_incomplete
+        return self.configuration is None and self._consensus.last_index <= 1 and not self._need.is_incomplete
 
     def peer_infos(self) -> dict[Member, NodeInfo]:
         """Return the status, such as free disk space, that each reachable node last announced."""
@@ -114,7 +115,7 @@ class Queries:
             term=self._consensus.term,
             leader_id=None if (leader := self._replica.live_leader) is None else leader.node_id,
             is_member=self._replica.is_member,
-            is_in_sync=self._replica.is_in_sync and not self._is_incomplete,
+            is_in_sync=self._replica.is_in_sync and not self._need.is_incomplete,
             is_diverged=self._history_check.is_diverged,
             snapshot_status="" if self._exchange is None else self._exchange.status,
             is_serving=self._leader_role.is_serving,

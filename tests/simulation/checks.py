@@ -306,7 +306,7 @@ class Checks:
     def _check_salvage(self, process: Process) -> None:
         """Check that a salvage of the disk has the entries that the node has kept at its start, and reports any gap."""
         salvage, salvaged, on_disk = self._salvaged.pop(process)
-        has_gap = bool(process.node._missing_up_to)
+        has_gap = bool(process.node._need.missing_up_to)
         kept = [entry for entry in process.log if entry.index > salvage.applied_index and entry in on_disk]
         if (salvaged, bool(salvage.losses)) != ([] if has_gap else kept, has_gap):
             raise ViolationError(

@@ -364,7 +364,7 @@ def compactions_during_a_copy(world: Copies) -> None:
         process.loop.call_soon(process.store.maintenance.compact, 0, 4 * COMPACTION_STEP_BYTES)
     leader, member = world.serving(), world.laggards[0].process
     file = member.store._backend.view.environment
-    sessions = leader.node._copier._supplier._sessions
+    sessions = leader.node._need._copier._supplier._sessions
     world.until(lambda: getattr(sessions.get(member.host.member), "final", None), "no final round began")
     assert member.store._backend.view.environment is not file
     member.loop.pause(0.4)

@@ -59,7 +59,7 @@ class CopyChecks:
         self._logs[process] = list(process.log) if before is None or has_changed else before
         if process.node.role is not Role.FOLLOWER:
             raise ViolationError("flagged node", f"{node_id} is {process.node.role.name}")
-        if has_changed and process.log[-1] not in before and not process.node._missing_up_to:
+        if has_changed and process.log[-1] not in before and not process.node._need.missing_up_to:
             raise ViolationError("flagged node", f"{node_id} accepts entry {process.log[-1].index}")
         if before is None:
             self._check_unready(process)
