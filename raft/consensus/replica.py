@@ -102,7 +102,7 @@ class Replica:
         self._catch_up = CatchUp()
         self._sample_due_s = float("-inf")  # the leader's commit index is sampled once per heartbeat interval
         self.sender: LogSender | None = None
-        """The leader's replication state, or None if this node is not the leader."""
+        """The leader's replication state, or None if this node is not the leader. Its term is the current one."""
         self.spares: list[Member] = []
         """The followers that the quorum does not need at present. They get no new entries until `flush`."""
         self._learners: tuple[Member, ...] = ()

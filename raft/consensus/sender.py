@@ -55,13 +55,8 @@ ROUNDS_KEPT: Final = 1024
 class MemberProgress:
     """The leader's replication state for one follower.
 
-    Each message has a *round*, a number that the response echoes. Invariants:
-    - `0 <= match_index < next_index <= last + 1`, where `last` is the last index of the leader's log.
-    - `barrier <= round`, and `probe_round` is either 0 or satisfies `barrier < probe_round <= round`.
-    - The rounds in `in_flight` and in `sent_s` are ascending, and none is above `round`.
-    - `in_flight_bytes` is the sum of the sizes in `in_flight`.
-    - `in_flight` has at most one item while `is_probing`, and at most WINDOW_MESSAGES otherwise.
-    - `confirmed_s` never decreases, and is not later than any time in `sent_s`.
+    Each message has a *round*, a number that the response echoes. The simulation checks the invariants at the
+    fields after each step.
     """
 
     member: Member
@@ -70,6 +65,7 @@ class MemberProgress:
     """The index of the next entry to send. It advances when entries are sent, not when they are acknowledged.
 
     While `is_probing`, it is a guess, which the follower's response corrects.
+    Invariant: `0 <= match_index < next_index <= last + 1`, where `last` is the last index of the leader's log.
     """
     match_index: int = 0
     """The highest index up to which the follower's log is known to be durable and to match, or 0 if unknown.
@@ -82,11 +78,15 @@ class MemberProgress:
     """The last round that was sent before probing last started.
 
     A response up to this round is stale: a rejection is ignored, and a success does not end the probing.
+    Invariant: `barrier <= round`.
     """
     is_probing: bool = True
     """Whether the leader is still finding the point at which the logs match, with one append at a time."""
     probe_round: int = 0
-    """The round of the first append since probing last started, or 0 if none has been sent."""
+    """The round of the first append since probing last started, or 0 if none has been sent.
+
+    Invariant: unless it is 0, `barrier < probe_round <= round`.
+    """
     probe_index: int = 0
     """The `previous_index` of the append of `probe_round`. It is meaningless while that is 0.
 
@@ -95,9 +95,12 @@ class MemberProgress:
     heard_s: float = 0.0
     """The clock time of the follower's last response of any kind, or initially the time this record was created."""
     confirmed_s: float = -1.0
-    """The send time of the latest message that the follower has answered, or -1 if none. The lease is based on it."""
+    """The send time of the latest message that the follower has answered, or -1 if none. The lease is based on it.
+
+    Invariant: it is not later than any time in `sent_s`, from which it takes its values, and so never decreases.
+    """
     patient_s: float = -math.inf
-    """Like `confirmed_s`, but only for the responses of a patient follower."""
+    """Like `confirmed_s`, but only for the responses of a patient follower. Invariant: `patient_s <= confirmed_s`."""
     round_trip_s: float = 0.0
     """A moving average of the time that the follower takes to respond, or 0 before its first response."""
     disputed_s: float = math.inf
@@ -106,12 +109,16 @@ class MemberProgress:
     """The round and size in bytes of each non-empty append that the follower has yet to accept or reject.
 
     A keepalive response removes nothing, so the in-flight limits stop the sending to a follower with a stalled disk.
+    Invariants: the rounds are ascending, above `barrier` and at most `round`. There is at most one item while
+    `is_probing`, and there are at most WINDOW_MESSAGES otherwise.
     """
     in_flight_bytes: int = 0
+    """The sum of the sizes in `in_flight`."""
     sent_s: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=ROUNDS_KEPT))
     """The round and send time of the newest ROUNDS_KEPT unanswered messages, used to compute the lease.
 
     Heartbeats and snapshot offers are included. A response removes the items up to its round.
+    Invariant: the rounds are ascending, and the last one is `round`.
     """
 
     def __post_init__(self) -> None:
@@ -177,8 +184,11 @@ class LogSender:
         self._commit_index = commit_index
         self._clock = clock
         self._progress: dict[Member, MemberProgress] = {}
-        # One counter serves all followers, so that a member that is removed and added again never sees a round twice.
         self._round = 0
+        """The round of the last message to any follower. Invariant: no follower's `round` is higher.
+
+        One counter serves all followers, so that a member that is removed and added again never sees a round twice.
+        """
 
     def set_members(self, members: Iterable[Member]) -> None:
         """Set the followers to replicate to. Existing ones retain their replication state.

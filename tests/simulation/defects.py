@@ -42,6 +42,7 @@ from store.machine.state import Subscription
 from .disk import JournalImage
 from .group import Group
 from .host import Host
+from .invariants import sender as sender_invariants
 
 Replacement = tuple[object, str, object]
 """A patch: the owner of an attribute, its name, and its new value."""
@@ -232,6 +233,9 @@ _recovered = JournalImage.recovered
 
 _NO_SESSIONS: Final[list[Replacement]] = [(LinkSession, "drop_reason", _refuse_no_data)]
 
+_UNCHECKED_PROGRESS: Final[Replacement] = (sender_invariants, "check_progress", lambda *_: None)
+"""Lets a defect that breaks an invariant of the sender continue, to show whether it does any harm."""
+
 DEFECTS: Final[dict[str, Defect]] = {
     "literal_truncation": Defect(
         "an append truncates the log even if nothing conflicts",
@@ -275,13 +279,17 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "stock_resend": Defect(
         "a success lowers the next index, and the leader resends the entries in flight; appends truncate",
-        lambda: [(LogSender, "answered", _lower_next_index), (Log, "deleteEntriesFrom", _truncate_literally)],
+        lambda: [
+            (LogSender, "answered", _lower_next_index),
+            _UNCHECKED_PROGRESS,
+            (Log, "deleteEntriesFrom", _truncate_literally),
+        ],
         "lost_acknowledgement",
         ("R8", "commit not durable", "leader completeness", "commit index falls", "node failed"),
     ),
     "resend": Defect(
         "a success lowers the next index, and the leader resends the entries in flight",
-        lambda: [(LogSender, "answered", _lower_next_index)],
+        lambda: [(LogSender, "answered", _lower_next_index), _UNCHECKED_PROGRESS],
         harmless="a repeated append changes nothing, because only a conflict truncates the log: it costs traffic",
     ),
     "snapshot_over_log": Defect(
@@ -304,7 +312,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "lease_from_receipt": Defect(
         "the lease starts when a reply arrives",
-        lambda: [(LogSender, "answered", _confirm_at_receipt)],
+        lambda: [(LogSender, "answered", _confirm_at_receipt), _UNCHECKED_PROGRESS],
         "late_answers",
         ("R7",),
     ),

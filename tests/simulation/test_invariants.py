@@ -30,9 +30,20 @@ def dispute_a_channel_in_the_index_alone(leader):
     components(leader).limits._disputed.add("a")
 
 
+def miscount_the_bytes_in_flight(leader):
+    leader.node._replica.sender.progress()[0].in_flight_bytes += 1
+
+
+def match_an_entry_that_was_not_sent(leader):
+    progress = leader.node._replica.sender.progress()[0]
+    progress.match_index = progress.next_index
+
+
 @pytest.mark.parametrize(
     ("corrupt", "text"),
     [
+        (miscount_the_bytes_in_flight, "the bytes in flight"),
+        (match_an_entry_that_was_not_sent, "the indexes of"),
         (freeze_an_unknown_channel, "an unknown channel is frozen"),
         (count_an_unwritten_entry_as_durable, "an unwritten entry counts as durable"),
         (send_too_far_ahead, "too far ahead of the log"),

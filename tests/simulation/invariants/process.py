@@ -5,6 +5,7 @@ from tests.simulation.violation import ViolationError
 
 from .channels import check_channels
 from .delivery import check_delivery
+from .sender import check_sender
 from .store import check_store
 
 
@@ -13,6 +14,7 @@ def check_invariants(process: Process) -> None:
     try:
         if process.data is not None:
             check_store(process.store)
+        check_sender(process.node._replica)
         _check_broker(process)
     except AssertionError as error:
         raise ViolationError("invariant", f"{process.host.node_id}: {error}") from error
