@@ -27,7 +27,7 @@ from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.nats.connection import ConnectOptions
 from server.runtime.timer import RepeatingTimer
-from server.storage.opening import Data
+from server.storage.opening import NodeStorage
 from store.entries.operations import FEATURE_LEVEL
 from store.files.directory import OWN_DIRECTORY
 
@@ -64,7 +64,7 @@ class ClusterNode:
         cluster_id: str,
         server_id: str,
         ping_subject: str,
-        data: Data,
+        data: NodeStorage,
         on_fatal: Callable[[BaseException], None],
         request_scrub: Callable[[], None],
         may_mend: Callable[[], bool],

@@ -41,7 +41,7 @@ from server.storage.crashes import record_failure, recording_crashes
 from server.storage.damaged_files import DamagedNodeError
 from server.storage.file_access import check_relative_paths, check_shared_storage
 from server.storage.lock import StoreLock
-from server.storage.opening import Data, auto_sync, is_synced, open_data
+from server.storage.opening import NodeStorage, auto_sync, is_synced, open_data
 from server.storage.streams.layout import record_location
 from store.errors import StoreError
 from store.files.directory import FOREIGN_FILE, awaits_takeover
@@ -212,7 +212,7 @@ class Server:
         await role.start(self._early.listeners.lobby, self._watch)
 
     async def _open_local_requests(
-        self, options: Options, nats: NatsAccess, data: Data, exchange: "ChannelListExchange | None"
+        self, options: Options, nats: NatsAccess, data: NodeStorage, exchange: "ChannelListExchange | None"
     ) -> LocalRequests:
         """Prepare the extensions of each leadership, and open the local socket through which operators reach them."""
         jetstream = None if not options.jetstream.is_used else self._connect_jetstream(options, nats)
@@ -250,7 +250,7 @@ class Server:
             await asyncio.sleep(RECONNECT_WAIT_S)  # NATS does not confirm that it has freed a connection
             await connection.connect()
 
-    async def _open_or_rebuild(self, nats: NatsAccess, lock: StoreLock | None) -> Data | None:
+    async def _open_or_rebuild(self, nats: NatsAccess, lock: StoreLock | None) -> NodeStorage | None:
         """Open the node's data, or empty data in place of damaged files. Return None if a shutdown prevents that."""
         try:
             return await self._recover(self._reloader.options, lock)
@@ -263,7 +263,7 @@ class Server:
             await self._stages.rebuild.run(nats, self.shutdown)
         return None if self.shutdown.is_requested else await self._recover(self._reloader.options, lock)
 
-    async def _recover(self, options: Options, lock: StoreLock | None) -> Data:
+    async def _recover(self, options: Options, lock: StoreLock | None) -> NodeStorage:
         """Open the data, record where JetStream's streams are, and register the stop callbacks that need the data."""
         self._stages.data = data = await self._open_data(options, lock)
         self._stages.streams = current_directory(options, self._reloader.stream_storage)
@@ -275,7 +275,7 @@ class Server:
             self._early.slow_stops.push_async_callback(asyncio.to_thread, data.archiving.scripts.stop)
         return data
 
-    async def _open_data(self, options: Options, lock: StoreLock | None) -> Data:
+    async def _open_data(self, options: Options, lock: StoreLock | None) -> NodeStorage:
         """Open the store and the journal in a thread, so that monitoring and FT heartbeats keep running."""
         logger.info("%s", banner.RECOVERING_LINE)
         memory.pause_gc()
@@ -307,7 +307,7 @@ class Server:
         return connection
 
     async def _start_partitioning(
-        self, options: Options, nats: NatsAccess, router: ClientRouter, data: Data
+        self, options: Options, nats: NatsAccess, router: ClientRouter, data: NodeStorage
     ) -> "ChannelListExchange":
         """Start exchanging channel lists with the other servers. Raises PartitioningError if they overlap (O467)."""
         from server.cluster.partitioning.exchange import CLUSTER_GROUP, ChannelListExchange  # noqa: PLC0415  often unused
@@ -335,7 +335,7 @@ class Server:
         return exchange
 
     async def _join_cluster(
-        self, options: Options, cluster: ClusterOptions, nats: NatsAccess, data: Data, ping_subject: str
+        self, options: Options, cluster: ClusterOptions, nats: NatsAccess, data: NodeStorage, ping_subject: str
     ) -> "ClusterNode":
         from server.cluster.node import ClusterNode  # noqa: PLC0415  often unused
 
@@ -367,7 +367,7 @@ class Server:
         if self._stages.ft_group is not None:
             await self._stages.ft_group.stop_standby()  # no more components start after this
 
-    def _close(self, data: Data) -> None:
+    def _close(self, data: NodeStorage) -> None:
         record_failure(self._reloader.options, self.shutdown.error)
         try:
             data.close()

@@ -15,7 +15,7 @@ from stan_common.memory_budget import BUDGET_BYTES, BUDGET_MAX_BYTES, IDLE_BYTES
 from store import compiled
 
 if TYPE_CHECKING:
-    from server.storage.opening import Data
+    from server.storage.opening import NodeStorage
 
 RECOVERING_LINE: Final = "Recovering the state..."
 """The line that is logged before the store is read. Source: O206."""
@@ -76,7 +76,7 @@ def _inner_loop() -> str:
     return "Python (the C modules are not built, or are out of date)"
 
 
-def recovered_lines(options: Options, data: "Data") -> list[str]:
+def recovered_lines(options: Options, data: "NodeStorage") -> list[str]:
     """Return the lines logged after recovery: channel count, cluster identity and store (O206-O210, O417, O418)."""
     count = data.recovered_channels
     return [

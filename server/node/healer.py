@@ -22,7 +22,7 @@ from server.storage.damaged_files import delete_set_aside
 from server.storage.disk_gauge import DiskGauge
 from server.storage.file_watch import FileLoss, FileWatch
 from server.storage.location import find_set_aside
-from server.storage.opening import Data
+from server.storage.opening import NodeStorage
 from server.storage.scrubbing import Scrubber
 from store.entries import block
 from store.files.directory import STORE_DIRECTORY
@@ -52,7 +52,7 @@ class Healer:
 
     def __init__(  # noqa: PLR0913  each is a separate collaborator
         self,
-        data: Data,
+        data: NodeStorage,
         options: Options,
         raft: RaftNode,
         cluster: "ClusterNode | None",

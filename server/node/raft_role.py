@@ -35,7 +35,7 @@ from server.protocol import local_socket
 from server.runtime import memory
 from server.runtime.memory_gauge import find_gauge
 from server.storage.damage_advice import advice_on
-from server.storage.opening import Data
+from server.storage.opening import NodeStorage
 from store.errors import CorruptionError
 from store.files.volume import read_volume
 
@@ -65,7 +65,7 @@ class RaftRole:
     def __init__(
         self,
         reloader: Reloader,
-        data: Data,
+        data: NodeStorage,
         cluster: "ClusterNode | None",
         group: "FtGroup | None",
         router: ClientRouter,

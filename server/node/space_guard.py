@@ -36,7 +36,7 @@ from server.runtime.timer import RepeatingTimer
 from server.storage.compaction import compactor
 from server.storage.disk_gauge import DiskGauge, Written
 from server.storage.disk_watch import COPIES, MEASURE_INTERVAL_S, DiskSpace, DiskWatch, StorageSpace
-from server.storage.opening import Data
+from server.storage.opening import NodeStorage
 from server.storage.streams.usage import StreamSize, describe_streams, measure_streams
 from store.files.room import shortage
 
@@ -70,7 +70,7 @@ class SpaceGuard:
 
     def __init__(
         self,
-        data: Data,
+        data: NodeStorage,
         raft: RaftNode,
         router: ClientRouter,
         loop: asyncio.AbstractEventLoop,

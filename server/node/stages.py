@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from server.nats.connection import NatsConnection
 from server.node.raft_role import RaftRole
 from server.node.routing import ClientRouter
-from server.storage.opening import Data
+from server.storage.opening import NodeStorage
 
 if TYPE_CHECKING:
     from server.cluster.ft.group import FtGroup
@@ -40,7 +40,7 @@ class Stages:
     """The FT group, if one is configured. A standby runs the later stages only when it becomes active."""
     rebuild: "Rebuild | None" = None
     """The replacement of a cluster node's damaged files, if they could not be opened."""
-    data: Data | None = None
+    data: NodeStorage | None = None
     streams: Path | None = None
     """The directory of the embedded JetStream when the store was opened."""
     role: RaftRole | None = None

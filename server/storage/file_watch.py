@@ -23,7 +23,7 @@ from raft.node import RaftNode
 from server.config.units import quote
 from server.runtime.background import start_in_thread
 from server.storage.location import RECORD_FILE
-from server.storage.opening import Data
+from server.storage.opening import NodeStorage
 from server.storage.streams.layout import CONFIG_FILE, KEY_DIRECTORY, LOCATION_FILE, location_of
 from server.version import VERSION
 from store.encryption.key_file import KEY_FILE
@@ -118,7 +118,7 @@ class SmallFiles:
 class FileWatch:
     """Checks the files of `data`. It does nothing for a node without local files."""
 
-    def __init__(self, data: Data, raft: RaftNode, listener: FileWatchListener) -> None:
+    def __init__(self, data: NodeStorage, raft: RaftNode, listener: FileWatchListener) -> None:
         self.damage = ""
         """The files that are missing and the consequence, or "" if there are none."""
         self._data = data

@@ -69,7 +69,7 @@ MEMORY_SMALL_BYTES: Final = 256 * MIB
 
 
 @dataclass(slots=True, kw_only=True)
-class Data:
+class NodeStorage:
     """The open journal and store of this node."""
 
     node_id: str
@@ -131,7 +131,7 @@ def open_data(
     on_durable: Callable[[int], None],
     on_fatal: Callable[[BaseException], None],
     lock: StoreLock | None = None,
-) -> Data:
+) -> NodeStorage:
     """Open or create the journal and store that `options` configure.
 
     This blocks while recovery reads the journal. It may be called from any thread, but the result must be used only on
@@ -182,7 +182,7 @@ def _open(
     callbacks: Callbacks,
     operator_key: OperatorKey | None,
     lock: StoreLock | None,
-) -> Data:
+) -> NodeStorage:
     if options.store == "MEMORY":
         node_id, incarnation = random_node_id(), secrets.token_hex(16)
         store = open_store(
@@ -190,7 +190,7 @@ def _open(
         )
         if store.free_bytes() < MEMORY_SMALL_BYTES:
             _warn_about_small_volume()
-        return Data(
+        return NodeStorage(
             node_id=node_id,
             incarnation=incarnation,
             directory=None,
@@ -206,7 +206,7 @@ def _open(
 
         locked = lock.held if isinstance(lock, DatabaseLock) else None
         sql_data = open_standalone(options, callbacks, operator_key, locked)
-        return Data(
+        return NodeStorage(
             node_id=sql_data.identity.node_id,
             incarnation=sql_data.identity.incarnation,
             directory=None,
@@ -241,7 +241,7 @@ def _open_files(
     callbacks: Callbacks,
     operator_key: OperatorKey | None,
     lock: DirectoryLock | None,
-) -> Data:
+) -> NodeStorage:
     """Open or create a node's on-disk journal together with its store, which is in LMDB or in an SQL database."""
     with ExitStack() as undo:
         tables = None
@@ -308,7 +308,7 @@ def _open_files(
         if backend is not None:
             store.read_in_background()
         undo.pop_all()
-    data = Data(
+    data = NodeStorage(
         node_id=identity.node_id,
         incarnation=identity.incarnation,
         directory=directory.path,
@@ -379,7 +379,7 @@ def _journal_directory(directory: Path) -> Path:
     return directory / JOURNAL_DIRECTORY if record is None else record.journal_directory
 
 
-def _log_empty_directory(data: Data, *, is_new: bool, had_store: bool) -> None:
+def _log_empty_directory(data: NodeStorage, *, is_new: bool, had_store: bool) -> None:
     """Log that the data directory was empty, if it was, because the operator may have failed to mount its volume."""
     if is_new and not data.was_rebuilt:
         logger.info(
@@ -440,7 +440,7 @@ def auto_sync(loop: asyncio.AbstractEventLoop, interval_s: float, log: Log, writ
     return RepeatingTimer(loop, interval_s, sync)
 
 
-def _finish(data: Data, location: DataLocation, *, is_clustered: bool) -> None:
+def _finish(data: NodeStorage, location: DataLocation, *, is_clustered: bool) -> None:
     """Run the last steps of opening a node's data: validate it, and fsync the directory if the store is new.
 
     Raises DataError if a standalone server is starting on the data of a cluster that has other members.
@@ -451,7 +451,7 @@ def _finish(data: Data, location: DataLocation, *, is_clustered: bool) -> None:
         sync_directory(data.directory)  # the store's subdirectory was just created in it
 
 
-def _is_only_member(data: Data) -> bool:
+def _is_only_member(data: NodeStorage) -> bool:
     """Return whether this node is the only cluster member in the latest configuration, even an unapplied one."""
     applied_index, _ = data.store.last_applied()
     configurations = [data.store.configuration()]

@@ -37,7 +37,7 @@ from server.node.shutdown import Shutdown
 from server.node.stream_storage import StreamStorage
 from server.storage.crashes import CRASH_FILE
 from server.storage.location import RECORD_FILE, find_set_aside
-from server.storage.opening import Data
+from server.storage.opening import NodeStorage
 from store.lmdb.environment import StoreIdentity
 from store.machine.owners import mark_restored
 from store.store import Callbacks
@@ -103,7 +103,7 @@ class Host:
         return StoreIdentity(CLUSTER_ID, self.node_id, self.incarnation)
 
 
-class _Data(Data):
+class _Data(NodeStorage):
     host: Host
 
     def mark_joined(self) -> None:
@@ -135,7 +135,7 @@ class Process(Server):
         self.group, self.host, self.world = group, host, group.world
         self.loop = loop = ProcessLoop(self.world.time, next(self.world.numbers), self)
         self.sockets: list[Socket] = []
-        self.data: Data | None = None
+        self.data: NodeStorage | None = None
         self.is_stopping = self.is_starved = False
         self.stalled_until = 0.0
         """The time at which the last stall of a load ends."""
@@ -212,13 +212,13 @@ class Process(Server):
         self.data = None
         self.world.time.later(0.0, self.kill)
 
-    async def _open_data(self, options: Options, _lock: object) -> Data:
+    async def _open_data(self, options: Options, _lock: object) -> NodeStorage:
         data = self.open_disk(Callbacks(self.loop.call_soon, self._durable, self._fail_all))
         self._stops.callback(lambda: self.loop.is_dead or data.close())
         data.store.read_in_background()
         return data
 
-    def open_disk(self, callbacks: Callbacks) -> Data:
+    def open_disk(self, callbacks: Callbacks) -> NodeStorage:
         """Open the host's store and its simulated journal."""
         host, world = self.host, self.world
         self.log = host.journal.recovered()

@@ -12,7 +12,7 @@ from server.config.model import Options
 from server.node.app import Server
 from server.storage.crashes import check_earlier_run
 from server.storage.location import ClusterRecord, find_set_aside, write_record
-from server.storage.opening import Data
+from server.storage.opening import NodeStorage
 from store.errors import StoreError
 from store.store import Callbacks
 from tests.simulation.disk import JournalImage
@@ -37,7 +37,7 @@ class RotProcess(Process):
 
     _open_data = Server._open_data
 
-    def open_files(self, options: Options, callbacks: Callbacks) -> Data:
+    def open_files(self, options: Options, callbacks: Callbacks) -> NodeStorage:
         host = self.host
         if find_set_aside(host.directory) and not data_file(host).exists():
             self.world.counts["rebuilds"] += 1
@@ -62,7 +62,7 @@ class RotProcess(Process):
             data.was_rebuilt = bool(find_set_aside(host.directory))
         return data
 
-    def _close(self, data: Data) -> None:
+    def _close(self, data: NodeStorage) -> None:
         if not self.loop.is_dead:
             super()._close(data)
 

@@ -21,7 +21,7 @@ from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.nats.address import Login, parse
 from server.nats.dial import Security
-from server.storage.opening import Data, open_data
+from server.storage.opening import NodeStorage, open_data
 from tests.support.steady_loop import steady_loop
 from tests.unit.raft.nodes import node_events
 
@@ -64,7 +64,7 @@ class Peer:
             cluster=cluster.model_copy(update={"node_id": node_id, "log_path": str(home / node_id / "log")}),
         )
         self._stack = ExitStack()
-        self.data: Data | None = None
+        self.data: NodeStorage | None = None
         self._cluster: ClusterNode | None = None
         self._raft: RaftNode | None = None
 

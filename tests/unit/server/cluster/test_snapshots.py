@@ -13,7 +13,7 @@ from raft.state_machine import PreparedSnapshot
 from server.cluster.snapshots import Snapshots
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
-from server.storage.opening import Data, open_data
+from server.storage.opening import NodeStorage, open_data
 from store.errors import StoreError
 from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.volume import Volume, read_volume
@@ -25,7 +25,7 @@ T = TypeVar("T")
 snapshots_of = partial(Snapshots, request_scrub=lambda: None, may_mend=lambda: False)
 
 
-def opened(home: Path, node_id: str) -> Data:
+def opened(home: Path, node_id: str) -> NodeStorage:
     """Open and return the data of a clustered node."""
     return open_data(
         Options(

@@ -14,14 +14,14 @@ from raft.journal.alignment import align_journal
 from server.config.model import Options
 from server.storage import file_watch
 from server.storage.file_watch import FileLoss, FileWatch, loss_of
-from server.storage.opening import Data, open_data
+from server.storage.opening import NodeStorage, open_data
 from store.files.deleted import Fate
 from store.files.directory import DirectoryLock
 from tests.unit.raft.journal.journals import append, open_small, segments, write
 
 
 @asynccontextmanager
-async def opened(directory: Path) -> AsyncIterator[Data]:
+async def opened(directory: Path) -> AsyncIterator[NodeStorage]:
     options, loop = Options(store="FILE", dir=str(directory)), asyncio.get_running_loop()
     with closing(open_data(options, loop=loop, on_durable=lambda _index: None, on_fatal=pytest.fail)) as data:
         yield data

@@ -14,7 +14,7 @@ from server.config.model import Options
 from server.config.sql import SqlOptions
 from server.errors import DataError
 from server.storage.backup.reencryption import reencrypt, reencrypt_database
-from server.storage.opening import Data, open_data
+from server.storage.opening import NodeStorage, open_data
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import SetExtensionState
@@ -44,14 +44,14 @@ def loop() -> Iterator[asyncio.AbstractEventLoop]:
     loop.close()
 
 
-def opened(loop: asyncio.AbstractEventLoop, directory: Path, key: str = "") -> Data:
+def opened(loop: asyncio.AbstractEventLoop, directory: Path, key: str = "") -> NodeStorage:
     """Open the data of a standalone node."""
     encryption = EncryptionOptions.from_fields({"key": key} if key else {}, {})
     options = Options(store="FILE", dir=str(directory), encryption=encryption)
     return open_data(options, loop=loop, on_durable=lambda _: None, on_fatal=lambda error: None)
 
 
-def fill(data: Data) -> None:
+def fill(data: NodeStorage) -> None:
     """Write blocks that are too large to be merged, and one more entry that only the journal has."""
     entries = [log_entry(1, [*SETUP, SetExtensionState(1, "position", b"1")])]
     for number in range(BLOCKS):
