@@ -5,7 +5,7 @@ from itertools import compress, count
 from typing import Final
 
 from server.broker.delivery.dispatcher import Dispatcher
-from server.broker.delivery.promises import Promise, Reason
+from server.broker.delivery.promises import Promise, PromiseReason
 from server.broker.recent_counts import ConsumerNames
 from server.broker.retention.holds import Hold
 from server.config.units import SECOND_NS
@@ -80,7 +80,11 @@ def age_s(dispatcher: Dispatcher, seq: int) -> int:
 def promise_in_force(record: Record, dispatcher: Dispatcher | None, seq: int, now_ns: int) -> Promise | None:
     """Return a message's scheduled retry or extended ack wait. Only a dispatcher knows whether a job still runs."""
     promise = Promise.decode(record.delays.at(seq)) if dispatcher is None else dispatcher.promise(seq)
-    if promise is None or promise.until_ns <= now_ns or (dispatcher is None and promise.reason is Reason.IN_PROGRESS):
+    if (
+        promise is None
+        or promise.until_ns <= now_ns
+        or (dispatcher is None and promise.reason is PromiseReason.IN_PROGRESS)
+    ):
         return None
     return promise
 
@@ -92,7 +96,7 @@ def remaining_s(promise: Promise | None, now_ns: int) -> int:
 
 def retry_in_s(promise: Promise | None, now_ns: int) -> int:
     """Return the seconds until a scheduled retry, or 0 if the promise is not one."""
-    return 0 if promise is None or promise.reason is Reason.IN_PROGRESS else remaining_s(promise, now_ns)
+    return 0 if promise is None or promise.reason is PromiseReason.IN_PROGRESS else remaining_s(promise, now_ns)
 
 
 def shortened(name: str) -> str:

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, run_state_machine_as_test
 
 from server.broker.delivery import retries
-from server.broker.delivery.attempts import Buffer
+from server.broker.delivery.attempts import SubscriberBuffer
 from server.broker.delivery.pending import PendingMessages
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.promises import Promises
@@ -111,10 +111,10 @@ DEFECTS = {
     "trials do not count": (PendingMessages, "lost", never_blame, poisoned_workers, "never finished"),
     "all closes count": (retries, "_may_be_scaled_down", lambda *_: False, closing_workers, "B453"),
     "no close counts": (retries, "_may_be_scaled_down", lambda *_: True, closing_workers, "never finished"),
-    "buffered messages count": (Buffer, "is_attempt", lambda *_: True, poisoned_workers, "B453"),
-    "the oldest does not count": (Buffer, "is_attempt", count_only_passed, poisoned_workers, "B276"),
-    "later acks do not count": (Buffer, "note_acked", count_only_oldest, poisoned_workers, "B276"),
-    "acks restart nothing": (Buffer, "restarted_until_ns", lambda *_: 0, random_operations, "B276|B422|B453"),
+    "buffered messages count": (SubscriberBuffer, "is_attempt", lambda *_: True, poisoned_workers, "B453"),
+    "the oldest does not count": (SubscriberBuffer, "is_attempt", count_only_passed, poisoned_workers, "B276"),
+    "later acks do not count": (SubscriberBuffer, "note_acked", count_only_oldest, poisoned_workers, "B276"),
+    "acks restart nothing": (SubscriberBuffer, "restarted_until_ns", lambda *_: 0, random_operations, "B276|B422|B453"),
     "delays are not replicated": (Promises, "_take", lambda _: None, random_operations, "B464"),
 }
 

@@ -20,7 +20,7 @@ from raft.journal.log import BASE_COMMAND
 from raft.membership import Member
 from server.broker import queue_mark
 from server.broker.delivery.pending import PendingMessages
-from server.broker.delivery.promises import Promise, Reason
+from server.broker.delivery.promises import Promise, PromiseReason
 from server.broker.limits import protection
 from server.broker.requests import marks
 from server.config.channel_limits import EffectiveLimits
@@ -347,8 +347,10 @@ SAMPLES = {
     "tallies": single(filled(Tallies()), Tallies.encode, Tallies.decode),
     "delays": single(filled(Delays()), Delays.encode, Delays.decode),
     "tally": single((5, 2), write_tally, read_tally),
-    "delay": single(Promise(Reason.BACKOFF, 1000), lambda it: b"%d" % it.encode(), lambda it: Promise.decode(int(it))),
-    "job in progress": single(Promise(Reason.IN_PROGRESS, 0, "_INBOX.a"), lambda it: b"%d" % it.encode()),
+    "delay": single(
+        Promise(PromiseReason.BACKOFF, 1000), lambda it: b"%d" % it.encode(), lambda it: Promise.decode(int(it))
+    ),
+    "job in progress": single(Promise(PromiseReason.IN_PROGRESS, 0, "_INBOX.a"), lambda it: b"%d" % it.encode()),
     "block key": single((3, 7), lambda it: layout.MESSAGE_KEY.pack(*it), layout.MESSAGE_KEY.unpack),
     "block": single(MESSAGES, block.encode, block.split),
     "block with AES": sealed_block(Cipher.AES),

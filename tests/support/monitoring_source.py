@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from server.broker.channels import Channels
-from server.broker.delivery.ages import Ages
-from server.broker.delivery.promises import Promise, Reason
+from server.broker.delivery.ages import PendingAges
+from server.broker.delivery.promises import Promise, PromiseReason
 from server.broker.limits.in_effect import applicable_limits
 from server.broker.publish_rates import PublishRates
 from server.broker.recent_counts import GivenUpCounts
@@ -82,8 +82,8 @@ NO_INTERNALS = Internals(
 
 def stalled_dispatcher(key: int) -> Any:
     """Return a fake dispatcher that has made no progress for a second, and will retry in a minute."""
-    context = SimpleNamespace(ages={key: Ages(10**9)}, monotonic_ns=lambda: 0)
-    retry = Promise(Reason.NAK, NOW_NS + 60 * 10**9)
+    context = SimpleNamespace(ages={key: PendingAges(10**9)}, monotonic_ns=lambda: 0)
+    retry = Promise(PromiseReason.NAK, NOW_NS + 60 * 10**9)
     window = SimpleNamespace(counts={})
     return SimpleNamespace(
         key=key, context=context, window=window, role=None, lost_total=lambda: 0, promise=lambda _seq: retry

@@ -11,7 +11,7 @@ SAMPLES_MAX: Final = 16
 
 
 @dataclass(slots=True)
-class Ages:
+class PendingAges:
     """The samples of a subscription or queue group that has pending messages. They outlast a durable's reconnects."""
 
     stalled_ns: int = 0

@@ -40,7 +40,7 @@ class RecentEvents:
         return self._events[index - 1][1] if index else LONG_AGO_NS
 
 
-class Buffer:
+class SubscriberBuffer:
     """What the server knows about one subscriber's progress through its deliveries."""
 
     __slots__ = ("_ack_wait_ns", "_acks", "_highest_acked", "_pending", "_received_below")

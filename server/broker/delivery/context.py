@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from server.broker.channels import Channels
-from server.broker.delivery.ages import Ages
+from server.broker.delivery.ages import PendingAges
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.progress import ProgressQueue
@@ -65,7 +65,7 @@ class DeliveryContext:
     trace: Trace | None = None
     totals: DeliveryTotals = field(default_factory=DeliveryTotals)
     given_up: GivenUpCounts = field(default_factory=GivenUpCounts)
-    ages: dict[int, Ages] = field(default_factory=dict)
+    ages: dict[int, PendingAges] = field(default_factory=dict)
     """The watchdog's samples, by the ID of each subscription or queue group that has pending messages."""
     unflushed_bytes: int = 0
 

@@ -18,7 +18,7 @@ from server.broker.delivery.alarms import Alarm
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.progress import UNREPORTED_MAX, AnyProgress, LogPosition
 from server.broker.delivery.promises import Promise
-from server.broker.delivery.redelivery import Redelivery, Start
+from server.broker.delivery.redelivery import Redelivery, StartReason
 from server.broker.delivery.schedule import RANGE_MAX, SLACK_NS, Schedule
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import AckWindow, Window, forget_nothing
@@ -133,7 +133,7 @@ class Dispatcher(ABC):
     # ---- differences between plain subscriptions and queue groups
 
     @abstractmethod
-    def join(self, subscriber: Subscriber, start: Start | None) -> AckWindow:
+    def join(self, subscriber: Subscriber, start: StartReason | None) -> AckWindow:
         """Add a subscriber, and return the object that records its acks. `start` is given for the first one."""
 
     @abstractmethod

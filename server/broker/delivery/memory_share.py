@@ -7,7 +7,7 @@ from typing import Final
 
 from server.broker.delivery import pacing
 from server.broker.delivery.pacing import ClientBacklogs, Memory
-from server.broker.delivery.subscriber import LONG_AGO_NS, Contact
+from server.broker.delivery.subscriber import LONG_AGO_NS, ClientContact
 
 logger = logging.getLogger(__name__)
 
@@ -29,7 +29,7 @@ class MemoryShare:
     _backlogs: ClientBacklogs = field(default_factory=ClientBacklogs)
     _warned_ns: int = LONG_AGO_NS
 
-    def count_backlog(self, contact: Contact, size: int, now_ns: int) -> None:
+    def count_backlog(self, contact: ClientContact, size: int, now_ns: int) -> None:
         """Record that a client's backlog is now `size` bytes."""
         if size != contact.counted_bytes:
             self._backlogs.add(size - contact.counted_bytes, now_ns)
@@ -46,7 +46,7 @@ class MemoryShare:
             shares.append(pacing.follower_share(self.follower_memory(), growth_bytes, clients, step_bytes))
         self.limit_bytes = min(filter(None, shares), default=0)
 
-    def warn_of_holding_back(self, contact: Contact, now_ns: int) -> None:
+    def warn_of_holding_back(self, contact: ClientContact, now_ns: int) -> None:
         if now_ns >= self._warned_ns + WARNING_INTERVAL_NS:
             self._warned_ns = now_ns
             logger.warning(

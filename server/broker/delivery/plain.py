@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import Dispatcher
-from server.broker.delivery.redelivery import Start
+from server.broker.delivery.redelivery import StartReason
 from server.broker.delivery.schedule import RANGE_MAX
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import AckWindow
@@ -35,7 +35,7 @@ class PlainDispatcher(Dispatcher):
         """The last sent sequence and the ack floor, as last submitted for replication. Neither ever decreases."""
         super().__init__(record.subscription_id, channel, context)
 
-    def join(self, subscriber: Subscriber, start: Start | None) -> AckWindow:
+    def join(self, subscriber: Subscriber, start: StartReason | None) -> AckWindow:
         assert start is not None
         window, last = self.window, self.window.next_seq - 1
         self.subscribers[0] = subscriber

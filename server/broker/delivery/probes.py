@@ -17,7 +17,14 @@ from typing import Final
 from server.broker.delivery import pacing
 from server.broker.delivery.alarms import Alarm, Alarms
 from server.broker.delivery.memory_share import MemoryShare
-from server.broker.delivery.subscriber import LONG_AGO_NS, Contact, Probe, Receipts, Subscriber, SubscriberDispatcher
+from server.broker.delivery.subscriber import (
+    LONG_AGO_NS,
+    ClientContact,
+    Probe,
+    Receipts,
+    Subscriber,
+    SubscriberDispatcher,
+)
 from server.broker.heartbeats import Heartbeats
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
 from server.broker.shell import Shell
@@ -67,14 +74,14 @@ class Probes:
     """The bytes in transit from which a client is probed, even if it is not paced."""
     _step_bytes: int = 0
     """The most bytes that a subscriber has been sent at once."""
-    _contacts: dict[str, Contact] = field(default_factory=dict)
+    _contacts: dict[str, ClientContact] = field(default_factory=dict)
     _contact_count: int = 0
     _dropped: dict[str, None] = field(default_factory=dict)
     """The IDs of the paced clients whose session ended with deliveries in transit, oldest first."""
     _quiet: deque[tuple[int, list[Subscriber]]] = field(default_factory=deque)
     """The subscribers to probe unless they ack, grouped by delivery time as (end of time interval, subscribers)."""
     _unanswered: OrderedDict[int, Probe] = field(default_factory=OrderedDict)
-    """The outstanding probes by `Contact.number`, in the order in which they are repeated."""
+    """The outstanding probes by `ClientContact.number`, in the order in which they are repeated."""
     _notices: deque[Subscriber] = field(default_factory=deque)
     _alarm: Alarm = field(init=False)
     _is_stopped: bool = False
@@ -95,7 +102,7 @@ class Probes:
             is_paced = self.pacing == "always" or client.client_id in self._dropped
             self._dropped.pop(client.client_id, None)
             limit_bytes = pacing.LIMIT_MIN_BYTES if is_paced else 0
-            contact = Contact(self._contact_count, client.client_id, client.heartbeat_inbox, limit_bytes)
+            contact = ClientContact(self._contact_count, client.client_id, client.heartbeat_inbox, limit_bytes)
             contact.failed_ns = now_ns if self.heartbeats.is_failing(client.client_id) else None
             self._contacts[client.client_id] = contact
         subscribed_ns, sent_ns = (now_ns, LONG_AGO_NS) if is_new else (LONG_AGO_NS, now_ns)
@@ -218,13 +225,13 @@ class Probes:
         subscriber.contact.waiting[subscriber.record.subscription_id] = subscriber
         self._probe(subscriber.contact)
 
-    def _probe(self, contact: Contact) -> None:
+    def _probe(self, contact: ClientContact) -> None:
         if contact.probe is None and not self._is_stopped:
             now_ns = self.shell.monotonic_ns()
             contact.probe = Probe(contact, contact.probes + 1, now_ns, contact.transit_bytes, now_ns)
             self._send(contact.probe)
 
-    def _check_transit(self, contact: Contact, last_receiver: int, now_ns: int) -> None:
+    def _check_transit(self, contact: ClientContact, last_receiver: int, now_ns: int) -> None:
         self.share.count_backlog(contact, max(contact.transit_bytes - pacing.EVIDENCE_BYTES, 0), now_ns)
         if contact.transit_bytes < pacing.EVIDENCE_BYTES:
             contact.backlog_since_ns = None
@@ -270,7 +277,7 @@ class Probes:
             contact.limit_bytes = pacing.LIMIT_MIN_BYTES
             self._check_transit(contact, next(iter(contact.subscribers)), now_ns)
 
-    def _confirm(self, contact: Contact, size: int, now_ns: int) -> None:
+    def _confirm(self, contact: ClientContact, size: int, now_ns: int) -> None:
         """Record that `size` bytes are no longer in transit, and wake the waiting subscribers unless too many are."""
         if contact.limit_bytes:
             contact.limit_bytes = pacing.next_limit(contact.limit_bytes, size, now_ns - contact.confirmed_ns)
@@ -280,7 +287,7 @@ class Probes:
             contact.probe.confirms_bytes = 0
         self._wake_unless_congested(contact, now_ns)
 
-    def _wake_unless_congested(self, contact: Contact, now_ns: int) -> None:
+    def _wake_unless_congested(self, contact: ClientContact, now_ns: int) -> None:
         self._check_transit(contact, contact.congested_by, now_ns)
         if not contact.congested_by:
             waiting, contact.waiting = contact.waiting, {}
@@ -328,12 +335,12 @@ class Probes:
         self.heartbeats.note_alive(contact.client_id)
         self._confirm(contact, contact.transit_bytes if probe.is_lost else probe.confirms_bytes, now_ns)
 
-    def _fail(self, contact: Contact) -> None:
+    def _fail(self, contact: ClientContact) -> None:
         if contact.failed_ns is None:
             contact.failed_ns = self.shell.monotonic_ns()
             self.notify(contact.subscribers.values())
 
-    def _revive(self, contact: Contact) -> None:
+    def _revive(self, contact: ClientContact) -> None:
         contact.failed_ns = None
         self.heartbeats.note_alive(contact.client_id)
         self.notify(contact.subscribers.values())

@@ -23,7 +23,7 @@ from store.machine.state import QueueGroup, Refusal, Result, Subscription
 REASON_MASK: Final = 3
 
 
-class Reason(IntEnum):
+class PromiseReason(IntEnum):
     """Why a message is not redelivered yet. The values are stored."""
 
     NAK = 1
@@ -34,20 +34,20 @@ class Reason(IntEnum):
 class Promise(NamedTuple):
     """The time of a message's next retry or, for IN_PROGRESS, the end of its extended ack wait."""
 
-    reason: Reason
+    reason: PromiseReason
     until_ns: int
     holder: str = ""
     """For IN_PROGRESS, the holder's ack inbox. Unlike a subscription ID, that changes when a durable resumes (B252)."""
 
     def encode(self) -> int:
-        if self.reason is Reason.IN_PROGRESS:
+        if self.reason is PromiseReason.IN_PROGRESS:
             return crc32(self.holder.encode()) << 2 | self.reason
         return self.until_ns & ~REASON_MASK | self.reason
 
     @classmethod
     def decode(cls, value: int) -> "Promise | None":
         """Decode a stored value. For IN_PROGRESS, only the reason is meaningful."""
-        return cls(Reason(value & REASON_MASK), value & ~REASON_MASK) if value & REASON_MASK else None
+        return cls(PromiseReason(value & REASON_MASK), value & ~REASON_MASK) if value & REASON_MASK else None
 
     def shifted(self, difference_ns: int) -> "Promise":
         return Promise(self.reason, self.until_ns + difference_ns, self.holder)
@@ -55,11 +55,13 @@ class Promise(NamedTuple):
 
 def stored_promise(record: Subscription | QueueGroup, seq: int) -> Promise | None:
     """Return a message's replicated promise. A job in progress has no stored time, so `until_ns` is its ack wait."""
-    if (stored := Promise.decode(value := record.delays.at(seq))) is None or stored.reason is not Reason.IN_PROGRESS:
+    if (
+        stored := Promise.decode(value := record.delays.at(seq))
+    ) is None or stored.reason is not PromiseReason.IN_PROGRESS:
         return stored
     if (holder := record.members.get(record.holders.at(seq)) if isinstance(record, QueueGroup) else record) is None:
         return None
-    job = Promise(Reason.IN_PROGRESS, holder.ack_wait_s * 1_000_000_000, holder.ack_inbox)
+    job = Promise(PromiseReason.IN_PROGRESS, holder.ack_wait_s * 1_000_000_000, holder.ack_inbox)
     return job if job.encode() == value else None
 
 
@@ -89,7 +91,9 @@ class Promises:
             return self._known[seq]
         if (stored := stored_promise(self._dispatcher.record, seq)) is None:
             return None
-        return stored.shifted(self._reconnected_by_ns if stored.reason is Reason.IN_PROGRESS else -self.wall_offset_ns)
+        return stored.shifted(
+            self._reconnected_by_ns if stored.reason is PromiseReason.IN_PROGRESS else -self.wall_offset_ns
+        )
 
     def set(self, seq: int, promise: Promise | None) -> None:
         """Replace or end the promise for a message that has a history. `flush` replicates the change."""
@@ -97,11 +101,11 @@ class Promises:
         # An ended job is deleted too, because the message may return to the queue member that had it.
         if before is not None or promise is not None or self._dispatcher.record.delays.at(seq):
             self._known[seq] = promise
-            if not (before and promise and before.reason is promise.reason is Reason.IN_PROGRESS):
+            if not (before and promise and before.reason is promise.reason is PromiseReason.IN_PROGRESS):
                 self._changed.pop(seq, None)
                 self._changed[seq] = None
 
-    def end(self, seqs: Iterable[int], reason: Reason) -> None:
+    def end(self, seqs: Iterable[int], reason: PromiseReason) -> None:
         for seq in seqs:
             if (promise := self.get(seq)) is not None and promise.reason is reason:
                 self.set(seq, None)

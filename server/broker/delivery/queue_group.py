@@ -17,7 +17,7 @@ from server.broker.delivery.active_role import ActiveRole
 from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import STEP_MAX_MESSAGES, Dispatcher
 from server.broker.delivery.member_choice import Candidate, MemberChoice
-from server.broker.delivery.redelivery import TRANSFER_NS, Page, Start
+from server.broker.delivery.redelivery import TRANSFER_NS, PendingPage, StartReason
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import GroupWindow, MemberWindow
 from server.broker.ingest.open_batch import LiveChannel
@@ -90,14 +90,14 @@ class QueueGroupDispatcher(Dispatcher):
 
     # ---- members
 
-    def join(self, subscriber: Subscriber, start: Start | None) -> MemberWindow:
+    def join(self, subscriber: Subscriber, start: StartReason | None) -> MemberWindow:
         record = subscriber.record
         assert record.slot not in self._members
         assert record.slot not in self._joining
         if start is not None:
             waits_ns = {slot: member.ack_wait_s * 1_000_000_000 for slot, member in self.record.members.items()}
             self.redelivery.start(start, self._count(self.window.holders.copy()), waits_ns)
-            if self.role is not None and start is not Start.SUBSCRIBED:
+            if self.role is not None and start is not StartReason.SUBSCRIBED:
                 self.role.inherit(self.window.holders.last, max(waits_ns.values()))
             elif self.role is not None and len(waits_ns) == 1:
                 self.role.active = subscriber  # no leader could choose another, so this need not wait for the log
@@ -106,7 +106,7 @@ class QueueGroupDispatcher(Dispatcher):
         self._activate_joining()
         return MemberWindow(self.window.channel, record.subscription_id, record.max_in_flight, self.window, record.slot)
 
-    def _count(self, pending: Holders) -> Iterator[Page]:
+    def _count(self, pending: Holders) -> Iterator[PendingPage]:
         """Count each queue member's pending messages at the start, and yield them.
 
         `pending` must be a copy that acks do not change, or an ack between two steps would lower a count twice.

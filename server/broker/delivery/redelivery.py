@@ -11,7 +11,7 @@ from server.broker.delivery.pending import SUSPECT_AT
 from server.broker.delivery.port import DispatcherPort
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.promises import stored_promise
-from server.broker.delivery.retries import Inheritance, Retries
+from server.broker.delivery.retries import InheritedMessages, Retries
 from server.broker.delivery.schedule import FIRST_EPOCH, RANGE_MAX, SLACK_NS, Deadline, next_periodic_deadline
 from server.broker.delivery.scheduler import Scheduler
 from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
@@ -24,11 +24,11 @@ TRANSFER_NS: Final = 100_000_000
 COUNT_MAX: Final = 2**32 - 1
 """The largest redeliveryCount, which is a uint32. The count wraps to 1, never to 0 (B271)."""
 
-Page = tuple[list[int], list[int]]
+PendingPage = tuple[list[int], list[int]]
 """Up to RANGE_MAX ascending pending sequences, and the slots that hold them."""
 
 
-class Start(Enum):
+class StartReason(Enum):
     """Why a dispatcher was created, which determines when the messages that are already pending are due."""
 
     SUBSCRIBED = auto()
@@ -67,16 +67,16 @@ class Redelivery:
     def blocks_new(self) -> bool:
         return self.in_first_pass or (self.retries is not None and self.retries.trials.blocks_new)
 
-    def start(self, start: Start, pages: Iterable[Page], ack_waits_ns: dict[int, int]) -> None:
+    def start(self, start: StartReason, pages: Iterable[PendingPage], ack_waits_ns: dict[int, int]) -> None:
         """Schedule the messages that are already pending, given the ack wait of each slot."""
         dispatcher, window = self._dispatcher, self._dispatcher.window
         now_ns = dispatcher.context.monotonic_ns()
-        if start is not Start.SUBSCRIBED:
-            inherited = Inheritance(window.next_seq - 1, 0, now_ns + self._probes.timeout_ns)
+        if start is not StartReason.SUBSCRIBED:
+            inherited = InheritedMessages(window.next_seq - 1, 0, now_ns + self._probes.timeout_ns)
         elif isinstance(dispatcher.record, QueueGroup) or window.held_by(0) > 1:
-            inherited = Inheritance(window.next_seq - 1, interruptions=1)
+            inherited = InheritedMessages(window.next_seq - 1, interruptions=1)
         else:  # the trial of a single pending message delays no other
-            inherited = Inheritance(window.next_seq - 1, interruptions=SUSPECT_AT)
+            inherited = InheritedMessages(window.next_seq - 1, interruptions=SUSPECT_AT)
         if dispatcher.limits.max_deliveries or dispatcher.limits.redelivery_backoff_ns or dispatcher.record.delays:
             self.ensure_retries(inherited)
         if window.oldest < window.next_seq:
@@ -84,14 +84,14 @@ class Redelivery:
             self.add_task(self._schedule_inherited(start, pages, ack_waits_ns, now_ns))
 
     def _schedule_inherited(
-        self, start: Start, pages: Iterable[Page], waits_ns: dict[int, int], now_ns: int
+        self, start: StartReason, pages: Iterable[PendingPage], waits_ns: dict[int, int], now_ns: int
     ) -> Iterator[None]:
         dispatcher = self._dispatcher
         offset_ns = dispatcher.context.monotonic_ns() - dispatcher.context.wall_ns()
         long_past_ns = now_ns - max(waits_ns.values())  # earlier deadlines make no difference (B264)
         for seqs, slots in pages:
-            sent_ns = dict.fromkeys(seqs, now_ns if start is Start.MOVED else LONG_AGO_NS)
-            unread = seqs if start is Start.RECOVERED else []
+            sent_ns = dict.fromkeys(seqs, now_ns if start is StartReason.MOVED else LONG_AGO_NS)
+            unread = seqs if start is StartReason.RECOVERED else []
             while unread:
                 done, read_seqs, messages = dispatcher.read_pending(unread)
                 # Truncating to a millisecond lets a burst share its entries in the schedule.
@@ -108,7 +108,7 @@ class Redelivery:
             dispatcher.schedule.add_each(zip(seqs, slots, due_ns, strict=True), FIRST_EPOCH)
             yield
 
-    def ensure_retries(self, inherited: Inheritance = Inheritance(0)) -> Retries:  # noqa: B008  it is immutable
+    def ensure_retries(self, inherited: InheritedMessages = InheritedMessages(0)) -> Retries:  # noqa: B008  it is immutable
         if self.retries is None:
             self.retries = Retries(self._dispatcher, inherited)
         return self.retries

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.broker.delivery.probes import Probes
-from server.broker.delivery.subscriber import Contact, Subscriber
+from server.broker.delivery.subscriber import ClientContact, Subscriber
 
 CHECKS_PER_STEP: Final = 128
 """The most subscriptions that one step examines when checking that a client is idle before a trial."""
@@ -15,10 +15,10 @@ class Reservations:
     """The clients that are reserved for a trial. Their other subscriptions with `max_deliveries` receive nothing."""
 
     probes: Probes
-    _reserved: dict[Contact, tuple[Subscriber, list[Subscriber]]] = field(default_factory=dict)
+    _reserved: dict[ClientContact, tuple[Subscriber, list[Subscriber]]] = field(default_factory=dict)
     """For each reserved client, the subscriber chosen for the trial, and those that may have messages in flight."""
 
-    def holder(self, contact: Contact) -> Subscriber | None:
+    def holder(self, contact: ClientContact) -> Subscriber | None:
         return self._reserved[contact][0] if contact in self._reserved else None
 
     def reserve(self, subscriber: Subscriber, now_ns: int) -> bool:

@@ -14,11 +14,11 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from server.broker.delivery.attempts import Buffer
+from server.broker.delivery.attempts import SubscriberBuffer
 from server.broker.delivery.dead_lettering import DeadLettering
 from server.broker.delivery.pending import SUSPECT_AT, DeliveryHistory, PendingMessages, PendingState
 from server.broker.delivery.port import DispatcherPort
-from server.broker.delivery.promises import Promise, Promises, Reason
+from server.broker.delivery.promises import Promise, PromiseReason, Promises
 from server.broker.delivery.schedule import MERGE_NS, RANGE_MAX, SLACK_NS, Deadline, backoff_ns
 from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
 from server.broker.delivery.trials import Trials
@@ -28,7 +28,7 @@ SEARCH_MAX: Final = 2048
 """The most pending messages that are examined to judge one delivery (B440). That takes about half a millisecond."""
 
 
-class Inheritance(NamedTuple):
+class InheritedMessages(NamedTuple):
     """The messages that were pending before their deliveries were tracked. Those are not attempts (B279)."""
 
     last_seq: int
@@ -41,7 +41,7 @@ class Inheritance(NamedTuple):
 class Retries:
     """The retry rules of one dispatcher, created when they are first needed. Each call does bounded work."""
 
-    def __init__(self, dispatcher: DispatcherPort, inherited: Inheritance) -> None:
+    def __init__(self, dispatcher: DispatcherPort, inherited: InheritedMessages) -> None:
         self._dispatcher, context = dispatcher, dispatcher.context
         self._schedule, self._window, self._subscribers = dispatcher.schedule, dispatcher.window, dispatcher.subscribers
         self._probes, self._monotonic_ns = context.probes, context.monotonic_ns
@@ -50,7 +50,7 @@ class Retries:
         self.promises = Promises(dispatcher, context, inherited.reconnected_by_ns)
         self.trials = Trials(dispatcher, self.pending, context.probes, context.reservations)
         self._dead_lettering = DeadLettering(dispatcher, self.pending, context)
-        self._buffers: dict[Subscriber, Buffer] = {}
+        self._buffers: dict[Subscriber, SubscriberBuffer] = {}
         self._unconfirmed: dict[Subscriber, list[Deadline]] = {}
         """The expired deadlines of each subscriber's UNCONFIRMED messages, which none may overtake. Some are stale."""
         self._stored_from = 0
@@ -69,9 +69,9 @@ class Retries:
         """Whether an expired ack wait cannot be judged until its subscriber answers a probe, or fails to."""
         return bool(self._unconfirmed)
 
-    def _buffer_of(self, subscriber: Subscriber) -> Buffer:
+    def _buffer_of(self, subscriber: Subscriber) -> SubscriberBuffer:
         if subscriber not in self._buffers:
-            self._buffers[subscriber] = Buffer(subscriber.ack_wait_ns)
+            self._buffers[subscriber] = SubscriberBuffer(subscriber.ack_wait_ns)
         return self._buffers[subscriber]
 
     # ---- due messages
@@ -170,12 +170,12 @@ class Retries:
         promise, history = self.promises.get(seq), self.pending.histories[seq]
         if promise is None or promise.until_ns <= now_ns + SLACK_NS or seq < dispatcher.channel.first_seq:
             return True
-        if promise.reason is Reason.NAK and 0 < dispatcher.limits.max_deliveries <= history.attempts:
+        if promise.reason is PromiseReason.NAK and 0 < dispatcher.limits.max_deliveries <= history.attempts:
             return True  # it is given up at once (B462)
-        if promise.reason is Reason.BACKOFF and (holder := dispatcher.subscribers.get(slot)) is not None:
+        if promise.reason is PromiseReason.BACKOFF and (holder := dispatcher.subscribers.get(slot)) is not None:
             latest_ns = now_ns + max((holder.ack_wait_ns, *dispatcher.limits.redelivery_backoff_ns))
             if promise.until_ns > latest_ns:  # the operator has shortened the backoff (B275)
-                self.promises.set(seq, promise := Promise(Reason.BACKOFF, latest_ns))
+                self.promises.set(seq, promise := Promise(PromiseReason.BACKOFF, latest_ns))
         self.pending.enter(history, PendingState.DELAYED)
         later.append((seq, slot, promise.until_ns))
         return False
@@ -187,7 +187,7 @@ class Retries:
         history = self.pending.sent(seq, subscriber.record.slot, followed_by, now_ns)
         wait_ns = backoff_ns(limits.redelivery_backoff_ns, self._window.counts[seq] * history.has_failed)
         was_promised = self.promises.get(seq) is not None  # its deadline may be earlier than the promised time
-        self.promises.set(seq, Promise(Reason.BACKOFF, now_ns + wait_ns) if wait_ns else None)
+        self.promises.set(seq, Promise(PromiseReason.BACKOFF, now_ns + wait_ns) if wait_ns else None)
         is_last = history.attempts + 1 == limits.max_deliveries
         if limits.max_deliveries and (is_last or history.is_suspect or not wait_ns):
             return ack_wait_ns
@@ -241,7 +241,7 @@ class Retries:
         for seq, slot in zip(seqs, slots, strict=True):
             history = self.pending.history_of(seq, slot, LONG_AGO_NS)
             self._interrupt(seq, slot, interruptions=history.state < PendingState.DUE)
-        self.promises.end(seqs, Reason.IN_PROGRESS)
+        self.promises.end(seqs, PromiseReason.IN_PROGRESS)
 
     def undelivered(self, seqs: list[int], slot: int) -> list[int]:
         """Record that the latest deliveries of `seqs` reached nobody. Return those that are DUE as a result."""
@@ -249,7 +249,7 @@ class Retries:
         for seq in seqs:
             self.pending.lost(seq, slot)
             self.trials.end(seq, slot)
-        self.promises.end(seqs, Reason.BACKOFF)
+        self.promises.end(seqs, PromiseReason.BACKOFF)
         return seqs
 
     def acked_by_other(self, seq: int, slot: int) -> None:
@@ -273,7 +273,9 @@ class Retries:
         seqs = [seq for seq in seqs if not (self._dead_lettering.is_terminated(seq) or self._is_rejected(seq))]
         for seq in seqs:
             self.pending.extended(self.pending.history_of(seq, holder.record.slot, now_ns), now_ns)
-            self.promises.set(seq, Promise(Reason.IN_PROGRESS, now_ns + holder.ack_wait_ns, holder.record.ack_inbox))
+            self.promises.set(
+                seq, Promise(PromiseReason.IN_PROGRESS, now_ns + holder.ack_wait_ns, holder.record.ack_inbox)
+            )
         if seqs:
             self._buffer_of(holder).note_working(seqs[0], self.pending.histories[seqs[0]], now_ns)
             self._schedule.postpone(seqs, now_ns + holder.ack_wait_ns)
@@ -285,12 +287,12 @@ class Retries:
         self.pending.history_of(seq, holder.record.slot, now_ns)
         self.pending.failed(seq, is_attempt=self._dispatcher.limits.max_deliveries > 0 and not self._is_rejected(seq))
         self.trials.end(seq, holder.record.slot)
-        self.promises.set(seq, Promise(Reason.NAK, now_ns + delay_ns) if delay_ns else None)
+        self.promises.set(seq, Promise(PromiseReason.NAK, now_ns + delay_ns) if delay_ns else None)
         self._schedule.postpone([seq], now_ns)
 
     def _is_rejected(self, seq: int) -> bool:
         """Return whether the message's latest delivery ended in a NAK with a delay."""
-        return (promise := self.promises.get(seq)) is not None and promise.reason is Reason.NAK
+        return (promise := self.promises.get(seq)) is not None and promise.reason is PromiseReason.NAK
 
     def terminate(self, seq: int, reply: Callable[[str], None]) -> None:
         """Give a rejected message up, and call `reply` with an error or "" when that is done (B463)."""
@@ -300,7 +302,7 @@ class Retries:
 
     def count_from(self, seq: int) -> None:
         """Count only deliveries of `seq` and later messages, and redeliveries, because `max_deliveries` is new."""
-        self._inherited = Inheritance(seq - 1)
+        self._inherited = InheritedMessages(seq - 1)
 
     def take_removed(self) -> range:
         """Return the sequences in the window that a limit or a purge has removed since the last call."""

@@ -13,7 +13,7 @@ from server.broker.delivery.fan_out import fan_out
 from server.broker.delivery.plain import PlainDispatcher
 from server.broker.delivery.progress import AnyProgress, acknowledgement
 from server.broker.delivery.queue_group import REASSIGNED_MAX, QueueGroupDispatcher
-from server.broker.delivery.redelivery import Start
+from server.broker.delivery.redelivery import StartReason
 from server.broker.delivery.schedule import RANGE_MAX
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import AckWindow
@@ -58,11 +58,11 @@ class DeliveryRouter:
             return
         joined = self._groups.get(group_key(record))
         is_busy = joined is not None and self._scheduler.is_waiting(joined)
-        dispatcher = self._add(record, channel, Start.SUBSCRIBED)
+        dispatcher = self._add(record, channel, StartReason.SUBSCRIBED)
         if not is_busy:  # a queue group that is already queued gets no additional step
             self._scheduler.serve_now(dispatcher)  # the first messages leave with the response (B80)
 
-    def recover(self, start: Start = Start.RECOVERED) -> Iterator[None]:
+    def recover(self, start: StartReason = StartReason.RECOVERED) -> Iterator[None]:
         """Rebuild the dispatchers of all online subscriptions on a new leader, one subscription per step.
 
         Delivery starts with `resume_all`, and pending messages go first (B363). Frozen channels are skipped (O476).
@@ -90,7 +90,7 @@ class DeliveryRouter:
         for record in [state.subscriptions[number] for number in channel.subscription_ids]:
             exists = record.is_online and record.subscription_id in state.subscriptions
             if exists and not is_ending(record) and not self._scheduler.is_stopped:
-                self._add(record, live, Start.MOVED)
+                self._add(record, live, StartReason.MOVED)
             yield
 
     def detach_channel(self, channel: Channel) -> None:
@@ -318,7 +318,7 @@ class DeliveryRouter:
 
     # ---- dispatchers
 
-    def _add(self, record: Subscription, live: LiveChannel, start: Start) -> Dispatcher:
+    def _add(self, record: Subscription, live: LiveChannel, start: StartReason) -> Dispatcher:
         """Start delivery and ack handling for a subscription, and return its dispatcher."""
         assert record.subscription_id not in self._by_subscription
         context, state = self.context, self.state
@@ -334,7 +334,7 @@ class DeliveryRouter:
             assert dispatcher.key not in self.dispatchers
             self.dispatchers[dispatcher.key] = dispatcher
             self._by_channel.setdefault(channel.channel_id, {})[dispatcher.key] = dispatcher
-        is_new = start is Start.SUBSCRIBED
+        is_new = start is StartReason.SUBSCRIBED
         if is_new and is_first and record.durable_name:
             dispatcher.lost_at_resume = lost_while_offline(dispatcher.record, channel.first_seq)
         subscriber = self._probes.add(record, state.clients[record.client_id], dispatcher, is_new=is_new)

@@ -25,7 +25,7 @@ class SubscriberDispatcher(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class Contact:
+class ClientContact:
     """One client that has online subscriptions."""
 
     number: int
@@ -66,7 +66,7 @@ class Contact:
 class Probe:
     """A probe that is repeated until it is answered."""
 
-    contact: Contact
+    contact: ClientContact
     serial: int
     """The serial number of the first copy. An answer to a later copy shows that the first was lost."""
     sent_ns: int
@@ -84,7 +84,7 @@ class Subscriber:
     """One online subscription, either plain or a queue member."""
 
     record: Subscription
-    contact: Contact
+    contact: ClientContact
     dispatcher: SubscriberDispatcher
     ack_wait_ns: int
     subscribed_ns: int
@@ -145,7 +145,7 @@ class Receipts:
     """The deliveries with a reply subject since a subscriber's last sign of life."""
 
     answers: int
-    """`Contact.answers` when the record began. Another answer makes it outdated."""
+    """`ClientContact.answers` when the record began. Another answer makes it outdated."""
     seqs: set[int] = field(default_factory=set)
     unbounced: int = 0
     """The number of deliveries for which NATS has not reported no responders. If it is 0, none has arrived."""

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from server.broker.delivery.ages import Ages
+from server.broker.delivery.ages import PendingAges
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.delivery.scheduler import Scheduler
 from server.broker.shell import Shell
@@ -34,7 +34,7 @@ class Watchdog:
     scheduler: Scheduler[Dispatcher]
     state: State
     shell: Shell
-    ages: dict[int, Ages]
+    ages: dict[int, PendingAges]
     found: int = 0
     """The number of times so far that delivery to a subscription was found stuck and had to be woken."""
     pending: int = 0
@@ -85,7 +85,7 @@ class Watchdog:
     def _sample(self, dispatchers: list[Dispatcher]) -> Iterator[None]:
         for dispatcher in dispatchers:
             if self.dispatchers.get(dispatcher.key) is dispatcher and dispatcher.subscribers:
-                self.ages.setdefault(dispatcher.key, Ages()).sample(
+                self.ages.setdefault(dispatcher.key, PendingAges()).sample(
                     range(dispatcher.window.oldest, dispatcher.window.next_seq),
                     dispatcher.statistics()[0],
                     dispatcher.extensions,

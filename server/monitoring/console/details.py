@@ -13,7 +13,7 @@ from http import HTTPStatus
 from itertools import chain, islice
 from typing import Final
 
-from server.broker.delivery.promises import Reason
+from server.broker.delivery.promises import PromiseReason
 from server.broker.recent_counts import ConsumerNames
 from server.broker.retention.holds import Hold, full_name, oldest_hold
 from server.monitoring import consumers, routes, unfinished
@@ -185,7 +185,8 @@ def _consumer(source: MonitoringSource, channel: Channel, record: Record) -> Bui
                 "age_s": None if dispatcher is None else consumers.age_s(dispatcher, seq),
                 "deliveries": None if counts is None else counts.get(seq, 0) + 1,
                 "retry_in_s": consumers.retry_in_s(promises[seq], now_ns) or None,
-                "is_in_progress": (promise := promises[seq]) is not None and promise.reason is Reason.IN_PROGRESS,
+                "is_in_progress": (promise := promises[seq]) is not None
+                and promise.reason is PromiseReason.IN_PROGRESS,
                 "skip": skip_command(channel.name, seq, key, connection),
             }
             for seq, slot in oldest

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.broker.delivery.dispatcher import Dispatcher
-from server.broker.delivery.promises import Reason
+from server.broker.delivery.promises import PromiseReason
 from server.broker.ingest.ack_windows import GroupWindow
 from server.config.units import SECOND_NS
 from server.monitoring import consumers
@@ -181,7 +181,9 @@ class Meters:
     def _waited_ns(self, dispatcher: Dispatcher, seq: int) -> int:
         """Return the age of a message, or 0 if it was not redelivered, or its subscriber has asked for more time."""
         promise = dispatcher.promise(seq)
-        if not dispatcher.window.counts.get(seq) or (promise is not None and promise.reason is not Reason.BACKOFF):
+        if not dispatcher.window.counts.get(seq) or (
+            promise is not None and promise.reason is not PromiseReason.BACKOFF
+        ):
             return 0
         return consumers.age_s(dispatcher, seq) * SECOND_NS
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final, NamedTuple
 
-from server.broker.delivery.promises import Reason
+from server.broker.delivery.promises import PromiseReason
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.recent_counts import ConsumerNames
 from server.config.units import SECOND_NS
@@ -229,7 +229,7 @@ class StuckSearch:
         excuse = None
         may_have_promise = dispatcher is None or dispatcher.redelivery.retries is not None
         if may_have_promise and (promise := consumers.promise_in_force(record, dispatcher, seq, self._source.now_ns())):
-            excuse = Excuse.IN_PROGRESS if promise.reason is Reason.IN_PROGRESS else Excuse.WAITING
+            excuse = Excuse.IN_PROGRESS if promise.reason is PromiseReason.IN_PROGRESS else Excuse.WAITING
         counts = self._source.offline_counts().get(key, {}) if dispatcher is None else dispatcher.window.counts
         ack_wait_ns, holder_id = (holder.ack_wait_ns, holder.record.subscription_id) if holder else (None, 0)
         return Pending(seq, counts.get(seq, 0) + 1, ack_wait_ns, excuse, holder_id), holder

@@ -6,7 +6,7 @@ blocked its only thread. Only a "no responders" status rules out the last cause,
 
 from typing import Final
 
-from server.broker.delivery.subscriber import Contact, Subscriber
+from server.broker.delivery.subscriber import ClientContact, Subscriber
 
 from .stuck import GRACE_NS, is_late
 
@@ -14,7 +14,7 @@ UNANSWERED_NS: Final = GRACE_NS // 2
 """The age at which an unanswered probe counts. Its timeout may end only after the consumer is found stuck."""
 
 
-def unresponsive_since_ns(contact: Contact, now_ns: int) -> int | None:
+def unresponsive_since_ns(contact: ClientContact, now_ns: int) -> int | None:
     """Return the time since which the client has not answered, or None if there is no reason to doubt it."""
     probe, failed_ns = contact.probe, contact.failed_ns
     if probe is None or now_ns - probe.waiting_since_ns < UNANSWERED_NS:
@@ -29,7 +29,7 @@ def is_lost(subscriber: Subscriber, now_ns: int) -> bool:
     return is_late(since_ns, subscriber.ack_wait_ns, now_ns) or _is_disconnected(subscriber.contact, now_ns)
 
 
-def _is_disconnected(contact: Contact, now_ns: int) -> bool:
+def _is_disconnected(contact: ClientContact, now_ns: int) -> bool:
     """Return whether NATS has found nobody listening for the client's heartbeats for GRACE_NS.
 
     A client that has ended an earlier failure with an ack, and answered no probe since, may just ignore heartbeats.

@@ -17,7 +17,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import Final
 
-from server.broker.delivery.redelivery import Start
+from server.broker.delivery.redelivery import StartReason
 from server.broker.ingest import trace
 from server.config.model import StoreLimits
 from server.errors import NatsUnavailableError
@@ -154,7 +154,7 @@ class Leadership:
     async def _open_held(self, held: HeldRequests) -> None:
         """Open all subjects at once after a handover, so that the held requests are served in their order (B467)."""
         components = self.components
-        await self.shell.run_in_slices(self._delivery.recover(Start.MOVED))
+        await self.shell.run_in_slices(self._delivery.recover(StartReason.MOVED))
         await self._until_listening()  # `release` should see all the copies that NATS has
         self.listener.open_publishes(components)
         self._open_requests()

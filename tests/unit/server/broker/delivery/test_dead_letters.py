@@ -16,7 +16,7 @@ from tests.support.timeline import Timeline
 @pytest.fixture(autouse=True)
 def _every_delivery_is_an_attempt(monkeypatch):
     """Count every delivery as an attempt. test_retries.py covers the real rule."""
-    monkeypatch.setattr("server.broker.delivery.attempts.Buffer.is_attempt", lambda *_: True)
+    monkeypatch.setattr("server.broker.delivery.attempts.SubscriberBuffer.is_attempt", lambda *_: True)
 
 
 @pytest.mark.parametrize("group", ["", "g"])

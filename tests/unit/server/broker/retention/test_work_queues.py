@@ -4,7 +4,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from server.broker.delivery.promises import Promise, Reason
+from server.broker.delivery.promises import Promise, PromiseReason
 from server.broker.queue_mark import LAST_JOBS_KEY, MARK_KEY, POSITION_KEY, QueueMark, digest
 from server.broker.requests.administration import Administration
 from server.broker.retention.work_queues import WorkQueues
@@ -60,7 +60,7 @@ def test_attempts_and_delays_pass_to_the_other_client():
         old.publish("foo", 3)
         old.end("unsub", "foo", "in.old")
         propose(leader, Progress(former.subscription_id, 0, 0, (), tallies=((1, 2), (3, 1)), lost=7))
-        soon, late = [Promise(Reason.NAK, leader.wall_ns() + seconds * 10**9).encode() for seconds in (60, 90)]
+        soon, late = [Promise(PromiseReason.NAK, leader.wall_ns() + seconds * 10**9).encode() for seconds in (60, 90)]
         propose(leader, SetDelays(former.subscription_id, ((2, soon), (3, late))))
         resumed = leader.client("new").subscribe("foo", "in.new", **SERVICE)
         assert [resumed.tallies.at(seq) for seq in (1, 2, 3)] == [2, 0, 1]
