@@ -44,10 +44,10 @@ from store.machine.apply import apply_entry
 from store.machine.limits import remove_before
 from store.machine.state import Channel, Refusal, Result, State, free_gradually
 from store.machine.tail import Block
-from store.persistence.backend import Backend, Prepared
+from store.persistence.backend import Backend, VerifiedSnapshot
 from store.persistence.pacing import FREED_MIN_BYTES, WriteBudget
 from store.persistence.progress import WriteProgress
-from store.persistence.reads import Reads
+from store.persistence.reads import StoreReader
 from store.persistence.writer import Writer
 
 logger = logging.getLogger(__name__)
@@ -298,14 +298,14 @@ class Store:
         self.reads.close()
         self.reads = self._new_reads()
 
-    def _new_reads(self) -> Reads:
+    def _new_reads(self) -> StoreReader:
         backend = self._backend
         reader = backend.reader if self._reads_in_background else None
-        return Reads(self.state, backend, reader, self._callbacks.post, self._report_damage)
+        return StoreReader(self.state, backend, reader, self._callbacks.post, self._report_damage)
 
     @property
     def unreadable(self) -> Mapping[int, int]:
-        """`Reads.unreadable`, or nothing if the store is incomplete: a copied message cannot be read until written."""
+        """`reads.unreadable`, or nothing if the store is incomplete: a copied message cannot be read until written."""
         return {} if self.state.is_incomplete else self.reads.unreadable
 
     # ---- removal of damaged messages
@@ -409,7 +409,7 @@ class Store:
         """Return the data keys that another node needs to read this store's snapshots, if any. Thread-safe."""
         return self._backend.copy_key()
 
-    def prepare(self, directory: Path, key: bytes = b"", *, may_mend: bool = False) -> Prepared:
+    def prepare(self, directory: Path, key: bytes = b"", *, may_mend: bool = False) -> VerifiedSnapshot:
         """Verify and load another node's snapshot in `directory`, and durably give it this node's identity.
 
         `key` decrypts the snapshot, and comes from that node's `copy_key`. The returned object shares nothing with this
@@ -433,7 +433,7 @@ class Store:
         """
         if not self.needs_replacement:
             self._check_usable()
-        assert isinstance(prepared, Prepared)
+        assert isinstance(prepared, VerifiedSnapshot)
         if prepared.index < self._index:
             raise InvariantError(
                 f"cannot install a snapshot at entry {prepared.index}: the state is already at entry {self._index}"

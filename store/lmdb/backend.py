@@ -32,7 +32,7 @@ from store.lmdb.writing.reclaiming import Reclaiming
 from store.lmdb.writing.transaction import Patch, WriterState, write, write_patch
 from store.machine.needs import NeededLengths
 from store.machine.state import Channel, State
-from store.persistence.backend import Prepared, Transaction
+from store.persistence.backend import Transaction, VerifiedSnapshot
 
 if TYPE_CHECKING:
     from store.lmdb.writing.archiver import Archiver
@@ -360,7 +360,7 @@ class LmdbBackend:
             is_random=True,
         )
 
-    def install(self, prepared: Prepared) -> "LmdbBackend":
+    def install(self, prepared: VerifiedSnapshot) -> "LmdbBackend":
         while self._patches:
             self._patches.pop().done(False)
         self._cancel_compaction()

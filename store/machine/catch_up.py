@@ -36,7 +36,7 @@ class MissingRange(NamedTuple):
         )
 
 
-class Kind(IntEnum):
+class PartKind(IntEnum):
     """What a node has found in place of wanted messages. Nodes send the numeric values to each other."""
 
     BLOCK = 0
@@ -47,7 +47,7 @@ class Kind(IntEnum):
 class FetchedPart(NamedTuple):
     """The next `length` messages of a `MissingRange`. `data` is their decrypted block, if they are readable."""
 
-    kind: Kind
+    kind: PartKind
     length: int
     data: bytes = b""
 
@@ -89,7 +89,7 @@ def keep_equal(state: State, own: Channel, equal: Sequence[range]) -> list[Missi
 def replace(state: State, missing: MissingRange, part: FetchedPart) -> None:
     """Replace stored messages with the next part of `missing`, which must not be damaged. Raises CorruptionError."""
     own, seqs = state.channels_by_id[missing.channel_id], missing.nearest(part.length)
-    if part.kind is Kind.REMOVED:
+    if part.kind is PartKind.REMOVED:
         _discard_before(state, own, seqs.stop)
         return
     _verified_bytes(part.data, seqs, own.name)
@@ -120,9 +120,9 @@ def compare(state: State, own: Channel, own_newest: FetchedPart, their_copy: Fet
 
     Damage on either side is no evidence of another history, and this node may have the only readable copies.
     """
-    if their_copy.kind is Kind.REMOVED:
+    if their_copy.kind is PartKind.REMOVED:
         _remove_before(state, own, own.last_seq + 1)
-    elif own_newest.kind is their_copy.kind is Kind.BLOCK and own_newest != their_copy:
+    elif own_newest.kind is their_copy.kind is PartKind.BLOCK and own_newest != their_copy:
         delete(state, own)
         return True
     return False
@@ -150,10 +150,10 @@ def estimated_bytes(missing: MissingRange, catalog: State) -> int:
 def add(state: State, missing: MissingRange, part: FetchedPart) -> None:
     """Verify the next part of `missing`, and add it to the channel. Raises CorruptionError, and changes nothing."""
     own, seqs, changes = state.channels_by_id[missing.channel_id], missing.nearest(part.length), state.changes
-    if part.kind is Kind.REMOVED:
+    if part.kind is PartKind.REMOVED:
         _remove_before(state, own, seqs.stop)
         return
-    if part.kind is Kind.DAMAGED:  # once the store is complete, the recount reports the gap to the healer
+    if part.kind is PartKind.DAMAGED:  # once the store is complete, the recount reports the gap to the healer
         state.recounts[own.channel_id] = Recount(own.first_seq)
         changes.recounts.add(own.channel_id)
     else:

@@ -72,7 +72,7 @@ class ReadCursor:
 
 
 @dataclass(slots=True)
-class _Split:
+class _CachedBlock:
     """A cached block."""
 
     first_seq: int
@@ -134,7 +134,7 @@ class ChannelReader:
         """The highest sequence that could not be read, keyed by channel ID. An unreachable database does not count."""
         self._on_damage = on_damage
         self._reader = reader
-        self._cache: OrderedDict[int | ReadCursor, _Split] = OrderedDict()
+        self._cache: OrderedDict[int | ReadCursor, _CachedBlock] = OrderedDict()
         """Each block is under one key: its channel's ID if it was read last, and otherwise the cursor that read it."""
         self._cache_bytes = 0
         self._cache_max_bytes = cache_max_bytes
@@ -284,7 +284,7 @@ class ChannelReader:
             first_seq, data = self.stored_block(channel, seq, size, cursor)
         messages = block.split(data)
         memory_bytes = ENTRY_OVERHEAD_BYTES + len(data) + SPLIT_OVERHEAD_BYTES * len(messages)
-        self._add_to_cache(channel.channel_id, _Split(first_seq, messages, memory_bytes, cursor))
+        self._add_to_cache(channel.channel_id, _CachedBlock(first_seq, messages, memory_bytes, cursor))
         return first_seq, messages
 
     def stored_block(
@@ -327,7 +327,7 @@ class ChannelReader:
             del self.unreadable[channel_id]
         return None
 
-    def _add_to_cache(self, channel_id: int, split: _Split) -> None:
+    def _add_to_cache(self, channel_id: int, split: _CachedBlock) -> None:
         replaced = self._cache.pop(channel_id, None)
         if replaced is not None:
             owner = replaced.read_by

@@ -28,7 +28,7 @@ class Transaction:
 
 
 @runtime_checkable
-class Prepared(Protocol):
+class VerifiedSnapshot(Protocol):
     """Another node's snapshot that has been verified, loaded and given this node's identity.
 
     It must be either installed or discarded. `store.lmdb.snapshots.snapshot.PreparedCopy` implements this protocol.
@@ -110,14 +110,14 @@ class Backend(BlockSource, LengthReader, Protocol):
     def copy_key(self) -> bytes:
         """Return the data keys that another node needs to read the snapshots written so far, if any. Thread-safe."""
 
-    def prepare(self, directory: Path, key: bytes, *, may_mend: bool = False) -> Prepared:
+    def prepare(self, directory: Path, key: bytes, *, may_mend: bool = False) -> VerifiedSnapshot:
         """Verify and load a snapshot received from another node, so that it can be installed.
 
         `key` holds the encryption keys for the snapshot, from that node's `copy_key`. Takes ownership of `directory`.
         Blocks, and may be called from any thread. Raises StoreError.
         """
 
-    def install(self, prepared: Prepared) -> "Backend":
+    def install(self, prepared: VerifiedSnapshot) -> "Backend":
         """Durably replace all data with a prepared snapshot. Close this backend and return the one to use instead.
 
         Raises WriteError, in which case the storage holds either the old state or the new one.

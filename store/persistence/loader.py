@@ -26,8 +26,8 @@ from store.entries import block
 from store.errors import CorruptionError, DamagedBlockError, GapError, MessageLoad, NotLoadedError, UnreadableError
 from store.machine.reading import ReadCursor, Ticket
 from store.machine.state import Channel
-from store.persistence.loads import LoadMemory, QueryLoad, Use
-from store.persistence.threads import Threads
+from store.persistence.loads import LoadMemory, LoadUse, QueryLoad
+from store.persistence.threads import DaemonThreadPool
 
 KEPT_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=2 * 1024 * 1024)
 """The memory for loads. One ticket is granted even if its message is larger."""
@@ -117,7 +117,7 @@ class Loader:
         """The queued tickets and those whose loads are running, by channel ID and sequence."""
         self._requested: deque[QueryLoad] = deque(maxlen=REQUESTED_MAX)
         self._is_granting = False
-        self._all_threads: list[Threads] = []
+        self._all_threads: list[DaemonThreadPool] = []
         self._threads = self.new_threads(reader.threads)
 
     # ---- blocks
@@ -148,27 +148,27 @@ class Loader:
     def _use(self, channel: Channel, load: QueryLoad, *, is_sequential: bool) -> None:
         if is_sequential:
             self._leave(channel.channel_id, load.seqs.start)
-            self._memory.put(load, Use.CURRENT, monotonic())
+            self._memory.put(load, LoadUse.CURRENT, monotonic())
             load.is_unused = False
             if load.seqs.stop < channel.stored_end:
                 self._read_ahead(load)
-        elif load.is_unused and load.use is Use.CURRENT:
-            self._memory.put(load, Use.PASSED, monotonic())
+        elif load.is_unused and load.use is LoadUse.CURRENT:
+            self._memory.put(load, LoadUse.PASSED, monotonic())
 
     def _leave(self, channel_id: int, seq: int) -> None:
         """Mark the load that ends before `seq` as passed."""
         load = self._memory.find(channel_id, seq - 1)
-        if load is not None and load.use is Use.CURRENT:
-            self._memory.put(load, Use.PASSED, monotonic())
+        if load is not None and load.use is LoadUse.CURRENT:
+            self._memory.put(load, LoadUse.PASSED, monotonic())
 
     def _request(self, channel: Channel, seq: int, size: int) -> QueryLoad:
         """Start a load for a caller without a cursor. The load that precedes `seq` shows how that caller reads."""
         previous = self._memory.last_before(channel.channel_id, seq) if size else None
         size = min(size, self._share_bytes())
         if previous is not None:
-            is_overtaken = previous.is_unused and previous.use is Use.CURRENT
+            is_overtaken = previous.is_unused and previous.use is LoadUse.CURRENT
             size = self._grown(size, previous.size, is_next=seq == previous.seqs.stop, is_overtaken=is_overtaken)
-        self._requested.append(load := self._load_blocks(channel.channel_id, seq, size, Use.CURRENT))
+        self._requested.append(load := self._load_blocks(channel.channel_id, seq, size, LoadUse.CURRENT))
         return load
 
     def _grown(self, size: int, previous_bytes: int, *, is_next: bool, is_overtaken: bool) -> int:
@@ -186,27 +186,27 @@ class Loader:
     def _read_ahead(self, load: QueryLoad) -> None:
         """Start the load that follows `load`, if that takes no memory that an active or waiting reader needs."""
         following = self._find(load.channel_id, ("block", load.seqs.stop))
-        if following is not None and following.use is Use.AHEAD:
-            self._memory.put(following, Use.AHEAD, monotonic())
+        if following is not None and following.use is LoadUse.AHEAD:
+            self._memory.put(following, LoadUse.AHEAD, monotonic())
         if following is not None:
             load.ahead_bytes = 0
         elif load.ahead_bytes and not self._queued:
             max_bytes = min(load.ahead_bytes, self._share_bytes())
-            if max_bytes >= BLOCK_MAX_BYTES and self._memory.has_room(_estimate(max_bytes), Use.PASSED):
+            if max_bytes >= BLOCK_MAX_BYTES and self._memory.has_room(_estimate(max_bytes), LoadUse.PASSED):
                 load.ahead_bytes = 0
-                self._reserve(self._load_blocks(load.channel_id, load.seqs.stop, max_bytes, Use.AHEAD))
+                self._reserve(self._load_blocks(load.channel_id, load.seqs.stop, max_bytes, LoadUse.AHEAD))
 
-    def _load_blocks(self, channel_id: int, seq: int, max_bytes: int, use: Use) -> QueryLoad:
+    def _load_blocks(self, channel_id: int, seq: int, max_bytes: int, use: LoadUse) -> QueryLoad:
         max_bytes = max(max_bytes, self._reader.first_read_bytes)
         query = partial(self._reader.blocks_from, channel_id, seq, max_bytes)
         load = self._load(channel_id, ("block", seq), query, use)
         load.seq, load.size = seq, _estimate(max_bytes)
-        if max_bytes > BLOCK_MAX_BYTES or use is Use.AHEAD:
+        if max_bytes > BLOCK_MAX_BYTES or use is LoadUse.AHEAD:
             load.ahead_bytes = min(2 * max_bytes, self._reader.read_ahead_bytes)
         return load
 
     def _reserve(self, load: QueryLoad) -> None:
-        self._memory.put(load, Use.BUSY, monotonic())
+        self._memory.put(load, LoadUse.BUSY, monotonic())
         self._memory.make_room(0)
 
     # ---- tickets
@@ -222,7 +222,7 @@ class Loader:
         if (ticket := self._unfinished.get(key)) is None:
             ticket = self._unfinished[key] = _Ticket(channel, seq, size, self._release)
             self._queued[ticket] = None
-            if (load := self._find(channel.channel_id, ("block", seq))) is not None and load.use is Use.BUSY:
+            if (load := self._find(channel.channel_id, ("block", seq))) is not None and load.use is LoadUse.BUSY:
                 self._queued.move_to_end(ticket, last=False)  # it waits for its read-ahead, which has its memory
         ticket.holders += 1
         cursor.tickets.append(ticket)
@@ -246,12 +246,12 @@ class Loader:
                 size = (
                     _estimate(max(ticket.max_bytes, self._reader.first_read_bytes))
                     if load is None
-                    else load.size * (load.use is not Use.BUSY)
+                    else load.size * (load.use is not LoadUse.BUSY)
                 )
-                if size and self._memory.is_busy and not self._memory.has_room(size, Use.CURRENT):
+                if size and self._memory.is_busy and not self._memory.has_room(size, LoadUse.CURRENT):
                     return
                 del self._queued[ticket]
-                ticket.load = load = load or self._load_blocks(channel_id, seq, ticket.max_bytes, Use.CURRENT)
+                ticket.load = load = load or self._load_blocks(channel_id, seq, ticket.max_bytes, LoadUse.CURRENT)
                 load.holders += 1
                 self._reserve(load)
                 load.when_done(partial(self._finish_ticket, ticket))
@@ -278,7 +278,7 @@ class Loader:
         if not ticket.holders and (load := ticket.load) is not None:
             ticket.load = None
             load.holders -= 1
-            self._memory.put(load, Use.CURRENT, monotonic())
+            self._memory.put(load, LoadUse.CURRENT, monotonic())
 
     # ---- other queries
 
@@ -295,9 +295,9 @@ class Loader:
     def result(self, channel_id: int, key: tuple[str, int], query: Callable[[], T]) -> T:
         """Return the result of `query`, which `key` identifies within its channel. Raises NotLoadedError first."""
         if (load := self._find(channel_id, key)) is None:
-            self._requested.append(load := self._load(channel_id, key, query, Use.CURRENT))
-        elif load.use is Use.CURRENT:
-            self._memory.put(load, Use.PASSED, monotonic())
+            self._requested.append(load := self._load(channel_id, key, query, LoadUse.CURRENT))
+        elif load.use is LoadUse.CURRENT:
+            self._memory.put(load, LoadUse.PASSED, monotonic())
         return cast("T", _result_of(load))
 
     def forget_errors(self) -> None:
@@ -307,11 +307,13 @@ class Loader:
 
     # ---- running queries
 
-    def new_threads(self, count: int) -> Threads:
-        self._all_threads.append(Threads(count))
+    def new_threads(self, count: int) -> DaemonThreadPool:
+        self._all_threads.append(DaemonThreadPool(count))
         return self._all_threads[-1]
 
-    def start(self, threads: Threads, query: Callable[[], T], done: Callable[[T | Exception], None]) -> MessageLoad:
+    def start(
+        self, threads: DaemonThreadPool, query: Callable[[], T], done: Callable[[T | Exception], None]
+    ) -> MessageLoad:
         """Run `query` without keeping its result. `done` receives that before the load's waiters are called."""
         load = QueryLoad()
         threads.submit(partial(self._run, load, query, done))
@@ -329,7 +331,7 @@ class Loader:
                 return load
         return None
 
-    def _load(self, channel_id: int, key: tuple[str, int], query: Callable[[], object], use: Use) -> QueryLoad:
+    def _load(self, channel_id: int, key: tuple[str, int], query: Callable[[], object], use: LoadUse) -> QueryLoad:
         load = self._loads[channel_id, *key] = QueryLoad(channel_id)
         self._threads.submit(partial(self._run, load, query, partial(self._keep, load, use)))
         return load
@@ -344,7 +346,7 @@ class Loader:
         with suppress(RuntimeError):  # the owner's loop is closed
             self._post(partial(_finish, load, result, done))
 
-    def _keep(self, load: QueryLoad, use: Use, result: object) -> None:
+    def _keep(self, load: QueryLoad, use: LoadUse, result: object) -> None:
         self._memory.remove(load)
         load.size = OVERHEAD_BYTES + getsizeof(result)
         if isinstance(result, list):

@@ -14,7 +14,7 @@ IDLE_S: Final = 1.0
 """The time after which a load that nobody has used counts as passed."""
 
 
-class Use(IntEnum):
+class LoadUse(IntEnum):
     """What a load's memory is used for. Loads are evicted in this order, and then the least recently used first."""
 
     PASSED = 0
@@ -43,7 +43,7 @@ class QueryLoad:
     """How much to read after these blocks once they are used. It is 0 unless their reader is sequential."""
     is_unused: bool = True
     """Whether no reader has taken messages from it yet. Looking up a timestamp does not count."""
-    use: Use | None = None
+    use: LoadUse | None = None
     """None if the load is not counted. Its result then lives only as long as its reader refers to it."""
     used_s: float = 0.0
     holders: int = 0
@@ -62,8 +62,8 @@ class LoadMemory:
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
-        self._loads: list[OrderedDict[QueryLoad, None]] = [OrderedDict() for _ in Use]
-        self._bytes = [0 for _ in Use]
+        self._loads: list[OrderedDict[QueryLoad, None]] = [OrderedDict() for _ in LoadUse]
+        self._bytes = [0 for _ in LoadUse]
         self._by_position: list[QueryLoad] = []
         """The loads that have messages, ordered by channel and first sequence."""
 
@@ -80,13 +80,13 @@ class LoadMemory:
         nearest = self._by_position[max(at - OVERLAPS_MAX, 0) : at]
         return [load for load in reversed(nearest) if load.channel_id == channel_id]
 
-    def put(self, load: QueryLoad, use: Use, now_s: float) -> None:
+    def put(self, load: QueryLoad, use: LoadUse, now_s: float) -> None:
         """Count `load` as recently used for `use`. A held or unfinished load stays BUSY."""
         if load.use is not None:
             self._uncount(load, load.use)
         elif load.seqs:
             insort(self._by_position, load, key=_position)
-        load.use, load.used_s = Use.BUSY if load.holders or load.result is None else use, now_s
+        load.use, load.used_s = LoadUse.BUSY if load.holders or load.result is None else use, now_s
         self._loads[load.use][load] = None
         self._bytes[load.use] += load.size
 
@@ -96,31 +96,31 @@ class LoadMemory:
             if load.seqs:
                 del self._by_position[bisect_right(self._by_position, _position(load), key=_position) - 1]
 
-    def _uncount(self, load: QueryLoad, use: Use) -> None:
+    def _uncount(self, load: QueryLoad, use: LoadUse) -> None:
         del self._loads[use][load]
         self._bytes[use] -= load.size
         load.use = None
 
-    def has_room(self, size: int, up_to: Use) -> bool:
+    def has_room(self, size: int, up_to: LoadUse) -> bool:
         """Return whether `size` more bytes fit if the loads whose use is `up_to` or lower are evicted."""
         return sum(self._bytes[up_to + 1 :]) + size <= self.max_bytes
 
     def make_room(self, size: int) -> None:
         """Evict loads until `size` more bytes fit, or only busy ones are left."""
-        for loads in self._loads[: Use.BUSY]:
+        for loads in self._loads[: LoadUse.BUSY]:
             while loads and sum(self._bytes) + size > self.max_bytes:
                 self.remove(next(iter(loads)))
 
     @property
     def is_busy(self) -> bool:
-        return bool(self._loads[Use.BUSY])
+        return bool(self._loads[LoadUse.BUSY])
 
     def share_bytes(self, waiting: int, now_s: float) -> int:
         """Return the size of a load at which the active readers, and `waiting` others, do not evict each other."""
-        for loads in (self._loads[Use.AHEAD], self._loads[Use.CURRENT]):
+        for loads in (self._loads[LoadUse.AHEAD], self._loads[LoadUse.CURRENT]):
             while loads and (oldest := next(iter(loads))).used_s < now_s - IDLE_S:
-                self.put(oldest, Use.PASSED, now_s)
-        return self.max_bytes // (2 * (1 + waiting + sum(map(len, self._loads[Use.AHEAD :]))))
+                self.put(oldest, LoadUse.PASSED, now_s)
+        return self.max_bytes // (2 * (1 + waiting + sum(map(len, self._loads[LoadUse.AHEAD :]))))
 
 
 def _position(load: QueryLoad) -> tuple[int, int, float]:

@@ -22,8 +22,8 @@ LENGTHS_MAX: Final = 512
 """The most cached sizes that `lengths_from` returns at a time."""
 
 
-class Reads(ChannelReader):
-    """Reads the channels of `state` from memory or from `backend`. Installing a snapshot creates a new `Reads`.
+class StoreReader(ChannelReader):
+    """Reads the channels of `state` from memory or from `backend`. Installing a snapshot creates a new `StoreReader`.
 
     With `slow_reader`, reads run in the background, and `post` brings their results to the store's thread.
     """

@@ -17,7 +17,7 @@ from store.entries.message import payload
 from store.errors import CorruptionError, GapError, MessageLoad, NotLoadedError, UnreadableError
 from store.machine.reading import bytes_of
 from store.machine.state import Channel
-from store.persistence.reads import Reads
+from store.persistence.reads import StoreReader
 
 STEP_MAX_BYTES: Final = 64 * 1024 * 1024
 STEP_MAX_NS: Final = 250_000_000
@@ -50,7 +50,7 @@ class SearchStep:
     messages could be read. A step therefore ends before a gap or damage, and leaves it to the next step to report.
     """
 
-    def __init__(self, reads: Reads, channel: Channel, query: PayloadQuery) -> None:
+    def __init__(self, reads: StoreReader, channel: Channel, query: PayloadQuery) -> None:
         self.first = self.next = min(query.seqs.start, query.seqs.stop)
         self.matches: list[bytes] = []
         self.damage: str | None = None

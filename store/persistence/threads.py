@@ -5,7 +5,7 @@ from collections.abc import Callable
 from queue import SimpleQueue
 
 
-class Threads:
+class DaemonThreadPool:
     """Runs jobs in the order of their submission on up to `count` threads, which start with the first jobs."""
 
     def __init__(self, count: int) -> None:

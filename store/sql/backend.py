@@ -16,7 +16,7 @@ from store.errors import CorruptionError, IdentityError, WriteError
 from store.lmdb.environment import StoreIdentity
 from store.lmdb.snapshots.snapshot import PreparedCopy, prepare_copy
 from store.machine.state import State
-from store.persistence.backend import Prepared, Transaction
+from store.persistence.backend import Transaction, VerifiedSnapshot
 from store.sql import opening
 from store.sql import rows_pb2 as pb
 from store.sql.collect import RowBatch, Tables
@@ -283,7 +283,7 @@ class SqlBackend:
         keyring = received_keyring(key) if own is None else own.joined(key)
         return prepare_copy(directory, self._identity, is_synced=False, keyring_of=lambda _: keyring)
 
-    def install(self, prepared: Prepared) -> "SqlBackend":
+    def install(self, prepared: VerifiedSnapshot) -> "SqlBackend":
         """Replace all rows with the contents of the prepared snapshot, in one transaction. Raises WriteError."""
         assert isinstance(prepared, PreparedCopy)
         assert self._tables is not None

@@ -106,7 +106,7 @@ def replacements(world: "Simulation") -> dict[str, object]:
     patches: dict[str, object] = {
         "store.files.random_reads.RandomReads.read_cached": _read_cached,
         "store.lmdb.environment.RandomReads": world.open_file,
-        "store.persistence.loader.Threads": LoaderThreads,
+        "store.persistence.loader.DaemonThreadPool": LoaderThreads,
         "store.persistence.loader.monotonic": lambda: world.time.now,
     }
     if world.profile.has_tiny_deletions:

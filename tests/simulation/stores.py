@@ -21,7 +21,7 @@ from store.lmdb.reading.reader import CommitReader
 from store.lmdb.writing.completion import PreparedRecords
 from store.machine.state import Channel, Result, State
 from store.persistence.backend import Transaction
-from store.persistence.reads import Reads
+from store.persistence.reads import StoreReader
 from store.store import Callbacks, Store
 
 from .violation import ViolationError
@@ -71,7 +71,7 @@ def copied_ranges(state: State) -> Ranges | None:
     return {number: (one.first_seq, one.last_seq) for number, one in state.channels_by_id.items()}
 
 
-class DirectReads(Reads):
+class DirectReads(StoreReader):
     """Reads a node's messages for a check, through LMDB. It neither uses nor changes the node's loader and caches."""
 
     def __init__(self, store: Store) -> None:
@@ -107,7 +107,7 @@ class WatchedStore(Store):
             )
             on_failure.pop_all()
 
-    def _new_reads(self) -> Reads:
+    def _new_reads(self) -> StoreReader:
         with patch.object(self, "_callbacks", replace(self._callbacks, post=self.unposted.append)):
             reads = super()._new_reads()
         reads.lengths_from = partial(self._may_block, reads.lengths_from)

@@ -27,7 +27,7 @@ class ColdReads:
 
         monkeypatch.setattr(RandomReads, "read", counted)
         monkeypatch.setattr(RandomReads, "read_cached", missed)
-        monkeypatch.setattr("store.persistence.loader.Threads", self)
+        monkeypatch.setattr("store.persistence.loader.DaemonThreadPool", self)
 
     def __call__(self, _count: int) -> Self:
         return self

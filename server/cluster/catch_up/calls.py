@@ -21,7 +21,7 @@ from raft.node import RaftNode
 from server.cluster.catch_up import copying_pb2 as pb
 from store.lmdb.reading.load import Tables
 from store.lmdb.snapshots.supply import NumberedPart
-from store.machine.catch_up import FetchedPart, Kind, MissingRange
+from store.machine.catch_up import FetchedPart, MissingRange, PartKind
 from store.machine.range_digests import Digests
 
 T = TypeVar("T")
@@ -91,7 +91,7 @@ class Caller:
         for channel_id, seqs, is_backward in ranges:
             call.wants.add(channel_id=channel_id, start=seqs.start, stop=seqs.stop, is_backward=is_backward)
         async for answer in self._answers(call, end_s):
-            yield [(part.want, FetchedPart(Kind(part.kind), part.length, part.data)) for part in answer.parts]
+            yield [(part.want, FetchedPart(PartKind(part.kind), part.length, part.data)) for part in answer.parts]
 
     async def _tables(self, call: pb.Call) -> Tables:
         is_complete = False

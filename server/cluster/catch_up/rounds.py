@@ -25,7 +25,7 @@ from store.constants import READ_AHEAD_BYTES
 from store.lmdb.snapshots.supply import CatchUpSource
 from store.lmdb.writing.completion import PreparedRecords
 from store.machine import catch_up
-from store.machine.catch_up import FetchedPart, Kind, MissingRange
+from store.machine.catch_up import FetchedPart, MissingRange, PartKind
 from store.machine.state import Channel, State
 
 logger = logging.getLogger(__name__)
@@ -179,7 +179,7 @@ class Rounds:
 
     def _add(self, missing: MissingRange, part: FetchedPart, catalog: State) -> MissingRange:
         """Add `part` to the store, and return the rest of `missing`."""
-        if part.kind is Kind.DAMAGED:
+        if part.kind is PartKind.DAMAGED:
             seqs, name = missing.nearest(part.length), catalog.channels_by_id[missing.channel_id].name
             text = f"the leader's messages {seqs[0]} to {seqs[-1]} of channel {quote(name)} are damaged"
             self._damage_count += 1

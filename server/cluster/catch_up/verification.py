@@ -17,7 +17,7 @@ from store.entries import block
 from store.lmdb.digest_file import DigestFile
 from store.lmdb.writing.completion import PreparedRecords
 from store.machine import catch_up, range_digests
-from store.machine.catch_up import FetchedPart, Kind, MissingRange
+from store.machine.catch_up import FetchedPart, MissingRange, PartKind
 from store.machine.range_digests import Digests
 
 logger = logging.getLogger(__name__)
@@ -63,7 +63,7 @@ async def _finish_last_ranges(caller: Caller, ours: Digests, rests: dict[int, ra
     """Add the leader's newer messages to each channel's last digest, so that its range need not be fetched whole."""
     async for parts in _all_parts(caller, [MissingRange(*rest) for rest in rests.items()]):
         async for missing, part in gradually(parts):
-            if part.kind is Kind.BLOCK:
+            if part.kind is PartKind.BLOCK:
                 range_digests.extend(ours[missing.channel_id], missing.seqs.start, block.split(part.data))
 
 
@@ -77,7 +77,7 @@ async def _replace(caller: Caller, target: CatchUpTarget, ranges: list[MissingRa
     async for parts in _all_parts(caller, ranges):
         await target.admit(sum(len(part.data) for _, part in parts))
         async for missing, part in gradually(parts):
-            if part.kind is Kind.DAMAGED:  # like any new member, this one waits for a repair
+            if part.kind is PartKind.DAMAGED:  # like any new member, this one waits for a repair
                 name = target.store.state.channels_by_id[missing.channel_id].name
                 raise ObstacleError(f"the leader's message {missing.seqs[0]} of channel {quote(name)} is damaged")
             catch_up.replace(target.store.state, missing, part)

@@ -10,7 +10,7 @@ from store.entries import block
 from store.entries.entry import decode
 from store.entries.operations import Append, CreateChannel, ReceiveChannel
 from store.machine import catch_up
-from store.machine.catch_up import FetchedPart, Kind, MissingRange
+from store.machine.catch_up import FetchedPart, MissingRange, PartKind
 from store.store import Store
 
 INCOMPLETE: Final = "the node was still copying messages from the leader, so its store is incomplete"
@@ -36,7 +36,7 @@ def prepare_for(store: Store, entry: CommittedEntry) -> bool:
                 rest = range(channel.last_seq + 1, end)
                 data = block.cut(bytes(decoded.blocks[offset : offset + operation.size]), operation.first_seq, rest)
                 catch_up.add(
-                    store.state, MissingRange(channel.channel_id, rest), FetchedPart(Kind.BLOCK, len(rest), data)
+                    store.state, MissingRange(channel.channel_id, rest), FetchedPart(PartKind.BLOCK, len(rest), data)
                 )
                 store.flush()
             offset += operation.size

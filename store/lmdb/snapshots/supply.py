@@ -16,7 +16,7 @@ from store.lmdb.reading.load import StoredRecords, Tables
 from store.lmdb.reading.reader import CommitReader
 from store.lmdb.reading.tree import IRREGULAR, Tree
 from store.lmdb.snapshots.snapshot import SharedEnvironment
-from store.machine.catch_up import FetchedPart, Kind, MissingRange
+from store.machine.catch_up import FetchedPart, MissingRange, PartKind
 
 T = TypeVar("T")
 
@@ -116,16 +116,16 @@ class CatchUpSource:
     ) -> FetchedPart:
         seqs, (seq,) = missing.seqs, missing.nearest(1)
         if seq < first_seq:
-            return FetchedPart(Kind.REMOVED, min(first_seq, seqs.stop) - seqs.start)
+            return FetchedPart(PartKind.REMOVED, min(first_seq, seqs.stop) - seqs.start)
         try:
             block_seq, data = known or view.block_at(missing.channel_id, seq, is_only_user=True)
         except DamagedBlockError as error:
             self.damaged[missing.channel_id] = seq
             return FetchedPart(
-                Kind.DAMAGED, min(error.next_seq if error.next_seq > seq else seqs.stop, seqs.stop) - seq
+                PartKind.DAMAGED, min(error.next_seq if error.next_seq > seq else seqs.stop, seqs.stop) - seq
             )
         common = range(max(block_seq, seqs.start), min(block_seq + block.count(data), seqs.stop))
-        return FetchedPart(Kind.BLOCK, len(common), block.cut(data, block_seq, common))
+        return FetchedPart(PartKind.BLOCK, len(common), block.cut(data, block_seq, common))
 
 
 def batches(items: Iterable[T], size_of: Callable[[T], int], batch_bytes: int) -> Iterator[list[T]]:

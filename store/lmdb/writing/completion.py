@@ -17,7 +17,7 @@ _EXTENT: Final = attrgetter("name", "first_seq", "last_seq")
 
 @dataclass(frozen=True, slots=True)
 class PreparedRecords:
-    """The leader's records as of entry `index`, and the state that they hold. It implements `Prepared`."""
+    """The leader's records as of entry `index`, and the state that they hold. It implements `VerifiedSnapshot`."""
 
     tables: Tables
     state: State

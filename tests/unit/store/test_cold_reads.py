@@ -13,7 +13,7 @@ from store.lmdb.backend import LmdbBackend
 from store.lmdb.reading.check import check_file
 from store.lmdb.writing import deletion
 from store.lmdb.writing.transaction import Patch
-from store.persistence.loads import Use
+from store.persistence.loads import LoadUse
 from store.persistence.search import PayloadQuery, SearchStep
 from tests.support.cold_reads import ColdReads
 from tests.unit.store.builders import START_NS, append, log_entry, messages
@@ -152,7 +152,7 @@ def test_payload_search_reads_each_block_once_and_displaces_no_subscriber(pair, 
     assert search(pair, bytes([77]) * 9) == [(1, 121, messages(77, 1, size=1007), False)]
     assert pair.cold.read_bytes < 1.2 * pair.expected.total_bytes
     assert (pair.store.reads._cache, pair.store.reads.has_missed) == ({}, False)
-    assert len(pair.store.reads._loader._memory._loads[Use.CURRENT]) == 1
+    assert len(pair.store.reads._loader._memory._loads[LoadUse.CURRENT]) == 1
 
 
 def test_payload_search_reports_damage_in_a_step_of_its_own(pair, monkeypatch):

@@ -16,7 +16,7 @@ from store.machine.reading import ReadCursor
 from store.machine.state import Channel
 from store.persistence import loader as module
 from store.persistence.loader import Loader
-from store.persistence.loads import LoadMemory, QueryLoad, Use
+from store.persistence.loads import LoadMemory, LoadUse, QueryLoad
 from tests.support.cold_reads import ColdReads
 from tests.support.databases import DRIVERS, created
 from tests.unit.store.builders import SETUP, UNLIMITED, fill, log_entry, opened
@@ -210,11 +210,11 @@ def test_stalled_readers_leave_their_memory_to_a_replay(monkeypatch):
 
 
 def test_loads_give_way_in_the_order_of_their_use():
-    memory, uses = LoadMemory(4), [Use.BUSY, Use.CURRENT, Use.AHEAD, Use.PASSED]
+    memory, uses = LoadMemory(4), [LoadUse.BUSY, LoadUse.CURRENT, LoadUse.AHEAD, LoadUse.PASSED]
     loads = [QueryLoad(1, seq, [], range(seq, seq + 1), size=1) for seq in range(4)]
     for load, use in zip(loads, uses, strict=True):
         memory.put(load, use, 0)
-    assert [memory.has_room(2, use) for use in (Use.PASSED, Use.AHEAD)] == [False, True]
+    assert [memory.has_room(2, use) for use in (LoadUse.PASSED, LoadUse.AHEAD)] == [False, True]
     for size in range(5):
         memory.make_room(size)
         assert list(filter(None, (memory.find(1, seq) for seq in range(4)))) == loads[: max(4 - size, 1)]

@@ -8,7 +8,7 @@ from store.entries import block
 from store.entries.operations import CreateChannel, Expire
 from store.errors import CorruptionError
 from store.machine import catch_up
-from store.machine.catch_up import FetchedPart, Kind, MissingRange
+from store.machine.catch_up import FetchedPart, MissingRange, PartKind
 from store.machine.state import Changes, Splice, State
 from tests.unit.store.builders import SETUP, UNLIMITED, Machine, messages
 
@@ -26,7 +26,7 @@ def holding(seqs):
 
 
 def part_of(seqs, size=7):
-    return FetchedPart(Kind.BLOCK, len(seqs), block.encode(messages(seqs.start, len(seqs), size=size)))
+    return FetchedPart(PartKind.BLOCK, len(seqs), block.encode(messages(seqs.start, len(seqs), size=size)))
 
 
 def test_exactly_the_missing_messages_are_fetched():
@@ -70,8 +70,8 @@ def test_newest_message_is_read_unless_its_time_decides(seqs, expected):
     ("their_copy", "counts"),
     [
         (part_of(range(3, 4)), [3]),
-        (FetchedPart(Kind.DAMAGED, 1), [3]),
-        (FetchedPart(Kind.REMOVED, 1), [0]),
+        (FetchedPart(PartKind.DAMAGED, 1), [3]),
+        (FetchedPart(PartKind.REMOVED, 1), [0]),
         (part_of(range(3, 4), size=8), []),
     ],
 )
@@ -81,7 +81,7 @@ def test_only_a_different_message_deletes_the_channel(their_copy, counts):
     assert [channel.count for channel in state.channels.values()] == counts
 
 
-@pytest.mark.parametrize(("kind", "first_seq", "recounts"), [(Kind.REMOVED, 6, []), (Kind.DAMAGED, 1, [1])])
+@pytest.mark.parametrize(("kind", "first_seq", "recounts"), [(PartKind.REMOVED, 6, []), (PartKind.DAMAGED, 1, [1])])
 def test_copy_passes_messages_that_the_leader_cannot_send(kind, first_seq, recounts):
     state, own = holding(range(1, 4))
     catch_up.add(state, MissingRange(1, range(4, 9)), FetchedPart(kind, 2))
@@ -112,5 +112,5 @@ def test_unverified_channel_keeps_no_message_that_is_not_equal_or_replaced():
 
 def test_unverified_messages_that_the_leader_has_removed_are_deleted_at_once():
     state, own = holding(range(1, 8))
-    catch_up.replace(state, MissingRange(1, range(3, 5)), FetchedPart(Kind.REMOVED, 2))
+    catch_up.replace(state, MissingRange(1, range(3, 5)), FetchedPart(PartKind.REMOVED, 2))
     assert (own.first_seq, state.changes.splices) == (5, [Splice(1, range(1, 5))])

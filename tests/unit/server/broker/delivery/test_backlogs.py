@@ -7,7 +7,7 @@ import pytest
 from server.config.model import StoreLimits
 from store.errors import NotLoadedError, UnreachableError
 from store.lmdb.backend import LmdbBackend
-from store.persistence.loads import Use
+from store.persistence.loads import LoadUse
 from tests.support.cold_reads import ColdReads
 from tests.support.data_requests import answers, send
 from tests.support.leader_harness import leading
@@ -29,7 +29,7 @@ class Disk:
         leader.store.read_in_background()
         leader.store.reads._cache_max_bytes = 0
         self.memory = leader.store.reads._loader._memory
-        self.busy = self.memory._loads[Use.BUSY]
+        self.busy = self.memory._loads[LoadUse.BUSY]
 
     def finish(self):
         """Finish all loads that can start, before the leader gets to use any."""

@@ -7,7 +7,7 @@ from server.broker.delivery import dispatcher as dispatcher_module
 from server.config.file_store import FileOptions
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
-from store.persistence.reads import Reads
+from store.persistence.reads import StoreReader
 from tests.support.leader_harness import damage, leading
 
 KIB = 1024
@@ -278,14 +278,14 @@ def test_delivery_waits_for_replication_after_it_skips_many_removed_messages(mon
 def test_read_buffer_size_limits_each_read_but_does_not_affect_delivery(read_buffer_size, monkeypatch):
     """O545: a size of 0 means one message per read."""
     counts = []
-    read = Reads.read_messages
+    read = StoreReader.read_messages
 
     def counted(*arguments):
         first, messages = read(*arguments)
         counts.append(len(messages))
         return first, messages
 
-    monkeypatch.setattr(Reads, "read_messages", counted)
+    monkeypatch.setattr(StoreReader, "read_messages", counted)
     with leading(file=FileOptions(read_buffer_size=read_buffer_size)) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=1)

@@ -19,7 +19,7 @@ from store.lmdb.reading.tree import Tree
 from store.lmdb.writing.archiver import Archiver
 from store.lmdb.writing.completion import PreparedRecords
 from store.machine import catch_up
-from store.machine.catch_up import FetchedPart, Kind, MissingRange
+from store.machine.catch_up import FetchedPart, MissingRange, PartKind
 from tests.support.store_digest import digest
 from tests.unit.server.cluster.catch_up.sites import SIZE, assert_equal
 from tests.unit.store.builders import DEADLINE_S, SETUP, UNLIMITED, append, fill, log_entry, messages
@@ -240,7 +240,7 @@ async def test_records_are_not_installed_without_their_messages(site):
 async def test_misplaced_or_damaged_block_is_refused(site, data):
     state = site(10).store.state
     with pytest.raises(CorruptionError):
-        catch_up.add(state, MissingRange(1, range(11, 20)), FetchedPart(Kind.BLOCK, 2, data))
+        catch_up.add(state, MissingRange(1, range(11, 20)), FetchedPart(PartKind.BLOCK, 2, data))
     assert (state.channels["foo"].last_seq, state.changes.splices) == (10, [])
 
 

@@ -15,7 +15,7 @@ from store.entries.operations import DeleteChannel, Expire, InitCluster
 from store.lmdb.digest_file import digest_files
 from store.lmdb.environment import StoreIdentity
 from store.lmdb.writing.archiver import Archiver
-from store.machine.catch_up import FetchedPart, Kind
+from store.machine.catch_up import FetchedPart, PartKind
 from store.original.messages import Run
 from store.original.target import TargetStore, mark_unverified
 from tests.support.original_store import message
@@ -110,7 +110,9 @@ async def test_nothing_is_kept_without_digests(imported, loser):
 async def test_own_messages_are_not_kept_in_place_of_the_leaders_damaged_ones(imported, monkeypatch):
     """O810."""
     leader, member = imported({"a": channel(1, 30)}, is_leader=True), imported({"a": channel(1, 30, [15])})
-    monkeypatch.setattr("server.cluster.catch_up.supplier.read_parts", lambda *_: [(0, FetchedPart(Kind.DAMAGED, 1))])
+    monkeypatch.setattr(
+        "server.cluster.catch_up.supplier.read_parts", lambda *_: [(0, FetchedPart(PartKind.DAMAGED, 1))]
+    )
     member.begin_copy(leader)
     async with asyncio.timeout(DEADLINE_S):
         while "is damaged" not in member.copier.progress().describe():
