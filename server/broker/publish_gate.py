@@ -13,7 +13,7 @@ from server.broker.ingest.control_lines import Line
 from server.broker.ingest.open_batch import REDELIVERY_FIELDS_BYTES, LiveChannel, stored_bytes
 from server.broker.ingest.parser import IngestParser
 from server.broker.refusal_log import RefusalLog
-from server.broker.retention.room import Room
+from server.broker.retention.room import QueueCapacity
 from server.broker.unapplied import Unapplied
 from server.config.units import quote
 from server.errors import RequestError
@@ -39,7 +39,7 @@ class PublishGate:
     """The accepted prefixes of publish subjects: this server's, and that of the server whose data it has imported."""
     unapplied: Unapplied
     refusal_log: RefusalLog
-    room: Room
+    capacity: QueueCapacity
     refusal: str = ""
     """The error returned to every publisher while the disk or the store is nearly full. Otherwise empty."""
     is_full: bool = False
@@ -103,7 +103,7 @@ class PublishGate:
                 self.refusal_log.exceeds_column(size, self.store.message_max_bytes)
             raise RequestError(responses.MAX_PAYLOAD, field="data", value=size)
         channel = self.channels.find_or_create(name)
-        if channel.room >= 0 and not self.room.take(channel, count, size - REDELIVERY_FIELDS_BYTES):
+        if channel.room >= 0 and not self.capacity.take(channel, count, size - REDELIVERY_FIELDS_BYTES):
             raise RequestError(responses.FULL_CHANNEL, field="subject", value=name)
         return channel
 

@@ -107,7 +107,8 @@ class RefusalLog(Observer):
     def store(self, message: PubMsg, subject: bytes, text: str) -> None:
         if text in (responses.TOO_MANY_CHANNELS, responses.FULL_CHANNEL):
             self.publishes.count(RefusedWrite("publishes_refused", message.subject, text), self._monotonic_ns())
-        suppressed = None if text == responses.FULL_CHANNEL else self._admit("store", text)  # `Room` logs that
+        # `QueueCapacity` logs that a channel is full.
+        suppressed = None if text == responses.FULL_CHANNEL else self._admit("store", text)
         if suppressed is not None:
             description = f'Error processing message for subject "{subject.decode(errors="replace")}"'
             self._log(f"[Client:{message.clientID}] {description}: {text}", suppressed)

@@ -10,13 +10,13 @@ from server.broker.delivery.subscriber import Subscriber
 from server.broker.limits import protection
 from server.broker.retention import holds, work_queues
 from server.broker.retention.acked import AckedRemoval
-from server.broker.retention.room import Room
+from server.broker.retention.room import QueueCapacity
 from store.machine.state import Channel, State
 
 from .defects import DEFECTS, Defect, Replacement
 
 _HOLDS: Final = holds.holds
-_EXCESS: Final = Room._excess
+_EXCESS: Final = QueueCapacity._excess
 _RESEND: Final = queue_group.QueueGroupDispatcher.resend
 
 
@@ -38,7 +38,7 @@ def _ignore_min_age(removal: AckedRemoval, channel: Channel, *_others: object) -
     return holds.oldest_hold(removal.state, channel, removal.channels.limits.of(channel.name), removal.channels).seq
 
 
-def _count_applied_only(self: Room, channel: Channel, added: int, added_bytes: int) -> tuple[int, int]:
+def _count_applied_only(self: QueueCapacity, channel: Channel, added: int, added_bytes: int) -> tuple[int, int]:
     return _EXCESS(self, channel, min(added, 1), added_bytes)
 
 
@@ -69,7 +69,7 @@ DEFECTS |= {
     ),
     "uncommitted_messages_uncounted": Defect(
         "only applied messages count towards a full channel",
-        lambda: [(Room, "_excess", _count_applied_only)],
+        lambda: [(QueueCapacity, "_excess", _count_applied_only)],
         "full_channel_across_a_failover",
         ("B474",),
     ),
@@ -114,7 +114,7 @@ DEFECTS |= {
     ),
     "history_blocks": Defect(
         "a publish does not displace acknowledged messages",
-        lambda: [(Room, "_displace", lambda *_: False)],
+        lambda: [(QueueCapacity, "_displace", lambda *_: False)],
         "full_channel_across_a_failover",
         ("B475",),
     ),

@@ -61,11 +61,11 @@ class LiveChannel:
         self.settled_guids: AbstractSet[bytes] = frozenset()
         """The guids of publishes that a channel move has handled. If one arrives again, the general path drops it."""
         self.room: int = -1
-        """The bytes that are known to fit into a channel with `refuse_when_full` (see `Room`). -1 for any other."""
+        """The bytes known to fit into a channel with `refuse_when_full` (see `QueueCapacity`). -1 for any other."""
         self.has_refused: bool = False
         """Whether the channel was too full for the latest publish."""
         self.measured: tuple[int, list[int]] | None = None
-        """A sequence, and the running total of the message sizes from there on, which `Room` has read."""
+        """A sequence, and the running total of the message sizes from there on, which `QueueCapacity` has read."""
         self.kept_from: int = 1
         """The leader has proposed the removal of the messages below this sequence, or has noticed it."""
         self.mark: QueueMark | None = None

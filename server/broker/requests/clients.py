@@ -18,7 +18,7 @@ from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.refusal_log import RefusalLog
 from server.broker.requests.disconnects import Disconnects
 from server.broker.requests.early_requests import EarlyRequests
-from server.broker.requests.marks import Marks, doubtful, unproven
+from server.broker.requests.marks import ClientMarks, doubtful, unproven
 from server.broker.shell import Shell
 from server.config.model import Options
 from server.nats import reserved
@@ -99,7 +99,7 @@ class Clients:
         """The reply subject of each connect request in progress, by client ID."""
         self._probing: dict[str, bytes] = {}
         """The reply subjects of the connects that wait to learn whether their client ID's current owner is alive."""
-        self.marks = Marks(self.state, self.batches)
+        self.marks = ClientMarks(self.state, self.batches)
         self.shell.at_end(self._refuse_probing)
 
     def connect(self, message: Message) -> None:

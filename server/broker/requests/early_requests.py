@@ -36,7 +36,7 @@ Key = str | bytes
 
 
 @dataclass(frozen=True, slots=True)
-class _Held:
+class _HeldRequest:
     key: Key
     size: int
     due_ns: int
@@ -50,7 +50,7 @@ class EarlyRequests:
     """Buffers requests that arrive before their client's connect has been applied, in order of arrival."""
 
     shell: Shell
-    _held: OrderedDict[int, _Held] = field(default_factory=OrderedDict)
+    _held: OrderedDict[int, _HeldRequest] = field(default_factory=OrderedDict)
     """The requests by arrival number. A plain dict becomes slow when entries are removed from its front."""
     _numbers: dict[Key, dict[int, None]] = field(default_factory=dict)
     _refused: dict[Key, None] = field(default_factory=dict)
@@ -81,7 +81,9 @@ class EarlyRequests:
             refuse()
             return
         self._count += 1
-        self._held[self._count] = _Held(key, size, self.shell.monotonic_ns() + CONNECT_WAIT_NS, retry, refuse, channel)
+        self._held[self._count] = _HeldRequest(
+            key, size, self.shell.monotonic_ns() + CONNECT_WAIT_NS, retry, refuse, channel
+        )
         self._numbers.setdefault(key, {})[self._count] = None
         self._bytes += size
         self._arm()
@@ -121,7 +123,7 @@ class EarlyRequests:
         for number in self._numbers.pop(key, ()):
             self._take(number).refuse()
 
-    def _take(self, number: int) -> _Held:
+    def _take(self, number: int) -> _HeldRequest:
         held = self._held.pop(number)
         self._bytes -= held.size
         return held
@@ -134,7 +136,7 @@ class EarlyRequests:
     def _expire(self) -> None:
         self._timer = None
         now_ns = self.shell.monotonic_ns()
-        late: list[_Held] = []
+        late: list[_HeldRequest] = []
         while self._held:
             oldest = next(iter(self._held.values()))
             if oldest.due_ns > now_ns:

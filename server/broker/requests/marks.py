@@ -34,7 +34,7 @@ def _mark(key: bytes) -> bytes:
 
 
 @dataclass(slots=True)
-class Marks:
+class ClientMarks:
     """The set of marks, including this leader's unapplied changes."""
 
     _state: State

@@ -59,7 +59,7 @@ class Subscriptions:
     ) -> None:
         self.delivery = delivery
         self.sweeper = sweeper
-        self.work_queues = sweeper.room.work_queues
+        self.work_queues = sweeper.capacity.work_queues
         self.unapplied = unapplied
         self.partition = partition
         self.skipped_jobs = skipped_jobs

@@ -17,9 +17,9 @@ from server.broker.deadlines import Deadlines
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.loading import after_load
-from server.broker.retention.arrivals import Arrivals
+from server.broker.retention.arrivals import ArrivalTimes
 from server.broker.retention.limit_replication import LimitReplication
-from server.broker.retention.room import Room
+from server.broker.retention.room import QueueCapacity
 from server.broker.retention.work_queues import WorkQueues
 from server.broker.shell import Shell
 from store.entries.operations import Expire, GroupProgress, Progress
@@ -45,8 +45,8 @@ class AckedRemoval:
     channels: Channels
     limit_replication: LimitReplication
     work_queues: WorkQueues
-    arrivals: Arrivals
-    room: Room
+    arrivals: ArrivalTimes
+    capacity: QueueCapacity
     start_timer: Callable[[], None]
     checks: Deadlines[int] = field(default_factory=Deadlines)
     """The time of the next check, by channel ID. Every work queue with messages is here or in `_busy`."""
@@ -126,4 +126,4 @@ class AckedRemoval:
         if limits.min_age_ns and first_seq > channel.first_seq:
             young = self.store.reads.first_message_at_or_after(channel, now_ns - limits.min_age_ns + 1)
             first_seq = min(first_seq, max(young, self.arrivals.first_younger(channel, limits.min_age_ns)))
-        return max(first_seq, self.room.next_shrink(channel, live)) if limits.refuse_when_full else first_seq
+        return max(first_seq, self.capacity.next_shrink(channel, live)) if limits.refuse_when_full else first_seq

@@ -62,7 +62,7 @@ class _History:
 
 
 @dataclass(slots=True)
-class Arrivals:
+class ArrivalTimes:
     """The times at which one leadership saw the messages of channels with timestamps in the future."""
 
     store: Store

@@ -14,7 +14,7 @@ from server.broker.deadlines import Deadlines
 from server.broker.ingest.batches import Batches
 from server.broker.loading import after_load, loads_for
 from server.broker.retention.acked import RETRY_NS
-from server.broker.retention.arrivals import Arrivals
+from server.broker.retention.arrivals import ArrivalTimes
 from server.broker.shell import Shell
 from store.entries.operations import Expire
 from store.errors import CorruptionError, MessageLoad, NotLoadedError
@@ -43,7 +43,7 @@ REMOVAL_WAIT_NS: Final = 500_000_000
 class Expiry:
     """Enforces each channel's max_age on the leader. `Sweeper` runs its checks.
 
-    Age is measured with the wall clock, like message timestamps, unless these lie in the future (`Arrivals`).
+    Age is measured with the wall clock, like message timestamps, unless these lie in the future (`ArrivalTimes`).
     """
 
     store: Store
@@ -51,7 +51,7 @@ class Expiry:
     shell: Shell
     channels: Channels
     batches: Batches
-    arrivals: Arrivals
+    arrivals: ArrivalTimes
     start_timer: Callable[[], None]
     checks: Deadlines[int] = field(default_factory=Deadlines)
     """The wall-clock time of the next check, by channel ID."""

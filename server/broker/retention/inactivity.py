@@ -30,7 +30,7 @@ SEARCH_MAX_BYTES: Final = 256 * 1024
 _PREFIX: Final = PREFIX.encode()
 
 
-class Finding(Enum):
+class SearchResult(Enum):
     """The result of one search step: a dead letter was found, there is none, or more messages must be read."""
 
     FOUND = auto()
@@ -50,18 +50,18 @@ class DeadLetterSearch:
     _next_seqs: dict[int, int] = field(default_factory=dict)
     """The next sequence to search, by channel ID. No message below it is a dead letter."""
 
-    def step(self, channel: Channel) -> Finding:
+    def step(self, channel: Channel) -> SearchResult:
         """Search the next messages of `channel` for a dead letter. Raises CorruptionError if they cannot be read."""
         seq = max(self._next_seqs.get(channel.channel_id, 0), channel.first_seq)
         if seq > channel.last_seq:
-            return Finding.NONE
+            return SearchResult.NONE
         first, messages = self.store.reads.read_messages(channel, seq, SEARCH_MAX_COUNT, SEARCH_MAX_BYTES)
         for seq, message in enumerate(messages, first):
             if _PREFIX in message and DeadLetter.decode(MsgProto.FromString(message).reply) is not None:
                 self._next_seqs[channel.channel_id] = seq
-                return Finding.FOUND
+                return SearchResult.FOUND
         seq = self._next_seqs[channel.channel_id] = first + len(messages)
-        return Finding.UNFINISHED if messages and seq <= channel.last_seq else Finding.NONE
+        return SearchResult.UNFINISHED if messages and seq <= channel.last_seq else SearchResult.NONE
 
     def forget(self, channel_id: int) -> None:
         self._next_seqs.pop(channel_id, None)
@@ -134,7 +134,7 @@ class Inactivity:
             self.checks.schedule(channel.channel_id, due_ns)
             return
         try:
-            finding = self.search.step(channel)
+            result = self.search.step(channel)
         except NotLoadedError as missing:
             after_load(self.shell, missing.load, partial(self._continue_search, channel))
             return
@@ -144,18 +144,21 @@ class Inactivity:
             )
             self.checks.schedule(channel.channel_id, now_ns + max(inactivity_ns, RETRY_NS))
             return
-        if finding is Finding.NONE:
+        if result is SearchResult.NONE:
             delete = partial(self._delete_if_unchanged, channel, self._activity_of(channel))
             self.channels.bridge.drain(channel, channel.last_seq, delete)
         else:  # an unfinished search is due again at once, so that every step repeats the checks above
-            self.checks.schedule(channel.channel_id, now_ns + (inactivity_ns if finding is Finding.FOUND else 0))
+            self.checks.schedule(channel.channel_id, now_ns + (inactivity_ns if result is SearchResult.FOUND else 0))
 
     def _continue_search(self, channel: Channel) -> None:
         """Continue the search as fast as its messages are loaded. A sweep then decides, and reports any error."""
         resume = partial(self._continue_search, channel)
         try:
             with suppress(CorruptionError):
-                if channel.channel_id in self.state.channels_by_id and self.search.step(channel) is Finding.UNFINISHED:
+                if (
+                    channel.channel_id in self.state.channels_by_id
+                    and self.search.step(channel) is SearchResult.UNFINISHED
+                ):
                     self.shell.call_soon(resume)
                     return
         except NotLoadedError as missing:

@@ -34,7 +34,7 @@ QUIET_S: Final = 1.0
 
 
 @dataclass(slots=True)
-class Room:
+class QueueCapacity:
     """Enforces `max_msgs` and `max_bytes` on the leader, for the channels with `refuse_when_full`."""
 
     store: Store

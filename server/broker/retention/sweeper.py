@@ -8,12 +8,12 @@ from itertools import chain
 from server.broker.channels import Channels
 from server.broker.ingest.batches import Batches
 from server.broker.retention.acked import AckedRemoval
-from server.broker.retention.arrivals import AHEAD_MAX_NS, Arrivals
+from server.broker.retention.arrivals import AHEAD_MAX_NS, ArrivalTimes
 from server.broker.retention.expiry import ROUND_S, Expiry
 from server.broker.retention.inactivity import DeadLetterSearch, Inactivity
 from server.broker.retention.limit_replication import LimitReplication
 from server.broker.retention.limit_warnings import LimitWarnings
-from server.broker.retention.room import Room
+from server.broker.retention.room import QueueCapacity
 from server.broker.shell import Cancellable, Shell
 from server.broker.unapplied import Unapplied
 from server.runtime.time_slices import run_slice
@@ -33,8 +33,8 @@ class Sweeper:
     channels: Channels
     limit_replication: LimitReplication
     unapplied: Unapplied
-    room: Room
-    arrivals: Arrivals = field(init=False)
+    capacity: QueueCapacity
+    arrivals: ArrivalTimes = field(init=False)
     acked_removal: AckedRemoval = field(init=False)
     expiry: Expiry = field(init=False)
     inactivity: Inactivity = field(init=False)
@@ -42,7 +42,7 @@ class Sweeper:
     """Timer for the next sweep. It is set while any check is scheduled."""
 
     def __post_init__(self) -> None:
-        self.arrivals = Arrivals(self.store, self.shell)
+        self.arrivals = ArrivalTimes(self.store, self.shell)
         self.acked_removal = AckedRemoval(
             store=self.store,
             state=self.state,
@@ -50,9 +50,9 @@ class Sweeper:
             batches=self.batches,
             channels=self.channels,
             limit_replication=self.limit_replication,
-            work_queues=self.room.work_queues,
+            work_queues=self.capacity.work_queues,
             arrivals=self.arrivals,
-            room=self.room,
+            capacity=self.capacity,
             start_timer=self._start_timer,
         )
         self.expiry = Expiry(

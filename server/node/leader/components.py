@@ -42,7 +42,7 @@ from server.broker.requests.transfer import ChannelTransfer, SubjectListener
 from server.broker.retention.holds import Record
 from server.broker.retention.limit_replication import LimitReplication
 from server.broker.retention.limit_warnings import LimitWarnings
-from server.broker.retention.room import Room
+from server.broker.retention.room import QueueCapacity
 from server.broker.retention.skipped_jobs import SkippedJobs
 from server.broker.retention.sweeper import Sweeper
 from server.broker.retention.work_queues import WorkQueues
@@ -227,7 +227,7 @@ class Components:
             is_clustered=services.is_clustered,
         )
 
-        self.room = Room(services.store, state, self.batches, self.channels, work_queues)
+        self.capacity = QueueCapacity(services.store, state, self.batches, self.channels, work_queues)
         self.publish_gate = PublishGate(
             store=services.store,
             state=state,
@@ -236,7 +236,7 @@ class Components:
             publish_prefixes=[subjects.publish_prefix for subjects in self.served],
             unapplied=self.unapplied,
             refusal_log=self.refusal_log,
-            room=self.room,
+            capacity=self.capacity,
             refusal=services.refusal,
         )
         ownership = None
@@ -255,7 +255,7 @@ class Components:
             channels=self.channels,
             limit_replication=self.limit_replication,
             unapplied=self.unapplied,
-            room=self.room,
+            capacity=self.capacity,
         )
         options = services.options
         shell = self.shell
