@@ -446,7 +446,7 @@ class JournalFiles:
         self._should_prepare = self._is_growing = True
 
     def _prepare_spare(self, wanted_bytes: int) -> bool:
-        """Preallocate one more chunk of the next spare, and return whether it is still smaller than `wanted_bytes`."""
+        """Preallocate one more chunk of the next spare, and return whether to continue towards `wanted_bytes`."""
         wanted_bytes = min(wanted_bytes, self._segment_bytes)
         is_short = True
         with self._durably(self._directory):
@@ -454,7 +454,8 @@ class JournalFiles:
                 self._spares.append(self._new_spare())
             size = self._spares[0].stat().st_size
             is_short = size < wanted_bytes and self._fill(self._spares[0], size) < wanted_bytes
-        return is_short  # noqa: RET504  the block is skipped if the spare was deleted
+        # A deleted spare may be the start of a wipe, and a new one would keep `rm -rf` from removing the directory.
+        return is_short and bool(self._spares)
 
     def _fill(self, file: Path, offset: int) -> int:
         """Write one chunk of zeros at `offset`, and return the offset after it."""

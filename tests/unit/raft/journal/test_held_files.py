@@ -6,7 +6,9 @@ from pathlib import Path
 import pytest
 
 from raft.errors import JournalInUseError, SyncFailedError
+from raft.journal.appender import PAGE_BYTES
 from raft.journal.extent import read_extent
+from store.files.system import open_file
 from tests.unit.raft.journal.journals import append, open_small, segments, state
 
 
@@ -61,6 +63,41 @@ def test_wiped_journal_neither_fails_nor_creates_files(tmp_path, operation, is_s
     assert journal.files.deleted_segments().has_active
     journal.files.close()
     assert list(tmp_path.rglob("*")) == [directory] * keeps_directory
+
+
+@pytest.mark.parametrize("is_within_a_step", [False, True])
+@pytest.mark.parametrize("is_wipe_complete", [False, True])
+def test_spare_that_is_deleted_while_it_is_prepared_is_not_replaced(
+    tmp_path, monkeypatch, is_within_a_step, is_wipe_complete
+):
+    """O924: `rm -rf` cannot remove a directory in which a new file has appeared."""
+    directory = tmp_path / "log"
+    spare = directory / "1.spare"
+    monkeypatch.setattr("raft.journal.files._ZEROS", bytes(PAGE_BYTES))
+    files = open_small(directory, segment_bytes=4 * PAGE_BYTES).files
+    while not spare.exists():
+        files.prepare()
+    assert files.can_prepare
+
+    def wipe():
+        spare.unlink()
+        if is_wipe_complete:
+            shutil.rmtree(directory)
+
+    def wipe_and_open(*arguments, **keywords):
+        monkeypatch.undo()
+        wipe()
+        return open_file(*arguments, **keywords)
+
+    if is_within_a_step:
+        monkeypatch.setattr("raft.journal.files.open_file", wipe_and_open)
+    else:
+        wipe()
+    while files.can_prepare:
+        files.prepare()
+    files.close()
+    assert not list(tmp_path.rglob("*.spare"))
+    assert directory.exists() != is_wipe_complete
 
 
 def test_own_renames_and_a_deleted_spare_are_not_reported(tmp_path):
