@@ -9,6 +9,8 @@ A check looks up about a dozen names, which the kernel has cached. It runs on ot
 
 import asyncio
 import logging
+import os
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from enum import Enum, auto
@@ -36,6 +38,9 @@ logger = logging.getLogger(__name__)
 CHECK_INTERVAL_S: Final = 1.0
 LAST_CHECK_MAX_S: Final = 2.0
 """The longest time for which a shutdown waits for its check."""
+
+FILE_AGE_MAX_S: Final = 600.0
+"""The age at which the store's file and the active segment get a new modification time."""
 
 NAMED_MAX: Final = 3
 
@@ -144,9 +149,12 @@ class FileWatch:
             async with asyncio.timeout(LAST_CHECK_MAX_S):
                 await self.check()
 
-    def _data_file_fate(self) -> Fate | None:
+    def _check_data_file(self) -> Fate | None:
         maintenance = self._data.store.maintenance
-        return None if maintenance is None else maintenance.fate()
+        fate = None if maintenance is None else maintenance.fate()
+        if fate is Fate.PRESENT:
+            _touch_if_old(Path(self._data.store.place))
+        return fate
 
     async def check(self) -> None:
         data = self._data
@@ -155,9 +163,9 @@ class FileWatch:
         if not data.has_joined and data.log.durable_index <= 1:
             return  # it has nothing to lose, and an operator may be restoring a backup there
 
-        segments = await asyncio.wrap_future(data.writer.call(JournalFiles.deleted_segments))
+        segments = await asyncio.wrap_future(data.writer.call(_check_segments))
         with suppress(OSError, RuntimeError):  # the latter if no thread can be started
-            fate = await asyncio.wrap_future(start_in_thread(self._data_file_fate))
+            fate = await asyncio.wrap_future(start_in_thread(self._check_data_file))
             self._store_fate = fate or self._store_fate
 
         former = self._loss
@@ -203,6 +211,24 @@ class FileWatch:
         if damage not in ("", self.damage):
             logger.error("%s: see `stan-admin manual damage deleted-files`", damage)
         self.damage = damage
+
+
+def _check_segments(files: JournalFiles) -> DeletedSegments:
+    deleted = files.deleted_segments()
+    if not deleted.has_active:
+        active, _offset = files.position
+        _touch_if_old(active)
+    return deleted
+
+
+def _touch_if_old(file: Path) -> None:
+    """Keep a cleanup by age from deleting a file that an idle node does not write, but cannot do without.
+
+    This needs no fence, because it changes neither contents nor names.
+    """
+    with suppress(OSError):
+        if time.time() - file.stat().st_mtime > FILE_AGE_MAX_S:
+            os.utime(file)
 
 
 def _named(files: Sequence[Path]) -> str:

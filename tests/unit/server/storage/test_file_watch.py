@@ -1,6 +1,7 @@
 """What a node does when its files are deleted, and whether it can start afterwards (O920, O921, O924, O979)."""
 
 import asyncio
+import os
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
@@ -73,6 +74,18 @@ async def test_nothing_is_written_back_without_the_store_or_the_journal(tmp_path
         listener.on_files_checked.assert_called_once_with(loss)
         assert "acknowledges no messages" in watch.damage
     assert names(tmp_path) == left
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("pattern", ["data.mdb", "*.segment"])
+async def test_irreplaceable_files_of_an_idle_node_do_not_grow_old(tmp_path, monkeypatch, pattern):
+    """O920."""
+    monkeypatch.setattr("raft.journal.files.may_preallocate", lambda _volume: False)
+    async with opened(tmp_path) as data:
+        file = next(tmp_path.rglob(pattern))
+        os.utime(file, (0, 0))
+        await FileWatch(data, Mock(), Mock()).check()
+        assert file.stat().st_mtime > 0
 
 
 @pytest.mark.asyncio
