@@ -10,7 +10,6 @@ A check looks up about a dozen names, which the kernel has cached. It runs on ot
 import asyncio
 import logging
 import os
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from enum import Enum, auto
@@ -22,6 +21,7 @@ from raft.journal.files import JournalFiles
 from raft.journal.held_files import DeletedSegments
 from raft.journal.writer import FileWriter
 from raft.node import RaftNode
+from server.clock import now_ns
 from server.config.units import quote
 from server.runtime.background import start_in_thread
 from server.storage.location import RECORD_FILE
@@ -227,7 +227,7 @@ def _touch_if_old(file: Path) -> None:
     This needs no fence, because it changes neither contents nor names.
     """
     with suppress(OSError):
-        if time.time() - file.stat().st_mtime > FILE_AGE_MAX_S:
+        if now_ns() / 1e9 - file.stat().st_mtime > FILE_AGE_MAX_S:
             os.utime(file)
 
 
