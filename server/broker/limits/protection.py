@@ -83,7 +83,9 @@ def is_unrecorded_and_unlimited(channel: Channel) -> bool:
 
 @lru_cache
 def without_removing_limits(limits: EffectiveLimits) -> EffectiveLimits:
-    return limits if limits.refuse_when_full else replace(_unbounded(limits), max_age_ns=0, max_inactivity_ns=0)
+    if limits.refuse_when_full:
+        return limits
+    return replace(limits, max_msgs=0, max_bytes=0, max_age_ns=0, max_inactivity_ns=0)
 
 
 @lru_cache
@@ -129,12 +131,19 @@ def combine(own: EffectiveLimits, earlier: EffectiveLimits) -> EffectiveLimits:
     if own.refuse_when_full != earlier.refuse_when_full and combined.dead_letters:
         # A job that the refusing side would give up must not fill the queue.
         refusing = own if own.refuse_when_full else earlier
-        combined = replace(combined, max_deliveries=min(combined, refusing, key=_attempts).max_deliveries)
+        stricter = min(combined, refusing, key=_attempts)
+        combined = replace(combined, max_deliveries=stricter.max_deliveries)
     if _is_limited(own) and _is_limited(earlier) and not _is_limited(combined):
         # The limits are of different kinds, so either one could drop a job that the other keeps.
         sized = earlier if earlier.max_msgs or earlier.max_bytes else own
-        sizes = replace(combined, max_msgs=sized.max_msgs, max_bytes=sized.max_bytes, max_inactivity_ns=0)
-        return replace(sizes, refuse_when_full=True, stays_work_queue=False)
+        return replace(
+            combined,
+            max_msgs=sized.max_msgs,
+            max_bytes=sized.max_bytes,
+            max_inactivity_ns=0,
+            refuse_when_full=True,
+            stays_work_queue=False,
+        )
     return combined
 
 
@@ -177,7 +186,3 @@ def _attempts(limits: EffectiveLimits) -> float:
 def _larger(first: int, second: int) -> int:
     """Return the larger of two limits, where 0 means unlimited."""
     return max(first, second) if first and second else 0
-
-
-def _unbounded(limits: EffectiveLimits) -> EffectiveLimits:
-    return replace(limits, max_msgs=0, max_bytes=0)

@@ -86,7 +86,8 @@ class Administration:
 
     def _refuse_unproposed(self) -> None:
         while self._unproposed:
-            self._unproposed.popitem()[1](Refusal(responses.NOT_LEADER))
+            _name, done = self._unproposed.popitem()
+            done(Refusal(responses.NOT_LEADER))
 
     # ---- channels
 
@@ -122,14 +123,15 @@ class Administration:
             )
             raise RequestError(text, field="channel", value=name)
         live = self._channels.get(name)  # includes the messages that are not applied yet
-        now = channel.last_seq if live is None else live.seq
-        if last not in (None, now):
-            text = f"its last sequence is now {now}, not {last}: stop its publishers, or pass --yes"
+        last_seq = channel.last_seq if live is None else live.seq
+        if last is not None and last != last_seq:
+            text = f"its last sequence is now {last_seq}, not {last}: stop its publishers, or pass --yes"
             raise RequestError(text, field="last", value=last)
         self._channels.close(name)
         self._unproposed[name] = done
         cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
-        ending, queue_groups = self._unapplied.known_in(channel.channel_id), dict[GroupKey, None]()
+        ending = self._unapplied.known_in(channel.channel_id)
+        queue_groups: dict[GroupKey, None] = {}
 
         def applied(result: Result) -> None:
             self._delivery.members_ended(queue_groups)
@@ -146,7 +148,7 @@ class Administration:
             del self._unproposed[name]
             self._channels.delete(name, applied, requester or "", cost=cost)
 
-        self._channels.bridge.drain(channel, now, lambda: self._shell.schedule_in_slices(steps()))
+        self._channels.bridge.drain(channel, last_seq, lambda: self._shell.schedule_in_slices(steps()))
 
     def purge(self, channel: Channel, ends: Iterator[int], done: Done, note: str) -> None:
         """Remove a channel's oldest messages, with one log entry for each new first sequence that `ends` yields."""
@@ -171,7 +173,8 @@ class Administration:
 
     def _discarding(self, channel: Channel, first: int) -> int:
         """Note that an operator is removing the messages below `first`, so that no limit is blamed, and return it."""
-        if (live := self._channels.by_name.get(channel.name)) is not None and live.channel_id == channel.channel_id:
+        live = self._channels.by_name.get(channel.name)
+        if live is not None and live.channel_id == channel.channel_id:
             live.keep_from(first)
         return first
 
@@ -198,7 +201,8 @@ class Administration:
 
         The digest that identifies each of their connections is appended to `digests`.
         """
-        live, open_closes = self._channels.by_name.get(name), 1
+        live = self._channels.by_name.get(name)
+        open_closes = 1  # the loop below counts as one, so that `done` is not called before it has ended
 
         def closed(_result: Result) -> None:
             nonlocal open_closes
@@ -208,8 +212,10 @@ class Administration:
 
         def steps() -> Iterator[None]:
             nonlocal open_closes
-            for subscription in () if live is None else self._unapplied.known_in(live.channel_id):
-                if subscription is not None and (client := self._unapplied.client(subscription.client_id)) is not None:
+            subscriptions = () if live is None else self._unapplied.known_in(live.channel_id)
+            for subscription in subscriptions:
+                client = None if subscription is None else self._unapplied.client(subscription.client_id)
+                if client is not None:
                     open_closes += 1
                     digests.append(client.digest)
                     self.close_client(client, closed)
@@ -225,8 +231,9 @@ class Administration:
         channel = self.channel(channel_name)
         self.channel_to_change(channel_name, channel.channel_id)
         if key in channel.group_ids:
-            if self._state.groups[key].holders.at(seq):
-                return self._state.groups[key]
+            group = self._state.groups[key]
+            if group.holders.at(seq):
+                return group
         elif key in channel.subscription_ids:
             record = self._state.subscriptions[key]
             if not record.group_id and record.floor < seq <= record.last_sent and seq not in record.acked:
@@ -243,9 +250,7 @@ class Administration:
 
         def applied(result: Result) -> None:
             if not isinstance(result, Refusal):
-                self._delivery.drop_pending(
-                    record.group_id if isinstance(record, QueueGroup) else record.subscription_id, seq
-                )
+                self._delivery.drop_pending(_consumer_id(record), seq)
             done(result)
 
         note = self._note(record, "skip", requester, first=seq, last=seq)
@@ -262,7 +267,9 @@ class Administration:
 
         Raises RequestError if the durable is online.
         """
-        channel, state, unapplied = self.channel(channel_name), self._state, self._unapplied
+        channel = self.channel(channel_name)
+        state = self._state
+        unapplied = self._unapplied
         if key in channel.group_ids and state.groups[key].durable_name:
             group = state.groups[key]
             users = [member.client_id for member in group.members.values()]
@@ -285,7 +292,8 @@ class Administration:
         record = self._state.groups.get(key) or self._state.subscriptions.get(key)
         if record is None or record.channel_id != channel.channel_id or not record.durable_name:
             return None
-        return None if isinstance(record, Subscription) and record.queue_group else record
+        is_queue_member = isinstance(record, Subscription) and record.queue_group
+        return None if is_queue_member else record
 
     def clients_to_close(self, durable: Durable) -> list[tuple[Client, int]]:
         """Return the durable's clients, each with the number of its other subscriptions.
@@ -298,10 +306,12 @@ class Administration:
         count = sum(len(client.subscription_ids) for client in clients)
         _check_size(count, CLOSED_SUBSCRIPTIONS_MAX, "subscriptions")
         group_ids = {state.subscriptions[key].group_id for client in clients for key in client.subscription_ids}
-        others = [group for key in group_ids if key and (group := state.groups[key]) is not durable]
-        pending = sum(min(group.holders.size, group.max_in_flight) for group in others if len(group.members) > 1)
+        groups = [state.groups[key] for key in group_ids if key]
+        shared_groups = [group for group in groups if group is not durable and len(group.members) > 1]
+        pending = sum(min(group.holders.size, group.max_in_flight) for group in shared_groups)
         # Each departing queue member scans its queue group's pending messages. Many members lower the limit.
-        _check_size(pending, CLOSED_PENDING_MAX // (1 + count // 200), "messages in flight in other queue groups")
+        pending_max = CLOSED_PENDING_MAX // (1 + count // 200)
+        _check_size(pending, pending_max, "messages in flight in other queue groups")
         return [(client, len(client.subscription_ids) - uses[client.client_id]) for client in clients]
 
     def remove_durable(
@@ -350,9 +360,8 @@ class Administration:
         if isinstance(durable, QueueGroup):
             is_changing = unapplied.is_joining((durable.channel_id, durable.durable_name, durable.name))
         else:
-            is_changing = (
-                unapplied.durable((durable.client_id, durable.channel_id, durable.durable_name)) is not durable
-            )
+            latest = unapplied.durable((durable.client_id, durable.channel_id, durable.durable_name))
+            is_changing = latest is not durable
         if is_changing or any(map(unapplied.is_ending, _users(durable))):
             text = f"a client is joining or leaving durable {format_value(durable.durable_name)}: try again"
             raise RequestError(text, field="id", value=durable.durable_name)
@@ -391,9 +400,11 @@ class Administration:
         Client requests that arrive in the meantime are validated as if the operations had already been applied.
         `closed_client` is the operations' client, if its close precedes them in the same entry.
         """
-        unapplied, batches = self._unapplied, self._batches
+        unapplied = self._unapplied
+        batches = self._batches
         created = [operation for operation in operations if isinstance(operation, Subscribe)]
-        temporary_client = closed_client or (self._temporary_client(created[0].client_id) if created else "")
+        may_be_connected = created and not closed_client
+        temporary_client = self._temporary_client(created[0].client_id) if may_be_connected else closed_client
         endings = [member.ack_inbox for member in created]
         for member in created:
             unapplied.register(member)
@@ -408,7 +419,7 @@ class Administration:
             for ack_inbox in endings:
                 unapplied.ended(ack_inbox)
             if not isinstance(result, Refusal):
-                self._delivery.forget(durable.group_id if isinstance(durable, QueueGroup) else durable.subscription_id)
+                self._delivery.forget(_consumer_id(durable))
             done(result)
 
         # These operations share one entry, because a batch is not closed until the next loop iteration.
@@ -441,6 +452,10 @@ def _users(durable: Durable) -> list[Subscription]:
     return [durable] if durable.is_online else []
 
 
+def _consumer_id(record: Subscription | QueueGroup) -> int:
+    return record.group_id if isinstance(record, QueueGroup) else record.subscription_id
+
+
 def _floor(durable: Durable) -> int:
     return durable.holders.floor if isinstance(durable, QueueGroup) else durable.floor
 
@@ -448,7 +463,9 @@ def _floor(durable: Durable) -> int:
 def _last_user(durable: Durable) -> Subscription | FormerMember:
     if isinstance(durable, Subscription):
         return durable
-    return next(reversed(durable.members.values())) if durable.members else durable.last_member
+    if durable.members:
+        return next(reversed(durable.members.values()))
+    return durable.last_member
 
 
 def _check_size(count: int, limit: int, things: str) -> None:
@@ -458,7 +475,9 @@ def _check_size(count: int, limit: int, things: str) -> None:
 
 
 def _in_use_error(name: str, users: Sequence[str]) -> RequestError:
-    clients = ", ".join(map(format_value, users[:NAMED_CLIENTS_MAX])) + ", ..." * (len(users) > NAMED_CLIENTS_MAX)
+    clients = ", ".join(map(format_value, users[:NAMED_CLIENTS_MAX]))
+    if len(users) > NAMED_CLIENTS_MAX:
+        clients += ", ..."
     return RequestError(
         f"durable {format_value(name)} is online: used by {clients or 'a client that is joining now'}",
         field="id",

@@ -76,7 +76,8 @@ class ClientMerge:
             results.append(result)
             if len(results) < len(clients):
                 return
-            if refusal := next((outcome for outcome in results if isinstance(outcome, Refusal)), None):
+            refusal = next((outcome for outcome in results if isinstance(outcome, Refusal)), None)
+            if refusal:
                 done(refusal)
             else:
                 self._shell.call_soon(partial(self._register_next, live, done))
@@ -91,7 +92,8 @@ class ClientMerge:
 
         `loser` is a connection with the same client ID that is known to be outdated, so that it needs no further probe.
         """
-        clients, client_id = self._clients, theirs.client_id
+        clients = self._clients
+        client_id = theirs.client_id
         ours = clients.unapplied.client(client_id)
         if clients.is_closed(theirs.digest, client_id) or (ours is not None and ours.digest == theirs.digest):
             done(None)
@@ -115,7 +117,8 @@ class ClientMerge:
             if is_decided or (client is theirs and answer is None):
                 return
             is_decided = True
-            if client is theirs or answer is None or self._clients.unapplied.client(ours.client_id) is not ours:
+            has_ours_answered = client is not theirs and answer is not None
+            if not has_ours_answered or self._clients.unapplied.client(ours.client_id) is not ours:
                 self.settle(theirs, done, ours)
             elif self.is_move:
                 self._clients.batches.add(RecordClosedConnections(theirs.digest), done)

@@ -116,31 +116,42 @@ class Clients:
         client_id = request.clientID
         if not names.is_inbox(request.heartbeatInbox) or reserved.refuses(request.heartbeatInbox):
             self._refuse_connect(reply, responses.INVALID_CONNECT, request)
-        elif not names.is_client_id(client_id):
+            return
+        if not names.is_client_id(client_id):
             self._refuse_connect(reply, responses.INVALID_CLIENT_ID, request)
-        elif self._was_closed(request):
+            return
+
+        if self._was_closed(request):
             self._note_answered(client_id, reply)
-        elif client_id in self.connecting:
+            return
+        if client_id in self.connecting:
             # A saved copy of this very request may have been replayed first. It is answered when that one completes.
-            if self.missed is None or self.connecting[client_id] != reply:
-                self._connect_next(message, request)
-        elif (client := self.unapplied.client(client_id)) and self._is_grouped and client.digest == _digest(request):
+            is_same_request = self.missed is not None and self.connecting[client_id] == reply
+            if not is_same_request:
+                self._connect_while_connecting(message, request)
+            return
+
+        client = self.unapplied.client(client_id)
+        if client and self._is_grouped and client.digest == _digest(request):
             self.unapplied.unconfirmed.discard(client_id)
             self._accept(request, reply)
-        else:
-            self.connecting[client_id] = reply
-            read_ns = self.shell.monotonic_ns() if message.sid and self._is_grouped else None
-            if client is None:
-                self._register(request, reply, read_ns)
-            else:
-                self._probing[client_id] = reply
-                self.unapplied.contested.add(client_id)
-                self.requests.send(
-                    client.heartbeat_inbox,
-                    b"",
-                    DUPLICATE_PROBE_S,
-                    lambda answer: self._probed(client, request, reply, read_ns, is_answered=answer is not None),
-                )
+            return
+
+        self.connecting[client_id] = reply
+        is_replayed = not message.sid
+        read_ns = self.shell.monotonic_ns() if self._is_grouped and not is_replayed else None
+        if client is None:
+            self._register(request, reply, read_ns)
+            return
+
+        self._probing[client_id] = reply
+        self.unapplied.contested.add(client_id)
+        self.requests.send(
+            client.heartbeat_inbox,
+            b"",
+            DUPLICATE_PROBE_S,
+            lambda answer: self._probed(client, request, reply, read_ns, is_answered=answer is not None),
+        )
 
     @property
     def has_waiting_requests(self) -> bool:
@@ -158,7 +169,7 @@ class Clients:
         closing = None if self.unapplied.client(client_id) else state.clients.get(client_id)
         return connection in state.closed or (closing is not None and closing.digest == connection)
 
-    def _connect_next(self, message: Message, request: ConnectRequest) -> None:
+    def _connect_while_connecting(self, message: Message, request: ConnectRequest) -> None:
         """Handle a connect request whose client ID is that of a connect in progress.
 
         It is refused, except in a cluster group, where it waits: another cluster group may have closed the earlier one.
@@ -213,7 +224,9 @@ class Clients:
 
     def connect_missed(self) -> Iterator[None]:
         """Register the clients whose connect requests this leader has missed so far, one per step (O475)."""
-        for client_id in () if self.missed is None else self.missed.client_ids():
+        if self.missed is None:
+            return
+        for client_id in self.missed.client_ids():
             self.connect_if_missed(client_id)
             yield
 
@@ -221,7 +234,8 @@ class Clients:
         """Replay the client's missed connect request, if any. It may have reconnected without this leader noticing."""
         connect = None if self.missed is None else self.missed.take_one(client_id)
         if connect is not None:
-            self._replay_connect(Message(0, b"", connect[1], b"", connect[0]))
+            payload, reply = connect
+            self._replay_connect(Message(0, b"", reply, b"", payload))
 
     def _replay_connect(self, message: Message) -> None:
         """Handle a missed connect request, unless its connection is registered or the client is connecting.
@@ -234,12 +248,11 @@ class Clients:
         except DecodeError:
             return
         client = self.unapplied.client(request.clientID)
-        is_known = client is not None and (client.conn_id, client.heartbeat_inbox) == (
-            request.connID,
-            request.heartbeatInbox,
-        )
-        if not is_known and request.clientID not in self.connecting and unproven(request.clientID) not in self.marks:
-            self.connect(message)
+        if client is not None and client.conn_id == request.connID and client.heartbeat_inbox == request.heartbeatInbox:
+            return
+        if request.clientID in self.connecting or unproven(request.clientID) in self.marks:
+            return
+        self.connect(message)
 
     def close(self, message: Message) -> None:
         """Handle a close request (B105), which identifies the client only by its client ID (B55)."""
@@ -427,7 +440,10 @@ class Clients:
         if self.early_requests is not None and self.unapplied.client(client_id) is not None:
             self.unapplied.heard_ns[client_id] = self.shell.monotonic_ns()
             if self._is_grouped:
-                (self.marks.add if is_assumed else self.marks.discard)(unproven(client_id))
+                if is_assumed:
+                    self.marks.add(unproven(client_id))
+                else:
+                    self.marks.discard(unproven(client_id))
 
     def _note_answered(self, client_id: str, reply: bytes) -> None:
         """Note that this leader has answered a connect request, so that it is not replayed as a missed one.

@@ -154,7 +154,8 @@ class Disconnects:
 
     def _reassigned(self, client_id: str, ending: list[AnySubscription], cost: int, _result: Result) -> None:
         """Propose a client's close after its messages were reassigned. If that failed, the close reassigns the rest."""
-        postponed, self._postponed = self._postponed, None
+        postponed = self._postponed
+        self._postponed = None
         if postponed is not None:  # otherwise the leadership has ended and the close was refused
             self._propose(client_id, ending, cost=cost)
             self._enqueue(postponed)
@@ -165,7 +166,8 @@ class Disconnects:
 
         def applied(result: Result) -> None:
             self.unapplied.finish_client_close(client_id)
-            self.delivery.members_ended(dict.fromkeys(group_key(member) for member in ending if member.queue_group))
+            queue_groups = dict.fromkeys(group_key(member) for member in ending if member.queue_group)
+            self.delivery.members_ended(queue_groups)
             if not isinstance(result, Refusal):
                 self.publish_rates.client_closed(client_id)
                 subscription_log.ended(self.state, ending, is_unsubscribe=False)

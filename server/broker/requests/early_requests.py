@@ -77,16 +77,16 @@ class EarlyRequests:
         not a close.
         """
         size = payload_bytes + REQUEST_BYTES
-        if (key in self._refused and not is_close) or self._bytes + size > HELD_MAX_BYTES:
+        may_wait = is_close or key not in self._refused
+        if not may_wait or self._bytes + size > HELD_MAX_BYTES:
             refuse()
             return
         self._count += 1
-        self._held[self._count] = _HeldRequest(
-            key, size, self.shell.monotonic_ns() + CONNECT_WAIT_NS, retry, refuse, channel
-        )
+        due_ns = self.shell.monotonic_ns() + CONNECT_WAIT_NS
+        self._held[self._count] = _HeldRequest(key, size, due_ns, retry, refuse, channel)
         self._numbers.setdefault(key, {})[self._count] = None
         self._bytes += size
-        self._arm()
+        self._start_timer()
 
     def registered(self, client_id: str, conn_id: bytes) -> None:
         """Retry the buffered requests of a newly registered client, before any later request of that client."""
@@ -104,7 +104,8 @@ class EarlyRequests:
 
         This is for a channel that is moving away. All are retried at once, so that later requests cannot overtake them.
         """
-        for number in [number for number, held in self._held.items() if held.channel == channel]:
+        numbers = [number for number, held in self._held.items() if held.channel == channel]
+        for number in numbers:
             held = self._take(number)
             del self._numbers[held.key][number]
             if not self._numbers[held.key]:
@@ -128,10 +129,11 @@ class EarlyRequests:
         self._bytes -= held.size
         return held
 
-    def _arm(self) -> None:
+    def _start_timer(self) -> None:
         if self._timer is None and self._held:
-            due_ns = next(iter(self._held.values())).due_ns
-            self._timer = self.shell.call_later(max(due_ns - self.shell.monotonic_ns(), 0) / 1e9, self._expire)
+            oldest = next(iter(self._held.values()))
+            delay_ns = max(oldest.due_ns - self.shell.monotonic_ns(), 0)
+            self._timer = self.shell.call_later(delay_ns / 1e9, self._expire)
 
     def _expire(self) -> None:
         self._timer = None
@@ -146,6 +148,6 @@ class EarlyRequests:
                 self._refused[oldest.key] = None
             if len(self._refused) > REFUSED_MAX:
                 del self._refused[next(iter(self._refused))]
-        self._arm()
+        self._start_timer()
         for held in late:
             held.refuse()

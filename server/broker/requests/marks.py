@@ -44,7 +44,9 @@ class ClientMarks:
 
     def __contains__(self, mark: bytes) -> bool:
         latest = self._unapplied.get(mark)
-        return mark in self._state.closed if latest is None else latest.is_set
+        if latest is not None:
+            return latest.is_set
+        return mark in self._state.closed
 
     def add(self, mark: bytes) -> None:
         self._propose(mark, is_set=True)  # even if it is set, so that it is not dropped as old

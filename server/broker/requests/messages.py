@@ -46,7 +46,8 @@ class MessageRequests:
         held: dict[Subscriber, list[int]] = {}
         missing = ""
         for seq in request.sequences:
-            if (slot := dispatcher.window.holder_of(seq)) is not None and slot in subscribers:
+            slot = dispatcher.window.holder_of(seq)
+            if slot is not None and slot in subscribers:
                 held.setdefault(subscribers[slot], []).append(seq)
             elif not missing:
                 missing = f"this subscriber does not hold message {seq}: it is acknowledged, unsent, or with another"
@@ -58,23 +59,29 @@ class MessageRequests:
     def _find(self, request: MessageRequest) -> tuple[Dispatcher, dict[int, Subscriber]]:
         """Return the one dispatcher that the request can mean, and the client's subscribers in it by slot."""
         state = self.state
-        client, channel = state.clients.get(request.client), state.channels.get(request.channel)
-        numbers = client.subscription_ids.keys() & channel.subscription_ids.keys() if client and channel else set()
-        self.parser.charge(len(numbers) // 8 + len(request.sequences) // 4)
+        client = state.clients.get(request.client)
+        channel = state.channels.get(request.channel)
+        subscription_ids: set[int] = set()
+        if client and channel:
+            subscription_ids = client.subscription_ids.keys() & channel.subscription_ids.keys()
+        self.parser.charge(len(subscription_ids) // 8 + len(request.sequences) // 4)
         matches: dict[Dispatcher, dict[int, Subscriber]] = {}
-        for number in numbers:
-            record = state.subscriptions[number]
-            dispatcher = self.dispatchers.get(record.group_id or number)
-            subscriber = None if dispatcher is None else dispatcher.subscribers.get(record.slot)
-            if dispatcher is None or subscriber is None or subscriber.record.subscription_id != number:
+        for subscription_id in subscription_ids:
+            record = state.subscriptions[subscription_id]
+            dispatcher = self.dispatchers.get(record.group_id or subscription_id)
+            if dispatcher is None:
+                continue
+            subscriber = dispatcher.subscribers.get(record.slot)
+            if subscriber is None or subscriber.record.subscription_id != subscription_id:
                 continue
             wanted = (request.durable, request.group, request.inbox)
             names = (record.durable_name, record.queue_group, record.inbox)
             if all(given in (None, name) for given, name in zip(wanted, names, strict=True)):
                 matches.setdefault(dispatcher, {})[record.slot] = subscriber
         if len(matches) != 1:
+            advice = ": select one with durable, group or inbox" if matches else ""
             raise MessageRequestError(
                 f"client {quote(request.client)} has {len(matches) or 'no'} matching subscriptions on channel"
-                f" {quote(request.channel)}{': select one with durable, group or inbox' if matches else ''}"
+                f" {quote(request.channel)}{advice}"
             )
         return matches.popitem()

@@ -138,7 +138,8 @@ class Partition:
 
     def open_one(self, channel: str, subscribe: Callable[[str], int]) -> None:
         """Accept a channel's publishes only from a new NATS subscription, even if a wildcard covers the channel."""
-        self._sids[channel] = sid = subscribe(f"{self.publish_gate.publish_prefixes[0]}.{channel}")
+        sid = subscribe(f"{self.publish_gate.publish_prefixes[0]}.{channel}")
+        self._sids[channel] = sid
         self.parser.add_publish_sids([sid])
         self.parser.channel_changed(channel)
 
@@ -168,16 +169,17 @@ class Partition:
         self, handle: Callable[[Message], None], channel_request: ChannelRequest, *, was_registered: bool
     ) -> None:
         """Call `handle` for a client request that a diversion hands back."""
-        self._as_handed_back(
-            lambda: handle(Message(0, b"", channel_request.reply, b"", channel_request.payload)), was_registered
-        )
+        message = Message(0, b"", channel_request.reply, b"", channel_request.payload)
+        self._as_handed_back(lambda: handle(message), was_registered)
 
     def _as_handed_back(self, handle: Callable[[], None], was_registered: bool) -> None:
-        self._is_handed_back, self.was_registered = True, was_registered
+        self._is_handed_back = True
+        self.was_registered = was_registered
         try:
             handle()
         finally:
-            self._is_handed_back = self.was_registered = False
+            self._is_handed_back = False
+            self.was_registered = False
 
     def warn_of_others(self, channels: Iterable[str]) -> None:
         """Log a warning if any of the stored `channels` is not in this server's channel list."""
@@ -198,12 +200,17 @@ class Partition:
         return not self._is_taken(channel, channel_request) and self.has(channel)
 
     def _is_taken(self, channel: str, channel_request: ChannelRequest) -> bool:
-        diversion = None if self._is_handed_back else self._diversions.get(channel)
+        if self._is_handed_back:
+            return False
+        diversion = self._diversions.get(channel)
         return diversion is not None and diversion.take(channel_request)
 
     def _is_settled(self, channel: str, message: PubMsg) -> bool:
         settled = self._settled.get(channel)
-        if not settled or self._is_handed_back or (guid := message.guid.encode()) not in settled:
+        if not settled or self._is_handed_back:
+            return False
+        guid = message.guid.encode()
+        if guid not in settled:
             return False
         settled.remove(guid)
         return True
@@ -218,12 +225,13 @@ class Partition:
         The validation is that of `PublishGate.admit`. Returns NO_CHANNEL if the publish must not be appended now: it is
         a duplicate, is for another server, was diverted, or must wait until its client is registered.
         """
-        name = line.subject[len(self.publish_gate.publish_prefixes[0]) + 1 :].decode(errors="replace")
+        prefix_length = len(self.publish_gate.publish_prefixes[0]) + 1
+        name = line.subject[prefix_length:].decode(errors="replace")
         is_own_copy = self._sid_of(name) == line.sid
         line.is_diverted = is_own_copy and name in self._diversions
-        if is_own_copy and (
-            self._is_settled(name, message) or self._is_taken(name, ChannelRequest(PUBLISH, line.reply, payload))
-        ):
+        if is_own_copy and self._is_settled(name, message):
+            return NO_CHANNEL
+        if is_own_copy and self._is_taken(name, ChannelRequest(PUBLISH, line.reply, payload)):
             return NO_CHANNEL
         if not (is_own_copy and self.has(name)):
             self.parser.ignore(line, name)

@@ -67,26 +67,29 @@ class RegistrationCheck:
         The client's waiting requests are retried when it replies. They are also retried after SILENCE_S without a reply
         or a "no responders" status, provided that the client was seen since this leader last connected to NATS.
         """
-        clients, shell = self.clients, self._shell
+        clients = self.clients
+        shell = self._shell
         heard_ns = clients.unapplied.heard_ns.get(client.client_id)
         is_doubted = heard_ns is None or heard_ns < clients.probes.reconnected_ns
         if not is_doubted and shell.monotonic_ns() - (heard_ns or 0) < FRESH_NS:
             return True
-        if client.number not in self._probing:
-            self._probing.add(client.number)
-            is_doubted |= clients.probes.heartbeats.is_failing(client.client_id)
-            timer = (
-                None if is_doubted else shell.set_timeout(SILENCE_S, partial(self._confirmed, client, is_assumed=True))
-            )
+        if client.number in self._probing:
+            return False
 
-            def replied(answer: bytes | None) -> None:
-                self._probing.discard(client.number)
-                if timer is not None:
-                    timer.cancel()
-                if answer is not None:
-                    self._confirmed(client)
+        self._probing.add(client.number)
+        is_failing = clients.probes.heartbeats.is_failing(client.client_id)
+        silence_timer = None
+        if not (is_doubted or is_failing):
+            silence_timer = shell.set_timeout(SILENCE_S, partial(self._confirmed, client, is_assumed=True))
 
-            clients.requests.send(client.heartbeat_inbox, b"", clients.heartbeat_sender.timeout_s, replied)
+        def replied(answer: bytes | None) -> None:
+            self._probing.discard(client.number)
+            if silence_timer is not None:
+                silence_timer.cancel()
+            if answer is not None:
+                self._confirmed(client)
+
+        clients.requests.send(client.heartbeat_inbox, b"", clients.heartbeat_sender.timeout_s, replied)
         return False
 
     def _confirmed(self, client: Client, *, is_assumed: bool = False) -> None:
@@ -108,22 +111,27 @@ class RegistrationCheck:
 
     def look_up_soon(self, key: Key) -> None:
         """Start a lookup of a client ID or connection ID after LOOKUP_DELAY_S, unless its requests are served first."""
-        if self.group and key not in self._wanted and len(key) <= REFUSED_KEY_MAX and len(self._wanted) < LOOKUPS_MAX:
-            self._wanted.add(key)
-            self._shell.call_later(LOOKUP_DELAY_S, partial(self._look_up, key))
+        if not self.group or key in self._wanted:
+            return
+        if len(key) > REFUSED_KEY_MAX or len(self._wanted) >= LOOKUPS_MAX:
+            return
+        self._wanted.add(key)
+        self._shell.call_later(LOOKUP_DELAY_S, partial(self._look_up, key))
 
     def _look_up(self, key: Key) -> None:
         self._wanted.discard(key)
-        if self.early_requests.is_wanted(key):
-            question = pb.Client(client_id=key) if isinstance(key, str) else pb.Client(conn_id=key)
-            subject, state = self.subject_prefix + self.group, self.clients.state
-            if state.is_restored:
-                subject += ".0"
-            elif state.reopened_ns:
-                subject += f".{max(self._shell.wall_ns() - state.reopened_ns, 0) // 1_000_000}"
-            self.clients.requests.send(
-                subject, question.SerializeToString(), LOOKUP_TIMEOUT_S, self._found, is_own=True
-            )
+        if not self.early_requests.is_wanted(key):
+            return
+
+        question = pb.Client(client_id=key) if isinstance(key, str) else pb.Client(conn_id=key)
+        subject = self.subject_prefix + self.group
+        state = self.clients.state
+        if state.is_restored:
+            subject += ".0"
+        elif state.reopened_ns:
+            age_max_ms = max(self._shell.wall_ns() - state.reopened_ns, 0) // 1_000_000
+            subject += f".{age_max_ms}"
+        self.clients.requests.send(subject, question.SerializeToString(), LOOKUP_TIMEOUT_S, self._found, is_own=True)
 
     def _found(self, answer: bytes | None) -> None:
         with suppress(DecodeError):
@@ -139,9 +147,8 @@ class RegistrationCheck:
         except DecodeError:
             return
         clients = self.clients
-        client = clients.unapplied.client(question.client_id) or clients.unapplied.client_of_connection(
-            question.conn_id
-        )
+        unapplied = clients.unapplied
+        client = unapplied.client(question.client_id) or unapplied.client_of_connection(question.conn_id)
         group, _, age_max_ms = message.subject.removeprefix(self.subject_prefix.encode()).partition(b".")
         if client is None or not message.reply or group == self.group.encode():
             return

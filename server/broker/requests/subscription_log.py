@@ -29,20 +29,24 @@ def started(
 ) -> None:
     if not is_enabled():
         return
-    last_sent, is_pending = (
-        subscription.last_sent,
-        subscription.floor + subscription.acked.count() < subscription.last_sent,
-    )
-    is_member = False
+    last_sent = subscription.last_sent
+    has_pending = subscription.floor + subscription.acked.count() < last_sent
+    joins_others = False
     if subscription.queue_group:
         group = state.groups[subscription.group_id]
-        last_sent, is_pending = group.holders.last, subscription.slot in group.holders.counts()
-        is_member = next(iter(group.members.values())) is not subscription
+        last_sent = group.holders.last
+        has_pending = subscription.slot in group.holders.counts()
+        joins_others = next(iter(group.members.values())) is not subscription
         is_resumed = group.group_id != subscription.subscription_id  # the two IDs are equal if it created the group
-    verb = "Added member to" if is_member else "Resumed" if is_resumed else "Started new"
-    start = "" if is_member or is_resumed else f", {start_text(request, last_sent + 1, now_ns)}"
-    _log(verb, subscription, channel, start)
-    if verb == "Resumed" and is_pending:
+    if joins_others:
+        _log("Added member to", subscription, channel)
+        return
+    if not is_resumed:
+        _log("Started new", subscription, channel, f", {start_text(request, last_sent + 1, now_ns)}")
+        return
+
+    _log("Resumed", subscription, channel)
+    if has_pending:
         name = _names(subscription).partition("=")[2]
         logger.debug(
             "[Client:%s] Redelivering to subid=%d, durable=%s",
@@ -61,27 +65,42 @@ def ended(state: State, subscriptions: Sequence[Subscription | Subscribe], *, is
         return
     last = {group_key(subscription): subscription for subscription in subscriptions if subscription.queue_group}
     for subscription in subscriptions:
-        group = state.groups_by_key.get(group_key(subscription))
-        verb = "Removed" if is_unsubscribe or not subscription.durable_name else "Suspended"
-        if subscription.queue_group and (
-            last[group_key(subscription)] is not subscription or (group is not None and group.members)
-        ):
+        key = group_key(subscription)
+        group = state.groups_by_key.get(key)
+        has_members = group is not None and group.members
+        if subscription.queue_group and (has_members or last[key] is not subscription):
             verb = "Removed member from"
+        elif is_unsubscribe or not subscription.durable_name:
+            verb = "Removed"
+        else:
+            verb = "Suspended"
         channel = state.channels_by_id.get(subscription.channel_id)
         _log(verb, subscription, "" if channel is None else channel.name)
 
 
 def _log(verb: str, subscription: Subscription | Subscribe, channel: str, start: str = "") -> None:
-    client, inbox, number = subscription.client_id, subscription.inbox, subscription.subscription_id
-    logger.debug(LINE_FORMAT, client, verb, _kind(subscription), channel, inbox, _names(subscription), number, start)
+    logger.debug(
+        LINE_FORMAT,
+        subscription.client_id,
+        verb,
+        _kind(subscription),
+        channel,
+        subscription.inbox,
+        _names(subscription),
+        subscription.subscription_id,
+        start,
+    )
 
 
 def _kind(subscription: Subscription | Subscribe) -> str:
-    return f"{'durable ' * bool(subscription.durable_name)}{'queue ' * bool(subscription.queue_group)}subscription"
+    durable = "durable " if subscription.durable_name else ""
+    queue = "queue " if subscription.queue_group else ""
+    return f"{durable}{queue}subscription"
 
 
 def _names(subscription: Subscription | Subscribe) -> str:
     """Format the queue group or durable name. A durable queue group is `durable:group`, as in monitoring (O340)."""
     if subscription.queue_group:
-        return f", queue={subscription.durable_name}{':' * bool(subscription.durable_name)}{subscription.queue_group}"
+        prefix = f"{subscription.durable_name}:" if subscription.durable_name else ""
+        return f", queue={prefix}{subscription.queue_group}"
     return f", durable={subscription.durable_name}" if subscription.durable_name else ""

@@ -109,7 +109,8 @@ class Subscriptions:
                 else:
                     self._refuse(message, responses.WAITED_TOO_LONG)
 
-        timeout = self._postponed[key] = shell.call_later(WAIT_MAX_S, lambda: end(is_ready=False))
+        timeout = shell.call_later(WAIT_MAX_S, lambda: end(is_ready=False))
+        self._postponed[key] = timeout
         return lambda: end(is_ready=True)
 
     def _refuse(self, message: Message, text: str) -> None:
@@ -123,13 +124,13 @@ class Subscriptions:
     def _subscribe(self, message: Message, received_ns: int) -> None:
         request = _validated(message.payload, self.state)
         if self.partition is not None:
-            self._subscribe_in(self.partition, message, request, received_ns)
+            self._subscribe_partitioned(self.partition, message, request, received_ns)
         elif self.unapplied.client(request.clientID) is None:
             raise RequestError(responses.UNKNOWN_CLIENT_ID, field="clientID", value=request.clientID)
         else:
             self._admit(request, message, self.channels.find_or_create(request.subject), received_ns)
 
-    def _subscribe_in(
+    def _subscribe_partitioned(
         self, partition: Partition, message: Message, request: SubscriptionRequest, received_ns: int
     ) -> None:
         """With partitioning, serve a subscribe request for a local channel once its client is confirmed connected."""
@@ -153,7 +154,8 @@ class Subscriptions:
         channel = self.channels.find_or_create(request.subject)
         # During a channel move, another copy of the request may have created the subscription (O770).
         known = self.unapplied.subscriptions_of(client) if partition.has_arrived(channel.name) else []
-        if not any((other.inbox, other.channel_id) == (request.inbox, channel.channel_id) for other in known):
+        is_duplicate = any(other.inbox == request.inbox and other.channel_id == channel.channel_id for other in known)
+        if not is_duplicate:
             self._admit(request, message, channel, received_ns)
 
     def _admit(self, request: SubscriptionRequest, message: Message, channel: LiveChannel, received_ns: int) -> None:
@@ -206,7 +208,8 @@ class Subscriptions:
         start, sent_to = self.work_queues.begin(
             channel, group_key(former), request.clientID, subscription_id, former.floor
         )
-        operation = self._operation(request, channel, subscription_id, start if is_returning else former.floor, sent_to)
+        last_sent = start if is_returning else former.floor
+        operation = self._operation(request, channel, subscription_id, last_sent, sent_to)
         self._register(request, message, channel, operation, is_resumed=True)
         if self.unapplied.registering(channel.channel_id, operation.ack_inbox) is None:
             return True  # it was refused at once
@@ -306,11 +309,15 @@ class Subscriptions:
         A plain subscription is no worker, and can read every message that monitoring reports.
         """
         requested = self.resolve_start(request, channel, now_ns)
-        if requested >= channel.seq or not (request.durableName or request.qGroup):
+        is_worker = request.durableName or request.qGroup
+        if requested >= channel.seq or not is_worker:
             return requested
-        if (hidden_to := self.work_queues.hidden_to(channel)) <= requested:
+        hidden_to = self.work_queues.hidden_to(channel)
+        if hidden_to <= requested:
             return requested
-        if min_age_ns := self.channels.limits.of(channel.name).min_age_ns:
+
+        min_age_ns = self.channels.limits.of(channel.name).min_age_ns
+        if min_age_ns:
             young = SubscriptionRequest(startPosition=stan_pb2.TimeDeltaStart, startTimeDelta=min_age_ns - 1)
             hidden_to = min(hidden_to, self.resolve_start(young, channel, now_ns))
         return max(requested, hidden_to)
@@ -350,7 +357,8 @@ class Subscriptions:
             raise RequestError(
                 responses.MESSAGE_UNREADABLE, field="startTimeDelta", value=request.startTimeDelta
             ) from error
-        return max(last_sent, channel.kept_from - 1, self.channels.expired.get(channel.channel_id, 0) - 1)
+        first_unexpired = self.channels.expired.get(channel.channel_id, 0)
+        return max(last_sent, channel.kept_from - 1, first_unexpired - 1)
 
     # ---- unsubscribe and close
 
@@ -374,9 +382,10 @@ class Subscriptions:
             return
         subscription, channel = match
         is_removed = kind == UNSUBSCRIBE and self.work_queues.release(subscription, channel)
+        operation_type = Unsubscribe if is_removed else CloseSubscription
         self._end(
             subscription,
-            (Unsubscribe if is_removed else CloseSubscription)(subscription.subscription_id),
+            operation_type(subscription.subscription_id),
             lambda result: self._answer(reply, result.text if isinstance(result, Refusal) else ""),
         )
 
@@ -419,13 +428,10 @@ class Subscriptions:
     def close_abandoned(self, channel_id: int, abandoned: AbandonedInboxes) -> Iterator[None]:
         """After a channel has moved here, close the subscriptions whose clients timed out while subscribing (O787)."""
         for subscription in self.unapplied.known_in(channel_id):
-            is_abandoned = subscription is not None and abandoned.has(subscription.client_id, subscription.inbox)
-            if (
-                subscription is not None
-                and is_abandoned
-                and self._by_ack_inbox(channel_id, subscription.ack_inbox) is subscription
-            ):
-                self._end(subscription, CloseSubscription(subscription.subscription_id), lambda _result: None)
+            if subscription is not None and abandoned.has(subscription.client_id, subscription.inbox):
+                is_open = self._by_ack_inbox(channel_id, subscription.ack_inbox) is subscription
+                if is_open:
+                    self._end(subscription, CloseSubscription(subscription.subscription_id), lambda _result: None)
             yield
 
     def _by_ack_inbox(self, channel_id: int, ack_inbox: str) -> AnySubscription | None:
@@ -495,6 +501,7 @@ def _validated(payload: bytes, state: State) -> SubscriptionRequest:
         raise RequestError(responses.INVALID_SUBJECT, field="subject", value=request.subject)
     if not names.is_inbox(request.inbox) or reserved.refuses(request.inbox):
         raise RequestError(responses.INVALID_SUBSCRIPTION_REQUEST, field="inbox", value=request.inbox)
-    if not ((names.fits(request.durableName) and names.fits(request.qGroup)) or _exists(request, state)):
+    do_names_fit = names.fits(request.durableName) and names.fits(request.qGroup)
+    if not (do_names_fit or _exists(request, state)):
         raise RequestError(responses.INVALID_SUBSCRIPTION_REQUEST, field="durableName", value=request.durableName)
     return request

@@ -133,7 +133,9 @@ class ChannelTransfer:
             if request.kind != PUBLISH:
                 kind = SubscriptionRequest if request.kind == SUBSCRIBE else UnsubscribeRequest
                 client_id = kind.FromString(request.payload).clientID
-                return _sender(None if client_id in unapplied.contested else unapplied.client(client_id))
+                if client_id in unapplied.contested:
+                    return RequestSender()
+                return _sender(unapplied.client(client_id))
             message = PubMsg.FromString(request.payload)
         except DecodeError:
             return RequestSender()
@@ -157,9 +159,8 @@ class ChannelTransfer:
     def _divert_acks(self, channel: Channel) -> None:
         """Divert the acks of the channel's online subscriptions too, once this broker no longer delivers to them."""
         known = [self._state.subscriptions[number] for number in channel.subscription_ids]
-        self._diverted_acks[channel.name] = inboxes = [
-            subscription.ack_inbox.encode() for subscription in known if subscription.is_online
-        ]
+        inboxes = [subscription.ack_inbox.encode() for subscription in known if subscription.is_online]
+        self._diverted_acks[channel.name] = inboxes
         self._parser.forward_acks(inboxes, channel.name)
 
     def listen_for_publishes(self, name: str) -> None:
@@ -173,11 +174,13 @@ class ChannelTransfer:
 
     def listen_for_acks(self, name: str, subscriptions: bytes) -> None:
         """Subscribe to the ack inboxes of an arriving channel's `subscriptions`, unless they are already received."""
-        known, own = self._ack_sids.setdefault(name, {}), f"{self._subscriptions.ack_inbox_prefix}."
+        sids = self._ack_sids.setdefault(name, {})
+        own_prefix = f"{self._subscriptions.ack_inbox_prefix}."
         for subscription in channel_moves.online_subscriptions_of(subscriptions):
             inbox = subscription.ack_inbox
-            if inbox not in known and not inbox.startswith(own):
-                known[inbox] = sid = self._listener.listen(inbox, self._partition.acked)
+            if inbox not in sids and not inbox.startswith(own_prefix):
+                sid = self._listener.listen(inbox, self._partition.acked)
+                sids[inbox] = sid
                 self._parser.add_ack_sids([sid])
 
     def stop_listening(self, name: str) -> None:

@@ -74,8 +74,8 @@ class AckedRemoval:
                 self._remove(channel_id, self.shell.wall_ns())
             yield
 
-    def _remove(self, channel_id: int, now_ns: int, most: int = sys.maxsize) -> None:
-        """Propose one step, up to the sequence `most`. Without that bound, new acks could outrun every load."""
+    def _remove(self, channel_id: int, now_ns: int, end_max: int = sys.maxsize) -> None:
+        """Propose one step, up to the sequence `end_max`. Without that bound, new acks could outrun every load."""
         self._busy.discard(channel_id)
         channel = self.state.channels_by_id.get(channel_id)
         # A reload may have turned the work queue into a plain channel.
@@ -92,28 +92,32 @@ class AckedRemoval:
         try:
             wanted = self._first_kept(channel, live, now_ns)
         except NotLoadedError as missing:
-            self._repeat_after(missing.load, channel_id, now_ns, most)
+            self._repeat_after(missing.load, channel_id, now_ns, end_max)
+            return
         except StoreError as error:
             logger.error('Error looking up expired messages of "%s" (%s)', channel.name, error)  # noqa: TRY400  not a bug
             self.check(channel_id, RETRY_NS)
-        else:
-            first_seq = min(wanted, most)
-            if first_seq <= max(channel.first_seq, live.kept_from):
-                self.check(channel_id, POLL_NS)
-                return
-            # Only one step is decided at a time, because a new subscription may want the remaining messages.
-            end = next(removal_steps.first_seq_steps(channel, first_seq))
-            if (load := self.store.reads.measure_for(Expire(channel_id, end))) is not None:
-                self._repeat_after(load, channel_id, now_ns, end)
-                return
-            live.keep_from(end)
-            self._busy.add(channel_id)
-            note = self.channels.changed_settings.take(channel, wanted)
-            self.batches.add(Expire(channel_id, live.kept_from), partial(self._applied, channel_id), note=note)
+            return
+        first_seq = min(wanted, end_max)
+        if first_seq <= max(channel.first_seq, live.kept_from):
+            self.check(channel_id, POLL_NS)
+            return
 
-    def _repeat_after(self, load: MessageLoad, channel_id: int, now_ns: int, most: int) -> None:
+        # Only one step is decided at a time, because a new subscription may want the remaining messages.
+        end = next(removal_steps.first_seq_steps(channel, first_seq))
+        load = self.store.reads.measure_for(Expire(channel_id, end))
+        if load is not None:
+            self._repeat_after(load, channel_id, now_ns, end)
+            return
+
+        live.keep_from(end)
         self._busy.add(channel_id)
-        after_load(self.shell, load, partial(self._remove, channel_id, now_ns, most))
+        note = self.channels.changed_settings.take(channel, wanted)
+        self.batches.add(Expire(channel_id, live.kept_from), partial(self._applied, channel_id), note=note)
+
+    def _repeat_after(self, load: MessageLoad, channel_id: int, now_ns: int, end_max: int) -> None:
+        self._busy.add(channel_id)
+        after_load(self.shell, load, partial(self._remove, channel_id, now_ns, end_max))
 
     def _applied(self, channel_id: int, _result: Result) -> None:
         self._busy.discard(channel_id)
@@ -124,6 +128,11 @@ class AckedRemoval:
         limits = self.channels.limits.of(channel.name)
         first_seq = self.work_queues.first_unacked(channel) if limits.remove_acked else channel.first_seq
         if limits.min_age_ns and first_seq > channel.first_seq:
-            young = self.store.reads.first_message_at_or_after(channel, now_ns - limits.min_age_ns + 1)
-            first_seq = min(first_seq, max(young, self.arrivals.first_younger(channel, limits.min_age_ns)))
-        return max(first_seq, self.capacity.next_shrink(channel, live)) if limits.refuse_when_full else first_seq
+            young_by_timestamp = self.store.reads.first_message_at_or_after(channel, now_ns - limits.min_age_ns + 1)
+            young_by_arrival = self.arrivals.first_younger(channel, limits.min_age_ns)
+            first_seq = min(first_seq, max(young_by_timestamp, young_by_arrival))
+
+        if limits.refuse_when_full:
+            # A channel above its limits gives up finished jobs even before their `min_age` (B475).
+            return max(first_seq, self.capacity.next_shrink(channel, live))
+        return first_seq

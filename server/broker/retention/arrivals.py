@@ -54,10 +54,12 @@ class _History:
         if self.samples and self.samples[-1].seen_ns // self.step_ns == sample.seen_ns // self.step_ns:
             self.samples[-1] = sample
             return False
-        self.samples = [*self.samples[bisect_left(self.samples, first_seq, key=_SEQ) :], sample]
+        first_kept = bisect_left(self.samples, first_seq, key=_SEQ)
+        self.samples = [*self.samples[first_kept:], sample]
         while len(self.samples) > SAMPLES_MAX:
             self.step_ns *= 2
-            self.samples = list({kept.seen_ns // self.step_ns: kept for kept in self.samples}.values())
+            latest_by_period = {kept.seen_ns // self.step_ns: kept for kept in self.samples}
+            self.samples = list(latest_by_period.values())
         return True
 
 
@@ -72,7 +74,8 @@ class ArrivalTimes:
 
     def note(self, channel: Channel) -> bool:
         """Record the channel's last sequence if its timestamp lies in the future. Return whether a sample was added."""
-        ahead_ns, now_ns = channel.last_timestamp_ns - self.shell.wall_ns(), self.shell.monotonic_ns()
+        ahead_ns = channel.last_timestamp_ns - self.shell.wall_ns()
+        now_ns = self.shell.monotonic_ns()
         if ahead_ns <= AHEAD_MAX_NS:
             return False
         if channel.channel_id not in self._histories:
@@ -96,7 +99,9 @@ class ArrivalTimes:
         at = bisect_left(history.samples, channel.first_seq, key=_SEQ)
         if at == len(history.samples):
             return timestamp_ns
-        return min(timestamp_ns, self.shell.wall_ns() - (self.shell.monotonic_ns() - history.samples[at].seen_ns))
+        now_ns = self.shell.wall_ns()
+        seen_ago_ns = self.shell.monotonic_ns() - history.samples[at].seen_ns
+        return min(timestamp_ns, now_ns - seen_ago_ns)
 
     def first_younger(self, channel: Channel, age_ns: int) -> int:
         """Return the sequence after the messages that were seen at least `age_ns` ago, or 0 if none is known."""
@@ -111,7 +116,13 @@ class ArrivalTimes:
         Samples override timestamps only if `time_ns` is in the past and the message found is dated in the future.
         Otherwise the subscriber may be resuming from a timestamp that it has received, and must miss nothing after it.
         """
-        seq, now_ns = self.store.reads.first_message_at_or_after(channel, time_ns), self.shell.wall_ns()
-        if time_ns > now_ns or (younger := self.first_younger(channel, now_ns - time_ns + 1)) <= seq:
-            return seq
-        return younger if self.store.reads.timestamp_of(channel, seq) > now_ns + AHEAD_MAX_NS else seq
+        by_timestamp = self.store.reads.first_message_at_or_after(channel, time_ns)
+        now_ns = self.shell.wall_ns()
+        if time_ns > now_ns:
+            return by_timestamp
+
+        by_arrival = self.first_younger(channel, now_ns - time_ns + 1)
+        if by_arrival <= by_timestamp:
+            return by_timestamp
+        is_dated_in_future = self.store.reads.timestamp_of(channel, by_timestamp) > now_ns + AHEAD_MAX_NS
+        return by_arrival if is_dated_in_future else by_timestamp

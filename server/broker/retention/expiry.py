@@ -75,22 +75,26 @@ class Expiry:
         An earlier removal would slow the searches down with its own reads.
         """
         self._unsearched = set(self._loading)
-        await self._wait_while(
-            lambda: not self._unsearched.isdisjoint(self._loading), DATABASE_WAIT_NS if is_database else inf
-        )
-        self._is_recovering, self._found = False, list(self.channels.expired.items())
+        timeout_ns = DATABASE_WAIT_NS if is_database else inf
+        await self._wait_while(lambda: not self._unsearched.isdisjoint(self._loading), timeout_ns)
+
+        self._is_recovering = False
+        self._found = list(self.channels.expired.items())
         await self.shell.run_in_slices(map(self._queue_removal, list(self.channels.expired)))
 
     async def wait_for_removal(self) -> None:
         """On a new leader, wait briefly until the messages that `wait_for_reads` found are removed, but no others."""
-        channels, expired = self.state.channels_by_id, self._found
+        channels = self.state.channels_by_id
+        remaining = self._found
 
         def is_unfinished() -> bool:
-            while expired and (
-                (channel := channels.get(expired[-1][0])) is None or channel.first_seq >= expired[-1][1]
-            ):
-                expired.pop()
-            return bool(expired)
+            while remaining:
+                channel_id, first_unexpired = remaining[-1]
+                channel = channels.get(channel_id)
+                if channel is not None and channel.first_seq < first_unexpired:
+                    return True
+                remaining.pop()
+            return False
 
         await self._wait_while(is_unfinished, REMOVAL_WAIT_NS)
 
@@ -107,7 +111,9 @@ class Expiry:
     def schedule(self, channel_id: int) -> None:
         """Schedule a check for the time at which the channel's oldest message expires, unless one is pending."""
         channel = self.state.channels_by_id.get(channel_id)
-        if channel is None or self.shell.is_stopping or channel_id in self.checks or channel_id in self._expiring:
+        if channel is None or self.shell.is_stopping:
+            return
+        if channel_id in self.checks or channel_id in self._expiring:
             return
         age_ns = self.channels.expiry_limits_of(channel.name).max_age_ns
         if age_ns and channel.first_seq <= channel.last_seq and channel_id not in self._loading:
@@ -116,7 +122,7 @@ class Expiry:
             except NotLoadedError as missing:
                 self._repeat_after(missing.load, channel_id, partial(self._expire, channel, self.shell.wall_ns()))
             except CorruptionError as error:
-                self._unreadable(channel, error)
+                self._retry_unreadable(channel, error)
             else:
                 self.checks.schedule(channel_id, oldest_ns + age_ns)
             self.start_timer()
@@ -134,7 +140,8 @@ class Expiry:
         age_ns = self.channels.expiry_limits_of(channel.name).max_age_ns
         if not age_ns:
             return  # the limit was removed after this check was scheduled
-        channel_id, expired = channel.channel_id, self.channels.expired
+        channel_id = channel.channel_id
+        expired = self.channels.expired
         try:
             first_seq = self.store.reads.first_message_at_or_after(
                 channel, now_ns - age_ns + 1, expired.get(channel_id, 0)
@@ -143,7 +150,7 @@ class Expiry:
             self._repeat_after(missing.load, channel_id, partial(self._expire, channel, now_ns))
             return
         except CorruptionError as error:
-            self._unreadable(channel, error)
+            self._retry_unreadable(channel, error)
             return
         self._unsearched.discard(channel_id)
         first_seq = max(first_seq, self.arrivals.first_younger(channel, age_ns))
@@ -165,7 +172,7 @@ class Expiry:
     def _start_removals(self) -> None:
         while self._unremoved and self._removals < REMOVALS_MAX and not self.shell.is_stopping:
             channel_id = self._unremoved.popleft()
-            if (channel := self._unless_removed(channel_id)) is not None:
+            if (channel := self._continue_or_finish(channel_id)) is not None:
                 self._removals += 1
                 first_seq = self.channels.expired[channel_id]
                 end = next(removal_steps.first_seq_steps(channel, first_seq))
@@ -174,11 +181,11 @@ class Expiry:
 
     def _step_applied(self, channel_id: int, _result: Result) -> None:
         self._removals -= 1
-        if self._unless_removed(channel_id) is not None:
+        if self._continue_or_finish(channel_id) is not None:
             self._unremoved.append(channel_id)
         self._start_removals()
 
-    def _unless_removed(self, channel_id: int) -> Channel | None:
+    def _continue_or_finish(self, channel_id: int) -> Channel | None:
         """Return the channel if it still has expired messages. Otherwise end its removal."""
         channel = self.state.channels_by_id.get(channel_id)
         if channel is not None and channel.first_seq < self.channels.expired[channel_id]:
@@ -221,7 +228,7 @@ class Expiry:
         self._expiring.add(channel_id)
         self.batches.add_sequentially(steps(), applied, note)
 
-    def _unreadable(self, channel: Channel, error: CorruptionError) -> None:
+    def _retry_unreadable(self, channel: Channel, error: CorruptionError) -> None:
         """Log a corrupt message and schedule a retry for its channel. Other channels are not affected."""
         logger.error('Error looking up expired messages of "%s" (%s)', channel.name, error)
         self._unsearched.discard(channel.channel_id)  # a new leader must not wait for the retries

@@ -39,9 +39,8 @@ def recorded_keep_for(channel: Channel, default: tuple[str, ...]) -> tuple[str, 
 
 def recorded_mark(state: State, channel: Channel) -> QueueMark:
     has_durable = any(record.durable_name for record in state.consumers_of(channel))
-    return QueueMark.decode(
-        channel.extension_state, trusts_position=not (has_durable or recorded_keep_for(channel, ()))
-    )
+    trusts_position = not (has_durable or recorded_keep_for(channel, ()))
+    return QueueMark.decode(channel.extension_state, trusts_position=trusts_position)
 
 
 def mark_of(state: State, channel: Channel, channels: Channels | None) -> QueueMark:
@@ -64,10 +63,14 @@ def holds(
     awaited = [name for name in limits.keep_for if name not in present]
     if awaited or not durables:
         first_job = mark_of(state, channel, channels).seq + 1
-        yield from [Hold(first_job, "awaited", name=name) for name in awaited] or [Hold(first_job, "no_durable")]
+        for name in awaited:
+            yield Hold(first_job, "awaited", name=name)
+        if not awaited:
+            yield Hold(first_job, "no_durable")
     if channels is None:  # on a follower, which does not know the progress of mirrors and moves
         return
-    if (uncopied := channels.bridge.uncopied(channel)).destination:
+    uncopied = channels.bridge.uncopied(channel)
+    if uncopied.destination:
         yield Hold(uncopied.first_seq, "mirror")
     if channel.name in state.offered:
         yield Hold(channels.by_name[channel.name].fetched_from, "move")

@@ -60,8 +60,9 @@ class DeadLetterSearch:
             if _PREFIX in message and DeadLetter.decode(MsgProto.FromString(message).reply) is not None:
                 self._next_seqs[channel.channel_id] = seq
                 return SearchResult.FOUND
-        seq = self._next_seqs[channel.channel_id] = first + len(messages)
-        return SearchResult.UNFINISHED if messages and seq <= channel.last_seq else SearchResult.NONE
+        next_seq = first + len(messages)
+        self._next_seqs[channel.channel_id] = next_seq
+        return SearchResult.UNFINISHED if messages and next_seq <= channel.last_seq else SearchResult.NONE
 
     def forget(self, channel_id: int) -> None:
         self._next_seqs.pop(channel_id, None)
@@ -94,7 +95,8 @@ class Inactivity:
             return
         inactivity_ns = self.channels.expiry_limits_of(channel.name).max_inactivity_ns
         if inactivity_ns:
-            now_ns = self._active_ns[channel_id] = self.shell.monotonic_ns()
+            now_ns = self.shell.monotonic_ns()
+            self._active_ns[channel_id] = now_ns
             if channel_id not in self.checks:
                 self.checks.schedule(channel_id, now_ns + inactivity_ns)
                 self.start_timer()
@@ -118,17 +120,17 @@ class Inactivity:
         now_ns = self.shell.monotonic_ns()
         for channel_id in self.checks.take_due(now_ns):
             channel = self.state.channels_by_id.get(channel_id)
-            view = None if channel is None else self.channels.get(channel.name)
-            if channel is not None and view is not None:  # otherwise it is deleted or being deleted
-                self._delete_inactive(channel, view, now_ns)
+            live = None if channel is None else self.channels.get(channel.name)
+            if channel is not None and live is not None:  # otherwise it is deleted or being deleted
+                self._delete_inactive(channel, live, now_ns)
             yield
 
-    def _delete_inactive(self, channel: Channel, view: LiveChannel, now_ns: int) -> None:
+    def _delete_inactive(self, channel: Channel, live: LiveChannel, now_ns: int) -> None:
         inactivity_ns = self.channels.expiry_limits_of(channel.name).max_inactivity_ns
         if not inactivity_ns:
             return  # the limit was removed after this check was scheduled
         due_ns = self._active_ns[channel.channel_id] + inactivity_ns
-        if self.has_consumers(channel) or view.seq > channel.last_seq:
+        if self.has_consumers(channel) or live.seq > channel.last_seq:
             due_ns = now_ns + inactivity_ns
         if due_ns > now_ns:
             self.checks.schedule(channel.channel_id, due_ns)
@@ -147,18 +149,19 @@ class Inactivity:
         if result is SearchResult.NONE:
             delete = partial(self._delete_if_unchanged, channel, self._activity_of(channel))
             self.channels.bridge.drain(channel, channel.last_seq, delete)
-        else:  # an unfinished search is due again at once, so that every step repeats the checks above
-            self.checks.schedule(channel.channel_id, now_ns + (inactivity_ns if result is SearchResult.FOUND else 0))
+        elif result is SearchResult.FOUND:
+            self.checks.schedule(channel.channel_id, now_ns + inactivity_ns)
+        else:
+            # An unfinished search is due again at once, so that every step repeats the checks above.
+            self.checks.schedule(channel.channel_id, now_ns)
 
     def _continue_search(self, channel: Channel) -> None:
         """Continue the search as fast as its messages are loaded. A sweep then decides, and reports any error."""
         resume = partial(self._continue_search, channel)
         try:
             with suppress(CorruptionError):
-                if (
-                    channel.channel_id in self.state.channels_by_id
-                    and self.search.step(channel) is SearchResult.UNFINISHED
-                ):
+                exists = channel.channel_id in self.state.channels_by_id
+                if exists and self.search.step(channel) is SearchResult.UNFINISHED:
                     self.shell.call_soon(resume)
                     return
         except NotLoadedError as missing:
@@ -174,11 +177,11 @@ class Inactivity:
 
     def _activity_of(self, channel: Channel) -> tuple[int | None, ...]:
         """Return the channel's last sequence, time of last use and `max_inactivity`. A change cancels its deletion."""
-        view = self.channels.get(channel.name)
-        if view is None or view.channel_id != channel.channel_id:
+        live = self.channels.get(channel.name)
+        if live is None or live.channel_id != channel.channel_id:
             return ()
         limits = self.channels.expiry_limits_of(channel.name)
-        return view.seq, self._active_ns.get(channel.channel_id), limits.max_inactivity_ns
+        return live.seq, self._active_ns.get(channel.channel_id), limits.max_inactivity_ns
 
     def _delete_if_unchanged(self, channel: Channel, activity: tuple[int | None, ...]) -> None:
         if activity == self._activity_of(channel) and not self.has_consumers(channel):

@@ -59,12 +59,14 @@ def limits_replaced(channels: Sequence[tuple[Channel, Limits]]) -> str | None:
     Such a difference can remove messages unintentionally. There is no warning if only the per-message overhead differs,
     or if the channels were imported and have no stored limits yet.
     """
-    replaced = [
-        (channel, differences)
-        for channel, limits in channels
-        if not (limits.message_overhead and channel.limits == NO_LIMITS)
-        and (differences := _differences(channel.limits, limits))
-    ]
+    replaced: list[tuple[Channel, list[str]]] = []
+    for channel, limits in channels:
+        is_imported = limits.message_overhead and channel.limits == NO_LIMITS
+        if is_imported:
+            continue
+        differences = _differences(channel.limits, limits)
+        if differences:
+            replaced.append((channel, differences))
     if not replaced:
         return None
     channel, differences = replaced[0]
@@ -75,8 +77,10 @@ def limits_replaced(channels: Sequence[tuple[Channel, Limits]]) -> str | None:
 
 
 def _differences(before: Limits, limits: Limits) -> list[str]:
-    old, new = _values(before), _values(limits)
-    return [f"{name}={new[name]} instead of {old[name]}" for name in old if new.get(name, old[name]) != old[name]]
+    old = _values(before)
+    new = _values(limits)
+    changed = [name for name in old if name in new and new[name] != old[name]]
+    return [f"{name}={new[name]} instead of {old[name]}" for name in changed]
 
 
 def _values(limits: Limits) -> dict[str, str]:

@@ -42,25 +42,33 @@ class QueueCapacity:
     batches: Batches
     channels: Channels
     work_queues: WorkQueues
-    _counted: tuple[tuple[int, int, int], int] = ((0, 0, 0), 0)
-    """The last count of unapplied bytes, after its channel ID and its range of sequences. Refusals reuse it."""
+    _counted_range: tuple[int, int, int] = (0, 0, 0)
+    """The channel ID, last applied sequence and last accepted sequence for which `_counted_bytes` is valid."""
+    _counted_bytes: int = 0
+    """The last count of unapplied bytes. A refused publish changes no sequence, so the next one can reuse it."""
     _full: dict[LiveChannel, bool] = field(default_factory=dict)
     """The channels that are logged as full, and whether each has refused a message since it was last looked at."""
 
     def take(self, live: LiveChannel, count: int, size: int) -> bool:
         """Return whether `count` messages of `size` bytes each fit. An empty channel has room for any (B326)."""
-        if live.room >= (cost := count * (size + ROOM_MARGIN_BYTES)):
+        cost = count * (size + ROOM_MARGIN_BYTES)
+        if live.room >= cost:
             live.room -= cost
             return True
         channel = self.state.channels_by_id.get(live.channel_id) or Channel(live.channel_id, live.name, NO_LIMITS)
         added = live.seq - channel.last_seq + count
-        excess, excess_bytes = self._excess(channel, added, self._unapplied_bytes(channel, live) + count * size)
-        live.has_refused = max(excess, excess_bytes) > 0 and not self._displace(channel, live, excess, excess_bytes)
+        added_bytes = self._unapplied_bytes(channel, live) + count * size
+        excess, excess_bytes = self._excess(channel, added, added_bytes)
+        is_over_limit = max(excess, excess_bytes) > 0
+        live.has_refused = is_over_limit and not self._displace(channel, live, excess, excess_bytes)
         if live.has_refused:
             self._note_full(live)
-        leaving, ends = max(live.kept_from - channel.first_seq, 0), self._ends(channel, live, 0)
-        leaving_bytes = ends[min(leaving, len(ends) - 1)] - ends[0]
-        live.room = max(min((leaving - excess) * ROOM_MARGIN_BYTES, leaving_bytes - excess_bytes), 0)
+        leaving = max(live.kept_from - channel.first_seq, 0)
+        totals = self._size_totals(channel, live, 0)
+        leaving_bytes = totals[min(leaving, len(totals) - 1)] - totals[0]
+        free_messages = leaving - excess
+        free_bytes = leaving_bytes - excess_bytes
+        live.room = max(min(free_messages * ROOM_MARGIN_BYTES, free_bytes), 0)
         return not live.has_refused
 
     def next_shrink(self, channel: Channel, live: LiveChannel) -> int:
@@ -69,11 +77,15 @@ class QueueCapacity:
         Raises NotLoadedError.
         """
         excess, excess_bytes = self._excess(channel, 0, 0)
-        if (load := self.store.reads.measure(channel, 0, min(excess_bytes, STEP_BYTES))) is not None:
+        step_bytes = min(excess_bytes, STEP_BYTES)
+        load = self.store.reads.measure(channel, 0, step_bytes)
+        if load is not None:
             raise NotLoadedError(load)
         self._measure_ahead(channel)
-        end = self._end_of(channel, live, excess, min(excess_bytes, STEP_BYTES))
-        return min(end, self.work_queues.first_job(channel)) if end > channel.first_seq else end
+        end = self._end_of(channel, live, excess, step_bytes)
+        if end <= channel.first_seq:
+            return end
+        return min(end, self.work_queues.first_job(channel))
 
     def _measure_ahead(self, channel: Channel) -> None:
         """Have the store read the sizes that the next publishes to a nearly full channel need. `take` cannot wait."""
@@ -83,13 +95,15 @@ class QueueCapacity:
             self.store.reads.measure(channel, spare + 1, min(excess_bytes, BATCH_MAX_BYTES))
 
     def _excess(self, channel: Channel, added: int, added_bytes: int) -> tuple[int, int]:
-        # Until a reload is applied, the store enforces the earlier limits, by removing messages.
-        limits, stored, total = self.channels.limits.of(channel.name), channel.limits, channel.count + added
+        limits = self.channels.limits.of(channel.name)
+        total = channel.count + added
         total_bytes = channel.total_bytes + added_bytes + total * self.channels.limits.message_overhead
-        return (
-            total - min(limits.max_msgs or sys.maxsize, stored.max_msgs or sys.maxsize),
-            total_bytes - min(limits.max_bytes or sys.maxsize, stored.max_bytes or sys.maxsize),
-        )
+
+        # Until a reload is applied, the store enforces the earlier limits, by removing messages.
+        stored = channel.limits
+        max_msgs = min(limits.max_msgs or sys.maxsize, stored.max_msgs or sys.maxsize)
+        max_bytes = min(limits.max_bytes or sys.maxsize, stored.max_bytes or sys.maxsize)
+        return total - max_msgs, total_bytes - max_bytes
 
     def _displace(self, channel: Channel, live: LiveChannel, excess: int, excess_bytes: int) -> bool:
         """Propose the removal of the excess, unless a part of it is still needed. Return whether it will be removed."""
@@ -100,49 +114,63 @@ class QueueCapacity:
             end = min(self._end_of(channel, live, excess, excess_bytes), live.seq + 1)
         except StoreError:  # the store reports it
             return False
-        if end > max(live.kept_from, channel.first_seq):
-            if end > channel.last_seq + 1 or end > (needed := self.work_queues.first_job(channel)):
-                return False
-            live.keep_from(min(end + min(channel.count // SPARE_DIVISOR, SPARE_MAX), needed))
-            note = self.channels.changed_settings.take(channel, live.kept_from)
-            self.batches.add(Expire(channel.channel_id, live.kept_from), note=note)
-            self._measure_ahead(channel)
+        if end <= max(live.kept_from, channel.first_seq):
+            return True  # nothing is left to propose
+        if end > channel.last_seq + 1:
+            return False  # it would reach messages that are not applied yet
+        first_job = self.work_queues.first_job(channel)
+        if end > first_job:
+            return False
+
+        spare = min(channel.count // SPARE_DIVISOR, SPARE_MAX)
+        live.keep_from(min(end + spare, first_job))
+        note = self.channels.changed_settings.take(channel, live.kept_from)
+        self.batches.add(Expire(channel.channel_id, live.kept_from), note=note)
+        self._measure_ahead(channel)
         return True
 
     def _end_of(self, channel: Channel, live: LiveChannel, count: int, size: int) -> int:
         """Return the sequence after the oldest `count` messages and `size` bytes. It may be beyond the stored ones."""
-        ends = self._ends(channel, live, size)
-        return channel.first_seq + max(count, bisect_left(ends, ends[0] + size))
+        totals = self._size_totals(channel, live, size)
+        count_for_size = bisect_left(totals, totals[0] + size)
+        return channel.first_seq + max(count, count_for_size)
 
-    def _ends(self, channel: Channel, live: LiveChannel, size: int) -> list[int]:
+    def _size_totals(self, channel: Channel, live: LiveChannel, size: int) -> list[int]:
         """Return the running total of the counted sizes of the oldest messages, for at least `size` bytes if stored."""
-        start, ends = live.measured or (channel.first_seq, [0])
-        del ends[: min(channel.first_seq - start, len(ends) - 1)]
-        live.measured, overhead = (channel.first_seq, ends), self.channels.limits.message_overhead
-        while ends[-1] - ends[0] < size and len(ends) <= channel.count:
-            lengths = self.store.reads.lengths_from(channel, channel.first_seq + len(ends) - 1)
-            ends += accumulate((length + overhead for length in lengths), initial=ends.pop())
-        return ends
+        start, totals = live.measured or (channel.first_seq, [0])
+        removed_since = min(channel.first_seq - start, len(totals) - 1)
+        del totals[:removed_since]
+        live.measured = (channel.first_seq, totals)
+
+        overhead = self.channels.limits.message_overhead
+        while totals[-1] - totals[0] < size and len(totals) <= channel.count:
+            lengths = self.store.reads.lengths_from(channel, channel.first_seq + len(totals) - 1)
+            last_total = totals.pop()  # `accumulate` yields it again
+            totals += accumulate((length + overhead for length in lengths), initial=last_total)
+        return totals
 
     def _unapplied_bytes(self, channel: Channel, live: LiveChannel) -> int:
-        if (key := (live.channel_id, last_seq := channel.last_seq, live.seq)) != self._counted[0]:
+        last_seq = channel.last_seq
+        unapplied_range = (live.channel_id, last_seq, live.seq)
+        if unapplied_range != self._counted_range:
             runs = self.batches.unapplied(live) if live.seq > last_seq else ()
-            self._counted = key, sum(sum(map(len, messages)) for first, messages in runs if first > last_seq)
-        return self._counted[1]
+            self._counted_bytes = sum(sum(map(len, messages)) for first, messages in runs if first > last_seq)
+            self._counted_range = unapplied_range
+        return self._counted_bytes
 
     def _note_full(self, live: LiveChannel) -> None:
         if live not in self._full:
             logger.warning('Channel "%s" is full, and refuses publishes until its durables catch up', live.name)
-            self._look_again(live)
+            self._log_when_resumed(live)
         else:
             self._full[live] = True
 
-    def _look_again(self, live: LiveChannel) -> None:
+    def _log_when_resumed(self, live: LiveChannel) -> None:
         if self.channels.by_name.get(live.name) is not live:
             del self._full[live]
         elif live.has_refused or self._full[live]:
             self._full[live] = False
-            self.batches.shell.call_later(QUIET_S, partial(self._look_again, live))
+            self.batches.shell.call_later(QUIET_S, partial(self._log_when_resumed, live))
         else:
             del self._full[live]
             logger.info('Channel "%s" has resumed accepting publishes', live.name)

@@ -45,15 +45,18 @@ class SkippedJobs:
         if suppressed is None:
             return
         slowest = min(behind, key=lambda one: one.floor)  # a reset to its first job covers the others' jobs too
-        jobs = list(slowest.acked.gaps(max(slowest.floor + 1, channel.first_seq), new.last_sent))
+        job_ranges = list(slowest.acked.gaps(max(slowest.floor + 1, channel.first_seq), new.last_sent))
+        job_count = sum(last + 1 - first for first, last in job_ranges)
+        first_job = job_ranges[0][0]
+        last_job = job_ranges[-1][1]
         others = f" It also skips jobs of {len(behind) - 1} more closed durable(s)." if len(behind) > 1 else ""
         more = f" ({suppressed} similar warnings not shown)" if suppressed else ""
         logger.warning(
             'Channel "%s" keeps %d unfinished job(s), sequences %d to %d, for the closed durable %s of client %s,'
             " and the new client %s starts after them%s.%s%s",
-            channel.name, sum(last + 1 - first for first, last in jobs), jobs[0][0], jobs[-1][1],
+            channel.name, job_count, first_job, last_job,
             quoted_name(new.durable_name), quoted_name(slowest.client_id), quoted_name(new.client_id),
-            more, others, self._advice(channel, new, jobs[0][0]),
+            more, others, self._advice(channel, new, first_job),
         )  # fmt: skip
 
     def _closed_behind(self, channel: Channel, new: Subscribe) -> list[Subscription]:
@@ -71,7 +74,9 @@ class SkippedJobs:
 
     def _advice(self, channel: Channel, new: Subscribe, first_job: int) -> str:
         # A shell would cut a name at a NUL, and the command might then reset another durable.
-        if "\0" in channel.name + new.durable_name or max(len(new.durable_name), len(new.client_id)) > NAME_MAX_CHARS:
+        has_nul = "\0" in channel.name + new.durable_name
+        is_too_long = max(len(new.durable_name), len(new.client_id)) > NAME_MAX_CHARS
+        if has_nul or is_too_long:
             return ""
         options = (f"--client={new.client_id}", f"--to={first_job}", "--close-clients")
         command = self.admin_command("durables reset", (channel.name, new.durable_name), options)

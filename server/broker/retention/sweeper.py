@@ -91,7 +91,8 @@ class Sweeper:
         if channel is None:
             return
         read_ns = self.batches.open.clock_ns  # the time of the last socket read, which costs no call
-        if channel.last_timestamp_ns - read_ns > AHEAD_MAX_NS and self.arrivals.note(channel):
+        may_be_in_future = channel.last_timestamp_ns - read_ns > AHEAD_MAX_NS
+        if may_be_in_future and self.arrivals.note(channel):
             self.expiry.checks.forget(channel_id)  # the check may have been scheduled before the clock stepped back
         limits = self.channels.expiry_limits_of(channel.name)
         if limits.max_age_ns:
@@ -131,16 +132,18 @@ class Sweeper:
     # ---- sweeps
 
     def _start_timer(self) -> None:
-        if self._timer is None and not (
-            self.expiry.checks.is_empty and self.inactivity.checks.is_empty and self.acked_removal.checks.is_empty
-        ):
-            # After a suspension, a channel could seem inactive only because its publishes have not been read yet.
-            self._timer = self.shell.set_timeout(ROUND_S, self._sweep)
+        if self._timer is not None:
+            return
+        if self.expiry.checks.is_empty and self.inactivity.checks.is_empty and self.acked_removal.checks.is_empty:
+            return
+        # While the lease has lapsed, nothing is read from NATS, so a channel could seem inactive only because its
+        # publishes are unread. `set_timeout` restarts the delay when the lease is renewed.
+        self._timer = self.shell.set_timeout(ROUND_S, self._sweep)
 
     def _sweep(self) -> None:
-        if run_slice(
-            chain(self.expiry.sweep(), self.inactivity.sweep(), self.acked_removal.sweep()), self.shell.monotonic_ns
-        ):
+        due_checks = chain(self.expiry.sweep(), self.inactivity.sweep(), self.acked_removal.sweep())
+        is_finished = run_slice(due_checks, self.shell.monotonic_ns)
+        if is_finished:
             self._timer = None
             self._start_timer()
         else:

@@ -79,17 +79,20 @@ def advanced(mark: QueueMark, durables: Sequence[Durable]) -> int:
     """Rule 1: return the sequence that the mark has reached."""
     if is_waiting(durables, mark.keep_for):
         return mark.seq
-    return max(mark.seq, min(one.floor for one in durables if is_service(one.name, mark)))
+    slowest_floor = min(one.floor for one in durables if is_service(one.name, mark))
+    return max(mark.seq, slowest_floor)
 
 
 def start_after(requested: int, name: str, mark: QueueMark, durables: Sequence[Durable], own: Position | None) -> int:
     """Rules 2 and 4: return the sequence after which a new durable starts."""
     namesakes = [one for one in durables if one.name == name]
-    bounds = [requested, *(one.floor for one in namesakes if one.floor < mark.unchecked_to)]
+    bounds = [requested]
+    bounds += [one.floor for one in namesakes if one.floor < mark.unchecked_to]
     if own is not None:
         bounds.append(own.floor)
     elif namesakes:
-        bounds.append(max(mark.departures.last_floors.get(digest(name), 0), *(one.floor for one in namesakes)))
+        last_departed_floor = mark.departures.last_floors.get(digest(name), 0)
+        bounds.append(max(last_departed_floor, *(one.floor for one in namesakes)))
         # A closed durable keeps its jobs, but an online one may unsubscribe and leave them to the new one.
         bounds += [one.floor for one in namesakes if not _is_closed(one.latest)]
     if not namesakes and is_waiting(durables, mark.keep_for):
@@ -99,10 +102,13 @@ def start_after(requested: int, name: str, mark: QueueMark, durables: Sequence[D
 
 def stays(leaving: Durable, namesakes: Sequence[Durable], mark: QueueMark, last_seq: int) -> bool:
     """Rule 3: return whether a durable that unsubscribes only goes offline."""
-    last_job = last_seq if is_service(leaving.name, mark) else mark.last_jobs.get(digest(leaving.name), last_seq)
+    last_job = last_seq
+    if not is_service(leaving.name, mark):
+        last_job = mark.last_jobs.get(digest(leaving.name), last_seq)
     if namesakes:  # by rule 2 the name skips none of its jobs, unless an earlier release created them
         return leaving.floor < min(last_job, mark.unchecked_to, *(one.floor for one in namesakes))
-    return leaving.name in mark.keep_for or leaving.floor < min(last_job, last_seq)
+    has_unfinished_jobs = leaving.floor < min(last_job, last_seq)
+    return leaving.name in mark.keep_for or has_unfinished_jobs
 
 
 @dataclass(slots=True)
@@ -127,7 +133,8 @@ class WorkQueues:
     def first_unacked(self, channel: Channel) -> int:
         """Return the oldest sequence that `remove_acked` must keep, for which every subscription counts (B470)."""
         oldest = oldest_hold(self.state, channel, self.channels.limits.of(channel.name), self.channels)
-        return min([oldest.seq, *(one.last_sent + 1 for one in self.unapplied.new_consumers(channel.channel_id))])
+        starts = (one.last_sent + 1 for one in self.unapplied.new_consumers(channel.channel_id))
+        return min([oldest.seq, *starts])
 
     def hidden_to(self, live: LiveChannel) -> int:
         """Rule 4: return the last sequence that only a position keeps from `remove_acked`, or 0. Ignores `min_age`."""
@@ -161,7 +168,8 @@ class WorkQueues:
             elif position.held_until_s <= now_s:
                 positions[key] = position._replace(held_until_s=0)
                 if position.floor < self._removed_to(live):
-                    _log_missed(live, positions.pop(key), live.seq, "it has not returned within an hour")
+                    expired = positions.pop(key)
+                    _log_missed(live, expired, live.seq, "it has not returned within an hour")
         if positions != before:
             self._save(live)
 
@@ -193,18 +201,21 @@ class WorkQueues:
         """Return the sequence after which a new durable starts, and the last one that it gets as a redelivery."""
         founder = self.unapplied.founder(key)
         if founder is not None:  # examining the durables again for each member would make a burst quadratic
-            return max(min(requested, founder.last_sent), self._removed_to(live)), founder.maybe_sent_to
-        name = ":".join(filter(None, key[1:]))
+            start = min(requested, founder.last_sent)
+            return max(start, self._removed_to(live)), founder.maybe_sent_to
+        _, durable_name, queue_group = key
+        name = ":".join(filter(None, (durable_name, queue_group)))
         mark = self._mark(live)
         durables = self._advance(live, name)
         sent = [one.sent_to for one in durables if one.name == name]
-        is_awaited = not sent and is_service(name, mark) and is_waiting(durables, mark.keep_for)
+        is_new_name = not sent
+        is_awaited = is_new_name and is_service(name, mark) and is_waiting(durables, mark.keep_for)
         awaited = sorted(set(mark.keep_for).difference(one.name for one in durables))
         if any(one.name == name and one.client_id for one in durables):
             mark.checked_id = subscription_id
-        if not (sent or is_service(name, mark)):
+        if is_new_name and not is_service(name, mark):
             mark.last_jobs[digest(name)] = 0
-        if awaited and not sent and name not in mark.keep_for:
+        if awaited and is_new_name and name not in mark.keep_for:
             logger.warning(
                 'Durable %s is not in keep_for of channel "%s", which still waits for %s: is a name misspelled?',
                 quote(name), live.name, ", ".join(map(quote, awaited)),
@@ -213,10 +224,11 @@ class WorkQueues:
         sent.append(mark.last_job_sent(name, to_any_service=is_awaited))
         if is_awaited:  # it may be a former service under a new name
             sent += [self._sent_to(one, live) for one in self._consumers(live) if was_service(full_name(one), mark)]
-        own = mark.departures.positions.get(position_key(name, "" if key[2] else client_id))
+        own = mark.departures.positions.get(position_key(name, "" if queue_group else client_id))
         if own is not None:
             _log_missed(live, own, self._removed_to(live), "they were removed before it returned")
-        return max(start_after(requested, name, mark, durables, own), self._removed_to(live)), max(sent)
+        start = start_after(requested, name, mark, durables, own)
+        return max(start, self._removed_to(live)), max(sent)
 
     def pass_on(self, live: LiveChannel, former: Subscription, client_id: str) -> bool:
         """Prepare for `begin` by a client that resumes another's durable. Return whether it has its own position.
@@ -305,13 +317,22 @@ class WorkQueues:
         if mark.seq > channel.last_seq:  # a repair has dropped the newest messages, so their sequences are used again
             mark.seq = channel.last_seq
             mark.is_unsaved = True
-        if (departures := mark.departures.limited_to(channel.last_seq)) != mark.departures:
+        departures = mark.departures.limited_to(channel.last_seq)
+        if departures != mark.departures:
             mark.departures = departures
             mark.is_unsaved = True
         if mark.epoch != epoch:  # a channel move renumbers the subscriptions
             mark.epoch = epoch
             mark.checked_id = 0
         _update_last_jobs(mark, self._names(live), live.seq)
+        self._note_unchecked_durables(channel, mark)
+        return mark
+
+    def _note_unchecked_durables(self, channel: Channel, mark: QueueMark) -> None:
+        """Raise `mark.unchecked_to` for the durables that may have started without rule 2.
+
+        Such a durable may have skipped jobs of an older namesake, at most up to its present floor.
+        """
         names: set[str] = set()
         for number in sorted(channel.subscription_ids):
             record = self.state.subscriptions[number]
@@ -321,7 +342,6 @@ class WorkQueues:
                     mark.checked_id = number
                     mark.is_unsaved = True
                 names.add(record.durable_name)
-        return mark
 
     def _advance(self, live: LiveChannel, name: str = "", client_id: str = "") -> list[Durable]:
         """Bring the mark up to date, and return the durables that matter for a decision about the given one."""
@@ -351,7 +371,9 @@ class WorkQueues:
         if len(positions) >= POSITIONS_MAX:
             oldest = positions.pop(next(iter(positions)))
             _log_missed(live, oldest, live.seq, f"a channel remembers at most {POSITIONS_MAX} positions")
-        owner = quote(leaving.name) + (f" of client {quote(leaving.client_id)}" if leaving.client_id else "")
+        owner = quote(leaving.name)
+        if leaving.client_id:
+            owner += f" of client {quote(leaving.client_id)}"
         positions[key] = Position(leaving.floor, self._now_s() + POSITION_HOLD_S, owner)
         logger.info('Channel "%s" remembers that %s unsubscribed after sequence %d', live.name, owner, leaving.floor)
 
@@ -395,7 +417,8 @@ class WorkQueues:
             elif full_name(one) in wanted:
                 self._collect(live, [one], durables)
         for durable_name, same in namesakes.items():
-            self._collect(live, same, durables, needs_sent=durable_name == name and not client_id)
+            needs_sent = durable_name == name and not client_id
+            self._collect(live, same, durables, needs_sent=needs_sent)
         if name in namesakes and not client_id:
             self._collect_for_start(live, namesakes[name], durables)
         if not mark.keep_for or mark.keeps_for_all:
@@ -436,29 +459,37 @@ class WorkQueues:
         sent_to = 0 if needs_sent else live.seq
         for one in consumers:
             logged_floor = one.last_sent if isinstance(one, Subscribe) else ack_floor(one)
-            if logged_floor >= lowest and (sent_to >= live.seq or self._sent_to(one, live) <= sent_to):
-                continue
+            if logged_floor >= lowest:
+                has_received_more = sent_to < live.seq and self._sent_to(one, live) > sent_to
+                if not has_received_more:
+                    continue
             latest = self._latest(one)
             if latest is None:
                 continue
             key = _identity(one)
             if key not in durables:
                 durables[key] = self._describe(one, latest, live)
-            sent_to = max(sent_to, durables[key].sent_to)
-            if durables[key].is_certain or isinstance(one, Subscribe):  # no certain one follows an unapplied one
-                lowest = min(lowest, durables[key].floor)
+            durable = durables[key]
+
+            sent_to = max(sent_to, durable.sent_to)
+            # Unapplied subscribes come last in `consumers`, so their floor cannot make us skip a certain durable.
+            if durable.is_certain or isinstance(one, Subscribe):
+                lowest = min(lowest, durable.floor)
             if lowest <= low_enough and sent_to >= live.seq:
                 return
 
     def _describe(self, one: Record | Subscribe, latest: AnySubscription | QueueGroup, live: LiveChannel) -> Durable:
         floor = max(self._floor(one), self._removed_to(live))
-        return Durable(*_identity(one), floor, self._sent_to(one, live), self._is_certain(one), latest)
+        name, client_id = _identity(one)
+        return Durable(name, client_id, floor, self._sent_to(one, live), self._is_certain(one), latest)
 
     def _floor(self, one: Record | Subscribe) -> int:
         return one.last_sent if isinstance(one, Subscribe) else self.flush_acks(one)
 
     def _is_certain(self, one: Record | Subscribe) -> bool:
-        return self.unapplied.lasts(one) if isinstance(one, QueueGroup) else isinstance(one, Subscription)
+        if isinstance(one, QueueGroup):
+            return self.unapplied.lasts(one)
+        return isinstance(one, Subscription)
 
     def _latest(self, one: Record | Subscribe) -> AnySubscription | QueueGroup | None:
         """Return a durable's record or its unapplied subscribe. Return None if it is not durable or being deleted."""
@@ -467,7 +498,9 @@ class WorkQueues:
         if isinstance(one, QueueGroup) or one.queue_group:
             return one
         latest = self.unapplied.durable((one.client_id, one.channel_id, one.durable_name))
-        return latest if latest is not None and latest.subscription_id == one.subscription_id else None
+        if latest is None or latest.subscription_id != one.subscription_id:
+            return None
+        return latest
 
     def _sent_to(self, one: Record | Subscribe, live: LiveChannel) -> int:
         if isinstance(one, Subscribe):
@@ -478,8 +511,9 @@ class WorkQueues:
 
     def _removed_to(self, live: LiveChannel) -> int:
         channel = self.state.channels_by_id.get(live.channel_id)
-        unexpired = self.channels.expired.get(live.channel_id, 0)
-        return max(live.kept_from, unexpired, 1 if channel is None else channel.first_seq) - 1
+        first_stored = 1 if channel is None else channel.first_seq
+        first_unexpired = self.channels.expired.get(live.channel_id, 0)
+        return max(live.kept_from, first_unexpired, first_stored) - 1
 
     def _log_unlisted(self, live: LiveChannel, name: str, floor: int) -> None:
         count = live.seq - max(floor, self._removed_to(live))
@@ -505,7 +539,9 @@ def _is_closed(latest: AnySubscription | QueueGroup) -> bool:
 
 
 def _identity(one: Record | Subscribe) -> tuple[str, str]:
-    return full_name(one), "" if isinstance(one, QueueGroup) or one.queue_group else one.client_id
+    if isinstance(one, QueueGroup) or one.queue_group:
+        return full_name(one), ""
+    return full_name(one), one.client_id
 
 
 def _find(durables: Sequence[Durable], wanted: Record | Subscribe) -> Durable:
@@ -522,6 +558,7 @@ def _note_deletion(mark: QueueMark, durable: Durable, durables: Sequence[Durable
     mark.note_sent(durable.name, durable.sent_to)
     if is_service(durable.name, mark) or was_service(durable.name, mark):
         mark.sent_to = max(mark.sent_to, durable.sent_to)
-    if not any(one.name == durable.name and one is not durable for one in durables):
+    has_namesake = any(one.name == durable.name and one is not durable for one in durables)
+    if not has_namesake:
         mark.last_jobs.pop(digest(durable.name), None)
         mark.departures.last_floors.pop(digest(durable.name), None)
