@@ -230,6 +230,7 @@ class LimitsInEffect:
             self._fire(channel.name, LimitEvent.FOUND_PLAIN, channel.limits)
 
     def created(self, name: str) -> None:
+        """Protect a new channel from limits below the defaults, unless this leader may tighten limits."""
         self.forget(name)  # after the end of the leadership, the registry is emptied before this object
         if not self._agreement.may_tighten() and not self._own_limits(name).refuse_when_full:
             self._fire(name, LimitEvent.CREATED_WITHOUT_QUORUM, protection.DEFAULT_LIMITS)
@@ -241,6 +242,7 @@ class LimitsInEffect:
             self._fire(channel.name, LimitEvent.FOUND_QUEUE, settings)
 
     def _fire(self, name: str, event: LimitEvent, earlier: Limits | EffectiveLimits) -> None:
+        """Move a channel to the state that `TRANSITIONS` gives for `event`. `earlier` holds the limits to protect."""
         state = TRANSITIONS[self.state_of(name)][event]
         if state is LimitState.OWN:
             del self._overrides[name]

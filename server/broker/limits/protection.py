@@ -1,4 +1,10 @@
-"""Combines a channel's recorded settings with those of a leader that may be out of date (B478). Pure."""
+"""Combines a channel's recorded settings with those of a leader that may be out of date (B478). Pure.
+
+A node with an outdated configuration can win an election, and must not delete what the previous leader kept. Each
+leader therefore stores a work queue's settings in a *record*. The next one uses a *combination* of two *sides*: its
+`own` settings and the `earlier` ones from the record. *Unfinished jobs* are the messages that a durable still needs,
+and *history* is the rest. A limit of 0 means unlimited.
+"""
 
 import json
 import math
@@ -33,6 +39,7 @@ _FIELDS: Final = (
     "single_active", "max_deliveries", "dead_letters", "keep_for",
 )  # fmt: skip
 _REVERSIBLE: Final = ("max_msgs", "max_bytes", "remove_acked", "min_age_ns", "max_deliveries")
+"""The fields that `_reverted` can set back to the value of one side."""
 
 
 @lru_cache
@@ -42,6 +49,7 @@ def encode(limits: EffectiveLimits, earlier: EffectiveLimits | None = None) -> b
         return b""
     if earlier is None:
         return _dump(limits)
+
     passed_on = _reverted(limits, earlier)
     value = _dump(limits, passed_on)
     if len(value) <= VALUE_MAX_BYTES:
@@ -57,6 +65,7 @@ def _dump(limits: EffectiveLimits, passed_on: EffectiveLimits | None = None) -> 
 
 
 def recorded_fields(channel: Channel) -> dict[str, Any]:
+    """Return the values in the channel's record by name. The result is empty if it has no record."""
     values = json.loads(channel.extension_state.get(SETTINGS_KEY, b"[]"))
     return dict(zip((*_FIELDS, "keeps_for_all", "passed_on"), values, strict=False))
 
@@ -73,7 +82,10 @@ def earlier_settings(channel: Channel) -> EffectiveLimits | None:
 
 
 def is_unrecorded_and_unlimited(channel: Channel) -> bool:
-    """Return whether the channel is stored like one with `refuse_when_full` whose leader could not record that."""
+    """Return whether the channel has no record, and no stored limit that removes messages.
+
+    It may then be a queue with `refuse_when_full`, which is stored without limits, whose leader could not record that.
+    """
     stored = channel.limits
     ages = stored.by_leader
     if ages is None or SETTINGS_KEY in channel.extension_state:
@@ -83,6 +95,7 @@ def is_unrecorded_and_unlimited(channel: Channel) -> bool:
 
 @lru_cache
 def without_removing_limits(limits: EffectiveLimits) -> EffectiveLimits:
+    """Return `limits` without those that remove messages. With `refuse_when_full` they drop no job, and so remain."""
     if limits.refuse_when_full:
         return limits
     return replace(limits, max_msgs=0, max_bytes=0, max_age_ns=0, max_inactivity_ns=0)
@@ -128,13 +141,16 @@ def combine(own: EffectiveLimits, earlier: EffectiveLimits) -> EffectiveLimits:
         keeps_for_all=bool(names) and (_serves_all(own) or _serves_all(earlier)),
         stays_work_queue=not (removes or refuses),
     )
+
     if own.refuse_when_full != earlier.refuse_when_full and combined.dead_letters:
         # A job that the refusing side would give up must not fill the queue.
         refusing = own if own.refuse_when_full else earlier
         stricter = min(combined, refusing, key=_attempts)
         combined = replace(combined, max_deliveries=stricter.max_deliveries)
+
     if _is_limited(own) and _is_limited(earlier) and not _is_limited(combined):
-        # The limits are of different kinds, so either one could drop a job that the other keeps.
+        # The limits are of different kinds, such as a count and an age, so either could drop a job that the other
+        # keeps. To stay bounded, the queue refuses publishes instead.
         sized = earlier if earlier.max_msgs or earlier.max_bytes else own
         return replace(
             combined,
@@ -164,6 +180,7 @@ def _reverted(combined: EffectiveLimits, side: EffectiveLimits) -> EffectiveLimi
     Without this, one term of an outdated leader would turn off `remove_acked` and backpressure for its successors too.
     """
     limits = replace(combined, remove_acked=side.remove_acked, min_age_ns=side.min_age_ns, stays_work_queue=False)
+    # Fewer attempts lose no job if it becomes a dead letter, nor does a smaller queue if it refuses publishes.
     if side.dead_letters and _attempts(side) < _attempts(limits):
         limits = replace(limits, max_deliveries=side.max_deliveries)
     if side.refuse_when_full:
@@ -176,6 +193,7 @@ def _is_limited(limits: EffectiveLimits) -> bool:
 
 
 def _serves_all(limits: EffectiveLimits) -> bool:
+    """Return whether the queue keeps jobs for every durable name, rather than only for those in `keep_for`."""
     return limits.is_work_queue and (limits.keeps_for_all or not limits.keep_for)
 
 

@@ -1,7 +1,7 @@
 """The broker's operations that no client can request: delete or purge a channel, close a client, change a durable.
 
 Each either raises RequestError and changes nothing, or calls `done` with the result of its log entry. Every node logs
-those that remove messages or positions, with their `requester` (O933).
+those that remove messages or positions, with their `requester` (O933). The text for that is the entry's *note*.
 
 The log has no dedicated operations for durables, because nodes of earlier releases could not apply them. Each change is
 therefore composed of ordinary client operations in a single entry. If the durable's client is not connected, the same
@@ -47,6 +47,7 @@ from store.machine.state import (
 )
 
 NAMED_CLIENTS_MAX: Final = 5
+"""The most client IDs that an error message lists."""
 
 CLOSED_SUBSCRIPTIONS_MAX: Final = 2000
 CLOSED_PENDING_MAX: Final = 100_000
@@ -99,13 +100,17 @@ class Administration:
         return channel
 
     def channel_to_change(self, name: str, channel_id: int) -> Channel | None:
-        """Return the channel with this name and ID, or None. Raises RequestError while it is frozen."""
+        """Return the channel with this name and ID, or None.
+
+        Raises RequestError while the channel is frozen, which means that it is being deleted or moved.
+        """
         if name in self._channels.frozen:  # checked first: the store may show a deletion that is not durable yet
             raise RequestError(responses.CHANNEL_IS_BEING_DELETED, field="channel", value=name)
         channel = self._state.channels.get(name)
         return channel if channel is not None and channel.channel_id == channel_id else None
 
     def is_open(self, channel: Channel) -> bool:
+        """Return whether the channel still exists, and is available to clients."""
         return self._channels.get(channel.name) is not None and channel.channel_id in self._state.channels_by_id
 
     def delete_channel(
@@ -127,6 +132,9 @@ class Administration:
         if last is not None and last != last_seq:
             text = f"its last sequence is now {last_seq}, not {last}: stop its publishers, or pass --yes"
             raise RequestError(text, field="last", value=last)
+
+        # Close the channel to clients now. The deletion is proposed after a mirror has had time to copy the remaining
+        # messages, and the subscriptions are stopped.
         self._channels.close(name)
         self._unproposed[name] = done
         cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
@@ -161,7 +169,8 @@ class Administration:
     def note_once(self, channel: Channel, removal: RangeRemoval, last: int) -> str:
         """Return the note for the first step of a removal, and "" for the others until `end_removal` is called.
 
-        `last` is below the removal's own if that is already known to stop early.
+        `last` is the last sequence that the note reports. It is below `removal.last` if the removal is already known to
+        stop early.
         """
         if removal in self._noted:
             return ""
@@ -172,7 +181,10 @@ class Administration:
         self._noted.discard(removal)
 
     def _discarding(self, channel: Channel, first: int) -> int:
-        """Note that an operator is removing the messages below `first`, so that no limit is blamed, and return it."""
+        """Record that an operator is removing the messages below `first`, and return `first`.
+
+        Otherwise their removal would be attributed to the channel's limits.
+        """
         live = self._channels.by_name.get(channel.name)
         if live is not None and live.channel_id == channel.channel_id:
             live.keep_from(first)
@@ -229,7 +241,8 @@ class Administration:
     def holder(self, channel_name: str, key: int, seq: int) -> Subscription | QueueGroup:
         """Return the subscription or queue group with the ID `key`. Raises RequestError unless `seq` is pending."""
         channel = self.channel(channel_name)
-        self.channel_to_change(channel_name, channel.channel_id)
+        self.channel_to_change(channel_name, channel.channel_id)  # raises if the channel is frozen
+
         if key in channel.group_ids:
             group = self._state.groups[key]
             if group.holders.at(seq):
@@ -242,6 +255,7 @@ class Administration:
             raise RequestError(
                 f"channel {format_value(channel_name)} has no consumer {key}", field="consumer", value=key
             )
+
         text = f"message {seq} is not pending for consumer {key}: it is acknowledged, or has not been sent"
         raise RequestError(text, field="sequence", value=seq)
 
@@ -270,15 +284,19 @@ class Administration:
         channel = self.channel(channel_name)
         state = self._state
         unapplied = self._unapplied
+
         if key in channel.group_ids and state.groups[key].durable_name:
             group = state.groups[key]
             users = [member.client_id for member in group.members.values()]
             if users or not unapplied.is_offline((channel.channel_id, group.durable_name, group.name)):
                 raise _in_use_error(group.full_name, users)
             return group
+
         record = state.subscriptions.get(key) if key in channel.subscription_ids else None
         if record is None or not record.durable_name or record.queue_group:
             return None
+
+        # A request that is not applied yet may be removing, resuming or closing the durable.
         current = unapplied.durable((record.client_id, channel.channel_id, record.durable_name))
         if current is None:
             return None
@@ -298,13 +316,14 @@ class Administration:
     def clients_to_close(self, durable: Durable) -> list[tuple[Client, int]]:
         """Return the durable's clients, each with the number of its other subscriptions.
 
-        Raises RequestError if they are too much to close in one log entry.
+        Raises RequestError if closing them would be too much work for one log entry.
         """
         state = self._state
         uses = Counter(user.client_id for user in _users(durable))
         clients = [state.clients[client_id] for client_id in uses]
         count = sum(len(client.subscription_ids) for client in clients)
         _check_size(count, CLOSED_SUBSCRIPTIONS_MAX, "subscriptions")
+
         group_ids = {state.subscriptions[key].group_id for client in clients for key in client.subscription_ids}
         groups = [state.groups[key] for key in group_ids if key]
         shared_groups = [group for group in groups if group is not durable and len(group.members) > 1]
@@ -312,6 +331,7 @@ class Administration:
         # Each departing queue member scans its queue group's pending messages. Many members lower the limit.
         pending_max = CLOSED_PENDING_MAX // (1 + count // 200)
         _check_size(pending, pending_max, "messages in flight in other queue groups")
+
         return [(client, len(client.subscription_ids) - uses[client.client_id]) for client in clients]
 
     def remove_durable(
@@ -336,16 +356,20 @@ class Administration:
             raise RequestError(responses.CHANNEL_IS_BEING_DELETED, field="channel", value=name)
         last_sent = self._subscriptions.resolve_start(start, live)
         clients = [client for client, _ in self.clients_to_close(durable)]
+
         client_id = _last_user(durable).client_id or new_token()
         removal = self._removal_operations(durable, client_id)
         recreated = self._resubscribe(durable, client_id, last_sent)
         self._subscriptions.work_queues.removing(durable, recreated)
+
         if clients and isinstance(durable, QueueGroup):
             # Drop the pending messages first, or each close would reassign them to the remaining queue members.
             sent = self._delivery.last_sent(durable)
             self._batches.add(GroupProgress(durable.group_id, sent, floor=sent, acked=(), moved=(), first=0, sent=b""))
         for client in clients:
             self._clients.disconnects.close_at_once(client)
+
+        # The recreated durable is closed at once, so it waits offline for its client.
         self._propose(
             durable,
             [*removal, recreated, CloseSubscription(recreated.subscription_id)],
@@ -405,6 +429,8 @@ class Administration:
         created = [operation for operation in operations if isinstance(operation, Subscribe)]
         may_be_connected = created and not closed_client
         temporary_client = self._temporary_client(created[0].client_id) if may_be_connected else closed_client
+
+        # Make the change visible to the client requests that arrive before it is applied.
         endings = [member.ack_inbox for member in created]
         for member in created:
             unapplied.register(member)
@@ -461,6 +487,7 @@ def _floor(durable: Durable) -> int:
 
 
 def _last_user(durable: Durable) -> Subscription | FormerMember:
+    """Return the subscription whose settings a recreated durable gets. For a queue group, that is its last member."""
     if isinstance(durable, Subscription):
         return durable
     if durable.members:

@@ -2,7 +2,7 @@
 
 A *view* lists the connections that a cluster group has registered, and those that it has closed. After a merge, each
 connection of the view is either registered here or recorded as closed, so a connect request that is still in flight
-cannot register it later.
+cannot register it later. A connection is identified by its *digest*, a hash of its heartbeat inbox and connection ID.
 """
 
 from collections.abc import Iterator
@@ -51,6 +51,8 @@ class ClientMerge:
         self._clients.batches.add_sequentially(self._records(closed), recorded)
 
     def _records(self, closed: bytes) -> Iterator[RecordClosedConnections]:
+        """Yield the operations that record those digests in `closed` that are not yet recorded as closed here."""
+        # The set also holds the other cluster group's marks (see `ClientMarks`), which concern only its subscriptions.
         theirs = (
             digest
             for digest in closed_connections.split(closed)
@@ -61,6 +63,7 @@ class ClientMerge:
             yield RecordClosedConnections(digests)
 
     def _close_recorded(self, live: Iterator[Client], done: Done) -> Iterator[None]:
+        """Close the local clients whose connections are recorded as closed, one per step. Then register `live`."""
         for client in tuple(self._state.clients.values()):
             if client.digest in self._state.closed and self._clients.unapplied.client(client.client_id) is client:
                 self._clients.disconnects.begin(client.client_id, lambda _result: None)
@@ -95,9 +98,11 @@ class ClientMerge:
         clients = self._clients
         client_id = theirs.client_id
         ours = clients.unapplied.client(client_id)
+
         if clients.is_closed(theirs.digest, client_id) or (ours is not None and ours.digest == theirs.digest):
             done(None)
         elif client_id in clients.connecting:
+            # The connect in progress may change which connection is ours, so decide after it.
             self._shell.call_later(CONNECT_POLL_S, partial(self.settle, theirs, done, loser))
         elif ours is None or ours is loser:
             is_restored = self._state.is_restored or bool(self._state.reopened_ns)
@@ -117,6 +122,8 @@ class ClientMerge:
             if is_decided or (client is theirs and answer is None):
                 return
             is_decided = True
+
+            # Ours keeps the client ID only if it has answered first, and is still registered.
             has_ours_answered = client is not theirs and answer is not None
             if not has_ours_answered or self._clients.unapplied.client(ours.client_id) is not ours:
                 self.settle(theirs, done, ours)

@@ -2,6 +2,10 @@
 
 With partitioning, a client proceeds as soon as any server has answered its connect request. A *missed* request is one
 that this leader may not have received. A separate NATS connection records those, and the leader replays them.
+
+*Cluster groups* are clusters that divide the channels among them. They also learn of connections from each other, so a
+connect request can arrive after its connection was registered, or even closed. They recognise a connection by its
+*digest*, a hash of its heartbeat inbox and connection ID.
 """
 
 import logging
@@ -85,6 +89,7 @@ class Clients:
         self.refusal_log = refusal_log
         self.missed = missed
         self._is_grouped = disconnects.is_recording
+        """Whether this server belongs to a cluster group."""
         self.batches = disconnects.batches
         self.unapplied = disconnects.unapplied
         self.state = disconnects.state
@@ -113,6 +118,7 @@ class Clients:
         except DecodeError:
             self._refuse_connect(reply, responses.INVALID_CONNECT, ConnectRequest())
             return
+
         client_id = request.clientID
         if not names.is_inbox(request.heartbeatInbox) or reserved.refuses(request.heartbeatInbox):
             self._refuse_connect(reply, responses.INVALID_CONNECT, request)
@@ -122,6 +128,7 @@ class Clients:
             return
 
         if self._was_closed(request):
+            # A late request must not revive a closed connection, so it is ignored (O790).
             self._note_answered(client_id, reply)
             return
         if client_id in self.connecting:
@@ -133,6 +140,7 @@ class Clients:
 
         client = self.unapplied.client(client_id)
         if client and self._is_grouped and client.digest == _digest(request):
+            # This very connection is already registered, for example because another cluster group reported it.
             self.unapplied.unconfirmed.discard(client_id)
             self._accept(request, reply)
             return
@@ -188,6 +196,7 @@ class Clients:
             refuse()
         else:
             retry = partial(self.connect, message)
+            # Like a close, this request waits even if earlier requests with its client ID have timed out.
             self.early_requests.hold(
                 request.clientID, len(message.payload), retry=retry, refuse=timed_out, is_close=True
             )
@@ -200,7 +209,7 @@ class Clients:
         """
         client_id = client.client_id
         assert client_id not in self.connecting
-        self.connecting[client_id] = b""
+        self.connecting[client_id] = b""  # there is no request to reply to
         if client.conn_id and (may_predate_restore or unproven(client_id) in self.marks):
             self.marks.add(doubtful(client.conn_id))
 
@@ -247,6 +256,7 @@ class Clients:
             request = ConnectRequest.FromString(message.payload)
         except DecodeError:
             return
+
         client = self.unapplied.client(request.clientID)
         if client is not None and client.conn_id == request.connID and client.heartbeat_inbox == request.heartbeatInbox:
             return
@@ -262,6 +272,7 @@ class Clients:
         except DecodeError:
             self._refuse_close(message, responses.INVALID_CLOSE)
             return
+
         client = self.unapplied.client(client_id)
         if client is None:
             refuse = partial(self._refuse_close, message, responses.UNKNOWN_CLIENT_ID)
@@ -278,13 +289,14 @@ class Clients:
                 is_close=True,
             )
         elif client_id in self.unapplied.unconfirmed:
+            # This connection was learned from another cluster group, so the request may be meant for an earlier one
+            # with the same client ID. A heartbeat decides (O792).
             self._answer_close(reply, "")
             self.shell.call_later(LATE_CONNECT_S, partial(self._close_unless_alive, client))
         else:
             if self.early_requests is not None and client_id not in self.connecting:
-                self.early_requests.refuse(
-                    client_id
-                )  # or the client's next connection would inherit its waiting subscriptions
+                # Otherwise the client's next connection would inherit its waiting subscribe requests.
+                self.early_requests.refuse(client_id)
             self.disconnects.begin(
                 client_id,
                 lambda result: self._answer_close(reply, result.text if isinstance(result, Refusal) else ""),
@@ -292,6 +304,8 @@ class Clients:
             )
 
     def _close_unless_alive(self, client: Client) -> None:
+        """Close a connection learned from another cluster group, unless it answers or its connect request arrives."""
+
         def replied(answer: bytes | None) -> None:
             is_unconfirmed = client.client_id in self.unapplied.unconfirmed
             if answer is None and is_unconfirmed and self.unapplied.client(client.client_id) is client:
@@ -305,19 +319,25 @@ class Clients:
             self.refuse_ping(message)
 
     def ping_if_registered(self, message: Message) -> bytes | None:
-        """Answer a registered connection's ping. If the connection is unknown, return its ID without replying."""
+        """Answer a registered connection's ping, or ignore a malformed one, and return None.
+
+        If the connection is unknown or must be closed, return its ID and leave the reply to the caller.
+        """
         try:
             conn_id = Ping.FromString(message.payload).connID
         except DecodeError:
             return None
         if not conn_id:
             return None
+
         client = self.unapplied.client_of_connection(conn_id)
         if client is None:
             return conn_id
         if self._may_lack_subscriptions(client):
+            # A failed ping is how the client learns that it has lost subscriptions (O786).
             self.disconnects.begin(client.client_id, lambda _result: None)
             return conn_id
+
         self.output.send(message.reply, b"")
         self.heartbeat_sender.expedite(client.client_id)
         return None
@@ -337,6 +357,7 @@ class Clients:
             self.disconnects.begin(client_id, lambda _result: None)
 
     def _may_lack_subscriptions(self, client: Client) -> bool:
+        """Return whether the client may believe that it has subscriptions which this server has lost."""
         is_from_backup = client.number < self.state.restored_clients
         return is_from_backup or (self._is_grouped and doubtful(client.conn_id) in self.marks)
 
@@ -352,14 +373,17 @@ class Clients:
         """Refuse the connect if the current owner of the client ID replied, and otherwise replace that client (B50)."""
         del self._probing[old.client_id]
         self.unapplied.contested.discard(old.client_id)
+
         if is_answered or self._was_closed(request):
             self.connecting.pop(request.clientID, None)
             self._refuse_connect(reply, responses.DUPLICATE_CLIENT_ID, request)
             if is_answered and self.unapplied.client(old.client_id) is old:
                 self.note_heard(old.client_id)
             if self.early_requests is not None:
+                # Retry the requests that have waited while two connections claimed the client ID.
                 self.early_requests.registered(old.client_id, old.conn_id)
             return
+
         if self.unapplied.client(old.client_id) is old:
             self.disconnects.begin(old.client_id, lambda _result: None)
         self._register(request, reply, read_ns, "Replaced old client")
@@ -403,20 +427,24 @@ class Clients:
             self.refusal_log.registration(request.clientID, result.text)
             self._refuse_connect(reply, result.text, request)
             return
+
         if self.unapplied.client(request.clientID) is not None:  # otherwise it is already closing or closed
             self.heartbeat_sender.start(request.clientID)
             if read_ns is not None:
                 self.unapplied.accepted_ns[request.clientID] = read_ns
+
         logger.debug("[Client:%s] %s (Inbox=%s)", request.clientID, log_text, request.heartbeatInbox)
         self._accept(request, reply)
         if self.early_requests is not None:
             self.early_requests.registered(request.clientID, request.connID)
 
     def _accept(self, request: ConnectRequest, reply: bytes) -> None:
+        """Reply to a successful connect request with the subjects for the client's further requests."""
         self._note_answered(request.clientID, reply)
         self.note_heard(request.clientID)
         if self._is_grouped:
             self.marks.discard(doubtful(request.connID))
+
         subjects = self.subjects
         response = ConnectResponse(
             pubPrefix=subjects.publish_prefix,

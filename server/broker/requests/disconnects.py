@@ -76,6 +76,7 @@ class Disconnects:
         self._propose(client.client_id, ending, cost=1 + cost + len(ending) // SUBSCRIPTIONS_PER_REQUEST)
 
     def _unregister(self, client_id: str, done: Callable[[Result], None], *, is_clean: bool) -> None:
+        """Make requests treat the client as unknown from now on, and keep `done` for the result of its close."""
         inbox = self.state.clients[client_id].heartbeat_inbox
 
         def ended(result: Result) -> None:
@@ -90,6 +91,7 @@ class Disconnects:
             self._clean.add(client_id)
 
     def _enqueue(self, client_ids: list[str]) -> None:
+        """Queue clients for closing, and start processing the queue unless that is already in progress."""
         is_idle = not self._queue
         self._queue += client_ids
         if is_idle and client_ids:
@@ -116,15 +118,20 @@ class Disconnects:
             self.shell.call_soon(self._run_slice)
 
     def _stop_and_propose(self) -> Iterator[None]:
+        """For each queued client, stop its subscriptions and propose its close. Yields where a time slice may end."""
         while self._queue:
             client_id = self._queue[0]
             client = self.state.clients[client_id]
+
+            # These queue groups have too much to reassign in the log entry of the close. Their messages are reassigned
+            # beforehand, for one client at a time (B445).
             overloaded = self.delivery.overloaded_by(client.subscription_ids)
             if overloaded and self._postponed is not None:
                 self._postponed.append(self._queue.popleft())
                 if self._queue:
                     yield
                 continue
+
             cost = 1 + len(client.subscription_ids) // SUBSCRIPTIONS_PER_REQUEST
             ending: list[AnySubscription] = []
             try:
@@ -133,11 +140,13 @@ class Disconnects:
             except Exception:  # a bug must not block the close of this client or of the following ones
                 logger.exception("failed to stop the subscriptions of a closing client: client=%s", client_id)
             self._queue.popleft()
+
             if overloaded:
                 self._postponed = []
                 reports = self.delivery.reassign_early(overloaded, self._waiting)
                 self.batches.add_sequentially(reports, partial(self._reassigned, client_id, ending, cost))
                 continue
+
             self._propose(client_id, ending, cost=cost)
             if cost > 1 and not self.shell.is_suspended:
                 # This normally happens after a socket read, but clients that time out are closed without one.
@@ -161,6 +170,10 @@ class Disconnects:
             self._enqueue(postponed)
 
     def _propose(self, client_id: str, ending: list[AnySubscription], *, cost: int) -> None:
+        """Propose the close of a client with the subscriptions `ending`, and then any connect that has waited for it.
+
+        `cost` is the work of applying the close, measured in ordinary client requests.
+        """
         done = self._waiting.pop(client_id)
         self._clean.discard(client_id)
 

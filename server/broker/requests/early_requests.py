@@ -53,9 +53,12 @@ class EarlyRequests:
     _held: OrderedDict[int, _HeldRequest] = field(default_factory=OrderedDict)
     """The requests by arrival number. A plain dict becomes slow when entries are removed from its front."""
     _numbers: dict[Key, dict[int, None]] = field(default_factory=dict)
+    """The arrival numbers of each client's requests, as an ordered set."""
     _refused: dict[Key, None] = field(default_factory=dict)
+    """The clients whose wait has timed out, oldest first."""
     _bytes: int = 0
     _count: int = 0
+    """The arrival number of the latest request."""
     _timer: Cancellable | None = None
 
     def __post_init__(self) -> None:
@@ -81,6 +84,7 @@ class EarlyRequests:
         if not may_wait or self._bytes + size > HELD_MAX_BYTES:
             refuse()
             return
+
         self._count += 1
         due_ns = self.shell.monotonic_ns() + CONNECT_WAIT_NS
         self._held[self._count] = _HeldRequest(key, size, due_ns, retry, refuse, channel)
@@ -94,6 +98,8 @@ class EarlyRequests:
         for key in (client_id, conn_id):
             self._refused.pop(key, None)
             numbers += self._numbers.pop(key, ())
+
+        # Requests name their client by either key, so sorting restores their order of arrival.
         for number in sorted(numbers):
             self._take(number).retry()
         if numbers:
@@ -121,6 +127,7 @@ class EarlyRequests:
         return key in self._numbers or key in self._refused
 
     def refuse(self, key: Key) -> None:
+        """Refuse all buffered requests with this client ID or connection ID now."""
         for number in self._numbers.pop(key, ()):
             self._take(number).refuse()
 
@@ -130,12 +137,14 @@ class EarlyRequests:
         return held
 
     def _start_timer(self) -> None:
+        """Set the timer for the oldest request, which is the first to time out, unless a timer is set."""
         if self._timer is None and self._held:
             oldest = next(iter(self._held.values()))
             delay_ns = max(oldest.due_ns - self.shell.monotonic_ns(), 0)
             self._timer = self.shell.call_later(delay_ns / 1e9, self._expire)
 
     def _expire(self) -> None:
+        """Refuse the requests of each client whose oldest one has timed out, and remember those clients."""
         self._timer = None
         now_ns = self.shell.monotonic_ns()
         late: list[_HeldRequest] = []
@@ -148,6 +157,7 @@ class EarlyRequests:
                 self._refused[oldest.key] = None
             if len(self._refused) > REFUSED_MAX:
                 del self._refused[next(iter(self._refused))]
+
         self._start_timer()
         for held in late:
             held.refuse()

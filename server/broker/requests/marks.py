@@ -56,7 +56,8 @@ class ClientMarks:
             self._propose(mark, is_set=False)
 
     def _propose(self, mark: bytes, *, is_set: bool) -> None:
-        # A mark is never the first use of its level, or a briefly busy subscriber would prevent a rollback.
+        # The first use of a feature level rules out a rollback to older releases. A subscriber that is briefly busy
+        # must not cause that, so the old form is used until something else has used the level.
         form = SetMark if self._state.used_level >= SetMark.level else OldSetMark
         operation = form(mark, is_set)
 

@@ -4,7 +4,10 @@ The server subscribes to publishes once for each entry in its channel list. If t
 arrives twice, and only the copy from the subscription of the channel's own entry is accepted.
 
 Requests for other channels get no reply, because another server replies to them. Requests from unknown clients wait for
-the client's connect. A diversion may *hand back* a request that it has taken, which is then served here after all.
+the client's connect.
+
+While a channel moves between cluster groups, a *diversion* receives its requests in place of the broker. It may *hand
+back* a request that it has taken, which is then served here after all.
 """
 
 import logging
@@ -110,6 +113,7 @@ class Partition:
         self._sids = {
             entry: subscribe(f"{self.publish_gate.publish_prefixes[0]}.{entry}") for entry in self.channels.entries
         }
+        # A diverted channel may be missing from the channel list, but its diversion still needs the publishes.
         for channel in self._diversions:
             if not self._sid_of(channel):
                 self.open_one(channel, subscribe)
@@ -173,6 +177,7 @@ class Partition:
         self._as_handed_back(lambda: handle(message), was_registered)
 
     def _as_handed_back(self, handle: Callable[[], None], was_registered: bool) -> None:
+        """Call `handle` with the flags set that keep its request from being diverted again."""
         self._is_handed_back = True
         self.was_registered = was_registered
         try:
@@ -200,12 +205,14 @@ class Partition:
         return not self._is_taken(channel, channel_request) and self.has(channel)
 
     def _is_taken(self, channel: str, channel_request: ChannelRequest) -> bool:
+        """Offer the request to the channel's diversion, if any, and return whether that has taken it."""
         if self._is_handed_back:
             return False
         diversion = self._diversions.get(channel)
         return diversion is not None and diversion.take(channel_request)
 
     def _is_settled(self, channel: str, message: PubMsg) -> bool:
+        """Return whether a channel move has already handled this publish. If so, forget its guid."""
         settled = self._settled.get(channel)
         if not settled or self._is_handed_back:
             return False
@@ -227,6 +234,8 @@ class Partition:
         """
         prefix_length = len(self.publish_gate.publish_prefixes[0]) + 1
         name = line.subject[prefix_length:].decode(errors="replace")
+
+        # A publish arrives once for each matching NATS subscription, and only one of these copies counts.
         is_own_copy = self._sid_of(name) == line.sid
         line.is_diverted = is_own_copy and name in self._diversions
         if is_own_copy and self._is_settled(name, message):
@@ -236,11 +245,13 @@ class Partition:
         if not (is_own_copy and self.has(name)):
             self.parser.ignore(line, name)
             return NO_CHANNEL
+
         try:
             channel = self.publish_gate.admit(
                 message, line, payload, may_be_early=True, was_registered=self.was_registered
             )
         except UnknownClientError:
+            # Another server may have answered the client's connect before this one has applied it (B143).
             key = message.connID or message.clientID
             self.registration_check.look_up_soon(key)
             self.early_requests.hold(
@@ -251,6 +262,7 @@ class Partition:
                 channel=name,
             )
             return NO_CHANNEL
+
         if name in self._settled:  # set here, because the channel may have been deleted and created again
             channel.settled_guids = self._settled[name]
         return channel

@@ -60,6 +60,7 @@ class RegistrationCheck:
         self._probing: set[int] = set()
         """The `Client.number` of each connection whose heartbeat reply is awaited, so that it is sent only one."""
         self._wanted: set[Key] = set()
+        """The client IDs and connection IDs whose lookup waits for `LOOKUP_DELAY_S` to pass."""
 
     def is_current(self, client: Client) -> bool:
         """Return whether the registered connection was recently seen alive. If not, send it a heartbeat.
@@ -93,6 +94,10 @@ class RegistrationCheck:
         return False
 
     def _confirmed(self, client: Client, *, is_assumed: bool = False) -> None:
+        """Treat the connection as alive, and retry its waiting requests, unless another one is replacing it.
+
+        `is_assumed` means that it has not answered the heartbeat within SILENCE_S.
+        """
         clients = self.clients
         self._probing.discard(client.number)
         if clients.unapplied.client(client.client_id) is client:
@@ -119,6 +124,7 @@ class RegistrationCheck:
         self._shell.call_later(LOOKUP_DELAY_S, partial(self._look_up, key))
 
     def _look_up(self, key: Key) -> None:
+        """Ask the other cluster groups for the client's connection, if its requests are still not served."""
         self._wanted.discard(key)
         if not self.early_requests.is_wanted(key):
             return
@@ -126,6 +132,7 @@ class RegistrationCheck:
         question = pb.Client(client_id=key) if isinstance(key, str) else pb.Client(conn_id=key)
         subject = self.subject_prefix + self.group
         state = self.clients.state
+        # A restore from a backup may have lost the subscriptions of older connections, so limit their age (O786).
         if state.is_restored:
             subject += ".0"
         elif state.reopened_ns:
@@ -134,6 +141,7 @@ class RegistrationCheck:
         self.clients.requests.send(subject, question.SerializeToString(), LOOKUP_TIMEOUT_S, self._found, is_own=True)
 
     def _found(self, answer: bytes | None) -> None:
+        """Register the connection that a lookup has returned, unless its subscriptions here may be lost (O786)."""
         with suppress(DecodeError):
             client = subscribers.decode_client(0, answer or b"")
             is_valid = names.is_client_id(client.client_id) and names.is_inbox(client.heartbeat_inbox)
@@ -146,6 +154,7 @@ class RegistrationCheck:
             question = pb.Client.FromString(message.payload)
         except DecodeError:
             return
+
         clients = self.clients
         unapplied = clients.unapplied
         client = unapplied.client(question.client_id) or unapplied.client_of_connection(question.conn_id)
@@ -162,6 +171,7 @@ class RegistrationCheck:
         clients.requests.send(client.heartbeat_inbox, b"", LOOKUP_TIMEOUT_S, replied)
 
     def _is_younger(self, client: Client, age_ms: bytes) -> bool:
+        """Return whether the client is known to have connected less than `age_ms`, a decimal number, ago."""
         accepted_ns = self.clients.unapplied.accepted_ns.get(client.client_id)
         if accepted_ns is None or not age_ms.isdigit() or len(age_ms) > AGE_MAX_DIGITS:
             return False

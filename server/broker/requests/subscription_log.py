@@ -27,8 +27,10 @@ def started(
     is_resumed: bool,
     now_ns: int,
 ) -> None:
+    """Log that a subscription has started, resumed a durable, or joined a queue group."""
     if not is_enabled():
         return
+
     last_sent = subscription.last_sent
     has_pending = subscription.floor + subscription.acked.count() < last_sent
     joins_others = False
@@ -38,6 +40,7 @@ def started(
         has_pending = subscription.slot in group.holders.counts()
         joins_others = next(iter(group.members.values())) is not subscription
         is_resumed = group.group_id != subscription.subscription_id  # the two IDs are equal if it created the group
+
     if joins_others:
         _log("Added member to", subscription, channel)
         return
@@ -63,6 +66,7 @@ def ended(state: State, subscriptions: Sequence[Subscription | Subscribe], *, is
     """
     if not subscriptions or not is_enabled():
         return
+
     last = {group_key(subscription): subscription for subscription in subscriptions if subscription.queue_group}
     for subscription in subscriptions:
         key = group_key(subscription)

@@ -1,4 +1,8 @@
-"""Handles subscribe, unsubscribe and subscription close requests (B80 to B104)."""
+"""Handles subscribe, unsubscribe and subscription close requests (B80 to B104).
+
+A request is checked against the stored state together with the *unapplied* operations, which are on their way through
+the log. It then becomes such an operation itself, and is answered once that is applied.
+"""
 
 import logging
 from bisect import bisect_left
@@ -102,6 +106,7 @@ class Subscriptions:
         key = (request.clientID, request.inbox)
 
         def end(*, is_ready: bool) -> None:
+            # Only the first of the retry, the timeout and a close by the client takes effect.
             if self._postponed.get(key) is timeout:
                 self._postponed.pop(key).cancel()
                 if is_ready:
@@ -136,8 +141,12 @@ class Subscriptions:
         """With partitioning, serve a subscribe request for a local channel once its client is confirmed connected."""
         if not partition.handles_locally(request.subject, ChannelRequest(SUBSCRIBE, message.reply, message.payload)):
             return
+        # The client may have given up, with a close request that has overtaken this one (O787).
         if partition.abandoned.has(request.clientID, request.inbox):
             raise RequestError(responses.INVALID_SUBSCRIPTION_REQUEST, field="inbox", value=request.inbox)
+
+        # The client may have reconnected through another server. A subscription that is registered under its earlier
+        # connection would end silently with that one, so wait until the registration is known to be current (O793).
         partition.clients.connect_if_missed(request.clientID)
         client = None if request.clientID in self.unapplied.contested else self.unapplied.client(request.clientID)
         if client is None or not (partition.was_registered or partition.registration_check.is_current(client)):
@@ -151,6 +160,7 @@ class Subscriptions:
                 channel=request.subject,
             )
             return
+
         channel = self.channels.find_or_create(request.subject)
         # During a channel move, another copy of the request may have created the subscription (O770).
         known = self.unapplied.subscriptions_of(client) if partition.has_arrived(channel.name) else []
@@ -171,10 +181,14 @@ class Subscriptions:
             if durable is None and self._resume_unsubscribed(request, message, channel, received_ns):
                 return
             is_resumed = durable is not None
+
+        # Resuming a durable is exempt from the subscription limit (B83).
         if not is_resumed:
             max_subs = self.channels.limits.of(channel.name).max_subs
             if max_subs and not self.unapplied.can_add_subscription(channel.channel_id, max_subs):
                 raise RequestError(responses.TOO_MANY_SUBSCRIPTIONS, field="subject", value=channel.name)
+
+        # A resumed durable, or a member of an existing queue group, ignores the requested start position.
         key = (channel.channel_id, request.durableName, request.qGroup)
         is_joining = self.unapplied.will_exist(key)
         is_new = durable is None and not is_joining
@@ -182,9 +196,11 @@ class Subscriptions:
         subscription_id = self.unapplied.new_subscription_id() if durable is None else durable.subscription_id
         maybe_sent_to = 0
         if is_new and request.durableName and self.channels.limits.of(channel.name).is_work_queue:
+            # A work queue may start the durable earlier, so that it gets the jobs that were kept for it (B473).
             last_sent, maybe_sent_to = self.work_queues.begin(
                 channel, key, request.clientID, subscription_id, last_sent
             )
+
         operation = self._operation(request, channel, subscription_id, last_sent, maybe_sent_to)
         self._register(request, message, channel, operation, is_resumed=durable is not None)
 
@@ -193,16 +209,18 @@ class Subscriptions:
     ) -> bool:
         """Resume the durable that a work queue has kept after another client's unsubscribe, if there is one (B477).
 
-        The store identifies a durable by its client ID, so one log entry replaces it with a copy.
+        The store identifies a durable by its client ID, so one log entry replaces it with a copy. Returns False if
+        there is no such durable, so that the caller must still serve the request.
         """
         former = self.work_queues.unsubscribed(channel, request.durableName)
         if former is None:
             return False
         if isinstance(former, Subscribe) or former.is_online or self.unapplied.is_ending(former):
-            # Its final progress is applied once this empty operation is.
+            # The copy needs the durable's final acks. They precede this empty operation in the log, so retry after it.
             retry = self._postpone(message, received_ns)
             self.batches.add(Progress(former.subscription_id, 0, 0, ()), lambda _: self.batches.shell.call_soon(retry))
             return True
+
         subscription_id = self.unapplied.new_subscription_id()
         is_returning = self.work_queues.pass_on(channel, former, request.clientID)
         start, sent_to = self.work_queues.begin(
@@ -213,6 +231,8 @@ class Subscriptions:
         self._register(request, message, channel, operation, is_resumed=True)
         if self.unapplied.registering(channel.channel_id, operation.ack_inbox) is None:
             return True  # it was refused at once
+
+        # Pass the former durable's delivery counts and acks on to the copy, and then remove it.
         self.batches.keep(operation)
         counts = self.channels.offline_counts
         counts[subscription_id] = counts.pop(former.subscription_id, {})
@@ -282,6 +302,7 @@ class Subscriptions:
         *,
         is_resumed: bool,
     ) -> None:
+        """Propose a Subscribe operation. Once it is applied, reply to the client and start the delivery."""
         self.unapplied.register(operation)
 
         def applied(result: Result) -> None:
@@ -289,8 +310,10 @@ class Subscriptions:
             if isinstance(result, Refusal):
                 self._refuse(message, result.text)
                 return
+
             # The reply precedes the first delivery, and the server is already subscribed to the ack inbox (B80).
             self.output.send(message.reply, SubscriptionResponse(ackInbox=operation.ack_inbox).SerializeToString())
+
             record = self.state.subscriptions.get(operation.subscription_id)
             if record is None or record.ack_inbox != operation.ack_inbox or not record.is_online:
                 return  # a later operation in the same entry ended the subscription
@@ -304,9 +327,10 @@ class Subscriptions:
         self.batches.add(operation, applied, wait_max_s=WAIT_MAX_S)
 
     def _visible_start(self, request: SubscriptionRequest, channel: LiveChannel, now_ns: int) -> int:
-        """Like `resolve_start`, but a worker skips the finished jobs that are kept for another durable (B477).
+        """Like `resolve_start`, but skip the finished jobs that are kept only for an unsubscribed durable (B477).
 
-        A plain subscription is no worker, and can read every message that monitoring reports.
+        That applies to *workers*, which are durables and queue members. A plain subscription can read every message
+        that monitoring reports.
         """
         requested = self.resolve_start(request, channel, now_ns)
         is_worker = request.durableName or request.qGroup
@@ -316,6 +340,7 @@ class Subscriptions:
         if hidden_to <= requested:
             return requested
 
+        # Messages younger than `min_age` would be kept anyway, so they stay visible.
         min_age_ns = self.channels.limits.of(channel.name).min_age_ns
         if min_age_ns:
             young = SubscriptionRequest(startPosition=stan_pb2.TimeDeltaStart, startTimeDelta=min_age_ns - 1)
@@ -337,6 +362,7 @@ class Subscriptions:
                 if seq <= record.last_seq:
                     return seq
                 applied = record.last_seq
+
             # Search the unproposed batches. Messages of the entry in flight cannot be searched, so they count as
             # being at or after `time_ns` (B128).
             for first_seq, messages in self.batches.waiting(channel):
@@ -357,6 +383,8 @@ class Subscriptions:
             raise RequestError(
                 responses.MESSAGE_UNREADABLE, field="startTimeDelta", value=request.startTimeDelta
             ) from error
+
+        # A subscription never starts at a message that is being removed or has expired (B470, B328).
         first_unexpired = self.channels.expired.get(channel.channel_id, 0)
         return max(last_sent, channel.kept_from - 1, first_unexpired - 1)
 
@@ -380,7 +408,9 @@ class Subscriptions:
             return
         if match is None:
             return
+
         subscription, channel = match
+        # A work queue may turn an unsubscribe into a close, so that the durable keeps its jobs (B477).
         is_removed = kind == UNSUBSCRIBE and self.work_queues.release(subscription, channel)
         operation_type = Unsubscribe if is_removed else CloseSubscription
         self._end(
@@ -399,21 +429,26 @@ class Subscriptions:
             request = UnsubscribeRequest.FromString(message.payload)
         except DecodeError:
             raise RequestError(responses.INVALID_UNSUBSCRIBE, field="payload", value=message.payload[:64]) from None
+
         timeout = self._postponed.pop((request.clientID, request.inbox), None)
         if timeout is not None:
             timeout.cancel()  # the client has given up its subscribe request
+
         channel_request = ChannelRequest(kind, message.reply, message.payload)
         if self.partition is not None:
             is_local = self.partition.handles_locally(request.subject, channel_request)
             if kind == CLOSE and not message.reply:
+                # stan.go sends this after a subscribe timeout, and it can overtake the subscribe request (O787).
                 self.partition.abandoned.add(request.clientID, request.inbox)
-                # A move need not decide which copy of this request counts.
+                # Repeating it is harmless, so it is served here even if a channel move has taken it too.
                 is_local = self.partition.has(request.subject) and self.channels.get(request.subject) is not None
             if not is_local:
                 return None
+
         channel = self.channels.get(request.subject)
         if channel is None:
             raise RequestError(responses.UNKNOWN_CHANNEL, field="subject", value=request.subject)
+
         # Match by ack inbox, or else by delivery inbox. If several subscriptions match, use the latest (B89, B100).
         record = self._by_ack_inbox(channel.channel_id, request.inbox)
         if record is None:
@@ -489,6 +524,8 @@ def _validated(payload: bytes, state: State) -> SubscriptionRequest:
         request = SubscriptionRequest.FromString(payload)
     except DecodeError:
         raise RequestError(responses.INVALID_SUBSCRIPTION_REQUEST, field="payload", value=payload[:64]) from None
+
+    # The client sees only the first error, so the order of these checks is part of the protocol (B82).
     if not request.clientID:
         raise RequestError(responses.CLIENT_ID_MISSING, field="clientID", value="")
     if request.ackWaitInSecs < 1:

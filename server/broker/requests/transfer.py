@@ -139,6 +139,7 @@ class ChannelTransfer:
             message = PubMsg.FromString(request.payload)
         except DecodeError:
             return RequestSender()
+
         conn_id = message.connID
         client = unapplied.client_of_connection(conn_id) if conn_id else unapplied.client(message.clientID)
         return _sender(client, conn_id, message.guid.encode())
@@ -213,7 +214,7 @@ class ChannelTransfer:
         self._batches.add(acknowledgement(group, [seq]))
         self._delivery.drop_pending(group.group_id, seq)
 
-    # ---- giving a channel up
+    # ---- the donor
 
     def release(self, channel: Channel, home: str, epoch: int, done: Done) -> None:
         """Freeze a diverted channel, stop its deliveries, and log its final progress and then its new owner."""
@@ -243,12 +244,14 @@ class ChannelTransfer:
             self._delivery.detach_channel(self._state.channels[name])
 
     def discard(self, channel: Channel, cause: Cause, done: Done) -> None:
+        """Delete this server's copy of a channel, with its messages and subscriptions."""
         cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
         self._channels.delete(channel.name, done, cause, cost=cost)
 
-    # ---- taking a channel over
+    # ---- the recipient
 
     def creation_refusal(self, name: str) -> str:
+        """Return the reason why the channel cannot be created here, or ""."""
         return self._channels.creation_refusal(name)
 
     def create(self, name: str, first_seq: int, origin: str, epoch: int) -> int:
@@ -286,6 +289,7 @@ class ChannelTransfer:
         self._ack_sids.pop(channel.name, None)
         yield from self._delivery.attach_channel(channel, live, self._unapplied.is_ending)
         yield from self._subscriptions.close_abandoned(channel.channel_id, self._partition.abandoned)
+
         self._sweeper.note_messages(channel.channel_id)
         if channel.channel_id in self._state.channels_by_id and channel.name not in self._state.arriving:
             for observer in self._channels.observers:

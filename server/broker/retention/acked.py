@@ -61,6 +61,7 @@ class AckedRemoval:
             self.start_timer()
 
     def note_progress(self, operations: Iterable[Progress | GroupProgress]) -> None:
+        """Have the next sweep check the work queues whose consumers' progress is in `operations`."""
         state = self.state
         for operation in operations:
             key = operation.group_id if isinstance(operation, GroupProgress) else operation.subscription_id
@@ -69,18 +70,24 @@ class AckedRemoval:
                 self.check(record.channel_id)
 
     def sweep(self) -> Iterator[None]:
+        """Check the channels that are due, yielding after each."""
         for channel_id in self.checks.take_due(self.shell.monotonic_ns()):
             if channel_id not in self._busy:
                 self._remove(channel_id, self.shell.wall_ns())
             yield
 
     def _remove(self, channel_id: int, now_ns: int, end_max: int = sys.maxsize) -> None:
-        """Propose one step, up to the sequence `end_max`. Without that bound, new acks could outrun every load."""
+        """Propose one step of removing the messages that are no longer needed, or schedule the next check.
+
+        If the store must first load messages, this is called again with the chosen end of the step as `end_max`.
+        Without that bound, new acks could move the end beyond what was loaded every time.
+        """
         self._busy.discard(channel_id)
         channel = self.state.channels_by_id.get(channel_id)
         # A reload may have turned the work queue into a plain channel.
         if channel is None or self.shell.is_stopping or not self.channels.limits.of(channel.name).is_work_queue:
             return
+
         if (live := self.channels.get(channel.name)) is not None:
             self.work_queues.review_positions(live)  # also after the removal of the last message
         if not channel.count:
@@ -88,6 +95,7 @@ class AckedRemoval:
         if live is None:
             self.check(channel_id, POLL_NS)
             return
+
         self.limit_replication.record_settings(live)  # an earlier attempt may have had to wait for the feature level
         try:
             wanted = self._first_kept(channel, live, now_ns)
@@ -127,6 +135,7 @@ class AckedRemoval:
         """Return the sequence below which messages can be removed now. This reads the store if `min_age` is set."""
         limits = self.channels.limits.of(channel.name)
         first_seq = self.work_queues.first_unacked(channel) if limits.remove_acked else channel.first_seq
+
         if limits.min_age_ns and first_seq > channel.first_seq:
             young_by_timestamp = self.store.reads.first_message_at_or_after(channel, now_ns - limits.min_age_ns + 1)
             young_by_arrival = self.arrivals.first_younger(channel, limits.min_age_ns)

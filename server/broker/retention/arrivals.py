@@ -54,6 +54,7 @@ class _History:
         if self.samples and self.samples[-1].seen_ns // self.step_ns == sample.seen_ns // self.step_ns:
             self.samples[-1] = sample
             return False
+
         first_kept = bisect_left(self.samples, first_seq, key=_SEQ)
         self.samples = [*self.samples[first_kept:], sample]
         while len(self.samples) > SAMPLES_MAX:
@@ -78,6 +79,7 @@ class ArrivalTimes:
         now_ns = self.shell.monotonic_ns()
         if ahead_ns <= AHEAD_MAX_NS:
             return False
+
         if channel.channel_id not in self._histories:
             self._histories[channel.channel_id] = _History()
             if self._log_limit.admit("future", now_ns) is not None:
@@ -96,6 +98,8 @@ class ArrivalTimes:
         timestamp_ns = self.store.reads.timestamp_of(channel, channel.first_seq)
         if (history := self._histories.get(channel.channel_id)) is None:
             return timestamp_ns
+
+        # The first sample that covers the oldest message gives a time at which it was already stored.
         at = bisect_left(history.samples, channel.first_seq, key=_SEQ)
         if at == len(history.samples):
             return timestamp_ns

@@ -1,4 +1,8 @@
-"""Proposes the removal of messages that are older than max_age (B328)."""
+"""Proposes the removal of messages that are older than max_age (B328).
+
+A check finds a channel's first unexpired sequence and records it in `Channels.expired`, which hides the older messages
+from subscribers at once. They are then removed in *steps* of one log entry each, which can take much longer.
+"""
 
 import logging
 from collections import deque
@@ -56,16 +60,19 @@ class Expiry:
     checks: Deadlines[int] = field(default_factory=Deadlines)
     """The wall-clock time of the next check, by channel ID."""
     _expiring: set[int] = field(default_factory=set)
+    """The IDs of the channels for which `remove` is in progress."""
     _unremoved: deque[int] = field(default_factory=deque)
     """The IDs of the channels that wait for the next step of their removal, because `REMOVALS_MAX` are running."""
     _removals: int = 0
+    """The number of steps of expiry that are in progress, at most `REMOVALS_MAX`."""
     _loading: set[int] = field(default_factory=set)
     """The IDs of the channels whose expiry waits for the store to read messages."""
     _unsearched: set[int] = field(default_factory=set)
     """The IDs of the channels in which a new leader has yet to find the expired messages."""
     _found: list[tuple[int, int]] = field(default_factory=list)
-    """The ID and the first unexpired sequence of each channel in which it has found some."""
+    """The ID and the first unexpired sequence of each channel in which a new leader has found expired messages."""
     _is_recovering: bool = True
+    """Whether this new leader is still searching for expired messages, and so postpones their removal."""
 
     # ---- a new leader
 
@@ -83,7 +90,10 @@ class Expiry:
         await self.shell.run_in_slices(map(self._queue_removal, list(self.channels.expired)))
 
     async def wait_for_removal(self) -> None:
-        """On a new leader, wait briefly until the messages that `wait_for_reads` found are removed, but no others."""
+        """On a new leader, wait briefly until the messages that `wait_for_reads` found are removed.
+
+        Messages that expire in the meantime do not prolong the wait.
+        """
         channels = self.state.channels_by_id
         remaining = self._found
 
@@ -115,6 +125,7 @@ class Expiry:
             return
         if channel_id in self.checks or channel_id in self._expiring:
             return
+
         age_ns = self.channels.expiry_limits_of(channel.name).max_age_ns
         if age_ns and channel.first_seq <= channel.last_seq and channel_id not in self._loading:
             try:
@@ -137,9 +148,11 @@ class Expiry:
             yield
 
     def _expire(self, channel: Channel, now_ns: int) -> None:
+        """Find the messages that have expired by `now_ns`, hide them from subscribers, and queue their removal."""
         age_ns = self.channels.expiry_limits_of(channel.name).max_age_ns
         if not age_ns:
             return  # the limit was removed after this check was scheduled
+
         channel_id = channel.channel_id
         expired = self.channels.expired
         try:
@@ -153,10 +166,13 @@ class Expiry:
             self._retry_unreadable(channel, error)
             return
         self._unsearched.discard(channel_id)
+
+        # Messages with timestamps in the future expire by the time of their arrival.
         first_seq = max(first_seq, self.arrivals.first_younger(channel, age_ns))
         if first_seq <= channel.first_seq:
             self.schedule(channel_id)
             return
+
         is_removing = channel_id in expired
         expired[channel_id] = first_seq
         self.checks.schedule(channel_id, self.shell.wall_ns() + ROUND_NS)  # more can expire during a long removal
@@ -170,6 +186,7 @@ class Expiry:
         self._start_removals()
 
     def _start_removals(self) -> None:
+        """Propose one step for each waiting channel, until `REMOVALS_MAX` steps are in progress."""
         while self._unremoved and self._removals < REMOVALS_MAX and not self.shell.is_stopping:
             channel_id = self._unremoved.popleft()
             if (channel := self._continue_or_finish(channel_id)) is not None:
@@ -190,12 +207,15 @@ class Expiry:
         channel = self.state.channels_by_id.get(channel_id)
         if channel is not None and channel.first_seq < self.channels.expired[channel_id]:
             return channel
+
         del self.channels.expired[channel_id]
         self.checks.forget(channel_id)
         self.schedule(channel_id)
         return None
 
     def _repeat_after(self, load: MessageLoad, channel_id: int, step: Callable[[], None]) -> None:
+        """Call `step` after the store has finished `load`, unless the channel is deleted or the leader is stopping."""
+
         def repeat() -> None:
             self._loading.remove(channel_id)
             if channel_id in self.state.channels_by_id and not self.shell.is_stopping:

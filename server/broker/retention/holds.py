@@ -1,4 +1,15 @@
-"""Lists what a work queue keeps its messages for (B470, B471, B476). Pure."""
+"""Lists what a work queue keeps its messages for (B470, B471, B476). Pure.
+
+A *hold* is one reason to keep the messages from some sequence on. Its kind says who needs them:
+
+- consumer: a subscription or queue group that has not acknowledged them.
+- awaited: a durable that the `keep_for` setting lists, but that does not exist.
+- no_durable: the first durable to be created, while the channel has none.
+- mirror, move: a JetStream mirror, or the recipient of a channel move, that has not copied them yet.
+- position: a durable that has unsubscribed and may return.
+
+The *mark* is the sequence after which messages are kept for durables that do not exist yet (see `QueueMark`).
+"""
 
 from collections.abc import Callable, Iterator
 from typing import Literal, NamedTuple
@@ -23,6 +34,7 @@ class Hold(NamedTuple):
 
 
 def ack_floor(record: Record) -> int:
+    """Return the sequence up to which the consumer has acknowledged every message."""
     return record.holders.floor if isinstance(record, QueueGroup) else record.floor
 
 
@@ -38,7 +50,10 @@ def recorded_keep_for(channel: Channel, default: tuple[str, ...]) -> tuple[str, 
 
 
 def recorded_mark(state: State, channel: Channel) -> QueueMark:
+    """Return the mark that is stored in the channel's replicated state."""
     has_durable = any(record.durable_name for record in state.consumers_of(channel))
+    # Releases up to 0.8.0 store the ack floor of any durable that they delete. That is a valid mark only if no durable
+    # remains and no name is listed.
     trusts_position = not (has_durable or recorded_keep_for(channel, ()))
     return QueueMark.decode(channel.extension_state, trusts_position=trusts_position)
 
@@ -59,6 +74,7 @@ def holds(
     """Yield the holds that can make the channel refuse a publish. There is at least one."""
     durables = [record for record in state.consumers_of(channel) if record.durable_name]
     yield from (Hold(floor_of(record) + 1, "consumer", record) for record in durables)
+
     present = set(map(full_name, durables)) if limits.keep_for else ()
     awaited = [name for name in limits.keep_for if name not in present]
     if awaited or not durables:
@@ -67,6 +83,7 @@ def holds(
             yield Hold(first_job, "awaited", name=name)
         if not awaited:
             yield Hold(first_job, "no_durable")
+
     if channels is None:  # on a follower, which does not know the progress of mirrors and moves
         return
     uncopied = channels.bridge.uncopied(channel)
@@ -77,7 +94,10 @@ def holds(
 
 
 def oldest_hold(state: State, channel: Channel, limits: EffectiveLimits, channels: Channels | None) -> Hold:
-    """Return the oldest hold while the channel has room, when all subscriptions and positions count."""
+    """Return the hold with the lowest sequence, which bounds what `remove_acked` may remove.
+
+    Unlike `holds`, this includes positions and non-durable subscriptions, which count only while the channel has room.
+    """
     others = [Hold(ack_floor(one) + 1, "consumer", one) for one in state.consumers_of(channel) if not one.durable_name]
     if limits.remove_acked:
         positions = mark_of(state, channel, channels).departures.positions.values()

@@ -55,11 +55,14 @@ class DeadLetterSearch:
         seq = max(self._next_seqs.get(channel.channel_id, 0), channel.first_seq)
         if seq > channel.last_seq:
             return SearchResult.NONE
+
         first, messages = self.store.reads.read_messages(channel, seq, SEARCH_MAX_COUNT, SEARCH_MAX_BYTES)
         for seq, message in enumerate(messages, first):
             if _PREFIX in message and DeadLetter.decode(MsgProto.FromString(message).reply) is not None:
+                # The next search starts at this dead letter, and finds it at once if it is still stored.
                 self._next_seqs[channel.channel_id] = seq
                 return SearchResult.FOUND
+
         next_seq = first + len(messages)
         self._next_seqs[channel.channel_id] = next_seq
         return SearchResult.UNFINISHED if messages and next_seq <= channel.last_seq else SearchResult.NONE
@@ -117,6 +120,7 @@ class Inactivity:
         self.search.forget(channel_id)
 
     def sweep(self) -> Iterator[None]:
+        """Check the channels that are due, yielding after each."""
         now_ns = self.shell.monotonic_ns()
         for channel_id in self.checks.take_due(now_ns):
             channel = self.state.channels_by_id.get(channel_id)
@@ -126,15 +130,19 @@ class Inactivity:
             yield
 
     def _delete_inactive(self, channel: Channel, live: LiveChannel, now_ns: int) -> None:
+        """Start deleting the channel if it is inactive and has no dead letters. Otherwise schedule the next check."""
         inactivity_ns = self.channels.expiry_limits_of(channel.name).max_inactivity_ns
         if not inactivity_ns:
             return  # the limit was removed after this check was scheduled
+
+        # A channel with consumers, or with publishes that are not applied yet, is in use right now.
         due_ns = self._active_ns[channel.channel_id] + inactivity_ns
         if self.has_consumers(channel) or live.seq > channel.last_seq:
             due_ns = now_ns + inactivity_ns
         if due_ns > now_ns:
             self.checks.schedule(channel.channel_id, due_ns)
             return
+
         try:
             result = self.search.step(channel)
         except NotLoadedError as missing:
@@ -146,7 +154,9 @@ class Inactivity:
             )
             self.checks.schedule(channel.channel_id, now_ns + max(inactivity_ns, RETRY_NS))
             return
+
         if result is SearchResult.NONE:
+            # A mirror must first confirm that it has every message, and a client may use the channel in the meantime.
             delete = partial(self._delete_if_unchanged, channel, self._activity_of(channel))
             self.channels.bridge.drain(channel, channel.last_seq, delete)
         elif result is SearchResult.FOUND:
@@ -167,6 +177,7 @@ class Inactivity:
         except NotLoadedError as missing:
             after_load(self.shell, missing.load, resume)
             return
+
         if channel.channel_id in self._active_ns:
             self.checks.schedule(channel.channel_id, self.shell.monotonic_ns())
             self.start_timer()
@@ -184,6 +195,7 @@ class Inactivity:
         return live.seq, self._active_ns.get(channel.channel_id), limits.max_inactivity_ns
 
     def _delete_if_unchanged(self, channel: Channel, activity: tuple[int | None, ...]) -> None:
+        """Delete the channel if it is unused since `_activity_of` returned `activity`. Otherwise check it again."""
         if activity == self._activity_of(channel) and not self.has_consumers(channel):
             self.channels.delete(
                 channel.name, lambda _result: self.on_deletion_decided(channel.channel_id), "max_inactivity"

@@ -1,4 +1,8 @@
-"""Proposes the limits that are in effect, so that every node enforces them and the next leader knows them."""
+"""Proposes the limits that are in effect, so that every node enforces them and the next leader knows them.
+
+A work queue has further settings, which are stored with the channel as its *record*. Nodes of old releases cannot apply
+that operation, so it waits until the cluster may use its *feature level*.
+"""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -111,6 +115,8 @@ class LimitReplication:
             operation = SetExtensionState(live.channel_id, SETTINGS_KEY, wanted)
             self.batches.add(operation, partial(self.record_settings, live))
             return
+
+        # The feature level is not available yet. One timer retries for all channels.
         if not self._unrecorded:
             self.batches.shell.call_later(RECORD_RETRY_S, self._retry_recording)
         self._unrecorded.add(live.name)

@@ -31,6 +31,7 @@ class LimitWarnings:
         self._warned.add(channel_id)
         if channel.name.startswith(INTERNAL_CHANNEL_PREFIX):
             return None  # internal channels are meant to keep only a few messages
+
         limits = channel.limits
         allowed_bytes = friendly_bytes(limits.max_bytes) if limits.max_bytes else "unlimited"
         return (
@@ -45,6 +46,7 @@ def limits_exceeded(channel: Channel, limits: Limits) -> str | None:
     """Return a warning if changing the channel's limits to `limits` removes messages, otherwise None."""
     size = channel.total_bytes + limits.message_overhead * channel.count
     is_exceeded = 0 < limits.max_msgs < channel.count or 0 < limits.max_bytes < size
+    # The newest message is always kept, even if it alone exceeds `max_bytes` (B326).
     if not is_exceeded or channel.count == 1 or channel.name.startswith(INTERNAL_CHANNEL_PREFIX):
         return None
     return (
@@ -69,6 +71,7 @@ def limits_replaced(channels: Sequence[tuple[Channel, Limits]]) -> str | None:
             replaced.append((channel, differences))
     if not replaced:
         return None
+
     channel, differences = replaced[0]
     return (
         "this node's limits differ from the previous leader's; check that its configuration is up to date:"
@@ -84,6 +87,7 @@ def _differences(before: Limits, limits: Limits) -> list[str]:
 
 
 def _values(limits: Limits) -> dict[str, str]:
+    """Return the limits as text, by their names in the configuration."""
     values = {"max_msgs": f"{limits.max_msgs}", "max_bytes": f"{limits.max_bytes}"}
     if (by_leader := limits.by_leader) is not None:
         values["max_subs"] = f"{by_leader.max_subs}"

@@ -1,8 +1,11 @@
 """Makes room for messages in a channel with `refuse_when_full`, by displacing acknowledged ones (B474, B475).
 
-Counting a channel's unapplied messages is too slow for every publish. After counting, the channel therefore gets an
-allowance, `LiveChannel.room`. Each message uses at least its share of both limits from it, even on the fast path, and
-the messages are counted again when it runs out.
+To *displace* a message is to remove it early, in the log entry of the publish that needs its place. A *job*, which a
+durable still needs, is never displaced, so the publish is refused instead.
+
+The limits also cover the *unapplied* messages, which are accepted but not stored yet. Counting these is too slow for
+every publish. After counting, the channel therefore gets an *allowance* of bytes, `LiveChannel.room`. Each message uses
+at least its share of both limits from it, even on the fast path, and the messages are counted again when it runs out.
 """
 
 import logging
@@ -27,7 +30,7 @@ logger = logging.getLogger(__name__)
 
 SPARE_DIVISOR: Final = 128
 SPARE_MAX: Final = 1024
-"""A publish displaces this many further messages, or that fraction of the channel, so that the next ones need not."""
+"""A publish displaces a further 1/SPARE_DIVISOR of the channel, up to SPARE_MAX messages, for the next publishes."""
 
 QUIET_S: Final = 1.0
 """The time without a refusal after which a channel is logged as having resumed. A busy one fills up many times."""
@@ -50,11 +53,16 @@ class QueueCapacity:
     """The channels that are logged as full, and whether each has refused a message since it was last looked at."""
 
     def take(self, live: LiveChannel, count: int, size: int) -> bool:
-        """Return whether `count` messages of `size` bytes each fit. An empty channel has room for any (B326)."""
+        """Reserve room for `count` messages of `size` bytes each, and return whether they fit.
+
+        This may displace old messages. An empty channel has room for any message (B326).
+        """
         cost = count * (size + ROOM_MARGIN_BYTES)
         if live.room >= cost:
             live.room -= cost
             return True
+
+        # The allowance is used up, so count exactly. A channel whose creation is not applied yet stores nothing.
         channel = self.state.channels_by_id.get(live.channel_id) or Channel(live.channel_id, live.name, NO_LIMITS)
         added = live.seq - channel.last_seq + count
         added_bytes = self._unapplied_bytes(channel, live) + count * size
@@ -63,18 +71,21 @@ class QueueCapacity:
         live.has_refused = is_over_limit and not self._displace(channel, live, excess, excess_bytes)
         if live.has_refused:
             self._note_full(live)
+
+        # Grant a new allowance. The stored messages whose removal is already proposed count as free space.
         leaving = max(live.kept_from - channel.first_seq, 0)
         totals = self._size_totals(channel, live, 0)
         leaving_bytes = totals[min(leaving, len(totals) - 1)] - totals[0]
         free_messages = leaving - excess
         free_bytes = leaving_bytes - excess_bytes
+        # Each message costs at least ROOM_MARGIN_BYTES, so one number enforces both limits.
         live.room = max(min(free_messages * ROOM_MARGIN_BYTES, free_bytes), 0)
         return not live.has_refused
 
     def next_shrink(self, channel: Channel, live: LiveChannel) -> int:
-        """Return the first sequence that brings a channel one step closer to limits that were lowered.
+        """Return the new first sequence that brings a channel one step closer to limits that were lowered.
 
-        Raises NotLoadedError.
+        The step removes no job. Raises NotLoadedError if the store must first read the sizes of the messages.
         """
         excess, excess_bytes = self._excess(channel, 0, 0)
         step_bytes = min(excess_bytes, STEP_BYTES)
@@ -82,6 +93,7 @@ class QueueCapacity:
         if load is not None:
             raise NotLoadedError(load)
         self._measure_ahead(channel)
+
         end = self._end_of(channel, live, excess, step_bytes)
         if end <= channel.first_seq:
             return end
@@ -95,6 +107,7 @@ class QueueCapacity:
             self.store.reads.measure(channel, spare + 1, min(excess_bytes, BATCH_MAX_BYTES))
 
     def _excess(self, channel: Channel, added: int, added_bytes: int) -> tuple[int, int]:
+        """Return by how many messages and bytes an addition would exceed the limits. Free space is negative."""
         limits = self.channels.limits.of(channel.name)
         total = channel.count + added
         total_bytes = channel.total_bytes + added_bytes + total * self.channels.limits.message_overhead
@@ -110,6 +123,7 @@ class QueueCapacity:
         stored, stored_bytes = self._excess(channel, 0, 0)
         if stored > STEP_MESSAGES or stored_bytes > STEP_BYTES:  # too much for one entry, so the sweeps remove it
             return False
+
         try:
             end = min(self._end_of(channel, live, excess, excess_bytes), live.seq + 1)
         except StoreError:  # the store reports it
@@ -136,7 +150,11 @@ class QueueCapacity:
         return channel.first_seq + max(count, count_for_size)
 
     def _size_totals(self, channel: Channel, live: LiveChannel, size: int) -> list[int]:
-        """Return the running total of the counted sizes of the oldest messages, for at least `size` bytes if stored."""
+        """Return the running total of the oldest messages' sizes, covering `size` bytes or else the whole channel.
+
+        The oldest n messages count `totals[n] - totals[0]` bytes towards `max_bytes`. The list is cached in
+        `live.measured`, so that the sizes need not be read again.
+        """
         start, totals = live.measured or (channel.first_seq, [0])
         removed_since = min(channel.first_seq - start, len(totals) - 1)
         del totals[:removed_since]
@@ -159,6 +177,7 @@ class QueueCapacity:
         return self._counted_bytes
 
     def _note_full(self, live: LiveChannel) -> None:
+        """Record a refusal, and log a warning unless the channel is already logged as full."""
         if live not in self._full:
             logger.warning('Channel "%s" is full, and refuses publishes until its durables catch up', live.name)
             self._log_when_resumed(live)
@@ -166,6 +185,7 @@ class QueueCapacity:
             self._full[live] = True
 
     def _log_when_resumed(self, live: LiveChannel) -> None:
+        """Poll a full channel until it is deleted, or has accepted a publish and refused none for QUIET_S."""
         if self.channels.by_name.get(live.name) is not live:
             del self._full[live]
         elif live.has_refused or self._full[live]:

@@ -1,4 +1,8 @@
-"""Warns when a new durable of a work queue starts after the jobs of a closed one with the same name (B487)."""
+"""Warns when a new durable of a work queue starts after the jobs of a closed one with the same name (B487).
+
+A durable belongs to a client ID. A worker that restarts under a new ID therefore creates another durable, while the
+*jobs* that it has not acknowledged remain with its closed one.
+"""
 
 import logging
 from collections.abc import Callable, Sequence
@@ -31,7 +35,8 @@ class SkippedJobs:
     _limit: RateLimit = field(default_factory=lambda: RateLimit(INTERVAL_NS))
 
     def report(self, new: Subscribe) -> None:
-        """Log what an applied subscribe has skipped. A durable that resumes has a `last_sent` of 0."""
+        """Warn if the applied subscribe `new` has created a durable that skips jobs of a closed one with its name."""
+        # A durable that resumes has a `last_sent` of 0, like one that starts at sequence 1.
         if not (new.last_sent and new.durable_name) or new.queue_group:
             return
         channel = self.state.channels_by_id[new.channel_id]
@@ -40,15 +45,18 @@ class SkippedJobs:
         behind = self._closed_behind(channel, new)
         if not behind:
             return
+
         key = f"{channel.channel_id} {new.durable_name}"
         suppressed = self._limit.admit(key, self.channels.batches.shell.monotonic_ns())
         if suppressed is None:
             return
+
         slowest = min(behind, key=lambda one: one.floor)  # a reset to its first job covers the others' jobs too
         job_ranges = list(slowest.acked.gaps(max(slowest.floor + 1, channel.first_seq), new.last_sent))
         job_count = sum(last + 1 - first for first, last in job_ranges)
         first_job = job_ranges[0][0]
         last_job = job_ranges[-1][1]
+
         others = f" It also skips jobs of {len(behind) - 1} more closed durable(s)." if len(behind) > 1 else ""
         more = f" ({suppressed} similar warnings not shown)" if suppressed else ""
         logger.warning(
@@ -74,6 +82,7 @@ class SkippedJobs:
 
     def _advice(self, channel: Channel, new: Subscribe, first_job: int) -> str:
         # A shell would cut a name at a NUL, and the command might then reset another durable.
+        """Return a sentence with the command that delivers the skipped jobs, or "" if a name cannot be shown in it."""
         has_nul = "\0" in channel.name + new.durable_name
         is_too_long = max(len(new.durable_name), len(new.client_id)) > NAME_MAX_CHARS
         if has_nul or is_too_long:

@@ -90,10 +90,12 @@ class Sweeper:
         channel = self.state.channels_by_id.get(channel_id)
         if channel is None:
             return
+
         read_ns = self.batches.open.clock_ns  # the time of the last socket read, which costs no call
         may_be_in_future = channel.last_timestamp_ns - read_ns > AHEAD_MAX_NS
         if may_be_in_future and self.arrivals.note(channel):
             self.expiry.checks.forget(channel_id)  # the check may have been scheduled before the clock stepped back
+
         limits = self.channels.expiry_limits_of(channel.name)
         if limits.max_age_ns:
             self.expiry.schedule(channel_id)
@@ -120,6 +122,7 @@ class Sweeper:
                 return
             if channel.channel_id not in self.state.channels_by_id:
                 continue
+
             channel_id = channel.channel_id
             self.expiry.checks.forget(channel_id)
             self.expiry.schedule(channel_id)
@@ -141,6 +144,7 @@ class Sweeper:
         self._timer = self.shell.set_timeout(ROUND_S, self._sweep)
 
     def _sweep(self) -> None:
+        """Run the due checks for one time slice. If some remain, continue after the event loop has served others."""
         due_checks = chain(self.expiry.sweep(), self.inactivity.sweep(), self.acked_removal.sweep())
         is_finished = run_slice(due_checks, self.shell.monotonic_ns)
         if is_finished:
@@ -150,6 +154,10 @@ class Sweeper:
             self._timer = self.shell.call_later(0, partial(self._continue_sweep, self.shell.resumed_ns))
 
     def _continue_sweep(self, resumed_ns: int) -> None:
+        """Continue an unfinished sweep, unless the lease has lapsed and been renewed since its last time slice.
+
+        In that case publishes may still be unread, so the sweep waits for a full timer interval.
+        """
         if resumed_ns == self.shell.resumed_ns:
             self._sweep()
         else:

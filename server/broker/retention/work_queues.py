@@ -1,10 +1,18 @@
 """Decides which messages of a work queue are jobs, and for whom (B473, B476, B477).
 
-A *service* is a durable's name, whatever its client ID. With `keep_for`, only the listed names are services. A queue
-*waits* while a listed name has no durable, or there is no durable at all. `tests/model/work_queue.py` checks the rules:
+- A *job* is a message that is kept until a durable has finished it, normally by acknowledging it.
+- A durable's *floor* is the sequence up to which it has finished every message.
+- *Namesakes* are durables with the same name and different client IDs.
+- A *service* is a durable's name, whatever its client ID. With the `keep_for` setting, only the names that are *listed*
+  there are services.
+- A queue *waits* while a listed name has no durable, or there is no durable at all.
+- The *mark* is the sequence that separates history from jobs. `QueueMark` holds it, and what else the queue remembers.
+- A *position* is the floor that is remembered for a deleted durable.
+
+`tests/model/work_queue.py` checks the rules:
 
 1. The mark follows the slowest service. It never goes back, and does not move while the queue waits.
-2. A new durable starts no later than the furthest position of its name, and than its online namesakes. If the name has
+2. A new durable starts no later than the furthest floor of its name, and than its online namesakes. If the name has
    no durable and the queue waits, it starts no later than the mark.
 3. An unsubscribe deletes a durable, unless it is a service's last one and is listed or has unfinished jobs. A name
    that has stopped being a service keeps the jobs that it had by then.
@@ -43,6 +51,7 @@ from store.machine.state import Channel, GroupKey, QueueGroup, State, Subscripti
 logger = logging.getLogger(__name__)
 
 SEARCHED_PER_WORK: Final = 20
+"""The number of consumers that can be examined in one unit of a socket read's work budget."""
 
 POSITION_HOLD_S: Final = 3600
 """The time for which the position of a durable that has unsubscribed delays `remove_acked`."""
@@ -60,6 +69,7 @@ class Durable(NamedTuple):
     is_certain: bool
     """False if its creation may still be refused, or its queue group may be about to be deleted."""
     latest: AnySubscription | QueueGroup
+    """Its stored record, or the unapplied subscribe that creates or resumes it."""
 
 
 def is_service(name: str, mark: QueueMark) -> bool:
@@ -67,6 +77,7 @@ def is_service(name: str, mark: QueueMark) -> bool:
 
 
 def was_service(name: str, mark: QueueMark) -> bool:
+    """Return whether the name is no longer a service, but has had jobs as one."""
     return bool(mark.last_jobs.get(digest(name)))
 
 
@@ -84,10 +95,15 @@ def advanced(mark: QueueMark, durables: Sequence[Durable]) -> int:
 
 
 def start_after(requested: int, name: str, mark: QueueMark, durables: Sequence[Durable], own: Position | None) -> int:
-    """Rules 2 and 4: return the sequence after which a new durable starts."""
+    """Rules 2 and 4: return the sequence after which a new durable starts.
+
+    `requested` is the start that its client asked for. `own` is its position, if it returns after an unsubscribe.
+    """
     namesakes = [one for one in durables if one.name == name]
     bounds = [requested]
+    # Up to `unchecked_to`, a namesake that an earlier release created may have skipped the jobs of the others.
     bounds += [one.floor for one in namesakes if one.floor < mark.unchecked_to]
+
     if own is not None:
         bounds.append(own.floor)
     elif namesakes:
@@ -95,6 +111,7 @@ def start_after(requested: int, name: str, mark: QueueMark, durables: Sequence[D
         bounds.append(max(last_departed_floor, *(one.floor for one in namesakes)))
         # A closed durable keeps its jobs, but an online one may unsubscribe and leave them to the new one.
         bounds += [one.floor for one in namesakes if not _is_closed(one.latest)]
+
     if not namesakes and is_waiting(durables, mark.keep_for):
         bounds.append(mark.seq)
     return min(bounds)
@@ -105,7 +122,9 @@ def stays(leaving: Durable, namesakes: Sequence[Durable], mark: QueueMark, last_
     last_job = last_seq
     if not is_service(leaving.name, mark):
         last_job = mark.last_jobs.get(digest(leaving.name), last_seq)
-    if namesakes:  # by rule 2 the name skips none of its jobs, unless an earlier release created them
+
+    if namesakes:
+        # The namesakes take over: by rule 2 they have skipped no job, unless an earlier release created them.
         return leaving.floor < min(last_job, mark.unchecked_to, *(one.floor for one in namesakes))
     has_unfinished_jobs = leaving.floor < min(last_job, last_seq)
     return leaving.name in mark.keep_for or has_unfinished_jobs
@@ -119,7 +138,9 @@ class WorkQueues:
     channels: Channels
     unapplied: Unapplied
     flush_acks: Callable[[Record], int]
+    """Returns a consumer's floor, including the acks that are received but not applied yet."""
     last_sent: Callable[[Record], int]
+    """Returns the last sequence that was sent to a consumer."""
 
     # ---- which messages may be removed
 
@@ -137,14 +158,21 @@ class WorkQueues:
         return min([oldest.seq, *starts])
 
     def hidden_to(self, live: LiveChannel) -> int:
-        """Rule 4: return the last sequence that only a position keeps from `remove_acked`, or 0. Ignores `min_age`."""
+        """Rule 4: return the sequence up to which messages are hidden from new durables and queue groups, or 0.
+
+        These are the messages that `remove_acked` would remove if there were no positions. The caller must allow for
+        `min_age`.
+        """
         channel = self.state.channels_by_id.get(live.channel_id)
         if live.mark is None or channel is None or not self.channels.limits.of(live.name).remove_acked:
             return 0
+
+        # Positions whose hour is over count too, because the removal of their messages lags behind.
         self.review_positions(live)
-        held = [one.floor for one in live.mark.departures.positions.values()]  # removal lags behind the end of a hold
+        held = [one.floor for one in live.mark.departures.positions.values()]
         if not held:
             return 0
+
         others = (self._floor(one) for one in self._consumers(live) if not one.durable_name)
         finished_to = min([self.first_job(channel) - 1, *others])
         return finished_to if min(held) < finished_to else 0
@@ -158,9 +186,13 @@ class WorkQueues:
             return
         positions = live.mark.departures.positions
         before = dict(positions)
+
+        # A durable that has returned no longer needs its position.
         for one in self._consumers(live):
             if self._latest(one) is one and self._is_certain(one):
                 positions.pop(position_key(*_identity(one)), None)
+
+        # After its hour, a position no longer delays removal, but remains usable while its next message is stored.
         now_s = self._now_s()
         for key, position in list(positions.items()):
             if position.held_until_s > now_s + POSITION_HOLD_S:  # this clock is behind the one that set the time
@@ -170,6 +202,7 @@ class WorkQueues:
                 if position.floor < self._removed_to(live):
                     expired = positions.pop(key)
                     _log_missed(live, expired, live.seq, "it has not returned within an hour")
+
         if positions != before:
             self._save(live)
 
@@ -180,9 +213,10 @@ class WorkQueues:
         limits = self.channels.limits.of(live.name)
         if live.mark is None and not limits.is_work_queue:
             return
+
         mark = self._mark(live)
         if mark.keep_for != limits.keep_for or mark.keeps_for_all != limits.keeps_for_all:
-            self._advance(live)
+            self._advance(live)  # first, so that the progress so far counts under the old `keep_for`
             present = self._names(live)
             for name in sorted(set(mark.keep_for).difference(limits.keep_for, present)):
                 self._log_unlisted(live, name, mark.seq)
@@ -192,17 +226,23 @@ class WorkQueues:
             self._save(live)
         elif mark.is_unsaved:
             self._save(live)
+
         if not limits.is_work_queue:
             live.mark = None  # rule 2 does not apply, so `_load` must check the durables if it becomes a queue again
 
     def begin(
         self, live: LiveChannel, key: GroupKey, client_id: str, subscription_id: int, requested: int
     ) -> tuple[int, int]:
-        """Return the sequence after which a new durable starts, and the last one that it gets as a redelivery."""
+        """Record a new durable in the mark, and decide where it starts.
+
+        Return the sequence after which it starts, and the last sequence that is flagged as redelivered to it.
+        `requested` is the sequence after which its client asked to start.
+        """
         founder = self.unapplied.founder(key)
         if founder is not None:  # examining the durables again for each member would make a burst quadratic
             start = min(requested, founder.last_sent)
             return max(start, self._removed_to(live)), founder.maybe_sent_to
+
         _, durable_name, queue_group = key
         name = ":".join(filter(None, (durable_name, queue_group)))
         mark = self._mark(live)
@@ -211,19 +251,23 @@ class WorkQueues:
         is_new_name = not sent
         is_awaited = is_new_name and is_service(name, mark) and is_waiting(durables, mark.keep_for)
         awaited = sorted(set(mark.keep_for).difference(one.name for one in durables))
+
         if any(one.name == name and one.client_id for one in durables):
-            mark.checked_id = subscription_id
+            mark.checked_id = subscription_id  # tells the next leader that this durable has started by rule 2
         if is_new_name and not is_service(name, mark):
-            mark.last_jobs[digest(name)] = 0
+            mark.last_jobs[digest(name)] = 0  # it is not a service, so rule 3 keeps no jobs for it
         if awaited and is_new_name and name not in mark.keep_for:
             logger.warning(
                 'Durable %s is not in keep_for of channel "%s", which still waits for %s: is a name misspelled?',
                 quote(name), live.name, ", ".join(map(quote, awaited)),
             )  # fmt: skip
         self._save(live)
+
+        # The jobs that deleted durables have received are redeliveries too (B473).
         sent.append(mark.last_job_sent(name, to_any_service=is_awaited))
         if is_awaited:  # it may be a former service under a new name
             sent += [self._sent_to(one, live) for one in self._consumers(live) if was_service(full_name(one), mark)]
+
         own = mark.departures.positions.get(position_key(name, "" if queue_group else client_id))
         if own is not None:
             _log_missed(live, own, self._removed_to(live), "they were removed before it returned")
@@ -231,15 +275,17 @@ class WorkQueues:
         return max(start, self._removed_to(live)), max(sent)
 
     def pass_on(self, live: LiveChannel, former: Subscription, client_id: str) -> bool:
-        """Prepare for `begin` by a client that resumes another's durable. Return whether it has its own position.
+        """Prepare for `begin` when `client_id` resumes `former`, the unsubscribed durable of another client.
 
-        If it has, the name is used with fixed client IDs, so even a previous owner without jobs is expected back.
+        Return whether `client_id` has a position of its own. If so, the name is used with fixed client IDs, so the
+        previous owner is expected back, and leaves a position even if it has no unfinished jobs.
         """
         positions = self._mark(live).departures.positions
         key = position_key(former.durable_name, client_id)
         is_returning = key in positions
         if is_returning:
-            positions[key] = positions.pop(key)  # as the newest, it is not the one that makes room
+            positions[key] = positions.pop(key)  # make it the newest, since `_leave_position` may evict the oldest
+
         leaving = self._describe(former, former, live)
         self._leave_position(live, leaving, is_expected=is_returning)
         return is_returning
@@ -257,23 +303,26 @@ class WorkQueues:
         return None
 
     def release(self, subscription: AnySubscription, live: LiveChannel) -> bool:
-        """Return whether an unsubscribe deletes the subscription's durable. If not, it must only close it."""
+        """Record an unsubscribe, and return whether it deletes the durable. If not, the caller must only close it."""
         if not (subscription.durable_name and self.channels.limits.of(live.name).is_work_queue):
             return True
         if self.unapplied.has_other_members(subscription):
             return False
+
         mark = self._mark(live)
         durables = self._advance(live, *_identity(subscription))
         leaving = _find(durables, subscription)
         # The queue group "g" of the durable "d" does not share its jobs with a plain durable that is named "d:g".
         plain = [] if subscription.queue_group else [one for one in durables if one.client_id]
         namesakes = [one for one in plain if one.name == leaving.name and one is not leaving]
+
         is_deleted = not stays(leaving, namesakes, mark, live.seq)
         if is_deleted:
             self._leave_position(live, leaving, is_expected=leaving.name in mark.keep_for)
             _note_deletion(mark, leaving, durables)
             if namesakes:
                 mark.departures.note_last_floor(leaving.name, leaving.floor)
+                # The slowest namesake inherits the jobs, so its subscribe must not be dropped for waiting too long.
                 heir = min(namesakes, key=lambda one: one.floor)
                 if isinstance(heir.latest, Subscribe):
                     self.channels.batches.keep(heir.latest)
@@ -290,6 +339,7 @@ class WorkQueues:
         mark = self._mark(live)
         durables = self._advance(live, *_identity(record))
         mark.departures.positions.pop(position_key(*_identity(record)), None)
+
         if successor is None:
             _note_deletion(mark, _find(durables, record), durables)
         else:
@@ -306,21 +356,26 @@ class WorkQueues:
         return live.mark
 
     def _load(self, live: LiveChannel) -> QueueMark:
+        """Build the mark from the replicated state, and correct what has become outdated since it was saved."""
         configured = self.channels.limits.of(live.name).keep_for
         epoch = self.state.epoch_of(live.name)
         channel = self.state.channels_by_id.get(live.channel_id)
         if channel is None:
             return QueueMark(epoch=epoch, keep_for=configured, proposed=QueueMark().encode())
+
         mark = recorded_mark(self.state, channel)
         mark.keep_for = recorded_keep_for(channel, configured)
         mark.keeps_for_all = recorded_fields(channel).get("keeps_for_all", False)
-        if mark.seq > channel.last_seq:  # a repair has dropped the newest messages, so their sequences are used again
+
+        # If a repair has dropped the newest messages, their sequences are used again, and must not count as finished.
+        if mark.seq > channel.last_seq:
             mark.seq = channel.last_seq
             mark.is_unsaved = True
         departures = mark.departures.limited_to(channel.last_seq)
         if departures != mark.departures:
             mark.departures = departures
             mark.is_unsaved = True
+
         if mark.epoch != epoch:  # a channel move renumbers the subscriptions
             mark.epoch = epoch
             mark.checked_id = 0
@@ -366,11 +421,14 @@ class WorkQueues:
         positions.pop(key, None)
         if leaving.floor >= live.seq and not is_expected:
             return
+
+        # Make room: first drop the positions that are no longer of use, and only then the oldest.
         if len(positions) >= POSITIONS_MAX:
             self.review_positions(live)
         if len(positions) >= POSITIONS_MAX:
             oldest = positions.pop(next(iter(positions)))
             _log_missed(live, oldest, live.seq, f"a channel remembers at most {POSITIONS_MAX} positions")
+
         owner = quote(leaving.name)
         if leaving.client_id:
             owner += f" of client {quote(leaving.client_id)}"
@@ -381,6 +439,7 @@ class WorkQueues:
         return self.channels.batches.shell.wall_ns() // 1_000_000_000
 
     def _save(self, live: LiveChannel) -> None:
+        """Propose the changed parts of the mark, or set `is_unsaved` if the cluster's feature level forbids that."""
         mark = self._mark(live)
         batches = self.channels.batches
         changed = {key: value for key, value in mark.encode().items() if value != mark.proposed[key]}
@@ -400,15 +459,23 @@ class WorkQueues:
         return [*applied, *self.unapplied.new_consumers(live.channel_id)]
 
     def _names(self, live: LiveChannel) -> set[str]:
+        """Return the names of the channel's durables, including those that are being created."""
         return {full_name(one) for one in self._consumers(live) if self._latest(one) is not None}
 
     def _durables(self, live: LiveChannel, name: str, client_id: str) -> list[Durable]:
-        """Return the given durable if it exists, and enough others for the rules to decide as they would with all."""
+        """Return the durable of `name` and `client_id` if it exists, and the others that the rules depend on.
+
+        Describing every durable would be expensive. The rules need only extremes, such as the slowest durable of each
+        service, so they decide the same with this selection. For a new durable, `client_id` is empty.
+        """
         mark = self._mark(live)
         consumers = self._consumers(live)
         wanted = {name, *mark.keep_for} - {""}
+        # The name of a queue group has the form "durable:group".
         durable_names = wanted | {one.partition(":")[0] for one in wanted}
         named = [one for one in consumers if one.durable_name in durable_names]
+
+        # Collect the queue groups and the client's own durables. Of other clients' durables, the extremes suffice.
         namesakes: defaultdict[str, list[Record | Subscribe]] = defaultdict(list)
         durables: dict[tuple[str, str], Durable] = {}
         for one in named:
@@ -421,6 +488,8 @@ class WorkQueues:
             self._collect(live, same, durables, needs_sent=needs_sent)
         if name in namesakes and not client_id:
             self._collect_for_start(live, namesakes[name], durables)
+
+        # If every name is a service, any durable may be the slowest. One at or below the mark keeps it from moving.
         if not mark.keep_for or mark.keeps_for_all:
             self._collect(live, consumers, durables, low_enough=mark.seq)
         self.channels.parser.charge(len(durables) // 4)
@@ -453,6 +522,7 @@ class WorkQueues:
         """Add the slowest durable of `consumers` to `durables`, and with `needs_sent` the one that has received most.
 
         Describing a durable is expensive, so this skips those whose logged floor shows that they are not the slowest.
+        Any durable with a floor of at most `low_enough` is accepted as the slowest.
         """
         low_enough = max(low_enough, self._removed_to(live))
         lowest = math.inf
@@ -463,6 +533,7 @@ class WorkQueues:
                 has_received_more = sent_to < live.seq and self._sent_to(one, live) > sent_to
                 if not has_received_more:
                     continue
+
             latest = self._latest(one)
             if latest is None:
                 continue
@@ -487,6 +558,7 @@ class WorkQueues:
         return one.last_sent if isinstance(one, Subscribe) else self.flush_acks(one)
 
     def _is_certain(self, one: Record | Subscribe) -> bool:
+        """Return whether the consumer's creation is applied and, for a queue group, it outlasts leaving members."""
         if isinstance(one, QueueGroup):
             return self.unapplied.lasts(one)
         return isinstance(one, Subscription)
@@ -503,6 +575,7 @@ class WorkQueues:
         return latest
 
     def _sent_to(self, one: Record | Subscribe, live: LiveChannel) -> int:
+        """Return the last sequence that the consumer may have received."""
         if isinstance(one, Subscribe):
             return one.maybe_sent_to
         if isinstance(one, Subscription) and one.is_online and self.unapplied.is_ending(one):
@@ -510,12 +583,14 @@ class WorkQueues:
         return max(self.last_sent(one), one.maybe_sent_to)
 
     def _removed_to(self, live: LiveChannel) -> int:
+        """Return the last sequence that is removed, is being removed, or has expired."""
         channel = self.state.channels_by_id.get(live.channel_id)
         first_stored = 1 if channel is None else channel.first_seq
         first_unexpired = self.channels.expired.get(live.channel_id, 0)
         return max(live.kept_from, first_unexpired, first_stored) - 1
 
     def _log_unlisted(self, live: LiveChannel, name: str, floor: int) -> None:
+        """Warn of the jobs after `floor` that were kept for `name`, which has no durable and is no longer listed."""
         count = live.seq - max(floor, self._removed_to(live))
         if count > 0:
             logger.warning(
@@ -527,6 +602,7 @@ class WorkQueues:
 
 
 def _log_missed(live: LiveChannel, position: Position, last_missed: int, reason: str) -> None:
+    """Warn that the owner of `position` is no longer sure to get its jobs up to `last_missed`, if there are any."""
     if last_missed > position.floor:
         logger.warning(
             'Channel "%s" gave up %d job(s) for %s, which unsubscribed after sequence %d: %s',
@@ -539,6 +615,7 @@ def _is_closed(latest: AnySubscription | QueueGroup) -> bool:
 
 
 def _identity(one: Record | Subscribe) -> tuple[str, str]:
+    """Return the name and client ID that identify a durable in its channel. A queue group has no client ID."""
     if isinstance(one, QueueGroup) or one.queue_group:
         return full_name(one), ""
     return full_name(one), one.client_id
@@ -550,14 +627,20 @@ def _find(durables: Sequence[Durable], wanted: Record | Subscribe) -> Durable:
 
 
 def _update_last_jobs(mark: QueueMark, names: set[str], last_seq: int) -> None:
+    """Record `last_seq` as the last job of each name that has just stopped being a service (rule 3).
+
+    Names that are services again, or are not among `names`, are forgotten.
+    """
     keys = [digest(name) for name in sorted(names) if not is_service(name, mark)]
     mark.last_jobs = {key: mark.last_jobs.get(key, last_seq) for key in keys}
 
 
 def _note_deletion(mark: QueueMark, durable: Durable, durables: Sequence[Durable]) -> None:
+    """Remember what a deleted durable has received, so that its successors get those jobs flagged as redelivered."""
     mark.note_sent(durable.name, durable.sent_to)
     if is_service(durable.name, mark) or was_service(durable.name, mark):
         mark.sent_to = max(mark.sent_to, durable.sent_to)
+
     has_namesake = any(one.name == durable.name and one is not durable for one in durables)
     if not has_namesake:
         mark.last_jobs.pop(digest(durable.name), None)
