@@ -167,19 +167,26 @@ class Channels:
         limits = self.limits.of(name)
         if name in self.unexpiring:
             return replace(limits, max_age_ns=0, max_inactivity_ns=0)
-        return replace(limits, max_inactivity_ns=0) if name in self.feeds else limits
+        if name in self.feeds:
+            return replace(limits, max_inactivity_ns=0)
+        return limits
 
     def note_removed(self, channel_id: int) -> None:
-        """Report the messages that limits have removed as lost if they are dead letters. A durable reports its own."""
+        """Record that limits have removed messages from a channel, and report them as lost if they are dead letters.
+
+        Nothing is reported here if the channel has a durable, because that reports the messages that it loses.
+        """
         channel = self.state.channels_by_id.get(channel_id)
         if channel is None:
             return
         live = self.get(channel.name)
-        if live is not None and live.kept_from < channel.first_seq:
-            count = live.keep_from(channel.first_seq)
-            if self.limits.rules.receives_dead_letters(live.name) and not any(
-                one.durable_name for one in self.state.consumers_of(channel)
-            ):
+        if live is None or live.kept_from >= channel.first_seq:
+            return
+
+        count = live.keep_from(channel.first_seq)
+        if self.limits.rules.receives_dead_letters(live.name):
+            has_durable = any(consumer.durable_name for consumer in self.state.consumers_of(channel))
+            if not has_durable:
                 self.refusal_log.dead_letters_lost(live.name, count)
 
     def find_or_create(self, name: str) -> LiveChannel:
@@ -206,7 +213,9 @@ class Channels:
         existing = self.by_folded_name.get(name.lower())
         if existing is not None:
             return responses.case_conflict(name, existing)
-        return responses.TOO_MANY_CHANNELS if 0 < self.max_channels <= len(self.by_name) else ""
+        if 0 < self.max_channels <= len(self.by_name):
+            return responses.TOO_MANY_CHANNELS
+        return ""
 
     def _create(self, name: str, last_seq: int) -> LiveChannel:
         refusal = self.creation_refusal(name)
@@ -273,8 +282,11 @@ class Channels:
     def choose_limits(self, channel: LiveChannel) -> None:
         """Review a channel's limits, and make the next publish check them if the channel refuses when full."""
         limits = self.limits.review(channel.name)
-        channel.room = 0 if limits.refuse_when_full else -1
-        channel.has_refused &= limits.refuse_when_full
+        if limits.refuse_when_full:
+            channel.room = 0  # nothing is known to fit
+        else:
+            channel.room = -1  # publishes are not checked
+            channel.has_refused = False
 
     def _forget(self, name: str) -> None:
         self.by_name.pop(name, None)

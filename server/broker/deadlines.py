@@ -46,7 +46,8 @@ class PrunedHeap(Generic[E]):
                     heappush(self._heap, leaf)
             self._prune_at = max(2 * len(self._heap), PRUNE_MIN)
         elif len(self._heap) >= self._prune_at:
-            self._unchecked, self._heap = self._heap, []
+            self._unchecked = self._heap
+            self._heap = []
 
     def peek(self) -> E | None:
         heap = self._with_smallest() if self._unchecked else self._heap
@@ -56,10 +57,14 @@ class PrunedHeap(Generic[E]):
         return heappop(self._with_smallest() if self._unchecked else self._heap)
 
     def clear(self) -> None:
-        self._heap, self._unchecked = [], []
+        self._heap = []
+        self._unchecked = []
 
     def _with_smallest(self) -> list[E]:
-        return self._heap if self._heap and self._heap[0] < self._unchecked[0] else self._unchecked
+        """Return whichever of the two heaps has the smallest entry. `_unchecked` must not be empty."""
+        if self._heap and self._heap[0] < self._unchecked[0]:
+            return self._heap
+        return self._unchecked
 
 
 class Deadlines(Generic[K]):
@@ -95,10 +100,14 @@ class Deadlines(Generic[K]):
 
     def take_due(self, now_ns: int) -> Iterator[K]:
         """Unschedule and yield the keys that are due. If the caller stops iterating, the rest stay due."""
-        while (entry := self._heap.peek()) is not None and entry[0] <= now_ns:
-            if self._current.get(entry[1]) is self._heap.pop():
-                del self._current[entry[1]]
-                yield entry[1]
+        while (entry := self._heap.peek()) is not None:
+            due_ns, key = entry
+            if due_ns > now_ns:
+                return
+            self._heap.pop()
+            if self._current.get(key) is entry:  # otherwise it is stale
+                del self._current[key]
+                yield key
 
 
 def _is_current(current: Mapping[Any, object], entry: tuple[int, object]) -> bool:

@@ -164,9 +164,13 @@ class HeartbeatSender:
 
     def _arm(self) -> None:
         due_ns = self.heartbeats.deadlines.next_due_ns
-        if due_ns is None or (self._timer is not None and self._timer_due_ns <= due_ns):
+        if due_ns is None:
             return
         if self._timer is not None:
+            if self._timer_due_ns <= due_ns:
+                return
             self._timer.cancel()
+
         self._timer_due_ns = due_ns
-        self._timer = self.shell.call_later(max(due_ns - self.shell.monotonic_ns(), 0) / 1e9, self._fire)
+        delay_ns = max(due_ns - self.shell.monotonic_ns(), 0)
+        self._timer = self.shell.call_later(delay_ns / 1e9, self._fire)

@@ -27,7 +27,8 @@ def loads_for(store: Store, operation: Operation) -> Iterator[MessageLoad]:
     The first may be another removal's. Waiting for more than two might never end, as publishes add to a limit's excess.
     """
     for _ in range(2):
-        if (load := store.reads.measure_for(operation)) is None:
+        load = store.reads.measure_for(operation)
+        if load is None:
             return
         yield load
 

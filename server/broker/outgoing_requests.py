@@ -40,19 +40,21 @@ class OutgoingRequests:
         """
         self._count += 1
         reply = f"{self.inbox_prefix}.{self._count}".encode()
-        self._pending[reply] = (on_reply, self.shell.set_timeout(timeout_s, partial(self._expired, reply)))
+        timer = self.shell.set_timeout(timeout_s, partial(self._expired, reply))
+        self._pending[reply] = (on_reply, timer)
         self.shell.output.send(subject, payload, reply, is_own=is_own)
 
     def handle(self, message: Message) -> None:
         """Handle a message on the inbox. A "no responders" status from NATS counts as a missing reply (B51)."""
         request = self._pending.pop(message.subject, None)
-        is_status = message.headers.startswith(b"NATS/1.0 503") and not message.payload
+        is_no_responders = message.headers.startswith(b"NATS/1.0 503") and not message.payload
         if request is not None:
             on_reply, timer = request
             timer.cancel()
-            on_reply(None if is_status else message.payload)
+            on_reply(None if is_no_responders else message.payload)
         else:
-            self.unmatched.handle(message.subject.rpartition(b".")[2], is_no_responders=is_status)
+            _, _, token = message.subject.rpartition(b".")
+            self.unmatched.handle(token, is_no_responders=is_no_responders)
 
     def _expired(self, reply: bytes) -> None:
         on_reply, _ = self._pending.pop(reply)

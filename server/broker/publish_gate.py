@@ -73,16 +73,22 @@ class PublishGate:
         name = message.subject
         if not message.guid:
             raise RequestError(responses.INVALID_PUBLISH, field="guid", value="")
-        wanted = [f"{prefix}.{name}".encode() for prefix in self.publish_prefixes]
-        if not (names.is_channel(name) or name in self.state.channels) or subject not in wanted:
+
+        expected_subjects = [f"{prefix}.{name}".encode() for prefix in self.publish_prefixes]
+        is_valid_name = names.is_channel(name) or name in self.state.channels
+        if not is_valid_name or subject not in expected_subjects:
             raise RequestError(responses.INVALID_PUBLISH, field="subject", value=name)
         if not (was_registered or self._is_registered(message)):
             raise UnknownClientError(responses.INVALID_PUBLISH, field="clientID", value=message.clientID)
 
     def _check_writable(self, message: PubMsg) -> None:
-        if self.channels.is_outbox(name := message.subject):
+        """Raise RequestError if only the server may write to the channel. Warn if an extension fills it too."""
+        name = message.subject
+        if self.channels.is_outbox(name):
             raise RequestError(responses.OUTBOX_IS_READ_ONLY, field="subject", value=name)
-        if (feed := self.channels.feeds.get(name)) is not None:
+
+        feed = self.channels.feeds.get(name)
+        if feed is not None:
             if feed.refuses_publishes:
                 raise RequestError(responses.read_only(feed.setting), field="subject", value=name)
             self.refusal_log.beside_feed(message, feed.setting)
@@ -97,7 +103,8 @@ class PublishGate:
         if self.refusal:
             raise RequestError(self.refusal, field="subject", value=name)
         existing = self.channels.by_name.get(name)
-        size = stored_bytes(message, existing.seq + 1 if existing is not None else 1)
+        seq = 1 if existing is None else existing.seq + 1
+        size = stored_bytes(message, seq)
         if size > self.parser.max_payload:
             if size > self.store.message_max_bytes:
                 self.refusal_log.exceeds_column(size, self.store.message_max_bytes)

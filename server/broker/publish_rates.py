@@ -44,7 +44,9 @@ class PublishMeter:
 
     def rate(self, now_ns: int) -> Rate:
         seconds = _span_s(self.since_ns, now_ns)
-        return (self.previous_count + self.tally.count) / seconds, (self.previous_size + self.tally.size) / seconds
+        count = self.previous_count + self.tally.count
+        size = self.previous_size + self.tally.size
+        return count / seconds, size / seconds
 
     def merge(self, other: "PublishMeter") -> None:
         self.tally.count += other.tally.count
@@ -76,27 +78,35 @@ class PublishRates:
         self._shell.call_later(PERIOD_S, self._end_period)
 
     def tally_of(self, message: PubMsg) -> Tally:
-        """Return the tally of the client that sent `message` (B91). Nobody reads that of an unregistered client."""
+        """Return the tally of the client that sent `message` (B91), or a throwaway one if it is not registered."""
         conn_id = message.connID
-        client = self._state.clients_by_conn_id.get(conn_id) if conn_id else self._state.clients.get(message.clientID)
+        if conn_id:
+            client = self._state.clients_by_conn_id.get(conn_id)
+        else:
+            client = self._state.clients.get(message.clientID)
         if client is None:
             return Tally()
         client_id = client.client_id
         meter = self._connected.get(client_id)
         if meter is None:
-            meter = (
-                self._take_closed(client_id) if client_id in self._closed else PublishMeter(client_id, self._since_ns)
-            )
+            if client_id in self._closed:
+                meter = self._take_closed(client_id)
+            else:
+                meter = PublishMeter(client_id, self._since_ns)
             self._connected[client_id] = meter
         return meter.tally
 
     def client_closed(self, client_id: str) -> None:
         """Keep the meter of a client whose close has been applied, until its rate has fallen to 0."""
-        if (meter := self._connected.pop(client_id, None)) is not None:
-            self._closed[client_id] = meter
-            self._closed_bytes += METER_BYTES + len(client_id)
-            while self._closed_bytes > CLOSED_MAX_BYTES:
-                self.unnamed.merge(self._take_closed(next(iter(self._closed))))
+        meter = self._connected.pop(client_id, None)
+        if meter is None:
+            return
+        self._closed[client_id] = meter
+        self._closed_bytes += METER_BYTES + len(client_id)
+
+        while self._closed_bytes > CLOSED_MAX_BYTES:
+            oldest_id = next(iter(self._closed))
+            self.unnamed.merge(self._take_closed(oldest_id))
 
     def rate_of(self, client_id: str, now_ns: int) -> Rate:
         meter = self._connected.get(client_id) or self._closed.get(client_id)
@@ -122,15 +132,19 @@ class PublishRates:
         return self._closed.pop(client_id)
 
     def _end_period(self) -> None:
-        self._since_ns, self._period_ns = self._period_ns, self._shell.monotonic_ns()
-        self._shell.schedule_in_slices(self._shift([self.unnamed, *self._connected.values(), *self._closed.values()]))
+        self._since_ns = self._period_ns
+        self._period_ns = self._shell.monotonic_ns()
+        meters = [self.unnamed, *self._connected.values(), *self._closed.values()]
+        self._shell.schedule_in_slices(self._shift(meters))
 
     def _shift(self, meters: list[PublishMeter]) -> Iterator[None]:
         """Make each tally the previous period. Each meter has its own start, so rates are valid between the steps."""
         for meter in meters:
             tally = meter.tally
-            meter.since_ns, meter.previous_count, meter.previous_size = self._since_ns, tally.count, tally.size
-            tally.count = tally.size = 0
+            meter.since_ns = self._since_ns
+            meter.previous_count = tally.count
+            meter.previous_size = tally.size
+            tally.count = tally.size = 0  # reset in place, because the parser has cached this object
             if not meter.previous_count and self._closed.get(meter.client_id) is meter:
                 self._take_closed(meter.client_id)
             yield

@@ -93,11 +93,14 @@ class Departures:
             _POSITION.pack(bytes.fromhex(key), one.floor, one.held_until_s) for key, one in self.positions.items()
         ]
         entries += [_LAST_FLOOR.pack(bytes.fromhex(key), floor) for key, floor in self.last_floors.items()]
-        return _COUNTS.pack(len(self.positions), len(self.last_floors)) + b"".join(entries) if entries else b""
+        if not entries:
+            return b""
+        return _COUNTS.pack(len(self.positions), len(self.last_floors)) + b"".join(entries)
 
     def note_last_floor(self, name: str, floor: int) -> None:
-        self.last_floors.pop(digest(name), None)
-        self.last_floors[digest(name)] = floor
+        key = digest(name)
+        self.last_floors.pop(key, None)  # so that the entry becomes the newest
+        self.last_floors[key] = floor
         if len(self.last_floors) > NAMES_MAX:
             del self.last_floors[next(iter(self.last_floors))]
 
@@ -145,9 +148,8 @@ class QueueMark:
     def decode(cls, values: Mapping[str, bytes], *, trusts_position: bool) -> Self:
         mark = cls()
         if MARK_KEY in values:
-            mark.seq, mark.unchecked_to, mark.checked_id, mark.epoch, mark.sent_by_name, *_ = json.loads(
-                values[MARK_KEY]
-            )
+            fields = json.loads(values[MARK_KEY])
+            mark.seq, mark.unchecked_to, mark.checked_id, mark.epoch, mark.sent_by_name, *_ = fields
         position, mark.sent_to = map(int, values.get(POSITION_KEY, b"0 0").split())
         if trusts_position:
             mark.seq = max(mark.seq, position)
@@ -158,10 +160,9 @@ class QueueMark:
         return mark
 
     def encode(self) -> dict[str, bytes]:
+        fields = [self.seq, self.unchecked_to, self.checked_id, self.epoch, self.sent_by_name]
         return {
-            MARK_KEY: json.dumps(
-                [self.seq, self.unchecked_to, self.checked_id, self.epoch, self.sent_by_name]
-            ).encode(),
+            MARK_KEY: json.dumps(fields).encode(),
             UNSUBSCRIBED_KEY: " ".join(self.unsubscribed[-UNSUBSCRIBED_MAX:]).encode(),
             LAST_JOBS_KEY: json.dumps(dict(islice(self.last_jobs.items(), NAMES_MAX))).encode(),
             POSITION_KEY: b"%d %d" % (self.seq, self.sent_to),

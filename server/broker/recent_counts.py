@@ -42,7 +42,8 @@ class RecentCount:
 
     def add(self, count: int, now_ns: int) -> None:
         self.total += count
-        self._recent, self._last_ns = self.recent(now_ns) + count, now_ns
+        self._recent = self.recent(now_ns) + count
+        self._last_ns = now_ns
 
     def recent(self, now_ns: int) -> int:
         return self._recent if now_ns - self._last_ns < RECENT_NS else 0
@@ -76,10 +77,13 @@ def lost_while_offline(record: Subscription | QueueGroup, first_seq: int) -> int
         holders = record.holders
         if first_seq <= holders.floor + 1:
             return record.lost
-        return record.lost + holders.count_below(first_seq) + max(first_seq - 1 - holders.last, 0)
+        removed_pending = holders.count_below(first_seq)
+        removed_unsent = max(first_seq - 1 - holders.last, 0)
+        return record.lost + removed_pending + removed_unsent
     if first_seq <= record.floor + 1:
         return record.lost
-    return record.lost + first_seq - 1 - record.floor - record.acked.count_below(first_seq)
+    removed_above_floor = first_seq - 1 - record.floor
+    return record.lost + removed_above_floor - record.acked.count_below(first_seq)
 
 
 class ConsumerNames(NamedTuple):

@@ -108,7 +108,10 @@ class RefusalLog(Observer):
         if text in (responses.TOO_MANY_CHANNELS, responses.FULL_CHANNEL):
             self.publishes.count(RefusedWrite("publishes_refused", message.subject, text), self._monotonic_ns())
         # `QueueCapacity` logs that a channel is full.
-        suppressed = None if text == responses.FULL_CHANNEL else self._admit("store", text)
+        if text == responses.FULL_CHANNEL:
+            return  # a full channel is logged where its free space is checked
+
+        suppressed = self._admit("store", text)
         if suppressed is not None:
             description = f'Error processing message for subject "{subject.decode(errors="replace")}"'
             self._log(f"[Client:{message.clientID}] {description}: {text}", suppressed)
@@ -145,7 +148,10 @@ class RefusalLog(Observer):
     def acked(self, subscription_id: int, channel: str, seq: int) -> None:
         """Log an error if an ack on the general path names a channel that does not exist (B110)."""
         del subscription_id
-        if channel not in self._channels and (suppressed := self._admit("ack", "")) is not None:
+        if channel in self._channels:
+            return
+        suppressed = self._admit("ack", "")
+        if suppressed is not None:
             self._log(f"Unable to process ack seq={seq}, channel {channel} not found", suppressed)
 
     def _admit(self, request: str, text: str) -> int | None:
@@ -166,7 +172,8 @@ class RefusalLog(Observer):
 
 
 def _subscribe_line(request: SubscriptionRequest, subject: str, text: str) -> str:
-    client, details = f"[Client:{request.clientID}]", f"in subscription request from {subject}"
+    client = f"[Client:{request.clientID}]"
+    details = f"in subscription request from {subject}"
     match text:
         case responses.INVALID_SUBSCRIPTION_REQUEST:
             line = f"Invalid Subscription request from {subject}: {text}"

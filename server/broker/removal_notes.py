@@ -26,14 +26,16 @@ Cause = Requester | str
 def describe(channel: Channel, action: str, cause: Cause, **details: int | str) -> str:
     """Return a note. Details that are empty strings are left out."""
     fields = [f"channel={quoted_name(channel.name)}", f"action={action}"]
-    fields += [
-        f"{key}={quoted_name(value) if isinstance(value, str) else value}"
-        for key, value in details.items()
-        if value != ""
-    ]
+    for key, value in details.items():
+        if value != "":
+            shown = quoted_name(value) if isinstance(value, str) else value
+            fields.append(f"{key}={shown}")
+
     if isinstance(cause, Requester):
-        return " ".join([*fields, "reason=operator", f"by={quoted_name(cause.name)}", f"via={cause.via}"])
-    return " ".join([*fields, f"reason={cause}"])
+        fields += ["reason=operator", f"by={quoted_name(cause.name)}", f"via={cause.via}"]
+    else:
+        fields.append(f"reason={cause}")
+    return " ".join(fields)
 
 
 def quoted_name(name: str) -> str:
@@ -64,11 +66,14 @@ def of_limits(channel: Channel, limits: Limits) -> str:
     """
     if channel.count <= 1 or channel.name.startswith(INTERNAL_CHANNEL_PREFIX):
         return ""
-    reasons, details = [], {"first": channel.first_seq}
+
+    reasons = []
+    details = {"first": channel.first_seq}
     if 0 < limits.max_msgs < channel.count:
         reasons.append("max_msgs")
         details["last"] = channel.last_seq - limits.max_msgs
-    if 0 < limits.max_bytes < (size := channel.total_bytes + limits.message_overhead * channel.count):
+    size = channel.total_bytes + limits.message_overhead * channel.count
+    if 0 < limits.max_bytes < size:
         reasons.append("max_bytes")
         details["bytes"] = size - limits.max_bytes
     return describe(channel, "trim", ",".join(reasons), **details) if reasons else ""
@@ -86,19 +91,25 @@ class ChangedSettings:
 
     def add(self, channel: Channel, setting: str) -> None:
         if channel.count and not channel.name.startswith(INTERNAL_CHANNEL_PREFIX):
-            self._changes[channel.channel_id, setting == "max_age"] = setting, channel.last_seq
+            is_expiry = setting == "max_age"
+            self._changes[channel.channel_id, is_expiry] = (setting, channel.last_seq)
 
     def compare(self, channel: Channel, old: EffectiveLimits, new: EffectiveLimits) -> None:
-        """Add the settings that keep less of the channel under `new` than under `old`, and drop the reverted."""
+        """Remember the settings that keep fewer messages under `new` than under `old`, and forget relaxed ones."""
+        # A limit of 0 is unlimited.
         if (new.max_age_ns or inf) < (old.max_age_ns or inf):
             self.add(channel, "max_age")
         elif new.max_age_ns != old.max_age_ns:
             self._changes.pop((channel.channel_id, True), None)
-        if _history_ns(new) > _history_ns(old):
+
+        old_history_ns = _history_ns(old)
+        new_history_ns = _history_ns(new)
+        if new_history_ns > old_history_ns:
             self._changes.pop((channel.channel_id, False), None)
-        if _history_ns(new) < _history_ns(old):
-            self.add(channel, "remove_acked" if _history_ns(old) == inf else "min_age")
-        elif new.refuse_when_full and _history_ns(new):  # otherwise it has no finished jobs for a limit to remove
+        if new_history_ns < old_history_ns:
+            self.add(channel, "remove_acked" if old_history_ns == inf else "min_age")
+        elif new.refuse_when_full and new_history_ns:
+            # The limits of such a channel remove only acknowledged messages, so they matter only if it keeps some.
             if 0 < new.max_msgs < min(channel.count, old.max_msgs or inf):
                 self.add(channel, "max_msgs")
             elif 0 < new.max_bytes < min(channel.counted_bytes, old.max_bytes or inf):
@@ -109,9 +120,11 @@ class ChangedSettings:
         stored = channel.limits
         max_age_ns = (stored.by_leader or new).max_age_ns
         if new.is_work_queue or new.max_age_ns != max_age_ns:
+            # A work queue's recorded settings take precedence. Without them, the channel was an ordinary one.
             plain = {"max_msgs": stored.max_msgs, "max_bytes": stored.max_bytes, "remove_acked": False, "min_age_ns": 0}
-            queue = protection.recorded_fields(channel)
-            old = replace(new, max_age_ns=max_age_ns, **{key: queue.get(key, value) for key, value in plain.items()})
+            recorded = protection.recorded_fields(channel)
+            old_settings = {key: recorded.get(key, default) for key, default in plain.items()}
+            old = replace(new, max_age_ns=max_age_ns, **old_settings)
             self.compare(channel, old, new)
 
     def take(self, channel: Channel, first_seq: int, *, is_expiry: bool = False) -> str:
@@ -130,4 +143,6 @@ class ChangedSettings:
 
 def _history_ns(limits: EffectiveLimits) -> float:
     """Return the age up to which a channel keeps its acknowledged messages."""
-    return limits.min_age_ns if limits.remove_acked and limits.min_age_ns < protection.KEEP_HISTORY_NS else inf
+    if limits.remove_acked and limits.min_age_ns < protection.KEEP_HISTORY_NS:
+        return limits.min_age_ns
+    return inf

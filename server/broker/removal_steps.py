@@ -17,14 +17,18 @@ STEP_MESSAGES: Final = 20_000
 def first_seq_steps(channel: Channel, first_seq: int) -> Iterator[int]:
     """Yield the channel's new first sequence for each log entry of a gradual removal, ending with `first_seq`."""
     if first_seq <= channel.last_seq:  # removing all messages needs no per-block work
-        yield from range(channel.first_seq + _messages_per_step(channel), first_seq, _messages_per_step(channel))
+        step = _messages_per_step(channel)
+        yield from range(channel.first_seq + step, first_seq, step)
     yield first_seq
 
 
 def steps(channel: Channel, limits: Limits) -> Iterator[Limits]:
     """Yield progressively tighter channel limits, one for each log entry, ending with `limits`."""
     messages = _messages_per_step(channel)
-    count, size = channel.count - messages, channel.total_bytes + limits.message_overhead * channel.count - STEP_BYTES
+
+    # `count` and `size` are what the channel may keep after the next step. A limit of 0 is unlimited, and stays 0.
+    count = channel.count - messages
+    size = channel.total_bytes + limits.message_overhead * channel.count - STEP_BYTES
     while 0 < limits.max_msgs < count or 0 < limits.max_bytes < size:
         yield replace(
             limits,

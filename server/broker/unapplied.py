@@ -131,15 +131,17 @@ class Unapplied:
 
         If there is none, all of the channel's subscriptions are examined.
         """
+        for operation in reversed(self._registering.get(channel_id, {}).values()):
+            if operation.inbox == inbox and not self.is_ending(operation):
+                return operation
+
         channel = self.state.channels_by_id.get(channel_id)
-        applied = (
-            () if channel is None else map(self.state.subscriptions.__getitem__, reversed(channel.subscription_ids))
-        )
-        matches = chain[AnySubscription](
-            (record for record in reversed(self._registering.get(channel_id, {}).values()) if record.inbox == inbox),
-            (record for record in applied if record.inbox == inbox and record.is_online),
-        )
-        return next((record for record in matches if not self.is_ending(record)), None)
+        if channel is None:
+            return None
+        for record in map(self.state.subscriptions.__getitem__, reversed(channel.subscription_ids)):
+            if record.inbox == inbox and record.is_online and not self.is_ending(record):
+                return record
+        return None
 
     def known_in(self, channel_id: int) -> Iterator[AnySubscription | None]:
         """Iterate over the channel's subscriptions, including unapplied and ending ones. They may change meanwhile.
@@ -147,7 +149,8 @@ class Unapplied:
         An offline or removed subscription yields None instead of being skipped, so that no step takes long.
         """
         channel = self.state.channels_by_id.get(channel_id)
-        applied = map(self.state.subscriptions.get, () if channel is None else tuple(channel.subscription_ids))
+        applied_ids = () if channel is None else tuple(channel.subscription_ids)
+        applied = map(self.state.subscriptions.get, applied_ids)
         online = (record if record is not None and record.is_online else None for record in applied)
         return chain(online, tuple(self._registering.get(channel_id, {}).values()))
 
@@ -166,10 +169,16 @@ class Unapplied:
 
     def lasts(self, group: QueueGroup) -> bool:
         """Return whether the queue group is sure to outlast the members that are leaving (B314, B315)."""
+        if self._keeps_members(group):
+            return True
+        if not group.durable_name:
+            return False
+
+        # A durable queue group goes offline if its last member closes, but may be removed if that unsubscribes.
         joining = self._by_key.get((group.channel_id, group.durable_name, group.name), ())
         members = chain[AnySubscription](group.members.values(), joining)
-        is_unsubscribing = (self._ending.get(member.ack_inbox) for member in members)
-        return self._keeps_members(group) or (bool(group.durable_name) and not any(is_unsubscribing))
+        is_any_unsubscribing = any(self._ending.get(member.ack_inbox) for member in members)
+        return not is_any_unsubscribing
 
     def new_consumers(self, channel_id: int) -> Iterator[Subscribe]:
         """Yield the unapplied subscriptions that may neither resume a durable nor join a queue group."""
@@ -178,7 +187,9 @@ class Unapplied:
             group = self.state.groups_by_key.get(group_key(operation))
             if group is not None and group.group_id not in lasting:
                 lasting[group.group_id] = self.lasts(group)
-            if operation.subscription_id not in self.state.subscriptions and not (group and lasting[group.group_id]):
+            resumes_durable = operation.subscription_id in self.state.subscriptions
+            joins_group = group is not None and lasting[group.group_id]
+            if not resumes_durable and not joins_group:
                 yield operation
 
     def durable(self, key: DurableKey) -> AnySubscription | None:
@@ -189,7 +200,10 @@ class Unapplied:
         """
         registrations = self._by_key.get(key)
         durable: AnySubscription | None = registrations[-1] if registrations else self.state.durables.get(key)
-        return None if durable is None or self._ending.get(durable.ack_inbox) else durable
+        if durable is None:
+            return None
+        is_being_removed = self._ending.get(durable.ack_inbox)
+        return None if is_being_removed else durable
 
     def is_offline(self, key: GroupKey) -> bool:
         """Return whether the durable queue group exists without members.
@@ -197,12 +211,9 @@ class Unapplied:
         It already counts towards max_subs, so the next member to join does not add to the count (B316, B330).
         """
         group = self.state.groups_by_key.get(key)
-        return (
-            group is not None
-            and bool(group.durable_name)
-            and not self._keeps_members(group)
-            and key not in self._by_key
-        )
+        if group is None or not group.durable_name:
+            return False
+        return not self._keeps_members(group) and key not in self._by_key
 
     def is_joining(self, key: GroupKey) -> bool:
         """Return whether the queue group has a subscribe request that is not applied yet."""
@@ -211,11 +222,17 @@ class Unapplied:
     def will_exist(self, key: GroupKey) -> bool:
         """Return whether the queue group is sure to exist when a new member joins, who then needs no start (B222)."""
         group = self.state.groups_by_key.get(key)
-        return group is not None and (self._keeps_members(group) if group.members else key not in self._by_key)
+        if group is None:
+            return False
+        if group.members:
+            return self._keeps_members(group)
+        return key not in self._by_key
 
     def founder(self, key: GroupKey) -> Subscribe | None:
         """Return the unapplied subscribe that is creating this queue group, if there is one."""
-        return self._by_key[key][0] if key in self._by_key and key not in self.state.groups_by_key else None
+        if key in self._by_key and key not in self.state.groups_by_key:
+            return self._by_key[key][0]
+        return None
 
     def can_add_subscription(self, channel_id: int, max_subs: int) -> bool:
         """Return whether the channel has fewer than `max_subs` subscriptions, so that another may be added.
@@ -235,21 +252,26 @@ class Unapplied:
                     not group.members and (channel_id, group.durable_name, group.name) not in self._by_key
                     for group in groups
                 )
-        if len(ids) + offline >= max_subs:
-            ending = [record for record in self.known_in(channel_id) if record is not None and self.is_ending(record)]
-            removed = {record.subscription_id for record in ending if self._ending.get(record.ack_inbox)}
-            ids -= {record.subscription_id for record in ending}
-            offline += len(
-                {self._offline_key(record) for record in ending if record.subscription_id not in removed} - {None}
-            )
-        return len(ids) + offline < max_subs
+        if len(ids) + offline < max_subs:
+            return True
+
+        # An ending subscription frees its place, unless it leaves an offline durable or queue group behind.
+        ending = [record for record in self.known_in(channel_id) if record is not None and self.is_ending(record)]
+        removed = {record.subscription_id for record in ending if self._ending.get(record.ack_inbox)}
+        ids -= {record.subscription_id for record in ending}
+        going_offline = {self._offline_key(record) for record in ending if record.subscription_id not in removed}
+        going_offline.discard(None)
+        return len(ids) + offline + len(going_offline) < max_subs
 
     def _offline_key(self, subscription: AnySubscription) -> DurableKey | GroupKey | None:
         """Return the key of the durable or durable queue group that goes offline with `subscription`, if any (B330)."""
         if not subscription.durable_name:
             return None
-        group = self.state.groups_by_key.get(group_key(subscription)) if subscription.queue_group else None
-        return None if group is not None and self._keeps_members(group) else _key(subscription)
+        if subscription.queue_group:
+            group = self.state.groups_by_key.get(group_key(subscription))
+            if group is not None and self._keeps_members(group):
+                return None
+        return _key(subscription)
 
     def _keeps_members(self, group: QueueGroup) -> bool:
         return not all(map(self.is_ending, reversed(group.members.values())))  # a deployment ends the oldest first
@@ -259,8 +281,6 @@ def _key(subscription: AnySubscription) -> DurableKey | GroupKey | None:
     """Return the key of the subscription's queue group or durable, or None if it has neither."""
     if subscription.queue_group:
         return group_key(subscription)
-    return (
-        (subscription.client_id, subscription.channel_id, subscription.durable_name)
-        if subscription.durable_name
-        else None
-    )
+    if subscription.durable_name:
+        return (subscription.client_id, subscription.channel_id, subscription.durable_name)
+    return None

@@ -62,7 +62,8 @@ class AckWindow:
 
     def holder_of(self, seq: int) -> int | None:
         """Return the slot of a plain subscription, 0, or None if the message is not pending."""
-        return 0 if self.floor <= seq < self.next_seq and not self.is_acked[seq - self.base] else None
+        is_pending = self.floor <= seq < self.next_seq and not self.is_acked[seq - self.base]
+        return 0 if is_pending else None
 
     def gone(self, seq: int) -> bool:
         return self.ack(seq)
@@ -113,7 +114,8 @@ class AckWindow:
 
     def ack_all(self, seqs: list[int]) -> None:
         end = self.floor + len(seqs)
-        if end <= self.next_seq and not self.ahead and not self.counts and seqs == list(range(self.floor, end)):
+        has_per_message_state = self.ahead or self.counts
+        if end <= self.next_seq and not has_per_message_state and seqs == list(range(self.floor, end)):
             self.floor = end
         else:
             for seq in seqs:
@@ -130,14 +132,15 @@ class AckWindow:
 
     def trim(self) -> None:
         """Free the per-message ack flags below `floor`, once they are enough to justify copying the remaining ones."""
-        dead = self.floor - self.base
-        if dead > 4096 and dead * 2 > len(self.is_acked):
-            del self.is_acked[:dead]
+        unused = self.floor - self.base
+        if unused > 4096 and unused * 2 > len(self.is_acked):
+            del self.is_acked[:unused]
             self.base = self.floor
 
     def is_any_pending(self, first: int, last: int) -> bool:
         start = max(first, self.floor) - self.base
-        return self.is_acked.find(0, start, max(min(last + 1, self.next_seq) - self.base, 0)) >= 0
+        end = min(last + 1, self.next_seq) - self.base
+        return self.is_acked.find(0, start, max(end, 0)) >= 0  # `find` would count a negative index from the end
 
     def pending(self, first: int, last: int) -> list[int]:
         """Return the sequences in `first..last` that are sent and not acked, in ascending order."""
@@ -191,7 +194,10 @@ class MemberWindow(AckWindow):
         return True
 
     def ack_all(self, seqs: list[int]) -> None:
-        group, slot = self.group, self.slot
+        group = self.group
+        slot = self.slot
+
+        # Take the leading messages that this member holds in one call, unless there may be redelivery counts to drop.
         taken = 0 if group.counts else group.holders.take_held(seqs, slot)
         if taken:
             group.held[slot] -= taken
@@ -250,7 +256,8 @@ class GroupWindow:
 
     def gone(self, seq: int) -> bool:
         """Treat `seq` as acked, because a limit (B267) or `max_deliveries` ended it. Return whether it was pending."""
-        if slot := self.holders.take(seq):
+        slot = self.holders.take(seq)
+        if slot:
             self.count(slot, -1)
             self.counts.pop(seq, None)
             self.forget(seq)

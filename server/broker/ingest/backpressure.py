@@ -48,4 +48,6 @@ class BackpressurePolicy:
         if self._full_since_ns is None:
             self._full_since_ns = now_ns
             self._drained_bytes = 0
-        return Intake.NOTHING if now_ns - self._full_since_ns < PAUSE_MAX_NS else Intake.NO_PUBLISHES
+        if now_ns - self._full_since_ns < PAUSE_MAX_NS:
+            return Intake.NOTHING
+        return Intake.NO_PUBLISHES

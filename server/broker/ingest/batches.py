@@ -177,8 +177,9 @@ class Batches:
             return
         self._cost += cost
         self.open.size += _bytes_of(operation)
-        self.parser.charge((cost - 1) * REQUEST_WORK)
-        self._operations.append(PendingOperation(operation, done, self.shell.monotonic_ns() / 1e9 + wait_max_s, note))
+        self.parser.charge((cost - 1) * REQUEST_WORK)  # the parser itself charges for one ordinary request
+        deadline = self.shell.monotonic_ns() / 1e9 + wait_max_s
+        self._operations.append(PendingOperation(operation, done, deadline, note))
         self.shell.finish_soon()
 
     def add_sequentially(self, operations: Iterator[Operation | MessageLoad], done: Done, note: str = "") -> None:
@@ -195,7 +196,8 @@ class Batches:
             if operation is None:
                 done(result)
             elif isinstance(operation, Operation):
-                own_note, note = note, ""
+                own_note = note
+                note = ""
                 self.add(operation, add_next, note=own_note)
             elif self.is_stopped:
                 done(Refusal(responses.NOT_LEADER))
@@ -236,7 +238,10 @@ class Batches:
 
     @property
     def waiting_bytes(self) -> int:
-        return self.open.size + (sum(batch.size for batch in self.full) if self.full else 0)
+        """The size of the backlog."""
+        if not self.full:
+            return self.open.size
+        return self.open.size + sum(batch.size for batch in self.full)
 
     def waiting(self, channel: LiveChannel) -> Iterator[tuple[int, list[bytes]]]:
         """Yield (first sequence, messages) for each unproposed batch with messages of `channel`, newest first."""
@@ -250,7 +255,9 @@ class Batches:
     def unapplied(self, channel: LiveChannel) -> Iterator[tuple[int, list[bytes]]]:
         """Yield the same as `waiting`, and then the messages of the entry in flight, which may be applied already."""
         yield from self.waiting(channel)
-        yield from ((first_seq, messages) for batched, first_seq, messages, _ in self.proposed if batched is channel)
+        for batched, first_seq, messages, _ in self.proposed:
+            if batched is channel:
+                yield first_seq, messages
 
     # ---- used by the proposer
 
@@ -276,8 +283,10 @@ class Batches:
 
         Progress that is not due yet may share the entry, to save one of its own, but at most twice per interval.
         """
-        is_due, self._progress_wanted = self._progress_wanted, False
-        return is_due or (0 < changed <= EARLY_PROGRESS_MAX and self.shell.monotonic_ns() >= self._early_progress_ns)
+        if self._progress_wanted:
+            self._progress_wanted = False
+            return True
+        return 0 < changed <= EARLY_PROGRESS_MAX and self.shell.monotonic_ns() >= self._early_progress_ns
 
     def note_all_progress_taken(self) -> None:
         self._early_progress_ns = self.shell.monotonic_ns() + PROGRESS_INTERVAL_S / 2 * 1e9

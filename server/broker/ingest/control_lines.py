@@ -215,5 +215,12 @@ class LineParser:
 
 def _publisher(client_id: str, conn_id: bytes) -> bytes:
     """Encode the PubMsg field that identifies a client: its connection ID or, without one, its client ID (B91)."""
-    tag, value = (b"\x32", conn_id) if conn_id else (b"\x0a", client_id.encode())
-    return tag + cached_varint(len(value)) + value if value else b""
+    if conn_id:
+        tag = b"\x32"  # field 6
+        value = conn_id
+    else:
+        tag = b"\x0a"  # field 1
+        value = client_id.encode()
+    if not value:
+        return b""  # protobuf omits an empty field
+    return tag + cached_varint(len(value)) + value

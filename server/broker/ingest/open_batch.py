@@ -31,10 +31,15 @@ cached_varint: Final = lru_cache(4096)(varint)
 
 
 def timestamp_field(time_ns: int) -> bytes:
-    """Encode the last field of a MsgProto. Only the first two bytes of its value differ between most neighbours."""
-    if high := time_ns >> 14:
-        return b"(%c%c%b" % (time_ns & 127 | 128, time_ns >> 7 & 127 | 128, cached_varint(high))
-    return b"(" + varint(time_ns)
+    """Encode the timestamp field of a MsgProto, whose tag is 0x28.
+
+    Consecutive timestamps mostly differ only in their lowest 14 bits, which are the first two bytes of the varint. The
+    other bytes therefore come from a cache.
+    """
+    high_bits = time_ns >> 14
+    if high_bits:
+        return b"\x28%c%c%b" % (time_ns & 127 | 128, time_ns >> 7 & 127 | 128, cached_varint(high_bits))
+    return b"\x28" + varint(time_ns)
 
 
 class LiveChannel:
@@ -128,7 +133,8 @@ class OpenBatch:
 
     def set_clock(self, now_ns: int) -> None:
         """Date the next messages from `now_ns` on. They follow the earlier ones, unless the clock was set back."""
-        if not self.clock_ns <= now_ns <= self.timestamp_ns:
+        was_set_back = now_ns < self.clock_ns
+        if was_set_back or now_ns > self.timestamp_ns:
             self.timestamp_ns = now_ns
         self.clock_ns = now_ns
 
@@ -150,7 +156,8 @@ class OpenBatch:
     def take(self) -> tuple[list[ChannelMessages], list[bytes]]:
         messages = []
         for channel in self.channels:
-            messages.append((channel, channel.seq + 1 - len(channel.messages), channel.messages, channel.timestamp_ns))
+            first_seq = channel.seq + 1 - len(channel.messages)
+            messages.append((channel, first_seq, channel.messages, channel.timestamp_ns))
             channel.messages = []
         acks = self.acks
         self.earlier_acks += len(acks)

@@ -207,9 +207,8 @@ class IngestParser(LineParser):
     def skip(self, served: Served) -> None:
         """Drop the copies of requests that the previous leader has served. They may arrive at any time."""
         self._served = served
-        self.batch.served = (
-            set(map(guid_of, served.publishes)) or served.requests
-        )  # release 0.7.0 sends only `requests`
+        guids = set(map(guid_of, served.publishes))
+        self.batch.served = guids or served.requests  # a leader of release 0.7.0 lists its guids among the requests
 
     def is_new(self, message: Message) -> bool:
         """Record a request other than a publish or an ack, and return False if the previous leader has served it."""
@@ -367,10 +366,14 @@ class IngestParser(LineParser):
         if self._record is not None:
             self._record.held_bytes += stop - body + MESSAGE_OVERHEAD_BYTES
         if line.kind == KIND_OTHER:
-            hold = self._diverted.get(line.sid)
-            self.work_left -= REQUEST_WORK if hold is None else 1
             message = Message(line.sid, line.subject, line.reply, data[start:body], data[body:stop])
-            (hold or self._request_handler.handle)(message)
+            hold = self._diverted.get(line.sid)
+            if hold is None:
+                self.work_left -= REQUEST_WORK
+                self._request_handler.handle(message)
+            else:
+                self.work_left -= 1
+                hold(message)
         elif line.kind == KIND_PUBLISH:
             self.general_publish(line, data[body:stop])
         elif line.kind == KIND_ACK:
@@ -400,7 +403,10 @@ class IngestParser(LineParser):
             return
         if channel is NO_CHANNEL:
             return
-        tally = self.count_publish(message, size := len(payload))
+
+        # The PubAck is encoded now, but stays in the batch until that is committed.
+        size = len(payload)
+        tally = self.count_publish(message, size)
         head, body = channel.fields(message.reply, message.data)
         self.batch.publish(channel, head, body, size)
         reply_head = pub_head_or_log(line.reply)  # a reserved subject was refused above
@@ -428,12 +434,15 @@ class IngestParser(LineParser):
         if len(payload) > self.max_payload:
             return
         head = inbox_head(reply)
-        if head:
-            if text in responses.LOAD_DEPENDENT:
-                position = self.batch.earlier_acks + len(self.batch.acks)
-                self.refusals.append(RefusedPublish(position, head, frame(head, payload)))
-            else:
-                self.replies.append(frame(head, payload))
+        if not head:
+            return
+
+        if text in responses.LOAD_DEPENDENT:
+            # The error must not overtake earlier PubAcks, or the publisher might repeat messages that are stored.
+            position = self.batch.earlier_acks + len(self.batch.acks)
+            self.refusals.append(RefusedPublish(position, head, frame(head, payload)))
+        else:
+            self.replies.append(frame(head, payload))
 
     def general_ack(self, window: AckWindow, payload: bytes) -> None:
         """Process one ack with the protobuf runtime; drop it if it is malformed or for another channel (B110, B111)."""
@@ -463,11 +472,13 @@ def _decode_publish(payload: bytes) -> tuple[PubMsg, bool]:
     else:
         unknown = UnknownFieldSet(PubMsg.FromString(payload))
         is_valid = _PUBLISH_FIELDS.isdisjoint(unknown[index].field_number for index in range(len(unknown)))
-    return message if is_valid else PubMsg(guid=message.guid), is_valid
+    if not is_valid:
+        return PubMsg(guid=message.guid), False  # the error PubAck needs the guid
+    return message, True
 
 
 def _encode(message: Message) -> bytes:
     """Return the frame in which NATS would deliver `message`, without its headers."""
-    reply = message.reply and message.reply + b" "
+    reply = message.reply + b" " if message.reply else b""
     payload = message.payload
     return b"MSG %b %d %b%d\r\n%b\r\n" % (message.subject, message.sid, reply, len(payload), payload)

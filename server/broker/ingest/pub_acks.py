@@ -85,7 +85,8 @@ class PubAcks:
         first = self._count
         for refusal in refusals:
             size = _size(refusal)
-            if refusal.position <= max(self._answered, self._overdue) or self._bytes + size > REFUSALS_MAX_BYTES:
+            is_its_turn = refusal.position <= max(self._answered, self._overdue)
+            if is_its_turn or self._bytes + size > REFUSALS_MAX_BYTES:
                 self.shell.output.parts.append(refusal.frame)
             else:
                 self._refusals[self._count] = refusal
@@ -105,7 +106,11 @@ class PubAcks:
         error = self._errors.pop(id(acks), None)
         self._heads.pop(id(acks), None)
         for frames in acks:
-            self.shell.output.parts += [frames] if error is None else refused_pub_acks([frames], *error)
+            if error is None:
+                self.shell.output.parts += [frames]
+            else:
+                text, max_payload = error
+                self.shell.output.parts += refused_pub_acks([frames], text, max_payload)
             self._answered += 1
             self._release_up_to(self._answered)
         acks.clear()

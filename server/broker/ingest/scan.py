@@ -45,9 +45,12 @@ def scan(
     channels, windows, ignored, reply_head = routes
     acked: dict[AckWindow, list[int]] = {}
     pub_acks: list[bytes] = []
-    total = frame_bytes = 0
-    last_stop, now_ns = len(data) - 2, batch.timestamp_ns
-    previous, served = None, batch.served
+    payload_bytes = frame_bytes = 0
+    last_stop = len(data) - 2  # a complete frame has a CRLF after its payload
+    now_ns = batch.timestamp_ns
+    served = batch.served
+    previous_line = None
+
     while max_channels > 0 and (line_end := data.find(b"\r\n", pos)) >= 0:
         line, _, digits = data[pos:line_end].rpartition(b" ")
         if not digits.isdigit() or len(digits) > 9:
@@ -57,14 +60,22 @@ def scan(
         stop = start + size
         if stop > last_stop:
             break
-        if line != previous:
-            previous = line
-            key, _, reply = (line, b"", b"") if line.count(b" ") == 2 else line.rpartition(b" ")
+
+        # Look up the cached decision. Consecutive frames with the same line reuse the variables that are set here.
+        if line != previous_line:
+            previous_line = line
+            if line.count(b" ") == 2:
+                key = line
+                reply = b""
+            else:
+                key, _, reply = line.rpartition(b" ")
             window = None
-            if (route := channels.get(key)) is not None:
+            route = channels.get(key)
+            if route is not None:
                 channel, publishers = route
                 settled = channel.settled_guids
-                if not (ack_head := reply_head(reply)):
+                ack_head = reply_head(reply)
+                if not ack_head:
                     break
                 before_data = b"\x1a%b\x2a" % channel.encoded_name
                 stored_head = b"\x12%b\x22" % channel.encoded_name
@@ -73,11 +84,18 @@ def scan(
             elif key not in ignored:
                 break
         if route is not None:
-            if size > max_size or (fields := _publish_fields(data, start, stop, before_data)) is None:
+            # The frame is a publish. Nothing may change until it is certain not to need the general path.
+            if size > max_size:
+                break
+            fields = _publish_fields(data, start, stop, before_data)
+            if fields is None:
                 break
             publisher, guid, body = fields
             tally = publishers.get(publisher)
-            if tally is None or (settled and guid in settled) or (served and guid in served):  # hashing is slow
+            if tally is None:
+                break
+            # A channel move or the previous leader may have handled it. If a set is empty, the guid is not hashed.
+            if (settled and guid in settled) or (served and guid in served):
                 break
             if channel.room >= 0:
                 if channel.room < size + ROOM_MARGIN_BYTES:
@@ -91,17 +109,24 @@ def scan(
             now_ns += TIMESTAMP_STEP_NS
             timestamp = timestamp_field(channel.timestamp_ns)
             channel.seq = seq = channel.seq + 1
-            number = _SEQUENCE_START[seq] if seq < 128 else _SEQUENCE_START[seq & 127 | 128] + cached_varint(seq >> 7)
-            channel.messages.append(b"".join((number, stored_head, body, timestamp)))
+            if seq < 128:
+                seq_field = _SEQUENCE_START[seq]
+            else:
+                seq_field = _SEQUENCE_START[seq & 127 | 128] + cached_varint(seq >> 7)
+            channel.messages.append(b"".join((seq_field, stored_head, body, timestamp)))
             pub_acks += (ack_head, _BEFORE_GUID[len(guid)], guid, b"\r\n")
             frame_bytes += stop + 2 - pos
             tally.count += 1
             tally.size += size
-            total += size
+            payload_bytes += size
             if batch.record is not None:
                 batch.record(guid, data[start:stop])
         elif window is not None:
-            if not data.startswith(before_seq, start) or not (seq := _sequence(data[start + len(before_seq) : stop])):
+            # The frame is a subscriber's ack.
+            if not data.startswith(before_seq, start):
+                break
+            seq = _sequence(data[start + len(before_seq) : stop])
+            if not seq:
                 break
             acked.setdefault(window, []).append(seq)
         pos = stop + 2
@@ -109,7 +134,7 @@ def scan(
         batch.timestamp_ns = now_ns
         batch.size += frame_bytes
         batch.acks.append(b"".join(pub_acks))
-    return pos, len(pub_acks) // 4, total, acked  # each PubAck has four parts
+    return pos, len(pub_acks) // 4, payload_bytes, acked  # each PubAck has four parts
 
 
 def apply_acks(acked: dict[AckWindow, list[int]], /) -> None:
@@ -130,8 +155,12 @@ def _publish_fields(data: bytes, start: int, stop: int, before_data: bytes) -> t
     guid_end = guid_at + 2 + data[guid_at + 1]
     length_at = guid_end + len(before_data)
     guid = data[guid_at + 2 : guid_end]
-    if length_at >= stop or not guid or data[guid_end:length_at] != before_data or not data[start:guid_end].isascii():
+    if length_at >= stop or not guid or data[guid_end:length_at] != before_data:
         return None
+    if not data[start:guid_end].isascii():  # also ensures that both lengths are below 128, and so have one byte
+        return None
+
+    # Decode the length of the data, a varint of up to three bytes.
     length = last = data[length_at]
     data_at = length_at + 1
     if last > 127:
@@ -145,12 +174,20 @@ def _publish_fields(data: bytes, start: int, stop: int, before_data: bytes) -> t
     data_end = data_at + length
     if not 0 < last < 128 or data_end > stop:  # a varint that ends with 0 is padded, and must not be stored
         return None
-    return data[data_end:stop] or data[start:guid_at], guid, data[length_at:data_end]
+
+    # The connection ID, which follows the data, identifies the client. Without one, the client ID does (B91).
+    publisher = data[data_end:stop] or data[start:guid_at]
+    return publisher, guid, data[length_at:data_end]
 
 
 def _sequence(encoded: bytes) -> int:
     """Decode `encoded` if it is exactly one varint of at most 9 bytes. Otherwise return 0, which is not a sequence."""
-    if not 0 < len(encoded) <= 9 or (number := encoded[-1]) > 127:
+    if not 0 < len(encoded) <= 9:
+        return 0
+
+    # Read backwards from the last byte, which is the most significant and the only one without its top bit set.
+    number = encoded[-1]
+    if number > 127:
         return 0
     for byte in encoded[-2::-1]:
         if byte < 128:

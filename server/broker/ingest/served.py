@@ -54,8 +54,13 @@ class Served:
 
     def take_copy(self, subject: bytes, identity: bytes) -> bool:
         """Return whether the publish with this `publish_id` has been served, and count its arrival."""
-        if not (count := self.publishes.pop(identity, 0)):
-            return guid_of(identity) in self.requests
-        if count := count - self.arrives_once(subject):
-            self.publishes[identity] = count
+        expected = self.publishes.pop(identity, 0)
+        if not expected:
+            return guid_of(identity) in self.requests  # where release 0.7.0 lists its publishes
+
+        # If several subscriptions match the subject, the same publish may arrive again, so its entry must stay.
+        if self.arrives_once(subject):
+            expected -= 1
+        if expected:
+            self.publishes[identity] = expected
         return True

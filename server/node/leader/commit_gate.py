@@ -46,4 +46,5 @@ class CommitGate:
     def abandon(self) -> None:
         """Report the outcome of all waiting entries as unknown, because the leadership has ended."""
         while self._held:
-            self._held.popleft()[2](Unknown())
+            _, _, done = self._held.popleft()
+            done(Unknown())

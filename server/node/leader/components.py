@@ -181,7 +181,8 @@ class Components:
 
     def set_tracing(self, *, is_enabled: bool) -> None:
         context = self.delivery_context
-        if is_enabled != (context.trace is not None):
+        was_enabled = context.trace is not None
+        if is_enabled != was_enabled:
             context.trace = Trace(self.state.subscriptions, self.refusal_log) if is_enabled else None
             self.parser.observe(context.trace or self.refusal_log, is_traced=is_enabled)
 

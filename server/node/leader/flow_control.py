@@ -40,7 +40,9 @@ class FlowControl:
             return
         intake = self._policy.intake(self.batches.waiting_bytes, self.shell.monotonic_ns())
         self.publish_gate.set_full(intake is Intake.NO_PUBLISHES)
-        if not self.shell.is_suspended and intake is not Intake.NOTHING:
+
+        may_read = not self.shell.is_suspended and intake is not Intake.NOTHING
+        if may_read:
             self._resume()
         elif not self._is_paused:
             self._is_paused = True

@@ -72,7 +72,8 @@ class HeldRequests:
         self._parser.restore(self._hold)
         self._messages.clear()
         while self._sids:
-            self._connection.unsubscribe(self._sids.popitem()[1])
+            _, sid = self._sids.popitem()
+            self._connection.unsubscribe(sid)
 
     def _hold(self, message: Message) -> None:
         self._bytes += len(message.payload) + MESSAGE_OVERHEAD_BYTES
@@ -80,21 +81,26 @@ class HeldRequests:
             publish = PubMsg.FromString(message.payload)
         except DecodeError:
             publish = PubMsg()
-        self._messages.append((message, publish_id(publish.guid.encode(), message.payload), publish.clientID))
+        identity = publish_id(publish.guid.encode(), message.payload)
+        self._messages.append((message, identity, publish.clientID))
+
         while self._bytes > HELD_MAX_BYTES:
-            self._bytes -= len(self._messages.popleft()[0].payload) + MESSAGE_OVERHEAD_BYTES
+            oldest, _, _ = self._messages.popleft()
+            self._bytes -= len(oldest.payload) + MESSAGE_OVERHEAD_BYTES
             self._has_dropped = True
 
     def _after_served(self, served: Served, publish_prefixes: tuple[bytes, ...]) -> list[Message]:
-        """Return the messages without a client's publishes to a channel up to the last one that has been served.
+        """Return the held messages, except for the publishes that must not be stored now.
 
-        An earlier one was lost on the way to the former leader. Storing it now would change the publisher's order.
+        For each client and channel, those are all publishes up to the last one that the former leader has served. An
+        unserved one among them was lost on the way to that leader. Storing it now would change the publisher's order.
         """
-        last_served = {
-            (client_id, message.subject): number
-            for number, (message, identity, client_id) in enumerate(self._messages)
-            if message.subject.startswith(publish_prefixes) and served.take_copy(message.subject, identity)
-        }
+        last_served: dict[tuple[str, bytes], int] = {}
+        for number, (message, identity, client_id) in enumerate(self._messages):
+            is_publish = message.subject.startswith(publish_prefixes)
+            if is_publish and served.take_copy(message.subject, identity):
+                last_served[client_id, message.subject] = number
+
         return [
             message
             for number, (message, _, client_id) in enumerate(self._messages)
@@ -105,4 +111,10 @@ class HeldRequests:
 def _arrives_once(patterns: Iterable[str]) -> Callable[[bytes], bool]:
     """Return a test of whether a subject matches only one of `patterns`. Entries of a channel list may overlap."""
     sublist = Sublist(patterns)
-    return lru_cache(4096)(lambda subject: len([*sublist.entries_of(subject.decode(errors="replace"))]) == 1)
+
+    @lru_cache(4096)
+    def arrives_once(subject: bytes) -> bool:
+        matches = list(sublist.entries_of(subject.decode(errors="replace")))
+        return len(matches) == 1
+
+    return arrives_once

@@ -69,8 +69,11 @@ class Leadership:
         )
         self._output = self.shell.output
         self.components = components = Components(services, self.shell, self.listener)
-        self._batches, self._proposer, self._clients = components.batches, components.proposer, components.clients
-        self._delivery, self._scheduler = components.delivery, components.scheduler
+        self._batches = components.batches
+        self._proposer = components.proposer
+        self._clients = components.clients
+        self._delivery = components.delivery
+        self._scheduler = components.scheduler
         self.shell.at_end(self._discard_state)
         self.is_serving = False
         """Whether this leader serves clients: NATS has confirmed its subscriptions, and it has not begun to stop."""
@@ -99,9 +102,13 @@ class Leadership:
         await self.shell.guard(self._begin)
 
     async def _begin(self) -> None:
-        services, components = self._services, self.components
+        services = self._services
+        components = self.components
         channels = components.channels
-        state, options = services.store.state, services.options
+        state = services.store.state
+        options = services.options
+
+        # Load the channels, and write the entries that must precede all others of this leader.
         await self.shell.run_in_slices(channels.recover())
         if components.partition is not None:
             components.partition.warn_of_others(channels.by_name.keys() - channels.frozen)
@@ -128,7 +135,10 @@ class Leadership:
             await extension.prepare()
         await self.shell.run_in_slices(chain.from_iterable(extension.recover() for extension in components.extensions))
         components.publish_rates.start()
-        await (self._open() if services.held is None else self._open_held(services.held))
+        if services.held is None:
+            await self._open()
+        else:
+            await self._open_held(services.held)
         self._is_delivering = True
         if services.lobby is not None:
             serve_connects(services.lobby, self.listener, self._clients.connect)
@@ -144,10 +154,13 @@ class Leadership:
         components.await_confirmation()
 
     async def _open(self) -> None:
-        services, components = self._services, self.components
-        early = [] if services.lobby is None else await services.lobby.take_publishes()
-        self.listener.open_publishes(components)
-        self._parser.prepend_publishes(early)  # parsed with the next read, at the latest with the PONG of `begin`
+        """Subscribe to publishes, rebuild the delivery state, and then subscribe to the other requests."""
+        lobby = self._services.lobby  # holds what clients sent while the server was starting
+        early = [] if lobby is None else await lobby.take_publishes()
+        self.listener.open_publishes(self.components)
+        # These are parsed with the next read, at the latest with the PONG that `_until_listening` waits for.
+        self._parser.prepend_publishes(early)
+
         await self.shell.run_in_slices(self._delivery.recover())  # slow, so publishes are accepted first
         self._open_requests()
 
@@ -220,7 +233,10 @@ class Leadership:
 
         Requests that arrive before NATS has processed the unsubscribes are still served, and none arrive after that.
         """
-        components, shell = self.components, self.shell
+        components = self.components
+        shell = self.shell
+
+        # Stop the input: first the requests, and then the timers and tasks.
         self.is_serving = False
         self.listener.stop()
         with suppress(NatsUnavailableError):  # without a connection, no more requests can arrive anyway

@@ -72,15 +72,29 @@ class RequestListener:
 
     def open(self, components: Components) -> None:
         """Subscribe to acks first, then to client requests, and to connect requests last (B80, B134)."""
-        subjects, subscriptions, clients = components.subjects, components.subscriptions, components.clients
-        parser, partition = components.parser, components.partition
-        prefix = f"{subscriptions.ack_inbox_prefix}."
+        self._open_acks(components)
+        self._open_requests(components)
+        _log_subjects(components)
+
+    def _open_acks(self, components: Components) -> None:
+        """Subscribe to this server's ack inboxes with one wildcard, and to each inbox with another prefix by name."""
+        parser = components.parser
+        partition = components.partition
+        prefix = f"{components.subscriptions.ack_inbox_prefix}."
         known = (*parser.ack_subjects, *parser.forwarded_acks)
         imported = [inbox.decode() for inbox in known if not inbox.startswith(prefix.encode())]
         ack_sids = [self.subscribe(inbox) for inbox in (f"{prefix}*", *imported)]
         parser.add_ack_sids(ack_sids)
         if partition is not None:
             self._handlers |= dict.fromkeys(ack_sids, partition.acked)
+
+    def _open_requests(self, components: Components) -> None:
+        subjects = components.subjects
+        subscriptions = components.subscriptions
+        clients = components.clients
+        partition = components.partition
+
+        # The subjects are subscribed to in the order in which they are added here.
         handlers: dict[str, Callable[[Message], None]] = {}
         for served in components.served:
             handlers |= {
@@ -100,7 +114,8 @@ class RequestListener:
         )
         for served in components.served:
             handlers |= {served.close: clients.close, f"{served.connect}.pings": messages.handle}
-        if partition is not None and (registration_check := partition.registration_check).group:
+        if partition is not None and partition.registration_check.group:
+            registration_check = partition.registration_check
             handlers[f"{registration_check.subject_prefix}>"] = registration_check.answer
         handlers |= dict.fromkeys((served.connect for served in components.served), clients.connect)
         sids = {
@@ -109,18 +124,13 @@ class RequestListener:
         }
         self.connect_sid = sids[subjects.connect]
         self._ping_sids = {sids[f"{served.connect}.pings"] for served in components.served}
+
+        # Receive connects and pings through a NATS queue group too, to detect links that block queue groups (O767).
         if self.connection.uses_queue_groups:
             for subject in (subjects.connect, f"{subjects.connect}.pings"):
-                self._checked |= {sids[subject]: False, self.subscribe(subject, only_new=True): True}
-        logger.debug("Discover subject: %s", subjects.connect)
-        if partition is None:
-            logger.debug("Publish subject: %s", subjects.publish)
-        else:
-            logger.debug("Publish subjects root: %s", subjects.publish_prefix)
-        logger.debug("Subscribe subject: %s", subjects.subscribe)
-        logger.debug("Subscription Close subject: %s", subjects.close_subscription)
-        logger.debug("Unsubscribe subject: %s", subjects.unsubscribe)
-        logger.debug("Close subject: %s", subjects.close)
+                queued_sid = self.subscribe(subject, only_new=True)
+                self._checked[sids[subject]] = False
+                self._checked[queued_sid] = True
 
     def subscribe(self, subject: str, *, only_new: bool = False) -> int:
         """Subscribe to `subject` for as long as this node is the leader, and return the NATS subscription ID.
@@ -174,6 +184,19 @@ class RequestListener:
             logger.exception("request failed: subject=%s size=%d", message.subject, len(message.payload))
 
 
+def _log_subjects(components: Components) -> None:
+    subjects = components.subjects
+    logger.debug("Discover subject: %s", subjects.connect)
+    if components.partition is None:
+        logger.debug("Publish subject: %s", subjects.publish)
+    else:
+        logger.debug("Publish subjects root: %s", subjects.publish_prefix)
+    logger.debug("Subscribe subject: %s", subjects.subscribe)
+    logger.debug("Subscription Close subject: %s", subjects.close_subscription)
+    logger.debug("Unsubscribe subject: %s", subjects.unsubscribe)
+    logger.debug("Close subject: %s", subjects.close)
+
+
 def serve_connects(lobby: Lobby, listener: RequestListener, connect: Callable[[Message], None]) -> None:
     """Pass each client connect request to `connect` exactly once, including those from startup (O611, O613).
 
@@ -203,8 +226,9 @@ def newest_of_each_client(requests: Iterable[Request]) -> list[Request]:
     """
     newest: dict[str | Request, Request] = {}
     for request in requests:
-        key: str | Request = request
+        payload, _ = request
+        key: str | Request = request  # a malformed request has no client ID, and is kept under its own key
         with suppress(DecodeError):
-            key = ConnectRequest.FromString(request[0]).clientID
+            key = ConnectRequest.FromString(payload).clientID
         newest[key] = request
     return list(newest.values())

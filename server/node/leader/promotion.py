@@ -76,8 +76,11 @@ def _divide(changes: Sequence[tuple[Channel, Limits]], entries: list[list[_Noted
     for channel, limits in changes:
         if (warning := limits_exceeded(channel, limits)) is not None:
             logger.warning("%s", warning)
+
+        # A large removal takes several steps, each in a different entry. Only the first is logged (O935).
         steps = (SetLimits(channel.channel_id, step) for step in removal_steps.steps(channel, limits))
-        *earlier, last = zip(steps, chain([removal_notes.of_limits(channel, limits)], repeat("")), strict=False)
+        notes = chain([removal_notes.of_limits(channel, limits)], repeat(""))
+        *earlier, last = zip(steps, notes, strict=False)
         entries += [[operation] for operation in earlier]
         if earlier or len(entries[-1]) >= OPERATIONS_MAX:
             entries.append([])

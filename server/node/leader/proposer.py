@@ -153,7 +153,7 @@ class AppliedEntries:
                 if has_subscriptions:
                     yield from self.delivery.deliver_channel(live.channel_id)
                 self._note_appended(live)
-                if has_subscriptions or not number % CHANNELS_PER_STEP:
+                if has_subscriptions or number % CHANNELS_PER_STEP == 0:
                     yield
             if batch.progress:
                 self.delivery.progress_applied(batch.progress)
@@ -171,7 +171,8 @@ class AppliedEntries:
 
         A channel that is still moving here is reported only to retention: its older messages were not dropped here.
         """
-        state, channel_id = self.state, live.channel_id
+        state = self.state
+        channel_id = live.channel_id
         channel = state.channels_by_id.get(channel_id)
         if channel is None:
             return
@@ -182,7 +183,8 @@ class AppliedEntries:
             observer(channel_id)
         if channel.first_seq > live.kept_from:
             self.context.channels.note_removed(channel_id)
-            if (warning := self.limit_warnings.appended(channel)) is not None:
+            warning = self.limit_warnings.appended(channel)
+            if warning is not None:
                 logger.warning("%s", warning)
 
 
@@ -244,26 +246,33 @@ class Proposer:
         self._wake()
 
     def _propose(self, sealed: _Sealed) -> None:
-        # Every entry passes here, including the operations that `Batches.add` has not checked.
-        if not self.feature_level.claim(level := max(map(_LEVEL, sealed.operations))):
+        """Encode a batch as a log entry, and pass it to Raft, which reports the outcome to `_finished`."""
+        # A node cannot apply an operation above its feature level. `Batches.add` checks the level too, but not every
+        # operation passes through it.
+        level = max(map(_LEVEL, sealed.operations))
+        if not self.feature_level.claim(level):
             refusal = self.feature_level.refusal(level)
             self._fail(InvariantError(f"an entry would have stopped a cluster member: {refusal}"))
             return
+
         parts = entry.encode(sealed.operations, sealed.blocks, self.shell.wall_ns(), sealed.notes)
+        # Passing the operations saves the store from decoding the entry, but it finds notes only by decoding.
+        operations = None if sealed.notes else sealed.operations
         self._in_flight = sealed.batch
         try:
-            # Without the operations, the store decodes the entry as a follower does, and so finds its notes.
-            self.shell.propose(parts, partial(self._finished, sealed), None if sealed.notes else sealed.operations)
+            self.shell.propose(parts, partial(self._finished, sealed), operations)
         except NotLeaderError:
             self._in_flight = None
             self.shell.end()
-            self._refuse(
-                sealed.batch.creations, [done for _, done in sealed.waiters], sealed.batch.acks, responses.NOT_LEADER
-            )
+            waiting = [done for _, done in sealed.waiters]
+            self._refuse(sealed.batch.creations, waiting, sealed.batch.acks, responses.NOT_LEADER)
 
     async def barrier(self) -> None:
         """Wait until everything that is queued now is applied, or the proposer stops. Later input does not count."""
-        await self._wait_for(range(bool(self._in_flight) + len(self.batches.full) + 1))
+        entry_count = len(self.batches.full) + 1  # the full batches and the open one
+        if self._in_flight:
+            entry_count += 1
+        await self._wait_for(range(entry_count))
 
     async def drain(self) -> None:
         """Wait until nothing is left to apply, including progress and what callbacks add, or the proposer stops.
@@ -311,7 +320,8 @@ class Proposer:
         channels: list[LiveChannel] = []
         for channel, first_seq, messages, timestamp_ns in batch.messages:
             channels.append(channel)
-            if small := blocks.encode_small(messages):
+            small = blocks.encode_small(messages)
+            if small:
                 encoded.append(small)
                 operations.append(
                     Append(channel.channel_id, first_seq, len(messages), len(small), timestamp_ns, messages)
@@ -326,12 +336,16 @@ class Proposer:
         if self.batches.includes_progress(self.delivery.progress_count):
             progress = self.delivery.take_progress(PROGRESS_MAX)
             operations += progress
-        for pending in self._drop_expired(batch.operations) if batch.operations else ():
+
+        # The queued operations come last, so that a close follows the publishes and acks that preceded it (B126).
+        queued = self._drop_expired(batch.operations) if batch.operations else ()
+        for pending in queued:
             if pending.done is not None:
                 waiters.append((len(operations), pending.done))
             if pending.note:
                 notes.append((len(operations), pending.note))
-            operations.append(operation := pending.operation)
+            operation = pending.operation
+            operations.append(operation)
             if isinstance(operation, (Progress, GroupProgress)):
                 progress.append(operation)
         applied = AppliedBatch(creations=batch.creations, channels=channels, acks=batch.acks, progress=progress)
@@ -357,9 +371,13 @@ class Proposer:
             self._refuse(sealed.batch.creations, waiting, sealed.batch.acks, responses.OUTCOME_UNKNOWN)
             return
         results: list[Result] = outcome.result
-        if Refusal in map(type, results) and (violation := _invariant_violation(sealed, results)) is not None:
-            self._fail(InvariantError(violation))
-            return
+        if Refusal in map(type, results):
+            violation = _invariant_violation(sealed, results)
+            if violation is not None:
+                self._fail(InvariantError(violation))
+                return
+
+        # Propose the next entry first, so that its disk I/O overlaps with the delivery of this one.
         if len(sealed.batch.channels) < LARGE_ENTRY_CHANNELS:
             self.kick()
         else:

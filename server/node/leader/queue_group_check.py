@@ -38,7 +38,8 @@ class QueueGroupCheck:
     def received(self, reply: bytes, *, is_queued: bool) -> None:
         """Record a copy of a request. `is_queued` says that it came through the queue group."""
         now_ns = self._monotonic_ns()
-        if self._unpaired.setdefault(reply, (now_ns, is_queued))[1] != is_queued:
+        _, first_was_queued = self._unpaired.setdefault(reply, (now_ns, is_queued))
+        if first_was_queued != is_queued:  # both copies have arrived
             del self._unpaired[reply]
         self._expire(now_ns)
 
@@ -48,7 +49,10 @@ class QueueGroupCheck:
         return self._is_persistent()
 
     def _is_persistent(self) -> bool:
-        return self._missed_ns is not None and self._missed_ns[1] - self._missed_ns[0] >= PERSISTENCE_NS
+        if self._missed_ns is None:
+            return False
+        first_ns, latest_ns = self._missed_ns
+        return latest_ns - first_ns >= PERSISTENCE_NS
 
     def _expire(self, now_ns: int) -> None:
         while self._unpaired:
@@ -58,12 +62,16 @@ class QueueGroupCheck:
             self._unpaired.popitem(last=False)
             if not is_queued:
                 self._missed(arrived_ns)
-        if self._missed_ns is not None and now_ns - self._missed_ns[1] > MEMORY_NS:
-            self._missed_ns = None
+
+        if self._missed_ns is not None:
+            _, latest_ns = self._missed_ns
+            if now_ns - latest_ns > MEMORY_NS:
+                self._missed_ns = None
 
     def _missed(self, arrived_ns: int) -> None:
         was_reported = self._is_persistent()
-        self._missed_ns = (arrived_ns if self._missed_ns is None else self._missed_ns[0], arrived_ns)
+        first_ns = arrived_ns if self._missed_ns is None else self._missed_ns[0]
+        self._missed_ns = (first_ns, arrived_ns)
         if self._is_persistent() and not was_reported:
             logger.warning(
                 "NATS does not deliver the requests of some clients to queue groups, so they cannot publish or "

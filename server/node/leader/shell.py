@@ -129,7 +129,8 @@ class LeaderShell:
         if self.is_suspended and not self.is_ended:
             self.is_suspended = False
             self.resumed_ns = self.monotonic_ns()
-            self.output.parts[:0], self._unsent = self._unsent, []
+            self.output.parts[:0] = self._unsent
+            self._unsent = []
             self.owner.on_lease_changed()
             self._catch_up()
 
@@ -167,7 +168,8 @@ class LeaderShell:
         The caller must call `finish_iteration` afterwards, so `finish_soon` has no effect during the callback.
         """
         if not self._held and self.confirm():
-            was_scheduled, self._is_finish_scheduled = self._is_finish_scheduled, True
+            was_scheduled = self._is_finish_scheduled
+            self._is_finish_scheduled = True
             self._call(callback)
             self._is_finish_scheduled = was_scheduled
         elif not self.is_ended:
@@ -309,9 +311,11 @@ class LeaderShell:
             except GeneratorExit:  # not passed on, because the garbage collector may have closed the coroutine already
                 raise
             except BaseException as thrown:  # noqa: BLE001  it is passed on to the coroutine
-                step, error = partial(coroutine.throw, thrown), thrown
+                step = partial(coroutine.throw, thrown)
+                error = thrown
             else:
-                step, error = partial(coroutine.send, None), None
+                step = partial(coroutine.send, None)
+                error = None
 
     def _await_turn(self) -> Generator[Any, None, None]:
         """Wait until the work that is already held has run and the lease is valid."""
@@ -337,7 +341,12 @@ class LeaderShell:
 
     async def wait(self, begin: Callable[[Callable[[T], None]], object]) -> T:
         future: asyncio.Future[T] = self.loop.create_future()
-        begin(lambda value: None if future.done() else future.set_result(value))
+
+        def resolve(value: T) -> None:
+            if not future.done():
+                future.set_result(value)
+
+        begin(resolve)
         await self._notice_end()
         return await future
 
@@ -387,7 +396,8 @@ class LeaderShell:
         tasks = tuple(self._tasks)
         for task in tasks[:CANCELLED_AT_ONCE_MAX]:
             task.cancel()
-        if later := tasks[CANCELLED_AT_ONCE_MAX:]:
+        later = tasks[CANCELLED_AT_ONCE_MAX:]
+        if later:
             self.clean_up(task.cancel() for task in later)
 
     def end(self) -> None:
