@@ -2,6 +2,9 @@
 
 The JetStream bridge takes part through a `ChannelBridge`, whose hooks run when a channel is created, moved or deleted,
 and through *feeds*, each of which declares that a source fills a channel.
+
+A *mirror* copies a channel to a JetStream stream, and a *source* copies a stream to a channel. With partitioning, each
+*cluster group* is a Raft cluster with its own channels, and a channel can *move* from a donor group to a recipient.
 """
 
 import logging
@@ -202,6 +205,7 @@ class Channels:
             if name in self.frozen:
                 raise RequestError(responses.CHANNEL_IS_BEING_DELETED, field="channel", value=name)
             return channel
+
         channel = self._create(name, 0)
         self.batches.create_channel(CreateChannel(channel.channel_id, name, self.limits.for_log(name)))
         self.bridge.creating(name, channel.channel_id)
@@ -218,6 +222,7 @@ class Channels:
         return ""
 
     def _create(self, name: str, last_seq: int) -> LiveChannel:
+        """Add a channel to the registry, or raise RequestError. The caller proposes its creation."""
         refusal = self.creation_refusal(name)
         if refusal:
             raise self._refused(name, refusal)
@@ -295,6 +300,7 @@ class Channels:
         self.parser.channel_changed(name)
 
     def created(self, creations: list[Creation], results: list[Result]) -> None:
+        """Handle the results of proposed creations: log the new channels, and forget those that were refused."""
         names: list[str] = []
         for operation, result in zip(creations, results, strict=True):
             if isinstance(result, Refusal):
@@ -318,6 +324,7 @@ class Channels:
             if result.text not in responses.LOST:
                 logger.error('Error deleting channel "%s": %s', name, result.text)
             return
+
         self._forget(name)
         self.changed_settings.forget(channel.channel_id)
         for key in keys:

@@ -38,6 +38,7 @@ class PrunedHeap(Generic[E]):
         return len(self._heap) + len(self._unchecked)
 
     def push(self, entry: E) -> None:
+        """Add an entry, and continue or begin a pruning pass if one is due."""
         heappush(self._heap, entry)
         if self._unchecked:
             for _ in range(min(PRUNE_STEP, len(self._unchecked))):

@@ -131,6 +131,7 @@ class HeartbeatSender:
             self._arm()
 
     def _fire(self) -> None:
+        """Send the heartbeats that are due, for one time slice. If some remain, the timer fires again at once."""
         self._timer = None
         now_ns = self.shell.monotonic_ns()
         pause_ns = now_ns + TIME_SLICE_NS
@@ -142,14 +143,16 @@ class HeartbeatSender:
         self._arm()
 
     def _finished(self, session: ClientHeartbeats, answer: bytes | None) -> None:
+        """Handle a client's reply to a heartbeat. `answer` is None if the client has missed it."""
         if self.heartbeats.sessions.get(session.client_id) is not session:
             return  # the client was closed or replaced in the meantime
+
         self.owner.heartbeat_ended(session.client_id, is_answered=answer is not None)
         if answer is not None:
             self.heartbeats.answered(session, self.shell.monotonic_ns())
         elif self.heartbeats.failed(session, self.shell.monotonic_ns()):
             self._failed.append(session)
-            if len(self._failed) == 1:
+            if len(self._failed) == 1:  # otherwise `_report_failed` is already scheduled
                 self.shell.schedule_in_slices(self._report_failed())
             return
         self._arm()
@@ -163,6 +166,7 @@ class HeartbeatSender:
             yield
 
     def _arm(self) -> None:
+        """Set the timer to the next heartbeat, unless it will fire by then anyway."""
         due_ns = self.heartbeats.deadlines.next_due_ns
         if due_ns is None:
             return

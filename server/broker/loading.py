@@ -22,9 +22,11 @@ def after_load(shell: Shell, load: MessageLoad, callback: Callable[[], object]) 
 
 
 def loads_for(store: Store, operation: Operation) -> Iterator[MessageLoad]:
-    """Yield the loads to wait for, one after the other, so that applying `operation` does not delay others.
+    """Yield the background reads of message sizes that `operation` needs in order to remove messages.
 
-    The first may be another removal's. Waiting for more than two might never end, as publishes add to a limit's excess.
+    The caller waits for each in turn before it proposes the operation, so that applying it does not delay other
+    entries. There are at most two, of which the first may belong to another removal. Waiting for more might never end,
+    because new publishes keep adding to what a limit must remove.
     """
     for _ in range(2):
         load = store.reads.measure_for(operation)

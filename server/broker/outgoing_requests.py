@@ -27,6 +27,7 @@ class OutgoingRequests:
     inbox_prefix: str
     unmatched: UnmatchedReplyHandler
     _pending: dict[bytes, tuple[OnReply, Cancellable]] = field(default_factory=dict)
+    """The callback and the timeout of each request, by its reply subject."""
     _count: int = 0
 
     @property

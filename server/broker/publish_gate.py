@@ -2,6 +2,8 @@
 
 For speed, the parser remembers the client and the channel of an accepted publish, and a later publish skips the checks
 if both its client and its channel are remembered. No check here may depend on the combination of the two.
+
+An *outbox* is an internal channel in which a cluster group keeps messages for a channel of another cluster group.
 """
 
 from collections.abc import Sequence
@@ -62,6 +64,7 @@ class PublishGate:
             if not (may_be_early and isinstance(error, UnknownClientError)):
                 self.refusal_log.publish(message)
             raise
+
         try:
             self._check_writable(message)
             return self.storable(message, message.subject)
@@ -70,6 +73,7 @@ class PublishGate:
             raise
 
     def _check(self, message: PubMsg, subject: bytes, *, was_registered: bool) -> None:
+        """Raise RequestError unless the publish has a guid, a channel that matches its NATS subject, and a client."""
         name = message.subject
         if not message.guid:
             raise RequestError(responses.INVALID_PUBLISH, field="guid", value="")
@@ -78,6 +82,7 @@ class PublishGate:
         is_valid_name = names.is_channel(name) or name in self.state.channels
         if not is_valid_name or subject not in expected_subjects:
             raise RequestError(responses.INVALID_PUBLISH, field="subject", value=name)
+
         if not (was_registered or self._is_registered(message)):
             raise UnknownClientError(responses.INVALID_PUBLISH, field="clientID", value=message.clientID)
 
@@ -102,6 +107,8 @@ class PublishGate:
             raise RequestError(responses.ACK_TIMEOUT, field="subject", value=name)
         if self.refusal:
             raise RequestError(self.refusal, field="subject", value=name)
+
+        # The message must still fit when it is redelivered, with its sequence and the other added fields (B97).
         existing = self.channels.by_name.get(name)
         seq = 1 if existing is None else existing.seq + 1
         size = stored_bytes(message, seq)
@@ -109,6 +116,7 @@ class PublishGate:
             if size > self.store.message_max_bytes:
                 self.refusal_log.exceeds_column(size, self.store.message_max_bytes)
             raise RequestError(responses.MAX_PAYLOAD, field="data", value=size)
+
         channel = self.channels.find_or_create(name)
         if channel.room >= 0 and not self.capacity.take(channel, count, size - REDELIVERY_FIELDS_BYTES):
             raise RequestError(responses.FULL_CHANNEL, field="subject", value=name)

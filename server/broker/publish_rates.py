@@ -39,6 +39,7 @@ class PublishMeter:
     client_id: str
     since_ns: int
     tally: Tally = field(default_factory=Tally)
+    """The publishes of the current period. The next two fields have those of the previous one."""
     previous_count: int = 0
     previous_size: int = 0
 
@@ -86,6 +87,7 @@ class PublishRates:
             client = self._state.clients.get(message.clientID)
         if client is None:
             return Tally()
+
         client_id = client.client_id
         meter = self._connected.get(client_id)
         if meter is None:
@@ -138,7 +140,10 @@ class PublishRates:
         self._shell.schedule_in_slices(self._shift(meters))
 
     def _shift(self, meters: list[PublishMeter]) -> Iterator[None]:
-        """Make each tally the previous period. Each meter has its own start, so rates are valid between the steps."""
+        """Begin a new period in each meter, and drop the meters of closed clients whose rate has fallen to 0.
+
+        This yields after each meter. Rates stay valid in between, because each meter has its own start time.
+        """
         for meter in meters:
             tally = meter.tally
             meter.since_ns = self._since_ns
@@ -152,5 +157,8 @@ class PublishRates:
 
 
 def _span_s(since_ns: int, now_ns: int) -> float:
-    """Return the seconds between two times, but at least 1, because a new leader first reads what has been waiting."""
+    """Return the seconds between two times, but at least 1.
+
+    A new leader first reads the publishes that have been waiting, which would inflate a rate over a shorter time.
+    """
     return max((now_ns - since_ns) / SECOND_NS, 1.0)

@@ -1,7 +1,12 @@
 """What a work queue remembers beyond its durables, and its encoding in the channel's extension state (B473). Pure.
 
-The *mark* separates history from jobs. While no service is awaited it follows from the durables' ack floors, so it is
-stored only when durables or `keep_for` change. A mark that is too low is safe, and one that is too high loses jobs.
+A *work queue* is a channel with `remove_acked` or `refuse_when_full`. Its consumers are *services*, each a durable
+name, whatever the client ID. The setting `keep_for` can list services, which are awaited even if they have no durable.
+A durable's *ack floor* is the sequence up to which it has acknowledged every message.
+
+The *mark* is the sequence up to which all services have finished. The messages up to it are *history*, and later ones
+are *jobs*. While no service is awaited, the mark follows from the durables' ack floors, so it is stored only when
+durables or `keep_for` change. A mark that is too low is safe, and one that is too high loses jobs.
 """
 
 import json
@@ -35,6 +40,7 @@ UNSUBSCRIBED_MAX: Final = 75
 POSITIONS_MAX: Final = 40
 
 _ANY_NAME: Final = ""
+"""The key in `sent_by_name` whose value counts for every name."""
 
 _COUNTS: Final = struct.Struct(">BB")
 _POSITION: Final = struct.Struct(">6sQI")
@@ -43,6 +49,7 @@ _LAST_FLOOR: Final = struct.Struct(">6sQ")
 
 @lru_cache(maxsize=2048)
 def digest(text: str) -> str:
+    """Return a short hash that is stored in place of `text`, so that stored values have a bounded size."""
     return blake2b(text.encode(), digest_size=6).hexdigest()
 
 
@@ -51,7 +58,7 @@ def position_key(name: str, client_id: str) -> str:
 
 
 class Position(NamedTuple):
-    """The ack floor at which a durable unsubscribed, and to which it returns."""
+    """The ack floor at which a durable unsubscribed, and from which it continues if it subscribes again."""
 
     floor: int
     held_until_s: int
@@ -70,7 +77,7 @@ class Departures:
     positions: dict[str, Position] = field(default_factory=dict)
     """At most POSITIONS_MAX positions, by `position_key`."""
     last_floors: dict[str, int] = field(default_factory=dict)
-    """The ack floor of the last durable to unsubscribe, by the digest of a name that still has others.
+    """For each name that still has durables, by its digest: the ack floor of the last one that unsubscribed.
 
     There are at most NAMES_MAX. Losing one only repeats jobs.
     """
@@ -105,6 +112,7 @@ class Departures:
             del self.last_floors[next(iter(self.last_floors))]
 
     def limited_to(self, last_seq: int) -> "Departures":
+        """Return a copy in which no ack floor exceeds `last_seq`."""
         return Departures(
             {key: one._replace(floor=min(one.floor, last_seq)) for key, one in self.positions.items()},
             {key: min(floor, last_seq) for key, floor in self.last_floors.items()},
@@ -146,6 +154,7 @@ class QueueMark:
 
     @classmethod
     def decode(cls, values: Mapping[str, bytes], *, trusts_position: bool) -> Self:
+        """Decode a channel's extension state. `trusts_position` means that POSITION_KEY holds a valid mark."""
         mark = cls()
         if MARK_KEY in values:
             fields = json.loads(values[MARK_KEY])
@@ -153,6 +162,7 @@ class QueueMark:
         position, mark.sent_to = map(int, values.get(POSITION_KEY, b"0 0").split())
         if trusts_position:
             mark.seq = max(mark.seq, position)
+
         mark.unsubscribed = values.get(UNSUBSCRIBED_KEY, b"").decode().split()
         mark.last_jobs = json.loads(values.get(LAST_JOBS_KEY, b"{}"))
         mark.departures = Departures.decode(values.get(DEPARTURES_KEY, b""))
@@ -173,9 +183,11 @@ class QueueMark:
         return bool(self.unsubscribed) and digest(ack_inbox) in self.unsubscribed
 
     def note_sent(self, name: str, last_sent: int) -> None:
-        """Remember how far a deleted durable had received. Beyond NAMES_MAX, the oldest entries count for all names."""
+        """Remember the last sequence that was sent to a durable that is being deleted."""
         key = digest(name)
         self.sent_by_name[key] = max(last_sent, self.sent_by_name.get(key, 0))
+
+        # Drop the entries that cover only history. If too many remain, merge the oldest into the entry for all names.
         finished_to = self._finished_to()
         sent = {key: seq for key, seq in self.sent_by_name.items() if seq > finished_to}
         while len(sent) > NAMES_MAX:
@@ -191,5 +203,5 @@ class QueueMark:
         return sent if sent > self._finished_to() else 0
 
     def _finished_to(self) -> int:
-        """Return the sequence up to which messages are history for the durables that may return, too."""
+        """Return the mark or, if that is lower, the lowest ack floor of an unsubscribed durable that may return."""
         return min([self.seq, *(one.floor for one in self.departures.positions.values())])

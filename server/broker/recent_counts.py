@@ -80,6 +80,7 @@ def lost_while_offline(record: Subscription | QueueGroup, first_seq: int) -> int
         removed_pending = holders.count_below(first_seq)
         removed_unsent = max(first_seq - 1 - holders.last, 0)
         return record.lost + removed_pending + removed_unsent
+
     if first_seq <= record.floor + 1:
         return record.lost
     removed_above_floor = first_seq - 1 - record.floor

@@ -23,6 +23,7 @@ logger = logging.getLogger(__name__)
 INTERVAL_NS: Final = 1_000_000_000
 
 FEED_INTERVAL_NS: Final = 60 * INTERVAL_NS
+"""The least time between a channel's lines about lost dead letters, or about publishes although a source fills it."""
 
 
 class RefusalLog(Observer):
@@ -46,6 +47,7 @@ class RefusalLog(Observer):
         if text == responses.DUPLICATE_CLIENT_ID:
             logger.debug("[Client:%s] Connect failed; already connected", client_id)
             return
+
         suppressed = self._admit("connect", text)
         if suppressed is None:
             return
@@ -105,6 +107,7 @@ class RefusalLog(Observer):
             self._log(f"Received invalid client publish message {shown}", suppressed)
 
     def store(self, message: PubMsg, subject: bytes, text: str) -> None:
+        """Log a valid publish that cannot be stored, and count it for monitoring if a limit has refused it."""
         if text in (responses.TOO_MANY_CHANNELS, responses.FULL_CHANNEL):
             self.publishes.count(RefusedWrite("publishes_refused", message.subject, text), self._monotonic_ns())
         # `QueueCapacity` logs that a channel is full.
@@ -198,6 +201,7 @@ def _subscribe_line(request: SubscriptionRequest, subject: str, text: str) -> st
 
 
 def _end_line(message: Message, action: str, text: str) -> str:
+    """Return the log line for an unsubscribe or subscription close that was refused with the error `text`."""
     if text == responses.INVALID_UNSUBSCRIBE:
         return f"Invalid {action} request from {message.subject.decode(errors='replace')}"
     request = UnsubscribeRequest.FromString(message.payload)

@@ -1,4 +1,4 @@
-"""Words the notes with which every node logs a removal that is not routine (O933 to O937). Pure.
+"""Builds the *notes*: the lines with which every node logs a removal that is not routine (O933 to O937). Pure.
 
 The leader attaches a note to the operation that removes something, or to the first one if there are several steps. A
 node logs the note when it has applied that operation. Scripts match these texts, so fields may only be added.
@@ -55,6 +55,7 @@ def is_of_inactivity(note: str) -> bool:
 
 
 def of_consumer(channel: Channel, record: Subscription | QueueGroup, action: str, cause: Cause, **details: int) -> str:
+    """Describe an action on a subscription or a queue group."""
     owner = {"group": record.name} if isinstance(record, QueueGroup) else {"client": record.client_id}
     return describe(channel, action, cause, durable=record.durable_name, **owner, **details)
 
@@ -81,7 +82,7 @@ def of_limits(channel: Channel, limits: Limits) -> str:
 
 @dataclass(slots=True)
 class ChangedSettings:
-    """The changes of settings that have not removed a message yet, although they will.
+    """Remembers the channel settings that were tightened, until they first remove a message (O936).
 
     The leader enforces these settings with the same operations as routine expiry, and only the first gets a note.
     """
@@ -131,7 +132,8 @@ class ChangedSettings:
         """Return the note for the removal of the messages below `first_seq`, or "" if that is routine."""
         setting, last_seq = self._changes.pop((channel.channel_id, is_expiry), ("", 0))
         if last_seq < channel.first_seq:
-            return ""
+            return ""  # nothing has changed, or no message from before the change is left
+
         # A work queue finds the excess over `max_bytes` step by step, so `first_seq` may not be the end.
         last = "" if setting == "max_bytes" else first_seq - 1
         return describe(channel, "trim", setting, first=channel.first_seq, last=last)

@@ -45,10 +45,12 @@ class Unapplied:
     _ending: dict[str, bool] = field(default_factory=dict)
     """The ack inboxes of the ending subscriptions. The value is False for one that stays as an offline durable."""
     _next_id: int = 0
+    """The ID after the last one that this leader has reserved for a subscription."""
 
     # ---- recording changes and their outcomes
 
     def begin_client_close(self, client_id: str) -> None:
+        """Treat a client as unregistered from now on, although its close has yet to be applied (B345)."""
         assert client_id not in self._closing
         self._closing.add(client_id)
         self.unconfirmed.discard(client_id)
@@ -66,6 +68,7 @@ class Unapplied:
         return subscription_id
 
     def register(self, operation: Subscribe) -> None:
+        """Track a proposed Subscribe operation until `registered` is called."""
         assert self.registering(operation.channel_id, operation.ack_inbox) is None
         self._registering.setdefault(operation.channel_id, {})[operation.ack_inbox] = operation
         key = _key(operation)
@@ -78,6 +81,7 @@ class Unapplied:
         del registering[operation.ack_inbox]
         if not registering:
             del self._registering[operation.channel_id]
+
         key = _key(operation)
         if key is not None:
             self._by_key[key].remove(operation)
@@ -181,7 +185,7 @@ class Unapplied:
         return not is_any_unsubscribing
 
     def new_consumers(self, channel_id: int) -> Iterator[Subscribe]:
-        """Yield the unapplied subscriptions that may neither resume a durable nor join a queue group."""
+        """Yield the unapplied subscriptions, except those sure to resume a durable or join an existing queue group."""
         lasting: dict[int, bool] = {}  # `lasts` examines all joining members, so it is called once per queue group
         for operation in self._registering.get(channel_id, {}).values():
             group = self.state.groups_by_key.get(group_key(operation))
@@ -220,7 +224,10 @@ class Unapplied:
         return key in self._by_key
 
     def will_exist(self, key: GroupKey) -> bool:
-        """Return whether the queue group is sure to exist when a new member joins, who then needs no start (B222)."""
+        """Return whether the queue group is sure to exist when a new member joins.
+
+        That member's start position is then ignored (B222).
+        """
         group = self.state.groups_by_key.get(key)
         if group is None:
             return False
@@ -241,6 +248,8 @@ class Unapplied:
         """
         if self.count_in(channel_id) < max_subs:
             return True
+
+        # That bound counts a resuming durable twice, and an offline queue group in addition to its joining member.
         ids = {record.subscription_id for record in self._registering.get(channel_id, {}).values()}
         offline = 0
         channel = self.state.channels_by_id.get(channel_id)
@@ -274,7 +283,9 @@ class Unapplied:
         return _key(subscription)
 
     def _keeps_members(self, group: QueueGroup) -> bool:
-        return not all(map(self.is_ending, reversed(group.members.values())))  # a deployment ends the oldest first
+        """Return whether the queue group has an applied member that is not leaving."""
+        # The search begins with the newest member, because a rolling deployment ends the oldest first.
+        return not all(map(self.is_ending, reversed(group.members.values())))
 
 
 def _key(subscription: AnySubscription) -> DurableKey | GroupKey | None:

@@ -2,6 +2,9 @@
 
 The hot path (`server.broker.ingest.parser`) updates these objects for every message, so their fields hold sentinels
 instead of None. `AckWindow.floor` is the oldest pending sequence, which is one above the ack floor.
+
+A message is *pending* from when it is sent until it is acked, and its subscriber *holds* it for that time. A *slot* is
+the small number that identifies a queue member as a holder. A *plain* subscription is one outside any queue group.
 """
 
 from collections import defaultdict
@@ -33,10 +36,11 @@ class AckWindow:
         self.next_seq: int = next_seq
         """The next sequence to send. It never decreases, and is at least `floor`."""
         self.base: int = next_seq
+        """The sequence that the first byte of `is_acked` stands for. It is at most `floor`."""
         self.is_acked: bytearray = bytearray()
         """Byte `i` is 1 if the sent sequence `base + i` was acked out of order. Bytes below `floor` are unused."""
         self.ahead: int = 0
-        """The number of sequences above `floor` that are acked. Invariant: `is_acked` has that many from `floor`."""
+        """The number of acked sequences above `floor`. Invariant: as many bytes of `is_acked` are 1 from `floor` on."""
         self.counts: dict[int, int] = {}
         """The redelivery counts of pending sequences."""
         self.forget: Callable[[int], None] = forget_nothing
@@ -66,6 +70,7 @@ class AckWindow:
         return 0 if is_pending else None
 
     def gone(self, seq: int) -> bool:
+        """Treat `seq` as acked, because it will not be delivered again. Return whether it was pending."""
         return self.ack(seq)
 
     def sent_to(self, next_seq: int) -> None:
@@ -78,9 +83,11 @@ class AckWindow:
         skipped = next_seq - self.next_seq
         assert skipped > 0
         if self.floor == self.next_seq:
+            # Nothing is pending, so the window can restart without a flag for each skipped message.
             self.floor = self.next_seq = self.base = next_seq
             self.is_acked = bytearray()
             return
+
         self.is_acked.extend(b"\x01" * skipped)
         self.ahead += skipped
         self.skipped.append((self.next_seq, next_seq - 1))
@@ -99,9 +106,11 @@ class AckWindow:
         """Record the ack of `seq`. Return False if `seq` was not pending (B246)."""
         if seq < self.floor or seq >= self.next_seq or self.is_acked[seq - self.base]:
             return False
+
         if self.counts:
             self.counts.pop(seq, None)
             self.forget(seq)
+
         if seq == self.floor:
             self.floor = seq + 1
             if self.ahead:
@@ -113,6 +122,7 @@ class AckWindow:
         return True
 
     def ack_all(self, seqs: list[int]) -> None:
+        """Record several acks. If they are for the oldest pending messages, in order, only `floor` needs to move."""
         end = self.floor + len(seqs)
         has_per_message_state = self.ahead or self.counts
         if end <= self.next_seq and not has_per_message_state and seqs == list(range(self.floor, end)):
@@ -183,6 +193,7 @@ class MemberWindow(AckWindow):
         slot = group.holders.take(seq)
         if not slot:
             return False
+
         group.held[slot] -= 1
         group.changed.add(slot)
         if slot != self.slot and group.acked_by_other is not None:
@@ -203,6 +214,7 @@ class MemberWindow(AckWindow):
             group.held[slot] -= taken
             group.changed.add(slot)
             group.acked += seqs[:taken]
+
         if taken < len(seqs):  # redeliveries and duplicate acks
             for seq in seqs[taken:]:
                 self.ack(seq)
@@ -220,6 +232,7 @@ class GroupWindow:
         self.changed: set[int] = set()
         """The slots whose number of pending messages has changed since the dispatcher last ranked members by load."""
         self.counts: dict[int, int] = {}
+        """The redelivery counts of pending sequences."""
         self.forget: Callable[[int], None] = forget_nothing
         """Callback that drops the redelivery history of a sequence that is no longer pending."""
         self.acked_by_other: Callable[[int, int], None] | None = None
@@ -265,6 +278,7 @@ class GroupWindow:
         return bool(slot)
 
     def count(self, slot: int, difference: int) -> None:
+        """Adjust the number of pending messages that `slot` holds."""
         self.held[slot] += difference
         self.changed.add(slot)
 
@@ -273,3 +287,4 @@ Window = AckWindow | GroupWindow
 """The pending messages of a plain subscription or a queue group. The methods that both have mean the same."""
 
 NO_WINDOW: Final = AckWindow(NO_CHANNEL, 0, 0, 1)
+"""The placeholder for the window of a frame that is not an ack."""

@@ -34,8 +34,11 @@ class BackpressurePolicy:
     """Decides which input to accept, from when the backlog became full and how much has drained since then."""
 
     _full_since_ns: int | None = None
+    """When the latest pause began, or None if enough has drained since then to allow another one."""
     _waiting_bytes: int = 0
+    """The size of the backlog at the previous call of `intake`."""
     _drained_bytes: int = 0
+    """The sum of the backlog's decreases since the latest pause began."""
 
     def intake(self, waiting_bytes: int, now_ns: int) -> Intake:
         """Return which input to accept, given a backlog of `waiting_bytes` that are not yet in a log entry."""
@@ -43,6 +46,7 @@ class BackpressurePolicy:
         self._waiting_bytes = waiting_bytes
         if self._drained_bytes >= WAITING_MAX_BYTES // 4:
             self._full_since_ns = None
+
         if waiting_bytes < WAITING_MAX_BYTES:
             return Intake.ALL
         if self._full_since_ns is None:

@@ -2,7 +2,11 @@
 
 New input goes into the open batch, the one being filled. Full batches wait ahead of it in a queue. The messages and
 PubAcks of the open batch are in `IngestParser.batch`, where the fast path adds them, until that batch is full or is
-taken to be proposed to Raft.
+taken to be proposed to Raft. All batches that are not proposed yet form the *backlog*.
+
+*Progress* is the record of which messages subscribers have been sent and have acked. It is not queued here: the
+proposer collects it from the *dispatchers*, each of which delivers to one subscription or queue group. This module only
+decides which entries carry it.
 """
 
 import math
@@ -108,7 +112,9 @@ class Batches:
     _creations: list[Creation] = field(default_factory=list)
     _operations: list[PendingOperation] = field(default_factory=list)
     _cost: int = 0
+    """The time needed to apply the open batch's creations and operations, measured in ordinary requests."""
     _loading: dict[Done, None] = field(default_factory=dict)
+    """The continuations of the `add_sequentially` calls that wait for a read from the store, as an ordered set."""
     full: deque[EntryBatch] = field(default_factory=deque)
     """The full batches that wait to be proposed, oldest first. If there are none, the backlog is the open batch."""
     proposed: Sequence[ChannelMessages] = ()
@@ -116,6 +122,7 @@ class Batches:
     _progress_wanted: bool = False
     _progress_timer: Cancellable | None = None
     _early_progress_ns: float = 0
+    """The monotonic time from which progress that is not due may share an entry again."""
     _confirmed_acks: int = 0
     """How many items at the start of the open batch's PubAck list are for publishes received under a valid lease."""
     is_stopped: bool = False
@@ -175,6 +182,7 @@ class Batches:
         ):
             done(Refusal(responses.WAITED_TOO_LONG))
             return
+
         self._cost += cost
         self.open.size += _bytes_of(operation)
         self.parser.charge((cost - 1) * REQUEST_WORK)  # the parser itself charges for one ordinary request
@@ -185,8 +193,9 @@ class Batches:
     def add_sequentially(self, operations: Iterator[Operation | MessageLoad], done: Done, note: str = "") -> None:
         """Add each operation only after the previous one is applied, so that other work can run in between.
 
-        `done` receives the last result, or the first Refusal. A load among `operations` is waited for. The first
-        operation gets `note`, because the others may never follow.
+        `done` receives the last result, or the first Refusal. A MessageLoad among `operations` is a background read
+        from the store, which must finish before the next item is taken. The first operation gets `note`, because the
+        others may never follow.
         """
 
         def add_next(result: Result = None) -> None:
@@ -272,6 +281,7 @@ class Batches:
 
     @property
     def is_due(self) -> bool:
+        """Whether there is anything to propose."""
         return bool(self.full or self.open.channels or self._operations or self._creations or self._progress_wanted)
 
     def take(self) -> EntryBatch:
@@ -279,9 +289,10 @@ class Batches:
         return self.full.popleft() if self.full else self._close()
 
     def includes_progress(self, changed: int) -> bool:
-        """Return whether the next entry carries the progress of the `changed` dispatchers, which stops being due.
+        """Return whether the next entry carries progress, given that `changed` dispatchers have some to report.
 
-        Progress that is not due yet may share the entry, to save one of its own, but at most twice per interval.
+        Progress that is due is always included, and is then no longer due. Progress that is not due yet may
+        share the entry, to save one of its own, but at most twice per PROGRESS_INTERVAL_S.
         """
         if self._progress_wanted:
             self._progress_wanted = False
@@ -289,6 +300,7 @@ class Batches:
         return 0 < changed <= EARLY_PROGRESS_MAX and self.shell.monotonic_ns() >= self._early_progress_ns
 
     def note_all_progress_taken(self) -> None:
+        """Cancel the progress timer, because no dispatcher has anything left to report."""
         self._early_progress_ns = self.shell.monotonic_ns() + PROGRESS_INTERVAL_S / 2 * 1e9
         if self._progress_timer is not None:
             self._progress_timer.cancel()
@@ -304,25 +316,27 @@ class Batches:
     def stop(self, *, is_failed: bool = False) -> list[EntryBatch]:
         """Stop accepting operations when leadership ends, and remove and return all batches not yet proposed.
 
-        Operations that are added later are refused, or ignored if `is_failed`. During a suspension, the PubAcks of
-        publishes that arrived after the lease lapsed are dropped, because another leader may have received and accepted
-        the same publishes (B401).
+        Operations that are added later are refused, or ignored if `is_failed`. If the lease has lapsed, the publishes
+        that have arrived since then get no answer, because another leader may have received and accepted them (B401).
         """
-        confirmed = self._confirmed_acks
+        confirmed = self._confirmed_acks  # `_close` resets it
         batches = [*self.full, self._close()]
         if self.shell.is_suspended:
             del batches[-1].acks[confirmed:]
+
         self.full.clear()
         self.is_stopped = True
         self.is_failed = is_failed
         return batches
 
     def _close(self) -> EntryBatch:
+        """Return the contents of the open batch, and leave it empty."""
         size = self.open.size
         messages, acks = self.open.take()
         if acks:
             self.pub_acks.unanswered.append(acks)
         batch = EntryBatch(size, self._creations, messages, self._operations, acks)
+
         self._creations = []
         self._operations = []
         self._cost = self._confirmed_acks = 0

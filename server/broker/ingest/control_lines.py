@@ -1,9 +1,11 @@
 """Classifies the MSG and HMSG control lines of the NATS protocol, and caches decisions about them. Pure.
 
+NATS precedes each message with a *control line*, which names its subject and the ID of the NATS subscription (*sid*).
 The fast path (`scan`) handles only frames with a cached decision, whose *key* is `MSG <subject> <sid>`. Whether a
 publish is accepted depends on its channel and on its client, but normally not on the combination. The two decisions are
 therefore cached separately, and the cache grows with the sum of channels and clients instead of their product. The
-exception is a diverted channel, such as one that is being moved, which keeps its own set of clients.
+exception is a *diverted* channel, whose requests go to a handler other than the broker, for example because the channel
+is being moved. It keeps its own set of clients.
 
 A change of state drops only the decisions that it affects. Refusals are never cached, so a change that allows more
 publishes, such as a new client or channel, drops nothing.
@@ -83,6 +85,7 @@ class LineParser:
         self._ack_sids: set[int] = set()
         self._windows: dict[bytes, AckWindow] = {}
         self._forwarded_acks: dict[bytes, str] = {}
+
         self._routes = Routes({}, {}, set(), _ReplyHeads().__getitem__)
         self._publishers: dict[bytes, Tally] = {}
         """The clients that have had a publish accepted. All channels that are not diverted share them."""
@@ -94,6 +97,7 @@ class LineParser:
         """The cached keys of each ack inbox, so that they can be dropped when its subscription ends."""
         self._invalidations: int = 0
         """Counts cache invalidations. A publish's acceptance is not cached if one happened while it was checked."""
+
         self.ack_subjects: Final[Mapping[bytes, AckWindow]] = MappingProxyType(self._windows)
         """The ack windows of the online subscriptions, by ack inbox."""
         self.forwarded_acks: Final[Mapping[bytes, str]] = MappingProxyType(self._forwarded_acks)
@@ -149,7 +153,7 @@ class LineParser:
             publishers.clear()
 
     def ignore(self, line: Line, channel: str) -> None:
-        """Drop later publishes with this line's subject and NATS subscription unchecked, until `channel` changes."""
+        """Ignore further publishes with this line's key without checking them, until `channel` changes."""
         if len(self._routes.ignored) >= IGNORED_MAX:
             self._clear_cache()
         if not line.is_diverted and self._register_key(line, channel):
@@ -183,6 +187,7 @@ class LineParser:
             del self._routes.windows[key]
 
     def _clear_cache(self) -> None:
+        """Drop all cached decisions. The general path makes them again as frames arrive."""
         self._invalidations += 1
         channels, windows, ignored, _ = self._routes
         for cached in (channels, windows, ignored, self._publishers, self._diverted_publishers):
@@ -191,6 +196,7 @@ class LineParser:
         self._inbox_keys.clear()
 
     def _clear_routes(self) -> None:
+        """Forget the NATS subscriptions and the ack inboxes, together with all cached decisions."""
         for known in (self._publish_sids, self._ack_sids, self._windows, self._forwarded_acks):
             known.clear()
         self._clear_cache()
@@ -200,6 +206,7 @@ class LineParser:
         subject, sid, reply, header_bytes = split_message_line(text)
         line = Line(KIND_OTHER, subject, sid, reply, header_bytes)
         line.key = key = b"MSG %b %d" % (subject, sid)
+
         if sid in self._publish_sids:
             line.kind = KIND_IGNORED if key in self._routes.ignored else KIND_PUBLISH
         elif sid in self._ack_sids and line.subject in self._windows:
@@ -209,6 +216,7 @@ class LineParser:
                 self._routes.windows[key] = line.window
                 self._inbox_keys[line.subject] = (*self._inbox_keys.get(line.subject, ()), key)
         elif sid in self._ack_sids and line.subject not in self._forwarded_acks:
+            # No subscription expects this ack. A forwarded one stays KIND_OTHER, to reach the request handler.
             line.kind = KIND_IGNORED
         return line
 

@@ -74,12 +74,12 @@ class LiveChannel:
         self.kept_from: int = 1
         """The leader has proposed the removal of the messages below this sequence, or has noticed it."""
         self.mark: QueueMark | None = None
-        """The mark of a work queue, including the changes that are not applied yet."""
+        """In a work queue, the record of which jobs are finished, including the changes that are not applied yet."""
         self.fetched_from: int = 0
         """During a channel move, the sequence that the recipient has last requested. It has all earlier ones."""
 
     def keep_from(self, seq: int) -> int:
-        """Note that the messages below `seq` are being removed, and return how many of them were not known to be."""
+        """Record that the messages below `seq` are being removed, and return how many no earlier call has covered."""
         count = max(seq - self.kept_from, 0)
         self.kept_from += count
         return count
@@ -96,10 +96,11 @@ class LiveChannel:
             head += b"\x1a" + varint(len(encoded)) + encoded
         if not data:
             return head, b""
-        return head + b'"', varint(len(data)) + data
+        return head + b"\x22", varint(len(data)) + data
 
 
 NO_CHANNEL: Final = LiveChannel("", 0, 0)
+"""The placeholder that the hot path uses instead of None."""
 
 
 ChannelMessages = tuple[LiveChannel, int, list[bytes], int]
@@ -122,7 +123,8 @@ class OpenBatch:
         self.size: int = 0
         """The approximate size of the messages, the PubAcks and the operations for the same entry, in bytes."""
         self.served: AbstractSet[bytes] = frozenset()
-        """The guids of publishes that may be copies of served ones. The general path decides about them (B467)."""
+        """The guids of the publishes that the previous leader has served. `scan` leaves any publish with such a guid
+        to the general path, which decides whether it is a copy (B467)."""
         self.record: Callable[[bytes, bytes], None] | None = None
         """During a planned leader change, `scan` calls this with the guid and the payload of each publish."""
         self.clock_ns: int = 0
@@ -154,11 +156,13 @@ class OpenBatch:
         self.append(channel, [message], size + 64)  # the constant stands for the fields added here and the PubAck
 
     def take(self) -> tuple[list[ChannelMessages], list[bytes]]:
+        """Empty the batch, and return the messages of each channel and the PubAcks."""
         messages = []
         for channel in self.channels:
             first_seq = channel.seq + 1 - len(channel.messages)
             messages.append((channel, first_seq, channel.messages, channel.timestamp_ns))
             channel.messages = []
+
         acks = self.acks
         self.earlier_acks += len(acks)
         self.channels = []
@@ -169,6 +173,7 @@ class OpenBatch:
 
 def stored_bytes(message: PubMsg, seq: int) -> int:
     """Return the size of `message` as a redelivered MsgProto, which must fit NATS's maximum payload (B97)."""
+    # Each field has a tag of one byte, and protobuf omits empty fields.
     size = 1 + len(varint(seq)) + TIMESTAMP_FIELD_BYTES + REDELIVERY_FIELDS_BYTES
     for encoded in (message.subject.encode(), message.reply.encode(), message.data):
         if encoded:

@@ -3,6 +3,10 @@
 `feed` passes each socket read to `scan`, the *fast path*, which processes ordinary publishes and acks in bulk. Any
 frame at which `scan` stops takes the *general path* in this module, which uses the protobuf runtime, makes all
 decisions, and caches them for `scan`. Messages that are neither publishes nor acks go to a `RequestHandler`.
+
+During a planned leader change, the old leader and its successor both receive each request, but only one may serve it
+(B467). The old leader lists what it serves (`record`). The successor sets its copies aside (`divert`), and once it is
+elected, it parses them (`prepend`) without those on the list (`skip`).
 """
 
 import re
@@ -47,6 +51,7 @@ EXAMINED_MAX_BYTES: Final = 256
 CRLF: Final = b"\r\n"
 
 _MESSAGE_LINE: Final = re.compile(rb"MSG ([^ ]*) (\d{1,20}) (?:([^ ]*) )??(\d{1,10})\r\n")
+"""Matches `MSG <subject> <subscription ID> [reply subject] <payload size>`."""
 
 WORK_BUDGET: Final = 1536
 """The work budget of one socket read, in units of about 20 µs: the time that each further channel adds to a batch."""
@@ -59,7 +64,9 @@ class RefusedPublish(NamedTuple):
     """An error PubAck that must follow the PubAcks before `position` (see `pub_acks.py`)."""
 
     position: int
+    """The number of items that `OpenBatch.acks` had received in this leadership when the publish was refused."""
     head: bytes
+    """The `PUB <reply subject> ` with which `frame` begins."""
     frame: bytes
 
 
@@ -101,6 +108,7 @@ class _NotLeader:
 
 
 def _unread_tally(_message: PubMsg) -> Tally:
+    """Return a throwaway tally, because only a leader measures its clients' publish rates."""
     return Tally()
 
 
@@ -121,26 +129,34 @@ class IngestParser(LineParser):
         self.max_payload: int = max_payload
         """The size limit of a publish or a reply, in bytes."""
         self.batch: Final = OpenBatch()
+
         # Unparsed input: `_rest` starts at a control line, and `_chunks` hold a message that lacks `_missing_bytes`.
         self._rest: bytes = b""
         self._chunks: list[bytes] = []
         self._missing_bytes: int = 0
+
         # Output for the caller of `feed`: other control lines, error PubAcks and windows that have received acks.
         self.control: list[bytes] = []
         self.replies: list[bytes] = []
         self.refusals: list[RefusedPublish] = []
         self.touched: dict[AckWindow, list[int]] = {}
+
         # Totals for monitoring (O322): decoded publishes, including refused ones, and their payload bytes.
         self.received_count: int = 0
         self.received_bytes: int = 0
         self.refused_counts: Counter[str] = Counter()
+
         # The work budget of one `feed` call and its unspent part. Input beyond the budget waits for the next call.
         self.work_budget: int = WORK_BUDGET
         self.work_left: int = 0
+
+        # The state of a planned leader change.
         self._diverted: dict[int, Callable[[Message], None]] = {}
         """The functions that hold the messages of these NATS subscriptions until this node is the leader (B467)."""
         self._record: ServedRecord | None = None
+        """On the old leader, what it has served since the change began."""
         self._served: Served | None = None
+        """On the successor, the requests that the old leader has served and whose copies may still arrive."""
 
     def observe(self, observer: Observer, *, is_traced: bool = False) -> None:
         """Set the observer of publishes and acks. `is_traced` disables the fast path, so that it sees all of them."""
@@ -179,6 +195,7 @@ class IngestParser(LineParser):
         self._tally_of = _unread_tally
         self.observe(Observer())
         self._clear_routes()
+
         self.batch.take()
         self.batch.earlier_acks = 0
         self.batch.served = frozenset()
@@ -196,6 +213,7 @@ class IngestParser(LineParser):
         self._diverted.update(dict.fromkeys(sids, hold))
 
     def restore(self, hold: Callable[[Message], None]) -> None:
+        """Stop diverting messages to `hold`."""
         self._diverted = {sid: other for sid, other in self._diverted.items() if other != hold}
 
     def record(self) -> ServedRecord:
@@ -215,6 +233,7 @@ class IngestParser(LineParser):
         served = None if self._served is None else self._served.requests
         if not served and self._record is None:
             return True
+
         digest = blake2b(b" ".join((message.subject, message.reply, message.payload)), digest_size=16).digest()
         if self._record is not None:
             self._record.requests.append(digest)
@@ -224,6 +243,7 @@ class IngestParser(LineParser):
         return True
 
     def _is_copy(self, subject: bytes, identity: bytes) -> bool:
+        """Return whether the previous leader has served the publish with this `publish_id`, and count its arrival."""
         assert self._served is not None
         is_copy = self._served.take_copy(subject, identity)
         if not self._served.publishes:
@@ -283,8 +303,10 @@ class IngestParser(LineParser):
             self._chunks.append(data)
             self._missing_bytes -= len(data)
             return
+
         self.batch.set_clock(now_ns)
-        if missing:  # completing the frame on its own saves copying the rest of the read
+        if missing:
+            # Complete the partly read frame on its own, which saves copying the rest of the read.
             completed = b"".join((*self._chunks, data[:missing]))
             self._chunks = []
             self._missing_bytes = 0
@@ -301,6 +323,8 @@ class IngestParser(LineParser):
         while pos < end:
             if self._diverted and (pos := self._hold_messages(data, pos)) == end:
                 return
+
+            # The fast path takes as many frames as it can.
             if not self._is_traced:
                 start = pos
                 channels_before = len(batch.channels)
@@ -313,6 +337,8 @@ class IngestParser(LineParser):
                 if self._record is not None:
                     messages = count + sum(map(len, acked.values()))
                     self._record.held_bytes += pos - start + messages * MESSAGE_OVERHEAD_BYTES
+
+                # The acks must take effect before the next frame, which may close their subscription (B126).
                 apply_acks(acked)
                 if self.touched:
                     for window, seqs in acked.items():
@@ -321,13 +347,18 @@ class IngestParser(LineParser):
                     self.touched = acked
                 if pos == end:
                     return
+
+            # The general path takes the one frame at which the fast path has stopped.
             if self.work_left <= 0:
                 self._rest += data[pos:]
                 return
             pos = self._general_frame(data, pos)
 
     def _hold_messages(self, data: bytes, pos: int) -> int:
-        """Divert the messages from `pos` on. On the general path, a successor could not keep up with its leader."""
+        """Pass consecutive diverted messages from `pos` on to their `hold` function, and return the next offset.
+
+        The general path can do the same, but too slowly for a successor to keep up with its leader's traffic.
+        """
         while self.work_left > 0:
             line = _MESSAGE_LINE.match(data, pos)
             if line is None:
@@ -351,17 +382,21 @@ class IngestParser(LineParser):
                 raise ProtocolError("control line is not terminated", line=data[pos : pos + 64])
             self._rest = data[pos:]
             return end
+
         text = data[pos:line_end]
         start = line_end + 2
         if not text.startswith((b"MSG ", b"HMSG ")):
             self.control.append(text)
             return start
+
+        # The last word of the line is the size of the message, which is followed by another CRLF.
         line = self.parse_line(text)
         stop = start + parse_size(text.rpartition(b" ")[2], text)
         if stop + 2 > end:
             self._chunks = [data[pos:]]
             self._missing_bytes = stop + 2 - end
             return end
+
         body = start + line.header_bytes  # STAN ignores the NATS headers of publishes and acks
         if self._record is not None:
             self._record.held_bytes += stop - body + MESSAGE_OVERHEAD_BYTES
@@ -385,15 +420,19 @@ class IngestParser(LineParser):
         self.work_left -= REQUEST_WORK
         if reserved.refuses(line.reply):
             return
+
         message, is_decoded = _decode_publish(payload)
         if is_decoded:
             self._observer.published(message)
         guid = message.guid
         invalidations = self._invalidations
+
+        # In a planned leader change, only one of the two leaders may store the message (B467).
         if guid.encode() in self.batch.served and self._is_copy(line.subject, publish_id(guid.encode(), payload)):
             return
         if guid and self._record is not None:
             self._record.add_publish(guid.encode(), payload)
+
         try:
             channel = self._publish_check.admit(message, line, payload)
         except RequestError as error:
@@ -412,7 +451,9 @@ class IngestParser(LineParser):
         reply_head = pub_head_or_log(line.reply)  # a reserved subject was refused above
         if reply_head:
             self.batch.acks.append(frame(reply_head, PubAck(guid=guid).SerializeToString()))
-        if invalidations == self._invalidations:  # `admit` can change the state, for example by creating the channel
+
+        # Cache the decision, unless `admit` itself has changed the state in a way that invalidates cached decisions.
+        if invalidations == self._invalidations:
             self._remember_accepted(line, channel, message.clientID, message.connID, tally)
 
     def count_publish(self, message: PubMsg, size: int) -> Tally:
@@ -462,12 +503,15 @@ def _decode_publish(payload: bytes) -> tuple[PubMsg, bool]:
         message = PubMsg.FromString(payload)
     except DecodeError:
         return PubMsg(), False
+
     # The runtime treats a field with the wrong wire type as an unknown one, which would silently drop its value (B29).
     message.DiscardUnknownFields()
     unknown_bytes = len(payload) - message.ByteSize()
     if not unknown_bytes:
         return message, True
+
     if unknown_bytes > EXAMINED_MAX_BYTES:
+        # Examining that many fields would be too slow, so check only that the data is not among them.
         is_valid = bool(message.data)
     else:
         unknown = UnknownFieldSet(PubMsg.FromString(payload))

@@ -29,6 +29,7 @@ REFUSALS_MAX_BYTES: Final = scaled(32 * 1024 * 1024, at_least=4 * 1024 * 1024)
 """The memory for waiting refusals. One that does not fit is sent at once, so that its publisher need not time out."""
 
 REFUSAL_OVERHEAD_BYTES: Final = 300
+"""The approximate memory of a waiting refusal, in addition to its byte strings."""
 
 
 @dataclass(slots=True)
@@ -46,12 +47,17 @@ class PubAcks:
     _refusals: OrderedDict[int, RefusedPublish] = field(default_factory=OrderedDict)
     """The waiting refusals, by arrival number."""
     _count: int = 0
+    """The arrival number of the next refusal that has to wait."""
     _bytes: int = 0
+    """The memory that `_refusals` uses."""
     _is_reviewing: bool = False
+    """Whether `_review` is scheduled or running."""
     _is_timing: bool = False
+    """Whether `_expire` is scheduled."""
     _overdue: int = 0
     """The PubAcks before this position have been sent, or outstanding for OVERDUE_S."""
     _examined: int = 0
+    """The position up to which reviews have collected the reply subjects of PubAcks."""
     _heads: dict[int, set[bytes]] = field(default_factory=dict)
     """The `PUB <reply subject> ` of the unsent PubAcks before the position `_examined`, by the `id` of their list."""
 
@@ -66,10 +72,13 @@ class PubAcks:
         assert acks is self.unanswered[0]
         if trace is not None:
             trace.acknowledged(acks)
+
         if self._refusals or self._errors or self._heads:
             self._send_oldest()
             self._send_failed()
             return
+
+        # Usually no error is waiting, so nothing has to be sent in between.
         self.shell.output.parts += self.unanswered.popleft()
         self._answered += len(acks)
         acks.clear()
@@ -92,16 +101,19 @@ class PubAcks:
                 self._refusals[self._count] = refusal
                 self._count += 1
                 self._bytes += size
+
         if not self._is_reviewing:
             self._review_later(first)
         if not self._is_timing:
             self._expire_later()
 
     def _send_failed(self) -> None:
+        """Answer the failed batches that no longer wait for an earlier batch."""
         while self.unanswered and id(self.unanswered[0]) in self._errors:
             self._send_oldest()
 
     def _send_oldest(self) -> None:
+        """Answer the oldest batch with its PubAcks or its error, and send each waiting refusal at its position."""
         acks = self.unanswered.popleft()
         error = self._errors.pop(id(acks), None)
         self._heads.pop(id(acks), None)
@@ -116,6 +128,7 @@ class PubAcks:
         acks.clear()
 
     def _release_up_to(self, position: int) -> None:
+        """Send the refusals that wait only for PubAcks before `position`."""
         while self._refusals:
             number = next(iter(self._refusals))
             if self._refusals[number].position > position:
@@ -130,6 +143,7 @@ class PubAcks:
     # ---- while the log is slow
 
     def _expire_later(self) -> None:
+        """Start a timer that sends the refusals that are waiting now, if they still are after OVERDUE_S."""
         self._is_timing = bool(self._refusals)
         if self._is_timing:
             newest = next(reversed(self._refusals.values()))
@@ -141,17 +155,20 @@ class PubAcks:
         self._expire_later()
 
     def _review_later(self, first: int) -> None:
+        """Schedule a review of the refusals from arrival number `first` on, if there are any."""
         self._is_reviewing = first < self._count
         if self._is_reviewing:
             steps = self._review(range(first, self._count))
             self.shell.call_later(REVIEW_S, partial(self.shell.schedule_in_slices, steps))
 
     def _review(self, numbers: range) -> Iterator[None]:
-        """Release those of these refusals whose reply subject awaits no earlier PubAck."""
+        """Send each refusal with one of these arrival numbers, unless its reply subject awaits an earlier PubAck."""
         for number in numbers:
+            # Collect the reply subjects of the earlier PubAcks. The refusal may be sent during any yield.
             while number in self._refusals and self._examined < self._refusals[number].position:
                 self._examine_next()
                 yield
+
             refusal = self._refusals.get(number)
             if refusal is not None and not any(refusal.head in heads for heads in self._heads.values()):
                 self._release(number)
@@ -159,8 +176,11 @@ class PubAcks:
         self._review_later(numbers.stop)
 
     def _examine_next(self) -> None:
+        """Add the reply subjects in the first unsent and unexamined item of PubAcks to `_heads`."""
         index = max(self._examined - self._answered, 0)
         self._examined = self._answered + index + 1
+
+        # The index counts through the closed batches, and then through the open one.
         for acks in (*self.unanswered, self.parser.batch.acks):
             if index < len(acks):
                 heads = self._heads.setdefault(id(acks), set())

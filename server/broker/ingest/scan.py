@@ -9,6 +9,10 @@ client libraries produce:
 The client ID and the guid must be ASCII and shorter than 128 bytes, and the data must be shorter than 2 MiB. The guid
 and the data must not be empty. The loop stops at any other frame and leaves it to `parser`, so it never has to refuse
 anything. tests/fuzz/inner_loops.py compares both implementations with each other and with the protobuf runtime.
+
+For speed, protobuf is read and written by hand. Each field begins with a *tag* byte, which is the field number times 8,
+plus 2 if a length follows. Numbers and lengths are *varints*: seven bits per byte, the lowest first, with the top bit
+set in all bytes but the last. `scan` is one function because splitting it measurably slows it down.
 """
 
 from typing import Final
@@ -52,6 +56,7 @@ def scan(
     previous_line = None
 
     while max_channels > 0 and (line_end := data.find(b"\r\n", pos)) >= 0:
+        # Find the payload. The control line is `MSG <subject> <sid> [reply subject] <size>`.
         line, _, digits = data[pos:line_end].rpartition(b" ")
         if not digits.isdigit() or len(digits) > 9:
             break
@@ -77,12 +82,13 @@ def scan(
                 ack_head = reply_head(reply)
                 if not ack_head:
                     break
-                before_data = b"\x1a%b\x2a" % channel.encoded_name
-                stored_head = b"\x12%b\x22" % channel.encoded_name
+                before_data = b"\x1a%b\x2a" % channel.encoded_name  # a PubMsg's channel field and data tag
+                stored_head = b"\x12%b\x22" % channel.encoded_name  # a MsgProto's channel field and data tag
             elif (window := windows.get(key)) is not None:
-                before_seq = b"\x0a%b\x10" % window.channel.encoded_name
+                before_seq = b"\x0a%b\x10" % window.channel.encoded_name  # an Ack's channel field and sequence tag
             elif key not in ignored:
                 break
+
         if route is not None:
             # The frame is a publish. Nothing may change until it is certain not to need the general path.
             if size > max_size:
@@ -101,6 +107,8 @@ def scan(
                 if channel.room < size + ROOM_MARGIN_BYTES:
                     break
                 channel.room -= size + ROOM_MARGIN_BYTES
+
+            # Timestamp, number and encode the message, as `OpenBatch.publish` does.
             if not channel.messages:
                 batch.channels.append(channel)
                 max_channels -= 1
@@ -115,6 +123,7 @@ def scan(
                 seq_field = _SEQUENCE_START[seq & 127 | 128] + cached_varint(seq >> 7)
             channel.messages.append(b"".join((seq_field, stored_head, body, timestamp)))
             pub_acks += (ack_head, _BEFORE_GUID[len(guid)], guid, b"\r\n")
+
             frame_bytes += stop + 2 - pos
             tally.count += 1
             tally.size += size
@@ -130,6 +139,7 @@ def scan(
                 break
             acked.setdefault(window, []).append(seq)
         pos = stop + 2
+
     if pub_acks:
         batch.timestamp_ns = now_ns
         batch.size += frame_bytes
@@ -149,6 +159,7 @@ def _publish_fields(data: bytes, start: int, stop: int, before_data: bytes) -> t
     Return None unless it has the usual encoding, with `before_data` (channel field and data tag) after the guid. The ID
     field is not validated, as the caller looks it up among known ones. `data` must extend two bytes past `stop`.
     """
+    # The guid (tag 0x12) follows the optional client ID (tag 0x0A).
     guid_at = start + 2 + data[start + 1] if data[start] == 0x0A else start
     if guid_at + 2 > stop or data[guid_at] != 0x12:
         return None

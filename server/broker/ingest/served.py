@@ -1,4 +1,8 @@
-"""The requests that a leader serves during a planned change, so that its successor skips their copies (B467). Pure."""
+"""Records the requests that a leader serves during a planned leader change (B467). Pure.
+
+The successor subscribes before the leader stops, so NATS sends each of them a copy of the same requests. The leader
+passes its record to the successor, which skips those copies.
+"""
 
 from collections import Counter
 from collections.abc import Callable
@@ -20,6 +24,7 @@ def publish_id(guid: bytes, payload: bytes) -> bytes:
 
 
 def guid_of(identity: bytes) -> bytes:
+    """Return the guid in a `publish_id`."""
     return identity[8:]
 
 
@@ -47,6 +52,7 @@ class Served:
     """
 
     publishes: Counter[bytes]
+    """The number of copies that are still expected, by `publish_id`."""
     requests: set[bytes]
     """The digests of the other requests. A leader of release 0.7.0 adds the guids of its publishes."""
     arrives_once: Callable[[bytes], bool]

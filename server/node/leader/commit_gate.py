@@ -20,6 +20,7 @@ class CommitGate:
     _raft: RaftNode
     _store: Store
     _held: deque[tuple[int, Outcome, Done]] = field(default_factory=deque)
+    """The log index, outcome and callback of each entry that is applied but not durable yet, oldest first."""
 
     def propose(self, parts: Sequence[bytes], done: Done, encoded_from: object = None) -> int:
         """Propose an entry like `RaftNode.propose`, but call `done` only once the entry is durable."""
@@ -28,7 +29,7 @@ class CommitGate:
             if isinstance(outcome, Applied):
                 self._held.append((index, outcome, done))
             else:
-                self.abandon()
+                self.abandon()  # the earlier entries must be reported first
                 done(outcome)
 
         index = self._raft.propose(parts, applied, encoded_from)

@@ -128,12 +128,14 @@ class Components:
         self.parser = services.parser
         self.state = services.store.state
         self._is_clustered = services.is_clustered
+
         self.subjects = Subjects(services.options.cluster_id, services.options.discover_prefix)
         former = self.state.former_subjects
         self.served: list[Subjects | ClientSubjects] = [self.subjects] if former is None else [self.subjects, former]
         """The sets of subjects for client requests: this server's and, after an import, the original's (B12)."""
         if former is not None:
             reserved.reserve_discovery(former.connect)
+
         self._build_ingest(services)
         self._build_delivery(services)
         self._build_request_handlers(services)
@@ -172,7 +174,11 @@ class Components:
         return chain(self.limit_replication.review_all(), self.delivery.adopt_limits(), self.sweeper.adopt_limits())
 
     def await_confirmation(self) -> None:
-        """Replace the channels' earlier settings with this node's, once enough members have those (B478, O984)."""
+        """Poll for whether this node's channel settings may replace the earlier ones, and then apply them.
+
+        A channel keeps settings that this node's configuration would weaken until enough cluster members have the same
+        configuration (B478, O984).
+        """
         if self.limits.take_review_request():
             self.shell.schedule_in_slices(self._adopt_limits())
         # A new or moved channel can start to wait at any time.
@@ -191,6 +197,7 @@ class Components:
         return [*self.dead_letter_channels.refusals.items(), *self.refusal_log.publishes.items()]
 
     def _build_ingest(self, services: NodeServices) -> None:
+        """Construct the components that check publishes and collect them in batches, and the channel registry."""
         options = services.options
         state = self.state
         self.refusal_log = RefusalLog(state.channels, services.monotonic_ns)
@@ -246,6 +253,7 @@ class Components:
         self.destinations = Destinations(ownership)
 
     def _build_delivery(self, services: NodeServices) -> None:
+        """Construct the components that send stored messages to subscribers, and those that remove messages."""
         self.heartbeats = Heartbeats(services.options.hb_interval_ns, services.options.hb_fail_count)
         self.sweeper = Sweeper(
             store=services.store,
@@ -258,6 +266,7 @@ class Components:
             unapplied=self.unapplied,
             capacity=self.capacity,
         )
+
         options = services.options
         shell = self.shell
         self.scheduler: Scheduler[Dispatcher] = Scheduler(shell)
@@ -272,6 +281,7 @@ class Components:
                 memory=services.memory, follower_memory=services.follower_memory, monotonic_ns=shell.monotonic_ns
             ),
         )
+
         self.dead_letter_channels = DeadLetterChannels(
             self.batches, self.publish_gate, self.destinations, shell.monotonic_ns
         )
@@ -300,6 +310,7 @@ class Components:
         probes = self.probes
         self.flow_control = FlowControl(self.shell, services.loop, services.connection, self.batches, self.publish_gate)
         self.requests = OutgoingRequests(self.shell, probes.inbox_prefix, unmatched=probes)
+
         self.disconnects = Disconnects(
             state=self.state,
             batches=self.batches,
@@ -320,6 +331,7 @@ class Components:
             refusal_log=self.refusal_log,
             missed=services.missed,
         )
+
         self.partition: Partition | None = None
         if self.destinations.own_channels is not None:
             check = RegistrationCheck(self.clients, f"{PREFIX}.{options.cluster_id}.clients.", options.cluster_group)
@@ -336,6 +348,7 @@ class Components:
         )
 
     def _port(self, services: NodeServices, listener: SubjectListener) -> BrokerPort:
+        """Return the interface through which extensions, such as the JetStream bridge, use the broker."""
         return BrokerPort(
             options=services.options,
             store=services.store,

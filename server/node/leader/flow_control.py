@@ -58,5 +58,6 @@ class FlowControl:
             self._timer = None
 
     def _recheck(self) -> None:
+        # The timer is set first, so that `update` cancels it if reading resumes.
         self._timer = self.loop.call_later(RECHECK_S, self._recheck)
         self.update()

@@ -1,4 +1,8 @@
-"""Holds the client requests that reach the next leader during a planned change (`server.node.handover`)."""
+"""Holds the client requests that reach the next leader during a planned leader change (`server.node.handover`).
+
+The successor subscribes before it is elected, so that no request is missed. The former leader receives some of the same
+requests, and sends a record of those that it has served. The successor serves the others (B467).
+"""
 
 import logging
 from collections import Counter, deque
@@ -36,11 +40,12 @@ class HeldRequests:
         self.served: Served | None = None
         """The former leader's record, once it has arrived."""
         self._messages: deque[tuple[Message, bytes, str]] = deque()
-        """The messages in order of arrival, each with the ID and the client that it has if it is a publish."""
+        """The messages in order of arrival, each with a `publish_id` and a client ID, which only publishes use."""
         self._bytes = 0
         self._has_dropped = False
         self._sids: dict[Subscription, int] = {}
         """The IDs of the subscriptions that no leadership has adopted yet."""
+
         for subject, only_new in dict.fromkeys(subscriptions):
             with suppress(SubjectError):
                 self._sids[subject, only_new] = connection.subscribe(subject, only_new=only_new)
@@ -51,7 +56,7 @@ class HeldRequests:
         return self._sids.pop(subscription, None)
 
     def note_served(self, publishes: Iterable[str], requests: Iterable[str]) -> None:
-        """Take the lists of the leader's `ServedRecord`, decoded as Latin-1."""
+        """Store the former leader's `ServedRecord`, whose byte strings arrive as Latin-1 text."""
         self.served = Served(
             Counter(one.encode("latin-1") for one in publishes),
             {one.encode("latin-1") for one in requests if one},

@@ -40,6 +40,7 @@ A separate NATS connection records all connect requests. The delay starts when t
 gives requests that are still in transit time to arrive on that connection.
 """
 
+# The interval and the number of the checks in `until_no_request_waits`.
 QUIET_POLL_S: Final = 0.01
 QUIET_POLLS_MAX: Final = 100
 
@@ -63,6 +64,7 @@ class Leadership:
             follow_ups=services.follow_ups,
         )
         self.shell.at_end(self._stop_serving)
+
         self._queue_group_check = QueueGroupCheck(services.monotonic_ns)
         self.listener = RequestListener(
             self.shell, self._connection, self._queue_group_check, self._parser, services.held
@@ -74,7 +76,8 @@ class Leadership:
         self._clients = components.clients
         self._delivery = components.delivery
         self._scheduler = components.scheduler
-        self.shell.at_end(self._discard_state)
+        self.shell.at_end(self._discard_state)  # runs after the components' callbacks, which still need that state
+
         self.is_serving = False
         """Whether this leader serves clients: NATS has confirmed its subscriptions, and it has not begun to stop."""
         self._is_delivering = False
@@ -83,6 +86,7 @@ class Leadership:
         self._new_limits: StoreLimits | None = None
         """Reloaded channel limits that are deferred until this leader's initial log entries are applied, or None."""
         self._connected = asyncio.Event()
+
         publish_check = components.partition or components.publish_gate
         self._parser.begin_leadership(
             publish_check, self.listener, components.refusal_log, components.publish_rates.tally_of
@@ -118,10 +122,14 @@ class Leadership:
         self._is_preamble_applied = True
         if self._new_limits is not None:
             self.adopt_limits(self._new_limits)
+
+        # Start to remove the messages that have expired in the meantime.
         await self.shell.run_in_slices(components.sweeper.recover())
         await components.sweeper.expiry.wait_for_reads(is_database=options.store == "SQL")
         await self._proposer.barrier()  # commits the channels' settings (B478) and the first removals
         await components.sweeper.expiry.wait_for_removal()
+
+        # The check for a second server needs the inbox for replies. Servers that share a cluster ID skip it (B146).
         self.listener.listen(components.requests.subject, components.requests.handle)
         if not (services.is_clustered or options.partitioning or options.ft_group):
             await refuse_second_server(
@@ -131,9 +139,12 @@ class Leadership:
                 timeout_s=SECOND_SERVER_PROBE_S,
                 lobby=services.lobby,
             )
+
         for extension in components.extensions:
             await extension.prepare()
         await self.shell.run_in_slices(chain.from_iterable(extension.recover() for extension in components.extensions))
+
+        # Subscribe to the clients' subjects, and start to deliver.
         components.publish_rates.start()
         if services.held is None:
             await self._open()
@@ -142,8 +153,10 @@ class Leadership:
         self._is_delivering = True
         if services.lobby is not None:
             serve_connects(services.lobby, self.listener, self._clients.connect)
-        self._delivery.resume_all()  # do not wait for the PONG, which is slow with many publishers
+        self._delivery.resume_all()  # before NATS confirms the subscriptions, which is slow with many publishers
         await self._until_listening()
+
+        # Start the background work.
         await self.shell.run_in_slices(self._clients.connect_missed())
         await self.shell.run_in_slices(self._clients.heartbeat_sender.recover())
         await self.shell.run_in_slices(chain.from_iterable(extension.start() for extension in components.extensions))
@@ -165,7 +178,10 @@ class Leadership:
         self._open_requests()
 
     async def _open_held(self, held: HeldRequests) -> None:
-        """Open all subjects at once after a handover, so that the held requests are served in their order (B467)."""
+        """Take over the requests that this node has held during a planned leader change.
+
+        All subjects are opened at once, so that those requests are served in their order of arrival (B467).
+        """
         components = self.components
         await self.shell.run_in_slices(self._delivery.recover(StartReason.MOVED))
         await self._until_listening()  # `release` should see all the copies that NATS has
@@ -191,7 +207,10 @@ class Leadership:
                 return
 
     async def until_no_request_waits(self) -> None:
-        """Wait briefly for a moment at which no request waits for a probe or a connect, which `stop` would refuse."""
+        """Wait, for about a second at most, until no request is waiting for a client's liveness check or connect.
+
+        `stop` would refuse such a request.
+        """
         for _ in range(QUIET_POLLS_MAX):
             if self.shell.is_ended or not self._clients.has_waiting_requests:
                 return
@@ -242,11 +261,15 @@ class Leadership:
         with suppress(NatsUnavailableError):  # without a connection, no more requests can arrive anyway
             await self._connection.barrier()
         shell.stop()
+
+        # Finish the accepted work. It is too early for `drain`: a subscriber with a backlog keeps adding progress.
         await shell.run_in_slices(components.disconnects.steps)
-        await self._proposer.barrier()  # a subscriber with a backlog keeps adding progress
+        await self._proposer.barrier()
         shell.run(self._scheduler.run)  # a last time slice, for the entry that was just applied
         self._delivery.stop_all()
         await self._proposer.drain()  # commit the progress of the final deliveries
+
+        # Record for the next leader that the log has every delivery.
         self._batches.add(CleanStop())
         await self._proposer.drain()
         self._output.flush()
@@ -262,6 +285,7 @@ class Leadership:
         self.shell.resume()
 
     def on_lease_changed(self) -> None:
+        """Pause reading and delivery if the lease has lapsed, or resume them if it was renewed."""
         self.components.flow_control.update()
         if self.shell.is_suspended:
             self._scheduler.pause()
@@ -284,14 +308,17 @@ class Leadership:
             self.components.pub_acks.refuse(parser.take_refusals())
         if parser.touched:
             self._delivery.handle_acks(parser.take_touched())
+
         self._proposer.kick()
         self._scheduler.run_acked()  # after the proposal, so that it overlaps with disk I/O
+
         if self._delivery.progress_count:
             self._batches.want_progress()
         if parser.batch.acks:
-            self._batches.confirm_received()
+            self._batches.confirm_received()  # the shell calls this method only while the lease is valid
 
     def on_connected(self) -> None:
+        """Resume work after the connection to NATS has been established again, possibly to another NATS server."""
         self._connected.set()
         self.components.probes.note_reconnected()
         self._adopt_max_payload()
@@ -323,7 +350,7 @@ class Leadership:
 
     @property
     def waiting_bytes(self) -> int:
-        """The size of the backlog."""
+        """The size of the client input that is not in a log entry yet."""
         return self._batches.waiting_bytes
 
     @property
@@ -332,6 +359,7 @@ class Leadership:
         return self.components.watchdog.found
 
     def are_queue_groups_blocked(self) -> bool:
+        """Return whether NATS fails to deliver some clients' requests to this leader's NATS queue groups (O767)."""
         return self._queue_group_check.is_failing()
 
     def refuse_publishes(self, refusal: str) -> None:

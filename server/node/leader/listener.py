@@ -62,6 +62,7 @@ class RequestListener:
         self._handlers[sid] = handler
 
     def open_publishes(self, components: Components) -> None:
+        """Subscribe to the publishes for all channels or, with partitioning, for those of this server."""
         parser = components.parser
         subscribe = partial(self.subscribe, only_new=True)
         if components.partition is None:
@@ -102,7 +103,9 @@ class RequestListener:
                 served.unsubscribe: subscriptions.unsubscribe,
                 served.close_subscription: subscriptions.close,
             }
-        only_new = set(handlers)
+        only_new = set(handlers)  # an earlier leader may have served an older request about a subscription (B457)
+
+        # A subscriber's requests about a message, such as a NAK, share the subject of the pings.
         ping = clients.ping if partition is None else partition.registration_check.ping
         messages = MessageRequests(
             components.state,
@@ -118,6 +121,7 @@ class RequestListener:
             registration_check = partition.registration_check
             handlers[f"{registration_check.subject_prefix}>"] = registration_check.answer
         handlers |= dict.fromkeys((served.connect for served in components.served), clients.connect)
+
         sids = {
             subject: self.listen(subject, handler, only_new=subject in only_new)
             for subject, handler in handlers.items()
@@ -170,7 +174,9 @@ class RequestListener:
             return
         if message.sid in self._checked:
             self.queue_group_check.received(message.reply, is_queued=self._checked[message.sid])
-        # All pings of a client are equal, so a new one could be mistaken for a copy. A second reply is harmless.
+
+        # After a planned leader change, `is_new` drops the requests that the previous leader has served. Pings
+        # are exempt: all those of a client are equal, so a new one would look like a copy. A second reply is harmless.
         is_ping = message.sid in self._ping_sids and not message.payload.startswith(REQUEST_PREFIX)
         if message.sid in self._handlers and (is_ping or self.parser.is_new(message)):
             self.shell.run_or_hold(partial(self._serve, message))

@@ -31,7 +31,7 @@ OPERATIONS_MAX: Final = 2000
 """The maximum number of operations proposed together. A configuration change can require one for every channel."""
 
 _Noted = tuple[Operation, str]
-"""An operation and its note, which is usually empty."""
+"""An operation, and the text that every node logs when it has applied it. The text is usually empty."""
 
 
 async def write_preamble(
@@ -46,10 +46,12 @@ async def write_preamble(
     if not state.cluster_id:
         operations.append((InitCluster(cluster_id, new_token()), ""))
     operations.append((BeginLeadership(SEND_AHEAD_MAX), ""))
+
     limit_changes: list[tuple[Channel, Limits]] = []
     await batches.shell.run_in_slices(_find_changes(state, limits, limit_changes))
     entries = [operations]
     await batches.shell.run_in_slices(_divide(limit_changes, entries))
+
     if is_clustered and (warning := limits_replaced(limit_changes)) is not None:
         logger.warning("%s", warning)
     overridden = limits.overridden
@@ -58,6 +60,7 @@ async def write_preamble(
             'keeping the earlier settings of channels, which this configuration weakens: channels=%d first="%s"',
             len(overridden), min(overridden),
         )  # fmt: skip
+
     for entry in entries:
         await _apply(batches, entry)
 
@@ -89,6 +92,7 @@ def _divide(changes: Sequence[tuple[Channel, Limits]], entries: list[list[_Noted
 
 
 async def _apply(batches: Batches, operations: Sequence[_Noted]) -> None:
+    """Propose `operations`, and wait until they are applied. Raises RequestError if the last one is refused."""
     for operation, note in operations[:-1]:
         batches.add(operation, note=note)
     last, note = operations[-1]
@@ -121,10 +125,13 @@ async def refuse_second_server(
     if answer is None:
         logger.debug("Did not detect another server instance")
         return
+
     try:
         response = ConnectResponse.FromString(answer)
     except DecodeError:
         return
+
+    # The other server has handled the request like any client's, so close the connection that it has registered.
     if names.is_inbox(response.closeRequests):  # publishing to an invalid subject would break the connection
         close = CloseRequest(clientID=cluster_id).SerializeToString()
         shell.output.send(response.closeRequests, close, is_own=response.closeRequests.startswith("_STAN.close."))

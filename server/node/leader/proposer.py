@@ -5,6 +5,9 @@ applied, the next one is proposed before the results are distributed, so that di
 
 An entry contains, in this order: new channels, blocks of messages, progress, and the other operations in order of
 arrival. Publishes and acks therefore take effect before a close that followed them (B126).
+
+*Progress* records which messages subscribers have been sent and have acked. It comes from the *dispatchers*, each of
+which delivers to one subscription or queue group. The leadership is *suspended* while its lease has lapsed.
 """
 
 import logging
@@ -108,7 +111,9 @@ class AppliedEntries:
     acked_removal: AckedRemoval
     limit_warnings: LimitWarnings
     observers: list[Callable[[int], None]]
+    """The extensions' callbacks that receive the ID of each channel with new messages."""
     _entries: deque[AppliedBatch] = field(default_factory=deque)
+    """The applied entries whose delivery has not finished, oldest first."""
 
     def __post_init__(self) -> None:
         self.shell.at_end(self.acknowledge_all)
@@ -146,6 +151,7 @@ class AppliedEntries:
         try:
             for operation in batch.creations:
                 self.sweeper.inactivity.note_activity(operation.channel_id)
+
             channels = self.state.channels_by_id
             for number, live in enumerate(batch.channels, 1):
                 channel = channels.get(live.channel_id)
@@ -155,11 +161,14 @@ class AppliedEntries:
                 self._note_appended(live)
                 if has_subscriptions or number % CHANNELS_PER_STEP == 0:
                     yield
+
             if batch.progress:
                 self.delivery.progress_applied(batch.progress)
                 if not self.acked_removal.checks.is_empty:
                     self.acked_removal.note_progress(batch.progress)
-            if self.shell.confirm():  # otherwise the deliveries are held, and the PubAcks were sent without them
+
+            # If the lease has lapsed, the deliveries are withheld, and `acknowledge_all` has sent the PubAcks.
+            if self.shell.confirm():
                 self.pub_acks.acknowledge(batch.acks, self.context.trace)
                 self.shell.answer()
             self._entries.popleft()
@@ -179,8 +188,11 @@ class AppliedEntries:
         self.sweeper.note_messages(channel_id)
         if channel.name in state.arriving:
             return
+
         for observer in self.observers:
             observer(channel_id)
+
+        # Messages that are missing although the leader has not proposed their removal were dropped by a limit.
         if channel.first_seq > live.kept_from:
             self.context.channels.note_removed(channel_id)
             warning = self.limit_warnings.appended(channel)
@@ -196,7 +208,9 @@ class _Sealed:
     blocks: list[bytes]
     """The batch's encoded message blocks, in pieces that are concatenated into the log entry."""
     waiters: list[tuple[int, Done]]
+    """The result callbacks, each with the index of its operation."""
     notes: list[tuple[int, str]]
+    """The texts that every node logs when it applies an operation, each with the index of that operation."""
     batch: AppliedBatch
 
 
@@ -212,6 +226,7 @@ class Proposer:
     applied_entries: AppliedEntries
     flow_control: FlowControl
     _in_flight: AppliedBatch | None = None
+    """The entry that has been proposed, and whose outcome Raft has not reported yet."""
     _waiting: list[Callable[[None], None]] = field(default_factory=list)
     """The tasks to wake when the entry in flight is applied, or when there is nothing to propose."""
 
@@ -227,6 +242,8 @@ class Proposer:
             return
         if not (self.batches.is_due or self._waiting):
             return  # the common case after a timer or a time slice
+
+        # The open batch alone stays below the backlog's limit, so backpressure changes only with the full batches.
         is_backlog_changed = self.batches.close_if_full()
         if not self._in_flight:
             is_backlog_changed = bool(self.batches.full)
@@ -283,6 +300,7 @@ class Proposer:
         await self._wait_for(count())
 
     async def _wait_for(self, entries: Iterable[int]) -> None:
+        """Wait for one log entry per item of `entries`, but no longer than there is anything to apply."""
         for _ in entries:
             if self.batches.is_stopped or not (self._in_flight or self.batches.is_due):
                 return
@@ -298,10 +316,12 @@ class Proposer:
             return
         batches = self.batches.stop()
         self._wake()
+
         creations = [creation for batch in batches for creation in batch.creations]
         waiting = [pending.done for batch in batches for pending in batch.operations if pending.done is not None]
         self._refuse(creations, waiting, [], responses.NOT_LEADER)
         self.batches.refuse_loading()
+
         for batch in batches:
             self.applied_entries.refuse(batch.acks, responses.NOT_LEADER)
         if self._in_flight and self.batches.pub_acks.has_waiting_errors:
@@ -318,6 +338,8 @@ class Proposer:
         notes: list[tuple[int, str]] = []
         encoded: list[bytes] = []
         channels: list[LiveChannel] = []
+
+        # Each block of messages gets one Append. Messages that do not fit a small block may need several blocks.
         for channel, first_seq, messages, timestamp_ns in batch.messages:
             channels.append(channel)
             small = blocks.encode_small(messages)
@@ -332,6 +354,7 @@ class Proposer:
                 size = blocks.encode_into(encoded, run)
                 operations.append(Append(channel.channel_id, seq, len(run), size, timestamp_ns, run))
                 seq += len(run)
+
         progress: list[Progress | GroupProgress] = []
         if self.batches.includes_progress(self.delivery.progress_count):
             progress = self.delivery.take_progress(PROGRESS_MAX)
@@ -348,6 +371,7 @@ class Proposer:
             operations.append(operation)
             if isinstance(operation, (Progress, GroupProgress)):
                 progress.append(operation)
+
         applied = AppliedBatch(creations=batch.creations, channels=channels, acks=batch.acks, progress=progress)
         return _Sealed(operations, encoded, waiters, notes, applied)
 
@@ -370,6 +394,7 @@ class Proposer:
             waiting = [done for _, done in sealed.waiters]
             self._refuse(sealed.batch.creations, waiting, sealed.batch.acks, responses.OUTCOME_UNKNOWN)
             return
+
         results: list[Result] = outcome.result
         if Refusal in map(type, results):
             violation = _invariant_violation(sealed, results)
@@ -382,6 +407,7 @@ class Proposer:
             self.kick()
         else:
             self.shell.finish_soon()
+
         if sealed.batch.creations:
             self.channels.created(sealed.batch.creations, results[: len(sealed.batch.creations)])
         for index, done in sealed.waiters:

@@ -55,6 +55,7 @@ class QueueGroupCheck:
         return latest_ns - first_ns >= PERSISTENCE_NS
 
     def _expire(self, now_ns: int) -> None:
+        """Stop waiting for the copies that are overdue, and forget the misses once the latest one is old."""
         while self._unpaired:
             arrived_ns, is_queued = next(iter(self._unpaired.values()))
             if now_ns - arrived_ns < COPY_WAIT_NS:
@@ -69,6 +70,7 @@ class QueueGroupCheck:
                 self._missed_ns = None
 
     def _missed(self, arrived_ns: int) -> None:
+        """Record a request that lacks its queue group copy, and warn when the check begins to fail."""
         was_reported = self._is_persistent()
         first_ns = arrived_ns if self._missed_ns is None else self._missed_ns[0]
         self._missed_ns = (first_ns, arrived_ns)

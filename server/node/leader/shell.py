@@ -1,5 +1,7 @@
 """Runs the work of one leadership on the event loop, and is the only place that checks the leader's lease (B401).
 
+The *lease* is the period in which the leader knows that no other node can have been elected.
+
 While the lease has lapsed, work is *held*: it is queued, and runs in order after the renewal. After a pause of the
 process, Raft may report a lapse too late, so the shell checks the lease before it runs work or writes to NATS. Each
 callback is followed by the *end-of-iteration work*, which processes the received acks, proposes the next batch and
@@ -53,7 +55,10 @@ class ShellOwner(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class FtLease:
-    """The lease of an FT group's active server: valid while Raft's lease is, and no standby can have taken over."""
+    """The lease of the active server among fault-tolerant (FT) servers that share a store.
+
+    It is valid while Raft's lease is, and no standby can have taken over.
+    """
 
     raft: RaftNode
     ft_group: "FtGroup"
@@ -67,6 +72,7 @@ class _Timer:
     """A timer that can be cancelled even after it became due during a suspension."""
 
     pending: "dict[_Timer, asyncio.TimerHandle]"
+    """The shell's table of timers. A timer's callback runs only if the timer is still in it."""
 
     def cancel(self) -> None:
         if (handle := self.pending.pop(self, None)) is not None:
@@ -99,6 +105,7 @@ class LeaderShell:
     _tasks: dict[asyncio.Task[Any], None] = field(default_factory=dict)
     _at_end: list[Callable[[], object]] = field(default_factory=list)
     _recheck: asyncio.TimerHandle | None = None
+    """The timer that polls a lapsed lease (see RECHECK_S)."""
     _is_finish_scheduled: bool = False
 
     def __post_init__(self) -> None:
@@ -125,6 +132,7 @@ class LeaderShell:
             self.owner.on_lease_changed()
 
     def resume(self) -> None:
+        """Run the held work and send the withheld output, because the lease has been renewed."""
         self._stop_polling()
         if self.is_suspended and not self.is_ended:
             self.is_suspended = False
@@ -151,6 +159,7 @@ class LeaderShell:
             self._recheck = None
 
     def _catch_up(self) -> None:
+        """Run the held callbacks, one time slice per loop iteration."""
         if not run_slice(self._held_steps(), self.monotonic_ns):
             self.loop.call_soon(self._catch_up)
         self.finish_iteration()
@@ -201,6 +210,7 @@ class LeaderShell:
             self._finish()
 
     def _finish(self) -> None:
+        """Do the end-of-iteration work. The caller has already checked the lease."""
         if not (self.is_suspended or self.is_ended):
             self.owner.on_finish()
             if self.output.parts:
@@ -232,11 +242,13 @@ class LeaderShell:
         return timer
 
     def set_timeout(self, delay_s: float, callback: Callable[[], object]) -> _Timer:
+        """Call `callback` after `delay_s`. The delay restarts after a suspension, during which no reply can be read."""
         timer = _Timer(self._timers)
         self._arm(timer, delay_s, partial(self._expire, timer, delay_s, callback, self.resumed_ns))
         return timer
 
     def _expire(self, timer: _Timer, delay_s: float, callback: Callable[[], object], resumed_ns: int) -> None:
+        """Fire a timeout. If a suspension has ended since it was set, restart its delay from that time instead."""
         # Not a closure: one that refers to itself is a reference cycle, which the server may never collect.
         if self._timers.pop(timer, None) is None:
             return
@@ -262,6 +274,8 @@ class LeaderShell:
     def start(
         self, work: Callable[[], Coroutine[Any, Any, object]], name: str, *, retry_s: float | None
     ) -> asyncio.Task[None]:
+        """Run `work()` as a task. If it fails, repeat it after `retry_s`, or stop the node if that is None."""
+
         async def supervised() -> None:
             while True:
                 try:
@@ -295,17 +309,22 @@ class LeaderShell:
         step: Callable[[], object] = partial(coroutine.send, None)
         error: BaseException | None = None
         while True:
+            # Wait for the lease. If the task is cancelled meanwhile, the next step delivers the cancellation instead.
             if not isinstance(error, asyncio.CancelledError):
                 try:
                     yield from self._await_turn()
                 except asyncio.CancelledError as interruption:
                     step = partial(coroutine.throw, interruption)
+
+            # Run the coroutine until it has to wait.
             try:
                 awaited = step()
             except StopIteration as stop:
                 return cast("T", stop.value)
             finally:
                 self.finish_soon()
+
+            # Pass what it waits for to the asyncio task, and prepare to resume it with the outcome.
             try:
                 yield awaited
             except GeneratorExit:  # not passed on, because the garbage collector may have closed the coroutine already
@@ -340,6 +359,7 @@ class LeaderShell:
         await self._notice_end()
 
     async def wait(self, begin: Callable[[Callable[[T], None]], object]) -> T:
+        """Call `begin(callback)`, and return the first value that is passed to `callback`."""
         future: asyncio.Future[T] = self.loop.create_future()
 
         def resolve(value: T) -> None:
@@ -369,7 +389,10 @@ class LeaderShell:
             self.connection.write(self.output.take())
 
     def answer(self, frames: Sequence[bytes] = ()) -> None:
-        """Send the buffered output and `frames` without a lease check, which is safe only for operations' results."""
+        """Send the buffered output and `frames` without a lease check.
+
+        That is safe only for the results of log operations, because they are true under any leader.
+        """
         self.output.parts += frames
         if self.output.parts:
             self.connection.write(self.output.take())
@@ -393,6 +416,7 @@ class LeaderShell:
         self.is_stopping = True
         for timer in tuple(self._timers):
             timer.cancel()
+
         tasks = tuple(self._tasks)
         for task in tasks[:CANCELLED_AT_ONCE_MAX]:
             task.cancel()
@@ -410,6 +434,7 @@ class LeaderShell:
         self._held.clear()
         self._unsent.clear()
         self.output.take()
+
         for callback in self._at_end:
             callback()
         self.answer()
