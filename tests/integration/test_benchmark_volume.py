@@ -1,8 +1,9 @@
-"""The emulated cloud volume counts operations, and the benchmark that uses it runs."""
+"""The emulated cloud volume counts and delays operations, and the benchmark that uses it runs."""
 
 import math
 import mmap
 import os
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -35,6 +36,16 @@ def write_and_read(volume: CloudVolume, size: int) -> None:
 def test_an_operation_has_up_to_256_kib_and_a_flush_is_free(volume: CloudVolume) -> None:
     write_and_read(volume, 2**20)
     assert volume.operations() == (4, 4)
+
+
+@pytest.mark.parametrize(("budget", "latency_us"), [(50, 0), (0, 15_000)])
+def test_reads_and_writes_share_the_limits(volume: CloudVolume, budget: int, latency_us: int) -> None:
+    """The duration has only a lower bound, which a slow machine cannot break."""
+    volume.limit(budget, latency_us)
+    begin_s = time.monotonic()
+    for _ in range(10):
+        write_and_read(volume, 4096)
+    assert time.monotonic() - begin_s >= 0.3
 
 
 def test_a_failed_publish_counts_as_a_timeout() -> None:

@@ -11,6 +11,7 @@ from typing import Literal, Self
 
 from server.broker.delivery.watchdog import STUCK_TEXT
 from server.runtime.loop_timing import BLOCKED_TEXT
+from tests.support import environments
 from tests.support.ports import HOST, free_port, wait_served
 from tests.support.processes import START_TIMEOUT_S, STOP_TIMEOUT_S, LoggedProcess
 from tests.support.warm_python import WarmProcess
@@ -155,5 +156,6 @@ class ServerProcess(LoggedProcess):
 
     def _ended(self) -> None:
         # Under an environment's memory limit, the loop's CPU time includes the kernel's reclaiming of pages.
-        texts = (STUCK_TEXT,) if LoggedProcess.server_command else (STUCK_TEXT, BLOCKED_TEXT)
+        is_limited = "small-memory" in environments.selected().words
+        texts = (STUCK_TEXT,) if is_limited else (STUCK_TEXT, BLOCKED_TEXT)
         assert [line for line in self.lines if any(text in line for text in texts)] == []

@@ -160,7 +160,10 @@ class Replays:
                 if cursor is not None:
                     cursor.release()
             self.cold.run()
-            alive = sum(load.size for load in self.loader._loads.values() if load not in self.loader._requested)
+            # The loads of the latest requests outlive their eviction, and have a bound of their own.
+            evicted = sum(load.size for load in self.loader._requested if load.use is None)
+            assert evicted <= module.REQUESTED_MAX * (self.read_ahead_bytes + len(self.data))
+            alive = sum(load.size for load in self.loader._loads.values()) - evicted
             assert alive <= module.KEPT_MAX_BYTES + module.RUNNING_MAX * max(len(self.data) - BLOCK_MAX_BYTES, 0)
         assert not self.loader._queued
 

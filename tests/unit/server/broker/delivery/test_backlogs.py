@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from server.config.model import StoreLimits
+from store.constants import READ_AHEAD_BYTES
 from store.errors import NotLoadedError, UnreachableError
 from store.lmdb.backend import LmdbBackend
 from store.persistence.loads import LoadUse
@@ -37,7 +38,14 @@ class Disk:
             self.loads += count
             while not self.leader.posted.empty():
                 self.leader.posted.get()()
-            assert sum(self.memory._bytes) <= self.memory.max_bytes + 2 * len(JOB) or len(self.busy) == 1
+            self.check_memory()
+
+    def check_memory(self):
+        """Require that only a single load, of bounded size and with nothing cached beside it, exceeds the budget."""
+        used_bytes = sum(self.memory._bytes)
+        if used_bytes > self.memory.max_bytes + 2 * len(JOB):
+            (load,) = self.busy
+            assert used_bytes == load.size <= READ_AHEAD_BYTES + 2 * len(JOB)
 
     def run(self, seconds=0.01):
         self.leader.loop.move(seconds)
