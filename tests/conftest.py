@@ -4,7 +4,7 @@ A quick test is one without the marker `slow`, and fails if it is skipped. If CI
 whose reason is not in EXPECTED_SKIPS. On other systems than Linux, a test with the marker `linux` is slow and skipped.
 In a selected environment, every test may be skipped like a slow one.
 
-Without a path, `-m` or `-k`, pytest runs only the quick tests.
+Without a path, `-m`, `-k` or `--spec`, pytest runs only the quick tests.
 """
 
 import gc
@@ -20,6 +20,7 @@ from hypothesis import settings
 from hypothesis.internal.conjecture import providers
 
 from tests.support import environments, log_allowances, pinned_budget  # noqa: F401  it sets the memory budget
+from tools.specification import numbers_in
 
 EXPECTED_SKIPS = ("TEST_ORIGINAL_DATA is not set", "TEST_ORIGINAL_SERVER is not set", "controller of cgroup v1")
 """The only reasons for a skip that CI allows: no package provides the original's binary and data, or cgroup v1."""
@@ -49,6 +50,10 @@ if sys.platform == "darwin":  # with its default of 256 open files, every server
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard_limit, 4096), hard_limit))
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--spec", metavar="NUMBER", help="run only the tests of one specification entry, such as B126")
+
+
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "linux: depends on Linux's system calls, files, error texts or page size")
     try:
@@ -57,7 +62,7 @@ def pytest_configure(config: pytest.Config) -> None:
         raise pytest.UsageError(str(error)) from None
 
     has_paths = config.args_source is pytest.Config.ArgsSource.ARGS
-    if not (has_paths or config.option.markexpr or config.option.keyword):
+    if not (has_paths or config.option.markexpr or config.option.keyword or config.option.spec):
         config.option.markexpr = "not slow"
         # Some of these import packages that only `tools/check --all` installs.
         config.option.ignore = [
@@ -88,6 +93,21 @@ def pytest_collection() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Keep only the tests that cite the entry of `--spec`, directly or through a part or a range."""
+    if not (number := config.option.spec):
+        return
+
+    def cites_it(item: pytest.Item) -> bool:
+        cited = ", ".join(text for marker in item.iter_markers("spec") for text in marker.args)
+        return any(number in numbers for numbers in numbers_in(cited))
+
+    config.hook.pytest_deselected(items=[item for item in items if not cites_it(item)])
+    items[:] = filter(cites_it, items)
+    if not items:
+        raise pytest.UsageError(f"--spec: no collected test cites {number!r}; give one entry's number, such as B126")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -1,7 +1,9 @@
 """Updates the generated parts of internals/spec: the links to tests, and the index of numbers.
 
-A specification entry begins with `- **B13** `. Tests cite entries in their docstrings as `B13`, `O90.3` (a part of O90)
-or `B40-B48`. The script writes each entry's `- Tests:` line, and the table of numbers in README.md.
+A specification entry begins with `- **B13** `. A test cites entries with `@pytest.mark.spec("B13")`, whose arguments
+may also be parts (`O90.3`) or ranges (`B40-B48`). The script writes each entry's `- Tests:` line, and the table of
+numbers in README.md.
+
 It exits with status 1 if the specification and the tests contradict each other. With `--check` it writes nothing, and
 also exits with status 1 if a file is out of date.
 """
@@ -85,14 +87,21 @@ def statements(owner: ast.Module | ast.ClassDef) -> Iterator[ast.stmt]:
             yield from statements(node)
 
 
+def cited_by(test: ast.FunctionDef | ast.AsyncFunctionDef) -> Iterator[list[str]]:
+    for decorator in test.decorator_list:
+        match decorator:
+            case ast.Call(func=ast.Attribute(attr="spec"), args=arguments):
+                yield from numbers_in(", ".join(map(ast.literal_eval, arguments)))
+
+
 def read_tests(root: Path) -> Iterator[Test]:
-    """Yield the tests of the server, with the numbers that their docstrings cite."""
+    """Yield the tests of the server, with the numbers that their `spec` markers cite."""
     for path in (root / "tests").rglob("test_*.py"):
         name = path.relative_to(root)
         if _NOT_OF_THE_SERVER.isdisjoint(name.parts):
             for node in statements(ast.parse(path.read_bytes(), name.as_posix())):
                 if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name.startswith("test_"):
-                    yield Test(name.as_posix(), node.name, tuple(numbers_in(ast.get_docstring(node) or "")))
+                    yield Test(name.as_posix(), node.name, tuple(cited_by(node)))
 
 
 def read_entries(path: Path) -> Iterator[Entry]:
@@ -112,7 +121,7 @@ def complaints(entries: list[Entry], tests: list[Test], shown: Mapping[str, list
         if entry.number in pages:
             yield f"{place} already has an entry in {pages[entry.number]}"
         if not has_reason and not shown.get(entry.number):
-            yield f"{place} is not cited by any test: cite it in a docstring, or add `- No test: …` with a reason"
+            yield f"{place} is not cited by any test: cite it in a marker, or add `- No test: …` with a reason"
         for test in shown.get(entry.number, [])[:has_reason]:
             yield f"{place} has `- No test: …`, but {test.path}::{test.name} cites it: remove one of the two"
         if entry.text.count("**Ours:**") > 1:

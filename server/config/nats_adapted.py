@@ -61,9 +61,7 @@ def adapted(name: str, value: PlainValue) -> tuple[PlainValue, tuple[str, ...]]:
     return _adapted((name.lower(),), value, warnings), tuple(warnings)
 
 
-def _adapted(
-    path: tuple[str, ...], value: PlainValue, warnings: list[str]
-) -> PlainValue:
+def _adapted(path: tuple[str, ...], value: PlainValue, warnings: list[str]) -> PlainValue:
     """Adapt `value` recursively. `path` is the sequence of keys that leads to it, and array items share one path."""
     match value:
         case dict():

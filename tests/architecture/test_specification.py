@@ -1,6 +1,8 @@
 """internals/spec is consistent with the tests, and tools/specification.py detects each kind of inconsistency."""
 
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -36,21 +38,22 @@ PAGE = """\
 """
 OTHER_PAGE = "# Process\n\n- **O4** Four.\n"
 TESTS = '''
-def test_one():
-    """B1: shown here."""
+@pytest.mark.spec("B1")
+def test_one(): ...
 
-async def test_part():
-    """A part (B2.3)."""
+@pytest.mark.asyncio
+@pytest.mark.spec("B2.3")
+async def test_part(): ...
 
 class TestMore:
-    def test_range(self):
-        """B1-B2, O4: several."""
+    @pytest.mark.spec("B1-B2", "O4")
+    def test_range(self): ...
 
-def helper():
-    """B10: no test."""
+@pytest.mark.spec("B10")
+def helper(): ...
 
-def test_without_docstring():
-    pass  # B10
+def test_without_marker():
+    """B10."""
 '''
 WRITTEN = """\
 - **B1** One.
@@ -80,9 +83,9 @@ def spec(tmp_path: Path) -> Path:
         "internals/spec/wire.md": PAGE,
         "internals/spec/process.md": OTHER_PAGE,
         "tests/unit/test_a.py": TESTS,
-        "tests/unit/test_b.py": 'def test_wide():\n    """B1 to B2, O4, O4, O4."""\n',
-        "tests/conformance/test_c.py": 'def test_seen():\n    """B1, O4, O4, O4, O4, O4."""\n',
-        "tests/unit/support/test_helper.py": 'def test_helper():\n    """B10: nothing of the server."""\n',
+        "tests/unit/test_b.py": '@pytest.mark.spec("B1-B2", "O4", "O4", "O4")\ndef test_wide(): ...\n',
+        "tests/conformance/test_c.py": '@pytest.mark.spec("B1", "O4", "O4", "O4", "O4", "O4")\ndef test_seen(): ...\n',
+        "tests/unit/support/test_helper.py": '@pytest.mark.spec("B10")\ndef test_helper(): ...\n',
     }
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
@@ -141,7 +144,7 @@ def test_check_option_reports_outdated_pages_without_writing_them(
             "",
             (
                 "internals/spec/wire.md: B10 is not cited by any test: "
-                "cite it in a docstring, or add `- No test: …` with a reason"
+                "cite it in a marker, or add `- No test: …` with a reason"
             ),
         ),
         (
@@ -188,3 +191,26 @@ def test_generator_fails_with_an_explanation_if_the_specification_is_inconsisten
 )
 def test_single_numbers_parts_and_ranges_are_recognised(text: str, numbers: list[list[str]]) -> None:
     assert list(numbers_in(text)) == numbers
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("number", "selected"), [("B2", ["test_part", "test_range"]), ("O4", ["test_range"]), ("B10", [])]
+)
+def test_pytest_selects_the_tests_of_one_entry(tmp_path: Path, number: str, selected: list[str]) -> None:
+    (tmp_path / "test_a.py").write_text(f"import pytest\n{TESTS}", encoding="utf-8")
+    options = [
+        "-c",
+        "pyproject.toml",
+        "-p",
+        "tests.conftest",
+        "--collect-only",
+        "-q",
+        f"--spec={number}",
+        str(tmp_path),
+    ]
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", *options], cwd=ROOT, capture_output=True, text=True, check=False
+    )
+    assert re.findall(r"::(test_\w+)", done.stdout) == selected
+    assert ("no collected test cites" in done.stderr) == (not selected)

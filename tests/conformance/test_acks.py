@@ -20,9 +20,9 @@ async def full_subscription(client: RawClient, channel: str, *, max_in_flight: i
     return subscription
 
 
+@pytest.mark.spec("B245")
 @pytest.mark.asyncio
 async def test_ack_removes_only_its_own_message_from_pending(client: RawClient, channel: str) -> None:
-    """B245."""
     subscription = await full_subscription(client, channel)
     subscription.ack(3)
     await settle(client)
@@ -32,9 +32,9 @@ async def test_ack_removes_only_its_own_message_from_pending(client: RawClient, 
     assert subscription.sequences == [1, 2, 3, 4, 5]
 
 
+@pytest.mark.spec("B246")
 @pytest.mark.asyncio
 async def test_acks_of_sequences_that_are_not_pending_are_ignored(client: RawClient, channel: str) -> None:
-    """B246."""
     subscription = await full_subscription(client, channel)
     subscription.ack(2)
     await settle(client)
@@ -49,9 +49,9 @@ async def test_acks_of_sequences_that_are_not_pending_are_ignored(client: RawCli
     assert subscription.sequences == [1, 2, 3, 4, 5, 6, 7]
 
 
+@pytest.mark.spec("B247")
 @pytest.mark.asyncio
 async def test_ack_applies_only_to_the_subscription_that_owns_the_inbox(client: RawClient, channel: str) -> None:
-    """B247."""
     first = await client.subscribe(channel, max_in_flight=1, auto_ack=False)
     second = await client.subscribe(channel, max_in_flight=1, auto_ack=False)
     await publish_numbered(client, channel, 3)
@@ -61,10 +61,10 @@ async def test_ack_applies_only_to_the_subscription_that_owns_the_inbox(client: 
     assert [first.sequences, second.sequences] == [[1, 2], [1]]
 
 
+@pytest.mark.spec("B110", "B111")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("named", ["other channel", "unknown channel", "no channel"])
 async def test_ack_with_the_wrong_channel_is_ignored(client: RawClient, channel: str, named: str) -> None:
-    """B110, B111."""
     other = new_name("channel")
     await publish_numbered(client, other, 2)
     subscription = await full_subscription(client, channel)
@@ -76,10 +76,10 @@ async def test_ack_with_the_wrong_channel_is_ignored(client: RawClient, channel:
     assert subscription.sequences == [1, 2, 3, 4]
 
 
+@pytest.mark.spec("B110")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("payload", [b"", b"dummy", b"\xff" * 20, b"\x0a\x7fx", b"\x10\x01"])
 async def test_malformed_acks_are_ignored(client: RawClient, channel: str, payload: bytes) -> None:
-    """B110."""
     subscription = await full_subscription(client, channel)
     answers: list[bytes] = []
     reply = client.nats.new_inbox()
@@ -92,9 +92,9 @@ async def test_malformed_acks_are_ignored(client: RawClient, channel: str, paylo
     assert subscription.sequences == [1, 2, 3, 4]
 
 
+@pytest.mark.spec("B110", "B252")
 @pytest.mark.asyncio
 async def test_acks_on_unknown_inboxes_are_ignored(client: RawClient, channel: str) -> None:
-    """B110, B252."""
     subscription = await full_subscription(client, channel)
     closed = await client.subscribe(channel, start=pb.First, max_in_flight=1, auto_ack=False)
     await closed.next()
@@ -106,9 +106,9 @@ async def test_acks_on_unknown_inboxes_are_ignored(client: RawClient, channel: s
     assert (subscription.sequences, closed.sequences) == ([1, 2, 3], [1])
 
 
+@pytest.mark.spec("B110")
 @pytest.mark.asyncio
 async def test_acks_are_never_answered(client: RawClient, channel: str) -> None:
-    """B110."""
     subscription = await full_subscription(client, channel)
     reply = client.nats.new_inbox()
     answers: list[bytes] = []
@@ -119,9 +119,9 @@ async def test_acks_are_never_answered(client: RawClient, channel: str) -> None:
     assert (subscription.sequences, answers) == ([1, 2, 3, 4], [])
 
 
+@pytest.mark.spec("B250", "B270")
 @in_virtual_time()
 async def test_ack_stops_the_redelivery_of_only_that_message(client: RawClient, channel: str) -> None:
-    """B250, B270."""
     subscription = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 2)
     assert marks(await subscription.take(4)) == [(1, False, 0), (2, False, 0), (1, True, 1), (2, True, 1)]
@@ -131,9 +131,9 @@ async def test_ack_stops_the_redelivery_of_only_that_message(client: RawClient, 
     assert marks(await subscription.take(2)) == [(3, False, 0), (2, True, 3)]
 
 
+@pytest.mark.spec("B251")
 @in_virtual_time()
 async def test_acks_do_not_postpone_the_redelivery_of_other_messages(client: RawClient, channel: str) -> None:
-    """B251."""
     subscription = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 1)
     await subscription.take(1)
@@ -151,8 +151,8 @@ async def test_acks_do_not_postpone_the_redelivery_of_other_messages(client: Raw
     assert marks(redelivered)[:1] == [(1, True, 1)]
 
 
+@pytest.mark.spec("B251", "B260")
 def test_steady_traffic_does_not_postpone_redelivery() -> None:
-    """B251, B260."""
     with leading() as leader:
         me = leader.client()
         subscription = me.subscribe("foo", "in", ack_wait_s=1)
@@ -166,11 +166,11 @@ def test_steady_traffic_does_not_postpone_redelivery() -> None:
         assert [one for one in received if isinstance(one, str)] == ["1r1", "1r2"]
 
 
+@pytest.mark.spec("B254")
 @pytest.mark.asyncio
 async def test_max_in_flight_of_one_delivers_each_message_after_the_previous_ack(
     client: RawClient, channel: str
 ) -> None:
-    """B254."""
     subscription = await client.subscribe(channel, max_in_flight=1, auto_ack=False)
     await publish_numbered(client, channel, 5)
     for sequence in range(1, 6):

@@ -36,11 +36,12 @@ async def publish(url: str, first: int, count: int, *channels: str, cluster_id: 
             await publish_numbered(client, channel, count, first=first)
 
 
+@pytest.mark.spec("O62", "O550-O553")
 @pytest.mark.asyncio
 async def test_messages_removed_by_limits_reach_the_archive_script_once_across_a_restart(
     tmp_path: Path, script: Path
 ) -> None:
-    """O62, O550-O553: the server passes removed messages in files to a script that the operator configures.
+    """The server passes removed messages in files to a script that the operator configures.
 
     The test's script fails if it inherits the encryption key from the server's environment.
     """
@@ -64,10 +65,10 @@ async def test_messages_removed_by_limits_reach_the_archive_script_once_across_a
         assert "slice" not in "".join(line for line in server.log.splitlines() if "[WRN]" in line)
 
 
+@pytest.mark.spec("O552", "O553")
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_acked_messages_are_archived_or_still_stored_after_a_kill(tmp_path: Path, script: Path) -> None:
-    """O552, O553."""
     target = tmp_path / "target"
     environment = {**os.environ, "TARGET": str(target)}
     with ServerProcess(directory=tmp_path / "data", options=options(script, 200), environment=environment) as server:
@@ -91,9 +92,9 @@ async def test_acked_messages_are_archived_or_still_stored_after_a_kill(tmp_path
     assert first > 1500 * KILLS - 400
 
 
+@pytest.mark.spec("O552")
 @pytest.mark.asyncio
 async def test_missing_script_is_logged_and_run_at_the_next_start(tmp_path: Path, script: Path) -> None:
-    """O552."""
     target = tmp_path / "target"
     environment = {**os.environ, "TARGET": str(target)}
     later = script.rename(tmp_path / "later")
@@ -108,13 +109,13 @@ async def test_missing_script_is_logged_and_run_at_the_next_start(tmp_path: Path
     assert archived(target / "foo") == numbered(10)
 
 
+@pytest.mark.spec("O946")
 @pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("interpreter", ["/missing/sh", "/usr/bin/env missing-sh"])
 async def test_script_without_its_interpreter_is_reported_at_startup_and_loses_no_slice(
     tmp_path: Path, script: Path, interpreter: str
 ) -> None:
-    """O946."""
     target = tmp_path / "target"
     environment = {**os.environ, "TARGET": str(target)}
     working = script.read_text()
@@ -130,10 +131,10 @@ async def test_script_without_its_interpreter_is_reported_at_startup_and_loses_n
     assert archived(target / "foo") == numbered(10)
 
 
+@pytest.mark.spec("O552")
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_each_cluster_node_runs_the_archive_script(tmp_path: Path, script: Path) -> None:
-    """O552."""
     script.write_text("#!/bin/sh\n")
     with ThreeNodes(options=options(script)) as nodes:
         await publish(nodes.url, 1, 35, "foo", cluster_id=nodes.cluster_id)

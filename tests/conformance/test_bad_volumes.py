@@ -30,8 +30,8 @@ AS_A_USER = ("setpriv", f"--bounding-set={OVERRIDES}", f"--inh-caps={OVERRIDES}"
 """The command as a root to whom permissions apply, as to everybody else: other users may not read this checkout."""
 
 
+@pytest.mark.spec("O22", "O194", "O255")
 def test_permission_error_names_the_owner_and_the_current_user(tmp_path: Path) -> None:
-    """O22, O194, O255."""
     if os.geteuid() != 0 or subprocess.run([*AS_A_USER[:3], "true"], capture_output=True, check=False).returncode:
         pytest.skip("giving a folder to another user needs root, and setpriv")
     volume = tmp_path / "volume"
@@ -48,8 +48,9 @@ def test_permission_error_names_the_owner_and_the_current_user(tmp_path: Path) -
     assert (done.stderr, done.returncode) == (f"error opening file: open {volume}/log: permission denied\n", 1)
 
 
+@pytest.mark.spec("O206", "O409")
 def test_missing_raft_log_volume_prevents_startup_and_missing_store_volume_logs_a_hint(tmp_path: Path) -> None:
-    """O206, O409: the server only logs a hint for an empty store directory, because a first start also has one."""
+    """The server only logs a hint for an empty store directory, because a first start also has one."""
     data, log, away = tmp_path / "data", tmp_path / "log", tmp_path / "away"
     options = ("-clustered", "-cluster_node_id", "a", "-cluster_peers", "a", "-cluster_log_path", str(log))
     anew = (
@@ -72,9 +73,10 @@ def test_missing_raft_log_volume_prevents_startup_and_missing_store_volume_logs_
         assert text in server.log
 
 
+@pytest.mark.spec("O196", "O532", "R8")
 @pytest.mark.asyncio
 async def test_acked_messages_survive_a_full_volume(tmp_path: Path, channel: str) -> None:
-    """O196, O532, R8: another process fills the volume while the server runs. It is still full at the next start."""
+    """Another process fills the volume while the server runs. It is still full at the next start."""
     disk = tmp_path / "disk"
     disk.mkdir()
     mount_tmpfs(disk, "size=600m")
@@ -110,9 +112,9 @@ async def test_acked_messages_survive_a_full_volume(tmp_path: Path, channel: str
         subprocess.run(["umount", str(disk)], check=True)
 
 
+@pytest.mark.spec("O532", "B124", "R8")
 @pytest.mark.asyncio
 async def test_store_limited_by_ulimit_refuses_publishes_but_keeps_serving(tmp_path: Path, channel: str) -> None:
-    """O532, B124, R8."""
     limited = ("prlimit", f"--as={1500 * MIB}", *SERVER)
     server = ServerProcess(directory=tmp_path / "data", command=limited)
     acked = 0
@@ -146,10 +148,10 @@ async def test_store_limited_by_ulimit_refuses_publishes_but_keeps_serving(tmp_p
         server.kill()
 
 
+@pytest.mark.spec("O532", "B124")
 @pytest.mark.asyncio
 @pytest.mark.skipif(Capability.NAMESPACES in capabilities.missing(), reason="mounting a small file system needs root")
 async def test_full_memory_store_does_not_stop_the_server(tmp_path: Path, channel: str) -> None:
-    """O532, B124."""
     mount = "mount -t tmpfs tmpfs -o"
     small = f'{mount} size=64m /dev/shm && mkdir -p "$TMPDIR" && {mount} size=400m "$TMPDIR" && exec'
     command = ("unshare", "-m", "sh", "-c", f'{small} "$@"', "sh", *SERVER)
@@ -174,10 +176,10 @@ async def test_full_memory_store_does_not_stop_the_server(tmp_path: Path, channe
         server.kill()
 
 
+@pytest.mark.spec("O886")
 @pytest.mark.skipif(Capability.NAMESPACES in capabilities.missing(), reason="mounting a small file system needs root")
 @pytest.mark.parametrize("mib", [64, 512])
 def test_memory_store_starts_when_only_dev_shm_is_writable(mib: int) -> None:
-    """O886."""
     read_only = "for path in /tmp /var/tmp; do mount --rbind $path $path; mount -o remount,bind,ro $path; done"
     inside = f'{read_only}; mount -t tmpfs -o size={mib}m shm /dev/shm; cd /tmp; unset TMPDIR TEMP TMP; exec "$@"'
     command = ("unshare", "-m", "sh", "-ec", inside, "sh", *SERVER)
@@ -188,8 +190,8 @@ def test_memory_store_starts_when_only_dev_shm_is_writable(mib: int) -> None:
     assert all('is kept in "/dev/shm", which has only 63 MiB free' in line for line in warnings)
 
 
+@pytest.mark.spec("O241", "O412")
 def test_unresolvable_nats_and_route_hosts_are_named_in_the_log(tmp_path: Path) -> None:
-    """O241, O412."""
     reason = fatal_line(refused_start(ServerProcess(nats_url=f"nats://{UNKNOWN_HOST}:4222")))
     assert reason.startswith(f'nats: host "{UNKNOWN_HOST}" cannot be found: ')
     routes = ("-cluster", f"nats://{HOST}:{free_port()}", "-routes", f"nats://{UNKNOWN_HOST}:6222")

@@ -191,9 +191,9 @@ async def holder(clients: Clients) -> AsyncIterator[RawClient]:
         assert resumed.error == "stan: duplicate durable registration"  # the requests changed nothing
 
 
+@pytest.mark.spec("B40", "B41", "B60", "B120")
 @LIMITED
 async def test_connect_reports_the_first_failing_check(clients: Clients) -> None:
-    """B40, B41, B60, B120."""
     async with holder(clients) as client:
         for case, name in every(CONNECT):
             request = pb.ConnectRequest(clientID=new_name("client"), heartbeatInbox=client.nats.new_inbox(), protocol=1)
@@ -201,9 +201,9 @@ async def test_connect_reports_the_first_failing_check(clients: Clients) -> None
             assert pb.ConnectResponse.FromString(answer.data) == pb.ConnectResponse(error=case[0].text), name
 
 
+@pytest.mark.spec("B63", "B90-B93", "B120")
 @LIMITED
 async def test_publish_reports_the_first_failing_check(clients: Clients) -> None:
-    """B63, B90-B93, B120."""
     async with holder(clients) as client:
         for case, name in every(PUBLISH):
             message = client.publish_message(FREE, b"data")
@@ -214,9 +214,9 @@ async def test_publish_reports_the_first_failing_check(clients: Clients) -> None
                 assert answer.guid == message.guid, name
 
 
+@pytest.mark.spec("B94", "B93")
 @LIMITED
 async def test_publish_on_the_wrong_subject_is_refused_before_the_channel_checks(clients: Clients) -> None:
-    """B94, B93."""
     async with holder(clients) as client:
         for fault in PUBLISH[5:]:
             message = client.publish_message(FREE, b"data")
@@ -224,9 +224,9 @@ async def test_publish_on_the_wrong_subject_is_refused_before_the_channel_checks
             assert answer == pb.PubAck(guid=message.guid, error=INVALID_PUBLISH), fault.name
 
 
+@pytest.mark.spec("B60-B66", "B82-B85", "B120")
 @LIMITED
 async def test_subscribe_reports_the_first_failing_check(clients: Clients) -> None:
-    """B60-B66, B82-B85, B120."""
     async with holder(clients) as client:
         for case, name in every(SUBSCRIBE):
             payload = spoilt(subscription_request(client, FREE), case)
@@ -234,9 +234,9 @@ async def test_subscribe_reports_the_first_failing_check(clients: Clients) -> No
             assert pb.SubscriptionResponse.FromString(answer.data) == pb.SubscriptionResponse(error=case[0].text), name
 
 
+@pytest.mark.spec("B82-B85")
 @LIMITED
 async def test_joining_a_durable_queue_group_reports_the_first_failing_check(clients: Clients) -> None:
-    """B82-B85."""
     async with holder(clients) as client:
         for case, name in every(SUBSCRIBE[:13] + SUBSCRIBE[14:]):
             payload = spoilt(subscription_request(client, FREE, qGroup="g", durableName=DURABLE), case)
@@ -244,10 +244,10 @@ async def test_joining_a_durable_queue_group_reports_the_first_failing_check(cli
             assert pb.SubscriptionResponse.FromString(answer.data) == pb.SubscriptionResponse(error=case[0].text), name
 
 
+@pytest.mark.spec("B101", "B102", "B120")
 @pytest.mark.parametrize("subject", ["unsubRequests", "subCloseRequests"])
 @LIMITED
 async def test_unsubscribe_and_close_report_the_first_failing_check(clients: Clients, subject: str) -> None:
-    """B101, B102, B120."""
     async with holder(clients) as client:
         for case, name in every(END):
             member = await join(client, FREE, "ending")
@@ -259,9 +259,9 @@ async def test_unsubscribe_and_close_report_the_first_failing_check(clients: Cli
             assert (await client.close_subscription(member)).error == "", name
 
 
+@pytest.mark.spec("B105", "B120")
 @LIMITED
 async def test_connection_close_reports_the_first_failing_check(clients: Clients) -> None:
-    """B105, B120."""
     async with holder(clients) as client:
         for case, name in every(CLOSE):
             request = pb.CloseRequest(clientID=client.identity.client_id)
@@ -270,9 +270,9 @@ async def test_connection_close_reports_the_first_failing_check(clients: Clients
             assert (await client.ping()).error == "", name
 
 
+@pytest.mark.spec("B71", "B72", "B120")
 @LIMITED
 async def test_unknown_ping_gets_an_error_and_undecodable_ping_no_response(clients: Clients) -> None:
-    """B71, B72, B120."""
     async with holder(clients) as client:
         reply = client.nats.new_inbox()
         answers = listen(client.nats, reply)

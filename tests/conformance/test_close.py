@@ -10,18 +10,18 @@ UNKNOWN = "stan: unknown clientID"
 REPLACED = "client has been replaced or is no longer registered"
 
 
+@pytest.mark.spec("B105")
 @pytest.mark.asyncio
 async def test_closing_an_unknown_or_empty_client_id_fails(client: RawClient) -> None:
-    """B105."""
     for client_id in ("nobody", ""):
         request = pb.CloseRequest(clientID=client_id)
         answer = await ask(client.nats, client.subjects.closeRequests, request, pb.CloseResponse.FromString)
         assert answer == pb.CloseResponse(error=UNKNOWN)
 
 
+@pytest.mark.spec("B105", "B345")
 @pytest.mark.asyncio
 async def test_closed_client_is_unknown_to_every_request(clients: Clients, channel: str) -> None:
-    """B105, B345."""
     client = await clients.connect()
     subscription = await client.subscribe(channel)
     assert (await client.close()).error == ""
@@ -32,9 +32,9 @@ async def test_closed_client_is_unknown_to_every_request(clients: Clients, chann
     assert (await client.close_subscription(subscription)).error == "stan: invalid subscription"
 
 
+@pytest.mark.spec("B105")
 @pytest.mark.asyncio
 async def test_client_id_is_reusable_without_a_probe_after_the_close(clients: Clients) -> None:
-    """B105."""
     client_id = new_name("client")
     for _ in range(5):
         client = await clients.connect(client_id)
@@ -42,11 +42,11 @@ async def test_client_id_is_reusable_without_a_probe_after_the_close(clients: Cl
         assert client.heartbeats == 0
 
 
+@pytest.mark.spec("B345", "B350")
 @pytest.mark.asyncio
 async def test_plain_subscriptions_end_and_durables_go_offline(
     client: RawClient, clients: Clients, channel: str
 ) -> None:
-    """B345, B350."""
     leaving = await clients.connect()
     plain = await leaving.subscribe(channel, auto_ack=False)
     durable = await leaving.subscribe(channel, durable_name="d", auto_ack=False)
@@ -64,9 +64,9 @@ async def test_plain_subscriptions_end_and_durables_go_offline(
     assert [(m.sequence, m.redelivered) for m in await resumed.take(2)] == [(2, True), (3, False)]
 
 
+@pytest.mark.spec("B92", "B346")
 @pytest.mark.asyncio
 async def test_publishes_before_the_close_are_stored_and_acked(clients: Clients, channel: str) -> None:
-    """B92, B346."""
     client, reader_client = await clients.connect(), await clients.connect()
     acks = [client.publish_nowait(channel, b"%d" % number) for number in range(300)]
     assert (await client.close()).error == ""
@@ -76,9 +76,9 @@ async def test_publishes_before_the_close_are_stored_and_acked(clients: Clients,
     assert [int(message.data) for message in await reader.take(300)] == list(range(300))
 
 
+@pytest.mark.spec("B105")
 @pytest.mark.asyncio
 async def test_second_of_two_concurrent_closes_fails(clients: Clients) -> None:
-    """B105."""
     client = await clients.connect()
     request = pb.CloseRequest(clientID=client.identity.client_id).SerializeToString()
     inbox = client.nats.new_inbox()

@@ -27,12 +27,13 @@ BODY = os.urandom(500_000)
 RESTORED = "done restoring from snapshot"
 
 
+@pytest.mark.spec("O980", "O982", "O983")
 @pytest.mark.parametrize("former", ["92c9f53"], indirect=True)
 async def test_incomplete_store_is_reported_salvaged_and_refused_until_it_is_complete(
     former: Release,  # noqa: F811
     tmp_path: Path,
 ) -> None:
-    """O980, O982, O983: a small volume prevents the copy, and the test then flags the intact store."""
+    """A small volume prevents the copy, and the test then flags the intact store."""
     nodes = ThreeNodes(options=("-cluster_trailing_logs", "5"))
     node, backup = nodes["c"], str(tmp_path / "backup")
     node.monitoring_port = free_port()

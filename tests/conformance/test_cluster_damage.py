@@ -57,8 +57,8 @@ async def verified_counts(nodes: ThreeNodes) -> list[int]:
     return [check_file(data_file(node)).state.channels["kept"].count for node in nodes.nodes.values()]
 
 
+@pytest.mark.spec("B238", "O911", "O913")
 async def test_leader_repairs_a_message_while_its_subscriber_waits() -> None:
-    """B238, O911, O913."""
     with ThreeNodes() as nodes:
         async with Clients(nodes.url) as clients:
             client = await filled(nodes, clients)
@@ -80,8 +80,8 @@ async def test_leader_repairs_a_message_while_its_subscriber_waits() -> None:
             assert "\nstan_store_repairs_total 1\n" in fetch(f"{damaged.monitoring_url}/metrics").text
 
 
+@pytest.mark.spec("O911", "O912", "O913")
 async def test_scrub_heals_messages_on_all_nodes_and_a_replaced_file() -> None:
-    """O911, O912, O913."""
     with ThreeNodes() as nodes:
         async with Clients(nodes.url) as clients:
             await filled(nodes, clients)
@@ -98,8 +98,9 @@ async def test_scrub_heals_messages_on_all_nodes_and_a_replaced_file() -> None:
         assert await verified_counts(nodes) == [len(PAYLOADS)] * 3
 
 
+@pytest.mark.spec("O910")
 async def test_replacement_joins_under_a_damaged_leader() -> None:
-    """O910: the request for a snapshot makes the leader scrub."""
+    """The request for a snapshot makes the leader scrub."""
     with ThreeNodes(options=("-cluster_trailing_logs", "1", "-file_scrub_interval", "0")) as nodes:
         async with Clients(nodes.url) as clients:
             await filled(nodes, clients)

@@ -43,8 +43,8 @@ async def evict_during_a_publish(nodes: ThreeNodes, pods: list[ClusterNode]) -> 
         pod.spawn()
 
 
+@pytest.mark.spec("O654")
 def test_every_node_names_the_survivor_and_the_manual_recovers_without_stopping_it() -> None:
-    """O654."""
     with monitored() as nodes:
         stored = publish(nodes, range(1, 4))  # a publish that is retried may be stored twice
         survivor, (first, second) = nodes.wait_leader(), nodes.followers()

@@ -115,10 +115,10 @@ def spoilt(frame: bytes, seed: int) -> list[bytes]:
     return [*payloads(frame, seed), frame + b"\x00", frame + frame]
 
 
+@pytest.mark.spec("O441")
 @pytest.mark.asyncio
 @pytest.mark.may_log("reason=", "two processes appear to use node ID")
 async def test_malformed_and_oversized_frames_are_dropped(plain: ThreeNodes, clients: Clients) -> None:
-    """O441."""
     frames = await recorded(plain, clients, 60)
     chance = random.Random(1)
     by_kind = {decode_frame(frame).header.kind: frame for frame in frames}
@@ -131,21 +131,21 @@ async def test_malformed_and_oversized_frames_are_dropped(plain: ThreeNodes, cli
     await wait_said(plain, "reason=malformed")
 
 
+@pytest.mark.spec("O441")
 @pytest.mark.asyncio
 @pytest.mark.may_log("reason=", "two processes appear to use node ID")
 async def test_replayed_and_reordered_frames_do_no_harm(plain: ThreeNodes, clients: Clients) -> None:
-    """O441."""
     frames = await recorded(plain, clients, 200)
     mixed = random.Random(3).sample(frames, len(frames))
     await attack(plain, clients, lambda _: [*frames, *mixed])
 
 
+@pytest.mark.spec("O412", "O441")
 @pytest.mark.asyncio
 @pytest.mark.may_log("reason=", "two processes appear to use node ID")
 async def test_frames_of_another_cluster_with_the_same_node_ids_are_rejected(
     plain: ThreeNodes, sealed: ThreeNodes, clients: Clients
 ) -> None:
-    """O412, O441."""
     theirs = await recorded(sealed, clients, 60)
     ours = await recorded(plain, clients, 60)
     await attack(plain, clients, lambda _: [*theirs, *(frame[:-MAC_BYTES] for frame in theirs)])
@@ -154,10 +154,10 @@ async def test_frames_of_another_cluster_with_the_same_node_ids_are_rejected(
     await wait_said(sealed, "reason=unauthenticated")
 
 
+@pytest.mark.spec("O441")
 @pytest.mark.asyncio
 @pytest.mark.may_log("reason=")
 async def test_frames_signed_with_another_secret_are_rejected(sealed: ThreeNodes, clients: Clients) -> None:
-    """O441."""
 
     def frames(node_id: str) -> list[bytes]:
         hello = as_frame(Member("a", "0" * 32), node_id, sequence=1)
@@ -168,12 +168,13 @@ async def test_frames_signed_with_another_secret_are_rejected(sealed: ThreeNodes
     await wait_said(sealed, "reason=unauthenticated")
 
 
+@pytest.mark.spec("O441")
 @pytest.mark.asyncio
 @pytest.mark.may_log("reason=")
 async def test_announcements_from_hundreds_of_fake_nodes_cause_no_election_or_message_loss(
     plain: ThreeNodes, clients: Clients
 ) -> None:
-    """O441: the cluster has no shared secret, so it cannot reject the announcements as unauthenticated."""
+    """The cluster has no shared secret, so it cannot reject the announcements as unauthenticated."""
 
     def frames(node_id: str) -> list[bytes]:
         members = [Member(f"invented{number}", f"{number:032x}") for number in range(500)]
@@ -183,12 +184,12 @@ async def test_announcements_from_hundreds_of_fake_nodes_cause_no_election_or_me
     await attack(plain, clients, frames)
 
 
+@pytest.mark.spec("O441")
 @pytest.mark.asyncio
 @pytest.mark.may_log("reason=", "two processes appear to use node ID")
 async def test_hello_with_a_members_id_but_another_incarnation_does_no_harm(
     plain: ThreeNodes, clients: Clients
 ) -> None:
-    """O441."""
 
     def frames(node_id: str) -> list[bytes]:
         names = [name for name in plain.nodes if name != node_id]

@@ -51,11 +51,11 @@ async def client(nodes: ThreeNodes) -> AsyncIterator[RawClient]:
         await leader_of(nodes)
 
 
+@pytest.mark.spec("O406", "O416-O418", "O423", "O424")
 @pytest.mark.asyncio
 async def test_nodes_log_their_settings_and_only_the_leader_logs_readiness(
     nodes: ThreeNodes, client: RawClient, channel: str
 ) -> None:
-    """O406, O416-O418, O423, O424."""
     await publish_numbered(client, channel, 1)
     leader = await leader_of(nodes)
     await asyncio.to_thread(leader.wait_for_log, READY_TEXT)
@@ -76,20 +76,20 @@ async def test_nodes_log_their_settings_and_only_the_leader_logs_readiness(
     ]
 
 
+@pytest.mark.spec("O430")
 @pytest.mark.asyncio
 async def test_no_membership_requests_without_the_option(nodes: ThreeNodes, client: RawClient) -> None:
-    """O430."""
     for verb in ("add", "remove"):
         with pytest.raises(NoRespondersError):
             await client.nats.request(f"_STAN.raft.{CLUSTER_ID}.node.{verb}", b"x")
 
 
+@pytest.mark.spec("O404", "O405")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM, "is stored, --cluster_node_id")
 async def test_stored_node_id_and_peers_override_the_options(
     nodes: ThreeNodes, client: RawClient, channel: str
 ) -> None:
-    """O404, O405."""
     await publish_numbered(client, channel, 1)
     node = nodes["c"]
     assert await asyncio.to_thread(node.stop) == SIGTERM_STATUS
@@ -111,13 +111,13 @@ async def test_stored_node_id_and_peers_override_the_options(
     assert [message.data for message in await read_all(client, channel, b"1")] == [b"1"]
 
 
+@pytest.mark.spec("O413", "O424", "B399")
 @pytest.mark.parametrize("order", list(permutations(NODE_IDS)), ids="".join)
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM, "leadership transfer timed out")  # the chosen successor may have just stopped
 async def test_cluster_recovers_when_nodes_restart_in_any_order(
     nodes: ThreeNodes, client: RawClient, channel: str, order: tuple[str, ...]
 ) -> None:
-    """O413, O424, B399."""
     subscription = await client.subscribe(channel, durable_name="d", auto_ack=False, ack_wait_s=1)
     await publish_numbered(client, channel, 20)
     await subscription.wait_count(20)
@@ -141,12 +141,12 @@ async def test_cluster_recovers_when_nodes_restart_in_any_order(
     assert len(await read_all(client, channel, b"21")) >= 21
 
 
+@pytest.mark.spec("O413", "B398")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_restarted_cluster_serves_only_once_it_has_a_quorum(
     nodes: ThreeNodes, client: RawClient, channel: str
 ) -> None:
-    """O413, B398."""
     await publish_numbered(client, channel, 5)
     for node_id in NODE_IDS:
         await asyncio.to_thread(nodes[node_id].kill)
@@ -161,6 +161,7 @@ async def test_restarted_cluster_serves_only_once_it_has_a_quorum(
     nodes["a"].spawn()
 
 
+@pytest.mark.spec("O410", "O426")
 @pytest.mark.parametrize("lost", ["store", "both"])
 @pytest.mark.asyncio
 @pytest.mark.may_log(
@@ -174,7 +175,6 @@ async def test_restarted_cluster_serves_only_once_it_has_a_quorum(
 async def test_node_that_lost_its_data_is_restored_from_a_snapshot(
     nodes: ThreeNodes, client: RawClient, channel: str, lost: str
 ) -> None:
-    """O410, O426."""
     subscription = await client.subscribe(channel, durable_name="d", auto_ack=False)
     await publish_numbered(client, channel, 300)
     await subscription.wait_count(300)
@@ -202,12 +202,12 @@ async def test_node_that_lost_its_data_is_restored_from_a_snapshot(
     assert again.error == "stan: duplicate durable registration"
 
 
+@pytest.mark.spec("O426")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_follower_behind_the_leaders_log_is_restored_from_a_snapshot(
     nodes: ThreeNodes, client: RawClient, channel: str
 ) -> None:
-    """O426."""
     node = (await asyncio.to_thread(nodes.followers))[-1]
     await asyncio.to_thread(node.kill)
     for first in range(1, 501, 50):
@@ -218,12 +218,12 @@ async def test_follower_behind_the_leaders_log_is_restored_from_a_snapshot(
     assert [message.data for message in stored] == [b"%d" % number for number in range(1, 501)]
 
 
+@pytest.mark.spec("O409")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM, "is its volume mounted?", 'streaming state was recovered but cluster log path "')
 async def test_node_with_a_store_but_no_raft_log_refuses_to_start(
     nodes: ThreeNodes, client: RawClient, channel: str
 ) -> None:
-    """O409."""
     await publish_numbered(client, channel, 1)
     node = (await asyncio.to_thread(nodes.followers))[0]
     await asyncio.to_thread(node.stop)
@@ -241,6 +241,7 @@ async def test_node_with_a_store_but_no_raft_log_refuses_to_start(
     await make_lead(nodes, client, node, b"put-back")
 
 
+@pytest.mark.spec("O405", "O417")
 @pytest.mark.parametrize("part", ["data", "log"])
 @pytest.mark.asyncio
 @pytest.mark.may_log(
@@ -249,7 +250,6 @@ async def test_node_with_a_store_but_no_raft_log_refuses_to_start(
 async def test_nodes_with_swapped_stores_or_logs_refuse_to_start(
     nodes: ThreeNodes, client: RawClient, part: str
 ) -> None:
-    """O405, O417."""
     ours, theirs = await asyncio.to_thread(nodes.followers)
     for node in (ours, theirs):
         await asyncio.to_thread(node.kill)
@@ -266,9 +266,9 @@ async def test_nodes_with_swapped_stores_or_logs_refuse_to_start(
     await publish_again(client, f"swapped-{part}", b"1")
 
 
+@pytest.mark.spec("O402", "O412")
 @pytest.mark.asyncio
 async def test_new_cluster_waits_for_all_peers_whichever_starts_first(nats: NatsProcess, nodes: ThreeNodes) -> None:
-    """O402, O412."""
     await leader_of(nodes)
     cluster = ThreeNodes(nats=nats, cluster_id="formed")
     try:
@@ -296,9 +296,9 @@ async def test_new_cluster_waits_for_all_peers_whichever_starts_first(nats: Nats
         await asyncio.to_thread(cluster.close)
 
 
+@pytest.mark.spec("O403", "O408")
 @pytest.mark.asyncio
 async def test_nodes_exit_without_a_cluster_to_join_or_after_a_double_bootstrap(nats: NatsProcess) -> None:
-    """O403, O408."""
     lonely = ThreeNodes(("x",), nats=nats, cluster_id="lonely", peers=False)
     double = ThreeNodes((), nats=nats, cluster_id="double", peers=False)
     try:

@@ -72,10 +72,10 @@ async def needs_both(
     away.spawn()
 
 
+@pytest.mark.spec("O402", "O431")
 @pytest.mark.asyncio
 @pytest.mark.may_log("Error adding node", "Error removing node")
 async def test_single_node_refuses_to_remove_itself_or_add_an_absent_node(nodes: ThreeNodes, client: RawClient) -> None:
-    """O402, O431."""
     await publish_numbered(client, "kept", 10)
     assert await change(client, REMOVE, "a") == b'-ERR removing node "a": it is the only node of the cluster'
     refused = await change(client, ADD, "absent")
@@ -85,10 +85,10 @@ async def test_single_node_refuses_to_remove_itself_or_add_an_absent_node(nodes:
     await publish_numbered(client, "kept", 10, first=11)
 
 
+@pytest.mark.spec("O402", "O403")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_empty_nodes_join_and_receive_the_messages(nodes: ThreeNodes, client: RawClient) -> None:
-    """O402, O403."""
     subscription = await client.subscribe("kept", durable_name="d")
     for node_id in ("b", "c"):
         nodes.make(node_id).spawn()
@@ -108,10 +108,10 @@ async def test_empty_nodes_join_and_receive_the_messages(nodes: ThreeNodes, clie
     first.spawn()  # its --cluster_bootstrap is now ignored (O404)
 
 
+@pytest.mark.spec("O431", "O432")
 @pytest.mark.asyncio
 @pytest.mark.may_log("Error adding node")
 async def test_invalid_ids_are_refused_and_redundant_changes_succeed(nodes: ThreeNodes, client: RawClient) -> None:
-    """O431, O432."""
     for wrong in ("", "two words", "a.*", "a/b", "join", "node.add", "x" * 300):
         assert await change(client, ADD, wrong) == f'-ERR adding node "{wrong}": invalid node ID'.encode()
     for node_id in ("a", "b", "c"):
@@ -123,10 +123,10 @@ async def test_invalid_ids_are_refused_and_redundant_changes_succeed(nodes: Thre
     await publish_numbered(client, "answers", 3)
 
 
+@pytest.mark.spec("O431")
 @pytest.mark.asyncio
 @pytest.mark.may_log("Error adding node")
 async def test_node_id_that_is_not_utf8_is_refused(nodes: ThreeNodes, client: RawClient) -> None:
-    """O431."""
     answer = (await client.nats.request(ADD, b"\xff\xfe", timeout_s=CHANGE_S)).data
     if answer == OK:  # later tests need the quorum
         await client.nats.request(REMOVE, b"\xff\xfe", timeout_s=CHANGE_S)
@@ -134,10 +134,10 @@ async def test_node_id_that_is_not_utf8_is_refused(nodes: ThreeNodes, client: Ra
     assert answer.endswith(b'": invalid node ID')
 
 
+@pytest.mark.spec("O432", "O433")
 @pytest.mark.asyncio
 @pytest.mark.may_log(*REMOVAL)
 async def test_removed_follower_gets_no_entries_until_it_is_added_again(nodes: ThreeNodes, client: RawClient) -> None:
-    """O432, O433."""
     leader = await leader_of(nodes)
     removed, other = await asyncio.to_thread(nodes.followers)
     mark = removed.mark()
@@ -181,10 +181,10 @@ async def until_frames(client: RawClient, frames: list[NatsMessage], target: Clu
     await until(are_there, f"{count} frames to {target.node_id}")
 
 
+@pytest.mark.spec("O404", "O433")
 @pytest.mark.asyncio
 @pytest.mark.may_log(*REMOVAL)
 async def test_removed_node_that_restarts_does_not_disrupt_the_cluster(nodes: ThreeNodes, client: RawClient) -> None:
-    """O404, O433."""
     removed = (await asyncio.to_thread(nodes.followers))[0]
     assert await change(client, REMOVE, removed.node_id) == OK
     await asyncio.to_thread(removed.kill)
@@ -202,10 +202,10 @@ async def test_removed_node_that_restarts_does_not_disrupt_the_cluster(nodes: Th
     await needs_both(nodes, client, other, removed, "meanwhile")
 
 
+@pytest.mark.spec("O433")
 @pytest.mark.asyncio
 @pytest.mark.may_log(*REMOVAL)
 async def test_leader_that_removes_itself_exits_and_can_rejoin(nodes: ThreeNodes, client: RawClient) -> None:
-    """O433."""
     leader = await leader_of(nodes)
     subscription = await client.subscribe("self", durable_name="d")
     await publish_numbered(client, "self", 10)
@@ -224,10 +224,11 @@ async def test_leader_that_removes_itself_exits_and_can_rejoin(nodes: ThreeNodes
     assert len(await read_all(client, "self", b"needs %s" % leader.node_id.encode())) >= 12
 
 
+@pytest.mark.spec("O430", "O432", "O434")
 @pytest.mark.asyncio
 @pytest.mark.may_log(*REMOVAL)
 async def test_node_added_before_it_starts_joins_later_and_can_be_removed(nodes: ThreeNodes, client: RawClient) -> None:
-    """O430, O432, O434: removal is idempotent, so two concurrent requests to remove the node both succeed."""
+    """Removal is idempotent, so two concurrent requests to remove the node both succeed."""
     assert await change(client, ADD, "late") == OK
     await publish_numbered(client, "late", 10)
     late = nodes.make("late")
@@ -241,10 +242,10 @@ async def test_node_added_before_it_starts_joins_later_and_can_be_removed(nodes:
     await publish_numbered(client, "late", 10, first=11)
 
 
+@pytest.mark.spec("O431", "O434")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM, "Error removing node")
 async def test_removal_that_would_lose_the_quorum_is_refused(nodes: ThreeNodes, client: RawClient) -> None:
-    """O431, O434."""
     down, needed = await asyncio.to_thread(nodes.followers)
     leader = await leader_of(nodes)
     frames: list[NatsMessage] = []
@@ -267,10 +268,10 @@ async def test_removal_that_would_lose_the_quorum_is_refused(nodes: ThreeNodes, 
     await publish_again(client, "majority", b"11")
 
 
+@pytest.mark.spec("O441")
 @pytest.mark.asyncio
 @pytest.mark.may_log("refused a malformed or incompatible join request")
 async def test_invalid_join_requests_are_logged_and_ignored(nodes: ThreeNodes, client: RawClient) -> None:
-    """O441."""
     leader = await leader_of(nodes)
     term = leader.leads_in
     good = JoinRequest(version=1, node_id="foreign", incarnation="0" * 32)
@@ -306,6 +307,7 @@ def is_acceptable(payload: bytes) -> bool:
     return request.version == 1 and len(request.incarnation) == 32 and digits and request.node_id.isprintable()
 
 
+@pytest.mark.spec("O403")
 @pytest.mark.asyncio
 @pytest.mark.may_log(
     NO_QUORUM,
@@ -316,7 +318,6 @@ def is_acceptable(payload: bytes) -> bool:
     "failed to join Raft group",
 )
 async def test_second_process_with_the_id_of_a_running_node_is_rejected(nodes: ThreeNodes, client: RawClient) -> None:
-    """O403."""
     named, other = await asyncio.to_thread(nodes.followers)
     second = nodes.make(named.node_id, name="second")
     second.spawn()

@@ -13,8 +13,9 @@ from tests.support.server_process import SIGTERM_STATUS
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.spec("O656")
 def test_node_whose_committed_log_diverged_is_reported_and_rejoins_once_wiped(tmp_path: Path) -> None:
-    """O656: until it is wiped, it keeps its data and is not ready, even if it restarts while its peers are down."""
+    """Until it is wiped, it keeps its data and is not ready, even if it restarts while its peers are down."""
     with monitored() as nodes:
         fork(nodes, tmp_path)
         odd = nodes["c"]
@@ -41,8 +42,8 @@ def test_node_whose_committed_log_diverged_is_reported_and_rejoins_once_wiped(tm
         wait_problems(odd)
 
 
+@pytest.mark.spec("O656")
 def test_cluster_can_be_restored_from_a_backup_of_the_diverged_node(tmp_path: Path) -> None:
-    """O656."""
     with monitored() as nodes:
         fork(nodes, tmp_path)
         odd, backup = nodes["c"], str(tmp_path / "c.backup")

@@ -27,12 +27,12 @@ def connect_request(nats: RawNats, client_id: str, **fields: object) -> pb.Conne
     return request
 
 
+@pytest.mark.spec("B1-B7", "B12", "B21", "B42")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("interval", "max_out"), [(5, 88), (0, 0), (7, -1)])
 async def test_response_has_the_subjects_protocol_and_ping_settings(
     clients: Clients, interval: int, max_out: int
 ) -> None:
-    """B1-B7, B12, B21, B42."""
     nats = await clients.nats()
     request = connect_request(nats, new_name("client"), pingInterval=interval, pingMaxOut=max_out)
     assert await ask_connect(nats, request) == pb.ConnectResponse(
@@ -48,9 +48,9 @@ async def test_response_has_the_subjects_protocol_and_ping_settings(
     )
 
 
+@pytest.mark.spec("B21", "B42")
 @pytest.mark.asyncio
 async def test_protocol_0_client_gets_no_ping_fields(clients: Clients) -> None:
-    """B21, B42."""
     nats = await clients.nats()
     answer = await ask_connect(
         nats, connect_request(nats, new_name("client"), protocol=0, pingInterval=5, pingMaxOut=3)
@@ -65,19 +65,19 @@ async def test_protocol_0_client_gets_no_ping_fields(clients: Clients) -> None:
     )
 
 
+@pytest.mark.spec("B42")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("protocol", "gets_pings"), [(-1, False), (0, False), (1, True), (2, True), (2**31 - 1, True)])
 async def test_ping_fields_are_returned_from_protocol_1_on(clients: Clients, protocol: int, gets_pings: bool) -> None:
-    """B42."""
     nats = await clients.nats()
     answer = await ask_connect(nats, connect_request(nats, new_name("client"), protocol=protocol, pingInterval=5))
     assert (answer.error, answer.protocol) == ("", 1)
     assert (bool(answer.pingRequests), answer.pingInterval) == (gets_pings, 5 if gets_pings else 0)
 
 
+@pytest.mark.spec("B24")
 @pytest.mark.asyncio
 async def test_success_is_an_empty_payload_without_headers(client: RawClient, channel: str) -> None:
-    """B24."""
     removed, closed = await client.subscribe(channel), await client.subscribe(channel)
     subjects, client_id = client.subjects, client.identity.client_id
     for subject, request in (
@@ -90,9 +90,9 @@ async def test_success_is_an_empty_payload_without_headers(client: RawClient, ch
         assert (subject, answer.data, answer.headers) == (subject, b"", b"")
 
 
+@pytest.mark.spec("B40")
 @in_virtual_time()
 async def test_inbox_is_checked_before_the_client_id_and_its_uniqueness(client: RawClient) -> None:
-    """B40."""
     taken = client.identity.client_id
     cases = [
         (connect_request(client.nats, "not valid", heartbeatInbox=""), INVALID_REQUEST),
@@ -104,6 +104,7 @@ async def test_inbox_is_checked_before_the_client_id_and_its_uniqueness(client: 
         assert await ask_connect(client.nats, request) == pb.ConnectResponse(error=error)
 
 
+@pytest.mark.spec("B41")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     "inbox", ["a b", "a.*", "a.>", "*", ">", "a..b", ".a", "a.", "a\tb", "a\r\nPUB b 0\r\n\r\n", " "]
@@ -111,15 +112,15 @@ async def test_inbox_is_checked_before_the_client_id_and_its_uniqueness(client: 
 async def test_connect_is_refused_if_the_heartbeat_inbox_is_not_a_valid_publish_subject(
     clients: Clients, inbox: str
 ) -> None:
-    """B41: a heartbeat sent to such a subject would break the server's connection to NATS."""
+    """A heartbeat sent to such a subject would break the server's connection to NATS."""
     nats = await clients.nats()
     answer = await ask_connect(nats, connect_request(nats, new_name("client"), heartbeatInbox=inbox))
     assert answer == pb.ConnectResponse(error=INVALID_REQUEST)
 
 
+@pytest.mark.spec("B41")
 @pytest.mark.asyncio
 async def test_protocol_connid_and_ping_settings_are_not_validated(clients: Clients) -> None:
-    """B41."""
     nats = await clients.nats()
     request = connect_request(
         nats, new_name("client"), protocol=2**31 - 1, connID=b"\x00\xff" * 500, pingInterval=-(2**31), pingMaxOut=-5
@@ -130,26 +131,26 @@ async def test_protocol_connid_and_ping_settings_are_not_validated(clients: Clie
     assert probes == []
 
 
+@pytest.mark.spec("B43")
 @pytest.mark.asyncio
 async def test_client_can_publish_immediately_after_the_response(clients: Clients, channel: str) -> None:
-    """B43."""
     for _ in range(10):
         client = await clients.connect()
         assert (await client.publish(channel, b"x")).error == ""
 
 
+@pytest.mark.spec("B45")
 @pytest.mark.asyncio
 async def test_client_without_connid_can_publish_and_subscribe(clients: Clients, channel: str) -> None:
-    """B45."""
     client = await clients.connect(identity=ClientIdentity(new_name("client"), conn_id=b"", protocol=0))
     subscription = await client.subscribe(channel)
     assert (await client.publish(channel, b"x")).error == ""
     assert (await subscription.next()).data == b"x"
 
 
+@pytest.mark.spec("B46")
 @pytest.mark.asyncio
 async def test_shared_connid_stays_valid_when_one_client_closes(clients: Clients) -> None:
-    """B46."""
     conn_id = new_name("conn").encode()
     first = await clients.connect(identity=ClientIdentity(new_name("client"), conn_id=conn_id))
     second = await clients.connect(identity=ClientIdentity(new_name("client"), conn_id=conn_id))
@@ -157,9 +158,10 @@ async def test_shared_connid_stays_valid_when_one_client_closes(clients: Clients
     assert (await second.ping()).error == ""
 
 
+@pytest.mark.spec("B146")
 @pytest.mark.asyncio
 async def test_connect_with_the_cluster_id_as_client_id_is_handled_normally(clients: Clients) -> None:
-    """B146: a starting server sends such a request to detect a running server with the same cluster ID."""
+    """A starting server sends such a request to detect a running server with the same cluster ID."""
     nats = await clients.nats()
     probe = pb.ConnectRequest(clientID="test-cluster", heartbeatInbox=nats.new_inbox())
     answer = await ask_connect(nats, probe)
@@ -173,18 +175,18 @@ async def test_connect_with_the_cluster_id_as_client_id_is_handled_normally(clie
     assert await ask(nats, answer.closeRequests, close, pb.CloseResponse.FromString) == pb.CloseResponse()
 
 
+@pytest.mark.spec("B48", "O261")
 @pytest.mark.asyncio
 async def test_number_of_clients_is_unlimited(clients: Clients) -> None:
-    """B48, O261."""
     nats = await clients.nats()
     names = [new_name("client") for _ in range(300)]
     answers = await asyncio.gather(*(ask_connect(nats, connect_request(nats, name)) for name in names))
     assert {answer.error for answer in answers} == {""}
 
 
+@pytest.mark.spec("B50")
 @in_virtual_time()
 async def test_client_id_of_a_responsive_client_is_refused(client: RawClient, clients: Clients, channel: str) -> None:
-    """B50."""
     heartbeats = listen(client.nats, client.identity.heartbeat_inbox)
     with pytest.raises(ConnectionRefusedError, match=ALREADY_REGISTERED):
         await clients.connect(client.identity.client_id)
@@ -194,11 +196,11 @@ async def test_client_id_of_a_responsive_client_is_refused(client: RawClient, cl
     assert (await client.publish(channel, b"x")).error == ""
 
 
+@pytest.mark.spec("B50", "B54")
 @in_virtual_time()
 async def test_unresponsive_client_is_replaced_and_loses_its_subscriptions(
     client: RawClient, clients: Clients, channel: str
 ) -> None:
-    """B50, B54."""
     old_subscription = await client.subscribe(channel)
     client.answers_heartbeats = False
     new = await clients.connect(client.identity.client_id)
@@ -213,11 +215,11 @@ async def test_unresponsive_client_is_replaced_and_loses_its_subscriptions(
     assert old_subscription.received == []
 
 
+@pytest.mark.spec("B50")
 @in_virtual_time()
 async def test_durable_survives_the_replacement_of_its_client(
     client: RawClient, clients: Clients, channel: str
 ) -> None:
-    """B50."""
     durable = await client.subscribe(channel, durable_name="d", auto_ack=False)
     for number in (b"1", b"2"):
         await client.publish(channel, number)
@@ -232,9 +234,9 @@ async def test_durable_survives_the_replacement_of_its_client(
     assert (message.sequence, message.redelivered) == (2, True)
 
 
+@pytest.mark.spec("B51")
 @in_virtual_time()
 async def test_disconnected_client_is_replaced_without_waiting_for_a_timeout(clients: Clients) -> None:
-    """B51."""
     silent, vanished, nats = await clients.connect(), await clients.connect(), await clients.nats()
     silent.answers_heartbeats = False
     await vanished.nats.close()
@@ -247,9 +249,9 @@ async def test_disconnected_client_is_replaced_without_waiting_for_a_timeout(cli
     assert order == [("vanished", ""), ("silent", "")]
 
 
+@pytest.mark.spec("B52")
 @in_virtual_time()
 async def test_probe_of_a_duplicate_client_id_delays_no_other_connect(clients: Clients) -> None:
-    """B52."""
     silent, nats = await clients.connect(), await clients.nats()
     silent.answers_heartbeats = False
     order: list[tuple[str, str]] = []
@@ -265,9 +267,10 @@ async def test_probe_of_a_duplicate_client_id_delays_no_other_connect(clients: C
     assert order == [("same id", ALREADY_REGISTERED), ("other id", ""), ("first", "")]
 
 
+@pytest.mark.spec("B53")
 @pytest.mark.asyncio
 async def test_connect_retry_with_the_same_client_id_replaces_the_abandoned_first_attempt(clients: Clients) -> None:
-    """B53: the client missed the first response, and no longer listens on that attempt's heartbeat inbox."""
+    """The client missed the first response, and no longer listens on that attempt's heartbeat inbox."""
     nats, client_id = await clients.nats(), new_name("client")
     first = connect_request(nats, client_id, connID=b"first attempt")
     assert (await ask_connect(nats, first)).error == ""
@@ -275,11 +278,11 @@ async def test_connect_retry_with_the_same_client_id_replaces_the_abandoned_firs
     assert (await client.ping()).error == ""
 
 
+@pytest.mark.spec("B55")
 @in_virtual_time()
 async def test_replaced_client_can_still_publish_and_close_by_client_id(
     client: RawClient, clients: Clients, channel: str
 ) -> None:
-    """B55."""
     client.answers_heartbeats = False
     new = await clients.connect(client.identity.client_id)
     message = client.publish_message(channel, b"x")
@@ -289,11 +292,12 @@ async def test_replaced_client_can_still_publish_and_close_by_client_id(
     assert (await new.ping()).error == REPLACED
 
 
+@pytest.mark.spec("B55")
 @in_virtual_time()
 async def test_replaced_client_can_close_the_subscriptions_of_its_replacement(
     client: RawClient, clients: Clients, channel: str
 ) -> None:
-    """B55: a client is replaced when a new connection takes over its client ID.
+    """A client is replaced when a new connection takes over its client ID.
 
     A request to close a subscription carries only the client ID, so the server cannot tell the two clients apart.
     """
@@ -305,22 +309,22 @@ async def test_replaced_client_can_close_the_subscriptions_of_its_replacement(
     assert (await new.close_subscription(subscription)).error == "stan: invalid subscription"
 
 
+@pytest.mark.spec("B60")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("client_id", ["a", "A-Z_09", "-", "_", "0", "x" * 5000])
 async def test_valid_client_ids_are_accepted(clients: Clients, client_id: str) -> None:
-    """B60."""
     nats = await clients.nats()
     assert (await ask_connect(nats, connect_request(nats, client_id))).error == ""
     request = pb.CloseRequest(clientID=client_id)
     await nats.request("_STAN.close.test-cluster", request.SerializeToString())
 
 
+@pytest.mark.spec("B60")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     "client_id", ["", "abc\n", "\nabc", "a.b", "a b", "a*", ">", "é", "a\x00b", "a/b", "a:b", "\u0661", "a\r\n"]
 )
 async def test_invalid_client_ids_are_refused(clients: Clients, client_id: str) -> None:
-    """B60."""
     nats = await clients.nats()
     answer = await ask_connect(nats, connect_request(nats, client_id))
     assert answer == pb.ConnectResponse(error=INVALID_CLIENT_ID)

@@ -68,10 +68,11 @@ def flip(file: Path, offset: int, bits: int = 0xFF) -> None:
         data.write(bytes([byte ^ bits]))
 
 
+@pytest.mark.spec("O556")
 @FILLED
 @pytest.mark.asyncio
 async def test_corruption_in_the_middle_of_the_journal_prevents_the_start(tmp_path: Path) -> None:
-    """O556: acked frames must not be truncated like a torn write."""
+    """Acked frames must not be truncated like a torn write."""
     (segment,) = sorted((tmp_path / "journal").glob("*.segment"))
     flip(segment, 512 * 4 + 100)
     reason = fatal_line(refused_start(ServerProcess(directory=tmp_path)))
@@ -83,10 +84,11 @@ async def test_corruption_in_the_middle_of_the_journal_prevents_the_start(tmp_pa
         assert await stored_payloads(server, MESSAGES) == [b"%d" % number for number in range(1, MESSAGES + 1)]
 
 
+@pytest.mark.spec("O65", "O556")
 @FILLED
 @pytest.mark.asyncio
 async def test_truncate_bad_eof_repairs_a_corrupt_journal_but_is_refused_on_two_starts_in_a_row(tmp_path: Path) -> None:
-    """O65, O556: `-file_truncate_bad_eof` drops the unreadable data, so it is meant for a one-time repair."""
+    """`-file_truncate_bad_eof` drops the unreadable data, so it is meant for a one-time repair."""
     repairing = ServerProcess(directory=tmp_path, options=["-file_truncate_bad_eof"])
     with ServerProcess(directory=tmp_path) as server:  # after a graceful stop, the store has everything
         assert len(await stored_payloads(server, MESSAGES)) == MESSAGES
@@ -105,9 +107,9 @@ async def test_truncate_bad_eof_repairs_a_corrupt_journal_but_is_refused_on_two_
         assert "dropped" not in repairing.log.partition(refused)[2]
 
 
+@pytest.mark.spec("O534", "O556")
 @pytest.mark.asyncio
 async def test_corrupt_messages_block_subscribers_until_truncate_bad_eof_drops_them(tmp_path: Path) -> None:
-    """O534, O556."""
     contents = [b"%d." % number * 1000 for number in range(1, MESSAGES + 1)]
     with ServerProcess(directory=tmp_path) as server:
         async with Clients(server.url) as clients:
@@ -130,13 +132,14 @@ async def test_corrupt_messages_block_subscribers_until_truncate_bad_eof_drops_t
         assert await stored_payloads(server, MESSAGES - (last + 1 - first)) == contents[: first - 1] + contents[last:]
 
 
+@pytest.mark.spec("O857")
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("-ft_group", "ft")], ids=["standalone", "ft"])
 @pytest.mark.asyncio
 async def test_corrupt_stored_message_is_reported_by_monitoring_until_it_is_repaired(
     tmp_path: Path, options: tuple[str, ...]
 ) -> None:
-    """O857: the report persists after the subscriber has left, and other channels still accept publishes."""
+    """The report persists after the subscriber has left, and other channels still accept publishes."""
     content = b"damaged" * 1000
     with ServerProcess(directory=tmp_path, options=options) as server:
         async with Clients(server.url) as clients:
@@ -161,9 +164,10 @@ async def test_corrupt_stored_message_is_reported_by_monitoring_until_it_is_repa
         wait_page(f"{url}/healthz?kind=ready", lambda health: health == {"status": "ok"})
 
 
+@pytest.mark.spec("O548")
 @pytest.mark.asyncio
 async def test_server_starts_after_a_power_failure_with_fsync_off(tmp_path: Path) -> None:
-    """O548: without fsync, any part of the journal may be corrupt, and the latest messages may be lost."""
+    """Without fsync, any part of the journal may be corrupt, and the latest messages may be lost."""
     await fill(tmp_path, "-file_sync=false")
     (segment,) = sorted((tmp_path / "journal").glob("*.segment"))
     flip(segment, 512 * 4 + 100)
@@ -180,10 +184,11 @@ async def test_server_starts_after_a_power_failure_with_fsync_off(tmp_path: Path
         assert await stored_payloads(server, len(found)) == found
 
 
+@pytest.mark.spec("O556")
 @FILLED
 @pytest.mark.asyncio
 async def test_flipped_bit_in_the_last_journal_frame_is_corrected(tmp_path: Path) -> None:
-    """O556: the frame may have been acked, so it must not be discarded as a torn write."""
+    """The frame may have been acked, so it must not be discarded as a torn write."""
     (segment,) = sorted((tmp_path / "journal").glob("*.segment"))
     last_frame = (len(segment.read_bytes().rstrip(b"\0")) - 1) // 512 * 512
     flip(segment, last_frame + 10, 4)
@@ -207,10 +212,10 @@ async def test_torn_write_at_the_end_of_the_journal_is_discarded(tmp_path: Path)
         assert await stored_payloads(server, MESSAGES) == [b"%d" % number for number in range(1, MESSAGES + 1)]
 
 
+@pytest.mark.spec("O557")
 @pytest.mark.parametrize("pattern", ["*.segment", "identity.json", "encryption.keys"])
 @pytest.mark.asyncio
 async def test_missing_journal_file_prevents_the_start_until_it_is_repaired(tmp_path: Path, pattern: str) -> None:
-    """O557."""
     options = ["-encrypt", "-encryption_key", "secret"]
     with ServerProcess(directory=tmp_path, options=options) as server:
         async with Clients(server.url) as clients:
@@ -223,10 +228,10 @@ async def test_missing_journal_file_prevents_the_start_until_it_is_repaired(tmp_
         assert await stored_payloads(server, 3) == [b"1", b"2", b"3"]
 
 
+@pytest.mark.spec("O534", "O556")
 @FILLED
 @pytest.mark.asyncio
 async def test_corrupt_store_prevents_the_start_and_is_left_unchanged(tmp_path: Path) -> None:
-    """O534, O556."""
     data = tmp_path / "store" / "data.mdb"
     with data.open("r+b") as file:
         file.write(b"\xff" * 8192)
@@ -237,10 +242,11 @@ async def test_corrupt_store_prevents_the_start_and_is_left_unchanged(tmp_path: 
     assert data.read_bytes() == content
 
 
+@pytest.mark.spec("O258")
 @FILLED
 @pytest.mark.asyncio
 async def test_store_without_its_journal_prevents_the_start(tmp_path: Path) -> None:
-    """O258: the journal may have held acked messages that the store lacks."""
+    """The journal may have held acked messages that the store lacks."""
     shutil.rmtree(tmp_path / "journal")
     reason = fatal_line(refused_start(ServerProcess(directory=tmp_path)))
     assert str(tmp_path) in reason
@@ -260,10 +266,10 @@ async def test_trimmed_journal_without_its_store_prevents_the_start(tmp_path: Pa
     assert "the store ends with entry 0: entries between them are missing" in reason
 
 
+@pytest.mark.spec("O533")
 @FILLED
 @pytest.mark.asyncio
 async def test_journal_of_a_newer_format_is_refused_with_both_versions(tmp_path: Path) -> None:
-    """O533."""
     identity = tmp_path / "journal" / "identity.json"
     fields = json.loads(identity.read_bytes().splitlines()[0])
     fields["format_version"] = 99
@@ -287,6 +293,7 @@ async def publish_until_refused(client: RawClient) -> list[int]:
     return acked
 
 
+@pytest.mark.spec("R8", "O196", "O522")
 @pytest.mark.asyncio
 @pytest.mark.skipif(shutil.which("strace") is None, reason="strace is not installed")
 @pytest.mark.parametrize(
@@ -296,7 +303,6 @@ async def publish_until_refused(client: RawClient) -> list[int]:
 async def test_failed_write_or_fsync_stops_the_server_and_loses_no_acked_message(
     tmp_path: Path, call: str, when: int, error: str
 ) -> None:
-    """R8, O196, O522."""
     trace = ["strace", "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null", "-e", f"trace={call}"]
     inject = ["-e", f"inject={call}:error={error}:when={when}+"]
     server = ServerProcess(directory=tmp_path, command=[*trace, *inject, sys.executable, "-m", "server"])

@@ -1,5 +1,7 @@
 """B425."""
 
+import pytest
+
 from server.broker.delivery.schedule import SLACK_NS
 from server.broker.requests.clients import DUPLICATE_PROBE_S
 from server.config.model import Options, StoreLimits
@@ -7,8 +9,8 @@ from server.nats.connection import RECONNECT_WAIT_S
 from server.node.leader.leadership import SECOND_SERVER_PROBE_S
 
 
+@pytest.mark.spec("B425")
 def test_settings_have_the_specified_defaults() -> None:
-    """B425."""
     options = Options()
     assert (options.hb_interval_ns, options.hb_timeout_ns, options.hb_fail_count) == (30 * 10**9, 10 * 10**9, 10)
     assert options.limits == StoreLimits(

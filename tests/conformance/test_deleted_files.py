@@ -48,8 +48,8 @@ def wait_problems(server: ServerProcess, kind: str, text: str) -> dict:
     return find(wait_page(f"{server.monitoring_url}/streaming/statusz", lambda status: bool(find(status))))[0]
 
 
+@pytest.mark.spec("O920", "O922")
 async def test_encrypted_cluster_survives_a_stop_right_after_a_cleanup() -> None:
-    """O920, O922."""
     with ThreeNodes(cluster_id="test-cluster", options=("-encrypt", "-encryption_key", KEY)) as nodes:
         await publish(nodes.url, 1, 20)
         for node in nodes.running:
@@ -64,8 +64,8 @@ async def test_encrypted_cluster_survives_a_stop_right_after_a_cleanup() -> None
         await read(nodes.url, 20)
 
 
+@pytest.mark.spec("O920", "O923")
 async def test_active_ft_server_keeps_its_lock_and_rewrites_the_files_for_its_standby(tmp_path: Path) -> None:
-    """O920, O923."""
     with NatsProcess() as nats, FtPair(nats.url, tmp_path, cluster_id="test-cluster") as pair:
         await publish(nats.url, 1, 10)
         clean_up(tmp_path)
@@ -82,8 +82,9 @@ def has_no_error(status: dict) -> bool:
     return all(problem["kind"] != "store_unreadable" for problem in status["problems"])
 
 
+@pytest.mark.spec("O920")
 async def test_cluster_serves_and_restarts_after_a_cleanup_of_old_segments(tmp_path: Path) -> None:
-    """O920: segments have 4 MiB on this volume."""
+    """Segments have 4 MiB on this volume."""
     with volume(tmp_path / "disk", 512) as disk, ThreeNodes(cluster_id="test-cluster", directory=disk / "n") as nodes:
         async with Clients(nodes.url) as clients:
             client = await clients.connect()
@@ -114,9 +115,9 @@ async def start_all(nodes: ThreeNodes) -> None:
     await asyncio.to_thread(nodes.wait_leader)
 
 
+@pytest.mark.spec("O921")
 @pytest.mark.parametrize("pattern", ["data.mdb", "*.segment"])
 async def test_leader_without_its_data_hands_over_and_is_no_part_of_a_quorum(pattern: str) -> None:
-    """O921."""
     with ThreeNodes(cluster_id="test-cluster") as nodes:
         await publish(nodes.url, 1, 10)
         damaged = await asyncio.to_thread(nodes.wait_leader)
@@ -138,8 +139,9 @@ async def test_leader_without_its_data_hands_over_and_is_no_part_of_a_quorum(pat
         await read(nodes.url, 20)
 
 
+@pytest.mark.spec("O921", "O922")
 async def test_wiped_node_refuses_publishes_stops_and_restarts_empty(tmp_path: Path) -> None:
-    """O921, O922: until it stops, the commands of the manual can save every message."""
+    """Until it stops, the commands of the manual can save every message."""
     options, environment, directory = ("-encrypt",), keys(KEY), tmp_path / "data"
     with ServerProcess(directory=directory, monitoring=True, options=options, environment=environment) as server:
         await publish(server.url, 1, 20)

@@ -12,9 +12,9 @@ LIBRARY_WINDOW = 16384
 """Publishes that every library lets be under way, and node-nats-streaming's default max in flight. Source: B148."""
 
 
+@pytest.mark.spec("B230", "B240")
 @pytest.mark.asyncio
 async def test_every_subscription_gets_every_message_once_in_order(clients: Clients, channel: str) -> None:
-    """B230, B240."""
     client, other = await clients.connect(), await clients.connect()
     subscriptions = [await client.subscribe(channel) for _ in range(3)] + [await other.subscribe(channel)]
     await publish_numbered(client, channel, 200)
@@ -25,9 +25,9 @@ async def test_every_subscription_gets_every_message_once_in_order(clients: Clie
         assert payloads(subscription.received) == [b"%d" % number for number in range(1, 201)]
 
 
+@pytest.mark.spec("B201")
 @pytest.mark.asyncio
 async def test_messages_stay_stored_after_all_subscribers_acked_them(client: RawClient, channel: str) -> None:
-    """B201."""
     await publish_numbered(client, channel, 5)
     for durable_name in ("", "d"):
         reader = await client.subscribe(channel, start=pb.First, durable_name=durable_name)
@@ -37,9 +37,9 @@ async def test_messages_stay_stored_after_all_subscribers_acked_them(client: Raw
     assert marks(await late.take(5)) == [(sequence, False, 0) for sequence in range(1, 6)]
 
 
+@pytest.mark.spec("B215", "B230")
 @pytest.mark.asyncio
 async def test_backlog_is_delivered_in_order(client: RawClient, channel: str) -> None:
-    """B215, B230."""
     await publish_numbered(client, channel, 1000)
     subscription = await client.subscribe(channel, start=pb.First, max_in_flight=100)
     await subscription.wait_count(1000)
@@ -47,9 +47,9 @@ async def test_backlog_is_delivered_in_order(client: RawClient, channel: str) ->
     assert subscription.sequences == list(range(1, 1001))
 
 
+@pytest.mark.spec("B230")
 @pytest.mark.asyncio
 async def test_catching_up_during_publishes_skips_and_repeats_nothing(clients: Clients, channel: str) -> None:
-    """B230."""
     client, publisher = await clients.connect(), await clients.connect()
     await publish_numbered(publisher, channel, 500)
     subscription = await client.subscribe(channel, start=pb.First, max_in_flight=7)
@@ -59,9 +59,9 @@ async def test_catching_up_during_publishes_skips_and_repeats_nothing(clients: C
     assert subscription.sequences == list(range(1, 1001))
 
 
+@pytest.mark.spec("B232")
 @pytest.mark.asyncio
 async def test_full_subscription_waits_for_acks(client: RawClient, channel: str) -> None:
-    """B232."""
     subscription = await client.subscribe(channel, max_in_flight=4, auto_ack=False)
     await publish_numbered(client, channel, 10)
     await settle(client)
@@ -78,9 +78,9 @@ async def test_full_subscription_waits_for_acks(client: RawClient, channel: str)
     assert subscription.sequences == list(range(1, 9))
 
 
+@pytest.mark.spec("B232")
 @pytest.mark.asyncio
 async def test_max_in_flight_applies_across_separate_publishes(client: RawClient, channel: str) -> None:
-    """B232."""
     subscription = await client.subscribe(channel, max_in_flight=2, auto_ack=False)
     for count in range(1, 5):
         await publish_numbered(client, channel, 1)
@@ -92,9 +92,9 @@ async def test_max_in_flight_applies_across_separate_publishes(client: RawClient
     assert subscription.sequences == [1, 2, 3, 4]
 
 
+@pytest.mark.spec("B233", "B241")
 @pytest.mark.asyncio
 async def test_stalled_subscription_delays_no_publisher_or_other_subscription(clients: Clients, channel: str) -> None:
-    """B233, B241."""
     client, other = await clients.connect(), await clients.connect()
     stalled = await client.subscribe(channel, max_in_flight=1, auto_ack=False)
     neighbours = [await client.subscribe(channel), await other.subscribe(channel)]
@@ -106,11 +106,11 @@ async def test_stalled_subscription_delays_no_publisher_or_other_subscription(cl
         assert neighbour.sequences == list(range(1, 301))
 
 
+@pytest.mark.spec("B204", "B235")
 @pytest.mark.asyncio
 async def test_stalled_subscription_skips_messages_that_limits_removed(
     limited_server: ServerProcess, channel: str
 ) -> None:
-    """B204, B235."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         subscription = await client.subscribe(channel, max_in_flight=1, auto_ack=False)
@@ -128,9 +128,9 @@ async def test_stalled_subscription_skips_messages_that_limits_removed(
         assert (await subscription.take(7))[-1].sequence == 13
 
 
+@pytest.mark.spec("B237")
 @in_virtual_time()
 async def test_message_lost_in_transit_is_redelivered(clients: Clients, channel: str) -> None:
-    """B237."""
     client = await clients.connect()
     subscription = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     client.nats.unsubscribe(subscription.nats_sid)
@@ -143,9 +143,9 @@ async def test_message_lost_in_transit_is_redelivered(clients: Clients, channel:
     assert marks(await again.take(1)) == [(3, False, 0)]
 
 
+@pytest.mark.spec("B243")
 @in_virtual_time()
 async def test_redelivered_flag_and_count_are_per_subscription(client: RawClient, channel: str) -> None:
-    """B243."""
     first = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 1)
     assert marks(await first.take(2)) == [(1, False, 0), (1, True, 1)]
@@ -153,9 +153,9 @@ async def test_redelivered_flag_and_count_are_per_subscription(client: RawClient
     assert marks(await second.take(1)) == [(1, False, 0)]
 
 
+@pytest.mark.spec("B239")
 @in_virtual_time()
 async def test_redelivery_stops_when_the_subscription_ends(client: RawClient, channel: str) -> None:
-    """B239."""
     ended = [await client.subscribe(channel, ack_wait_s=1, auto_ack=False) for _ in range(2)]
     living = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 3)
@@ -168,9 +168,9 @@ async def test_redelivery_stops_when_the_subscription_ends(client: RawClient, ch
     assert [subscription.sequences for subscription in ended] == [[1, 2, 3], [1, 2, 3]]
 
 
+@pytest.mark.spec("B232")
 @pytest.mark.asyncio
 async def test_acking_subscribers_get_all_messages_with_any_max_in_flight(clients: Clients, channel: str) -> None:
-    """B232."""
     client = await clients.connect()
     subscriptions = [await client.subscribe(channel, max_in_flight=window) for window in (1, 2, 3, 10, 1000)]
     await publish_numbered(client, channel, 300)
@@ -181,11 +181,12 @@ async def test_acking_subscribers_get_all_messages_with_any_max_in_flight(client
         assert marks(subscription.received) == [(sequence, False, 0) for sequence in range(1, 301)]
 
 
+@pytest.mark.spec("B148")
 @pytest.mark.asyncio
 async def test_server_supports_16384_publishes_in_flight_and_as_many_unacked_deliveries(
     clients: Clients, channel: str
 ) -> None:
-    """B148: no client library has a larger in-flight window. Like stan.java, the test client sends no connID."""
+    """No client library has a larger in-flight window. Like stan.java, the test client sends no connID."""
     client = await clients.connect(identity=ClientIdentity(new_name("client"), conn_id=b"", protocol=0))
     subscription = await client.subscribe(channel, max_in_flight=LIBRARY_WINDOW, ack_wait_s=3600, auto_ack=False)
     await accepted([client.publish_nowait(channel, b"x") for _ in range(LIBRARY_WINDOW + 1)])

@@ -26,9 +26,9 @@ async def durable_with_pending(
     return durable
 
 
+@pytest.mark.spec("B280")
 @pytest.mark.asyncio
 async def test_durable_is_identified_by_client_channel_and_name(clients: Clients, channel: str) -> None:
-    """B280."""
     one, two = await clients.connect(), await clients.connect()
     durables = [
         await one.subscribe(channel, durable_name="d"),
@@ -40,9 +40,9 @@ async def test_durable_is_identified_by_client_channel_and_name(clients: Clients
     assert (await one.subscribe(channel, durable_name="d")).error == DUPLICATE
 
 
+@pytest.mark.spec("B281")
 @pytest.mark.asyncio
 async def test_durables_whose_concatenated_identities_are_equal_are_distinct(clients: Clients) -> None:
-    """B281."""
     client_id, channel = new_name("client"), new_name("k")
     one = await clients.connect(client_id)
     two = await clients.connect(f"{client_id}-{channel}-x")
@@ -50,9 +50,9 @@ async def test_durables_whose_concatenated_identities_are_equal_are_distinct(cli
     assert (await two.subscribe(channel, durable_name="y")).error == ""
 
 
+@pytest.mark.spec("B222", "B283", "B284", "B286", "B287")
 @pytest.mark.asyncio
 async def test_resume_sends_pending_messages_before_new_ones(client: RawClient, channel: str) -> None:
-    """B222, B283, B284, B286, B287."""
     await durable_with_pending(client, channel, acked=2, pending=3)
     await publish_numbered(client, channel, 2)
     resumed = await client.subscribe(channel, durable_name="d", start=pb.NewOnly, auto_ack=False)
@@ -62,10 +62,10 @@ async def test_resume_sends_pending_messages_before_new_ones(client: RawClient, 
     ]  # fmt: skip
 
 
+@pytest.mark.spec("B222")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("start", [pb.First, pb.LastReceived, pb.SequenceStart, pb.TimeDeltaStart])
 async def test_start_position_is_ignored_on_resume(client: RawClient, channel: str, start: pb.StartPosition) -> None:
-    """B222."""
     await durable_with_pending(client, channel, acked=3, pending=0)
     await publish_numbered(client, channel, 2)
     resumed = await client.subscribe(
@@ -75,9 +75,9 @@ async def test_start_position_is_ignored_on_resume(client: RawClient, channel: s
     assert marks(resumed.received) == [(4, False, 0), (5, False, 0)]
 
 
+@pytest.mark.spec("B271", "B284")
 @pytest.mark.asyncio
 async def test_redelivery_count_rises_with_each_resume(client: RawClient, channel: str) -> None:
-    """B271, B284."""
     for count in range(1, 4):
         if count == 1:
             await durable_with_pending(client, channel, acked=0, pending=2)
@@ -86,9 +86,9 @@ async def test_redelivery_count_rises_with_each_resume(client: RawClient, channe
         await client.close_subscription(resumed)
 
 
+@pytest.mark.spec("B284", "B285")
 @pytest.mark.asyncio
 async def test_resume_sends_all_pending_messages_regardless_of_max_in_flight(client: RawClient, channel: str) -> None:
-    """B284, B285."""
     await durable_with_pending(client, channel, acked=0, pending=5)
     await publish_numbered(client, channel, 3)
     resumed = await client.subscribe(channel, durable_name="d", max_in_flight=2, auto_ack=False)
@@ -103,18 +103,18 @@ async def test_resume_sends_all_pending_messages_regardless_of_max_in_flight(cli
     assert resumed.sequences == [1, 2, 3, 4, 5, 6]
 
 
+@pytest.mark.spec("B283")
 @in_virtual_time()
 async def test_resume_uses_the_ack_wait_and_inbox_of_the_new_request(client: RawClient, channel: str) -> None:
-    """B283."""
     old = await durable_with_pending(client, channel, acked=0, pending=1, ack_wait_s=1000)
     resumed = await client.subscribe(channel, durable_name="d", ack_wait_s=1, auto_ack=False)
     assert marks(await resumed.take(3)) == [(1, True, 1), (1, True, 2), (1, True, 3)]
     assert old.sequences == [1]
 
 
+@pytest.mark.spec("B252")
 @pytest.mark.asyncio
 async def test_ack_on_the_previous_ack_inbox_is_ignored_after_a_resume(client: RawClient, channel: str) -> None:
-    """B252."""
     old = await durable_with_pending(client, channel, acked=0, pending=2)
     resumed = await client.subscribe(channel, durable_name="d", auto_ack=False)
     assert resumed.ack_inbox != old.ack_inbox
@@ -127,9 +127,9 @@ async def test_ack_on_the_previous_ack_inbox_is_ignored_after_a_resume(client: R
     assert again.sequences == [1]
 
 
+@pytest.mark.spec("B282")
 @in_virtual_time()
 async def test_offline_durable_gets_nothing(client: RawClient, channel: str) -> None:
-    """B282."""
     durable = await durable_with_pending(client, channel, acked=0, pending=2, ack_wait_s=1)
     clock = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 1)
@@ -138,9 +138,9 @@ async def test_offline_durable_gets_nothing(client: RawClient, channel: str) -> 
     assert durable.sequences == [1, 2]
 
 
+@pytest.mark.spec("B287")
 @pytest.mark.asyncio
 async def test_messages_removed_while_offline_are_skipped(limited_server: ServerProcess, channel: str) -> None:
-    """B287."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         await durable_with_pending(client, channel, acked=1, pending=2)
@@ -151,9 +151,9 @@ async def test_messages_removed_while_offline_are_skipped(limited_server: Server
         assert marks(resumed.received) == [(sequence, False, 0) for sequence in (4, 5, 6, 7, 8)]
 
 
+@pytest.mark.spec("B288")
 @pytest.mark.asyncio
 async def test_unsubscribe_deletes_the_durable(client: RawClient, channel: str) -> None:
-    """B288."""
     durable = await client.subscribe(channel, durable_name="d", auto_ack=False)
     await publish_numbered(client, channel, 3)
     await durable.wait_count(3)
@@ -163,9 +163,9 @@ async def test_unsubscribe_deletes_the_durable(client: RawClient, channel: str) 
     assert marks(anew.received) == [(2, False, 0), (3, False, 0)]
 
 
+@pytest.mark.spec("B290")
 @pytest.mark.asyncio
 async def test_only_one_of_several_concurrent_requests_for_a_durable_succeeds(client: RawClient, channel: str) -> None:
-    """B290."""
     inbox = client.nats.new_inbox()
     requests = [client.subscribe(channel, durable_name="d", inbox=inbox) for _ in range(4)]
     results = await asyncio.gather(*requests)
@@ -179,9 +179,9 @@ async def test_only_one_of_several_concurrent_requests_for_a_durable_succeeds(cl
     assert marks(await resumed.take(1)) == [(1, False, 0)]
 
 
+@pytest.mark.spec("B286")
 @pytest.mark.asyncio
 async def test_repeated_close_and_resume_delivers_each_message_once(client: RawClient, channel: str) -> None:
-    """B286."""
     seen: list[tuple[int, bool, int]] = []
     for number in range(1, 11):
         durable = await client.subscribe(channel, durable_name="d", start=pb.First)
@@ -194,11 +194,11 @@ async def test_repeated_close_and_resume_delivers_each_message_once(client: RawC
     assert seen == [(sequence, False, 0) for sequence in range(1, 96)]
 
 
+@pytest.mark.spec("B292", "O39")
 @pytest.mark.asyncio
 async def test_replace_durable_closes_the_online_durable_and_resumes_it(
     replacing_server: ServerProcess, channel: str
 ) -> None:
-    """B292, O39."""
     async with Clients(replacing_server.url) as clients:
         client = await clients.connect()
         old = await client.subscribe(channel, durable_name="d", auto_ack=False)
@@ -216,11 +216,11 @@ async def test_replace_durable_closes_the_online_durable_and_resumes_it(
         assert old.sequences == [1, 2, 3]
 
 
+@pytest.mark.spec("B280", "B292")
 @pytest.mark.asyncio
 async def test_replace_durable_does_not_affect_another_clients_durable(
     replacing_server: ServerProcess, channel: str
 ) -> None:
-    """B280, B292."""
     async with Clients(replacing_server.url) as clients:
         one, two = await clients.connect(), await clients.connect()
         first, second = [await client.subscribe(channel, durable_name="d") for client in (one, two)]
@@ -228,11 +228,11 @@ async def test_replace_durable_does_not_affect_another_clients_durable(
         assert (await first.next()).sequence == (await second.next()).sequence == 1
 
 
+@pytest.mark.spec("B292", "B301")
 @pytest.mark.asyncio
 async def test_replace_durable_does_not_affect_queue_groups_or_non_durables(
     replacing_server: ServerProcess, channel: str
 ) -> None:
-    """B292, B301."""
     async with Clients(replacing_server.url) as clients:
         client = await clients.connect()
         members = [await client.subscribe(channel, durable_name="d", queue_group="g") for _ in range(2)]
@@ -244,9 +244,9 @@ async def test_replace_durable_does_not_affect_queue_groups_or_non_durables(
         assert [(await client.close_subscription(one)).error for one in (*members, *plain)] == [""] * 4
 
 
+@pytest.mark.spec("B282", "B283")
 @in_virtual_time()
 async def test_durable_keeps_its_state_after_close_client_close_or_replacement(clients: Clients, channel: str) -> None:
-    """B282, B283."""
     client = await clients.connect()
     durable = await client.subscribe(channel, durable_name="d", auto_ack=False)
     await publish_numbered(client, channel, 3)

@@ -143,21 +143,21 @@ OPERATIONS = [
 EVERY = pytest.mark.parametrize("operation", OPERATIONS, ids=[operation.name for operation in OPERATIONS])
 
 
+@pytest.mark.spec("B25", "B26")
 @EVERY
 @pytest.mark.asyncio
 async def test_undecodable_and_empty_requests_get_their_operations_error(
     client: RawClient, channel: str, operation: Operation
 ) -> None:
-    """B25, B26."""
     for payload, error in ((b"dummy", operation.undecodable), (b"", operation.empty)):
         answer = await client.nats.request(operation.subject(client, channel), payload)
         assert operation.answer.FromString(answer.data) == operation.answer(error=error)
 
 
+@pytest.mark.spec("B27")
 @EVERY
 @pytest.mark.asyncio
 async def test_unknown_fields_are_ignored(clients: Clients, channel: str, operation: Operation) -> None:
-    """B27."""
     client = await clients.connect()
     subscription = await client.subscribe(channel)
     request = operation.request(client, channel, subscription).SerializeToString()
@@ -165,12 +165,12 @@ async def test_unknown_fields_are_ignored(clients: Clients, channel: str, operat
     assert operation.answer.FromString(answer.data).error == ""  # type: ignore[attr-defined]
 
 
+@pytest.mark.spec("B25", "B28-B32")
 @EVERY
 @pytest.mark.asyncio
 async def test_each_malformed_request_gets_exactly_one_response(
     clients: Clients, channel: str, operation: Operation
 ) -> None:
-    """B25, B28-B32."""
     attacker, client = await clients.connect(), await clients.connect()
     subscription = await attacker.subscribe(channel)
     sent: dict[str, bytes] = {}
@@ -211,9 +211,10 @@ async def check_service(client: RawClient, clients: Clients, channel: str) -> No
     assert (await other.close()).error == ""
 
 
+@pytest.mark.spec("B90-B94")
 @pytest.mark.asyncio
 async def test_fuzzed_publish_requests_are_stored_only_if_they_are_valid(clients: Clients, channel: str) -> None:
-    """B90-B94: a valid request is decodable protobuf with a known client, a GUID and the right channel."""
+    """A valid request is decodable protobuf with a known client, a GUID and the right channel."""
     attacker, client = await clients.connect(), await clients.connect()
     reader = await client.subscribe(channel)
     await publish_numbered(attacker, channel, 1)
@@ -237,9 +238,9 @@ async def test_fuzzed_publish_requests_are_stored_only_if_they_are_valid(clients
     assert reader.sequences == list(range(1, len(expected) + 1))
 
 
+@pytest.mark.spec("B25", "B28", "B72", "B110")
 @pytest.mark.asyncio
 async def test_malformed_pings_and_acks_are_dropped(clients: Clients, channel: str) -> None:
-    """B25, B28, B72, B110."""
     attacker, client = await clients.connect(), await clients.connect()
     subscription = await attacker.subscribe(channel, max_in_flight=1, auto_ack=False)
     await publish_numbered(client, channel, 2)
@@ -272,11 +273,11 @@ async def test_malformed_pings_and_acks_are_dropped(clients: Clients, channel: s
     await check_service(client, clients, channel)
 
 
+@pytest.mark.spec("B96")
 @pytest.mark.asyncio
 async def test_requests_near_the_nats_max_payload_do_not_disrupt_the_server(
     client: RawClient, clients: Clients, channel: str
 ) -> None:
-    """B96."""
     for surplus in (200, 100, 60, 30, 10, 0):
         message = client.publish_message(channel, b"")
         message.connID = b""
@@ -305,12 +306,12 @@ INJECTIONS = [
 ]
 
 
+@pytest.mark.spec("B41", "B61", "B85")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("text", INJECTIONS)
 async def test_client_supplied_names_cannot_inject_nats_commands(
     client: RawClient, clients: Clients, channel: str, text: str
 ) -> None:
-    """B41, B61, B85."""
     evil = listen(client.nats, "evil.>")
     client.nats.subscribe("evil", evil.append)
     connect = pb.ConnectRequest(clientID=new_name("client"), heartbeatInbox=text, protocol=1, connID=b"c")
@@ -335,6 +336,7 @@ async def test_client_supplied_names_cannot_inject_nats_commands(
     await check_service(client, clients, channel)
 
 
+@pytest.mark.spec("B18")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     "reply", ["a.*", ">", "*", "..", "x.", "_STAN.pub.test-cluster.loop", "_STAN.close.test-cluster"]
@@ -342,7 +344,6 @@ async def test_client_supplied_names_cannot_inject_nats_commands(
 async def test_unusual_reply_subjects_do_not_disrupt_the_server(
     client: RawClient, clients: Clients, channel: str, reply: str
 ) -> None:
-    """B18."""
     message = client.publish_message(channel, b"x").SerializeToString()
     client.nats.publish(f"{client.subjects.pubPrefix}.{channel}", message, reply=reply)
     client.nats.publish(client.subjects.closeRequests, b"dummy", reply=reply)

@@ -2,13 +2,15 @@
 
 from dataclasses import replace
 
+import pytest
+
 from tests.support.client_builds import python_client
 from tests.support.failovers import kill_leader, loaded
 from tests.support.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
 
 
+@pytest.mark.spec("B390", "B394")
 def test_every_acked_message_arrives_when_the_leader_is_killed_under_load() -> None:
-    """B390, B394."""
     program = python_client()
     program = replace(program, environment={**program.environment, "CLIENT_TIMEOUT_S": "8"})
     with ThreeNodes(is_patient=True) as nodes:

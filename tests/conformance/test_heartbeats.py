@@ -50,11 +50,12 @@ async def wait_timed_out(caplog: pytest.LogCaptureFixture, client: RawClient) ->
     await logged(caplog, f"[Client:{client.identity.client_id}] Timed out on heartbeats")
 
 
+@pytest.mark.spec("B8", "B73", "B340-B342", "B345", "B347", "O216")
 @in_virtual_time("-hbi", "500ms", "-hbt", "500ms", "-hbf", "2")
 async def test_client_is_closed_after_three_consecutive_missed_heartbeats(
     clients: Clients, channel: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """B8, B73, B340-B342, B345, B347, O216: the server sends the heartbeats, and each reply resets the count.
+    """The server sends the heartbeats, and each reply resets the count.
 
     A disconnected client reaches three misses sooner than one that hangs, because NATS reports "no responders" before
     the heartbeat times out.
@@ -95,9 +96,9 @@ async def test_client_is_closed_after_three_consecutive_missed_heartbeats(
     assert {(message.data, message.headers, bool(message.reply)) for message in heartbeats} == {(b"", b"", True)}
 
 
+@pytest.mark.spec("B343")
 @in_virtual_time("-hbi", "300ms", "-hbt", "1h", "-hbf", "0")
 async def test_unanswered_heartbeat_delays_no_request_or_other_heartbeat(clients: Clients, channel: str) -> None:
-    """B343."""
     silent, healthy = await clients.connect(), await clients.connect()
     silent_heart, healthy_heart = Heart(silent), Heart(healthy, *[True] * 1000)
     await silent_heart.wait_beats(1)
@@ -111,11 +112,12 @@ async def test_unanswered_heartbeat_delays_no_request_or_other_heartbeat(clients
     assert (await healthy.ping()).error == ""
 
 
+@pytest.mark.spec("B47", "B74", "B242", "B268", "B293", "B342")
 @in_virtual_time("-hbi", "3s", "-hbt", "200ms", "-hbf", "1")
 async def test_redelivery_pauses_while_a_client_misses_heartbeats(
     clients: Clients, channel: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """B47, B74, B242, B268, B293, B342: redelivery resumes once the client answers a heartbeat or is replaced.
+    """Redelivery resumes once the client answers a heartbeat or is replaced.
 
     Four clients miss the first heartbeat, at 3 s. `recovers` answers the second, at 6.2 s, `never` answers none,
     `replaced` connects again and resumes its durable, and `pings` sends a ping, which triggers a heartbeat at once.
@@ -156,9 +158,9 @@ async def test_redelivery_pauses_while_a_client_misses_heartbeats(
     assert durable.received == []
 
 
+@pytest.mark.spec("B44", "B365")
 @in_virtual_time("-hbi", "500ms", "-hbt", "500ms", "-hbf", "1")
 async def test_heartbeats_resume_after_a_restart(clients: Clients, server: VirtualServer, channel: str) -> None:
-    """B44, B365."""
     client = await clients.connect()
     subscription = await client.subscribe(channel, ack_wait_s=1)
     await server.restart("kill")
@@ -175,11 +177,11 @@ async def test_heartbeats_resume_after_a_restart(clients: Clients, server: Virtu
     assert (await received.next()).sequence == 1
 
 
+@pytest.mark.spec("B362")
 @pytest.mark.asyncio
 async def test_client_gets_no_heartbeats_or_messages_after_a_memory_store_restarts(
     nats_process: NatsProcess, channel: str
 ) -> None:
-    """B362."""
     options = ("-hbi", "50ms")
     with ServerProcess(nats_url=nats_process.url, store="MEMORY", cluster_id="forgetful", options=options) as server:
         async with Clients(server.url) as clients:

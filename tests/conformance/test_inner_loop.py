@@ -2,12 +2,15 @@
 
 import os
 
+import pytest
+
 from store.compiled import IS_COMPILED, IS_PYTHON_FORCED
 from tests.support.server_process import ServerProcess
 
 
+@pytest.mark.spec("O202")
 def test_startup_log_says_whether_the_hot_path_runs_in_c_or_python(server: ServerProcess) -> None:
-    """O202: in continuous integration it must be C, unless STAN_PURE_PYTHON is set."""
+    """In continuous integration it must be C, unless STAN_PURE_PYTHON is set."""
     if IS_PYTHON_FORCED:
         assert "Inner loop: Python (STAN_PURE_PYTHON is set)" in server.log
     elif IS_COMPILED or os.environ.get("CI"):

@@ -83,13 +83,13 @@ async def connect(clients: Clients) -> RawClient:
     return await clients.connect(cluster_id=CLUSTER_ID)
 
 
+@pytest.mark.spec("B132", "B390", "B392", "B403")
 @EVERY_WAY
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_subscriptions_continue_without_loss_after_a_leader_change(
     nodes: ThreeNodes, clients: Clients, channel: str, way: Way
 ) -> None:
-    """B132, B390, B392, B403."""
     client, publisher = await connect(clients), await connect(clients)
     plain = await client.subscribe(channel)
     durable = await client.subscribe(channel, durable_name="d")
@@ -116,13 +116,13 @@ async def test_subscriptions_continue_without_loss_after_a_leader_change(
     assert all(first_copies.get(m.sequence, m.SerializeToString()) == m.SerializeToString() for m in stored)
 
 
+@pytest.mark.spec("B381", "B394")
 @pytest.mark.parametrize("way", ["killed", "stopped"])
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_new_leader_does_not_redeliver_messages_whose_acks_were_replicated(
     nodes: ThreeNodes, clients: Clients, channel: str, way: Way
 ) -> None:
-    """B381, B394."""
     client = await connect(clients)
     ticks = await start_ticks(client)
     acked = await client.subscribe(channel)
@@ -145,13 +145,13 @@ async def test_new_leader_does_not_redeliver_messages_whose_acks_were_replicated
         assert all(message.redelivered for message in again)
 
 
+@pytest.mark.spec("B392")
 @pytest.mark.parametrize("way", ["killed"])
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_new_leader_redelivers_unacked_messages_until_they_are_acked(
     nodes: ThreeNodes, clients: Clients, channel: str, way: Way
 ) -> None:
-    """B392."""
     client = await connect(clients)
     pending = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 3)
@@ -169,13 +169,13 @@ async def test_new_leader_redelivers_unacked_messages_until_they_are_acked(
         assert marks(pending.received[seen:]) == []
 
 
+@pytest.mark.spec("B390", "B394")
 @pytest.mark.parametrize("way", ["killed", "paused"])
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_new_leader_redelivers_the_pending_messages_of_a_queue_group(
     nodes: ThreeNodes, clients: Clients, channel: str, way: Way
 ) -> None:
-    """B390, B394."""
     client = await connect(clients)
     holder = await join(client, channel, durable_name="d", max_in_flight=50, ack_wait_s=3)
     worker = await join(client, channel, durable_name="d", auto_ack=True, ack_wait_s=3)
@@ -194,13 +194,13 @@ async def test_new_leader_redelivers_the_pending_messages_of_a_queue_group(
     assert all(count == 1 for count in unflagged.values())
 
 
+@pytest.mark.spec("B380", "B395")
 @pytest.mark.parametrize("way", ["killed", "stopped"])
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_new_leader_has_the_same_clients_and_durables(
     nodes: ThreeNodes, clients: Clients, channel: str, way: Way
 ) -> None:
-    """B380, B395."""
     client, closed = await connect(clients), await connect(clients)
     offline = await client.subscribe(channel, durable_name="offline", auto_ack=False)
     removed = await client.subscribe(channel, durable_name="removed", auto_ack=False)
@@ -227,11 +227,11 @@ async def test_new_leader_has_the_same_clients_and_durables(
         assert (await ask_close(client, request)).error != ""
 
 
+@pytest.mark.spec("B131", "B382")
 @pytest.mark.asyncio
 async def test_only_the_leader_communicates_with_clients(
     nodes: ThreeNodes, clients: Clients, nats: NatsProcess, channel: str
 ) -> None:
-    """B131, B382."""
     before = await client_connections(nats, MONITORING_PORT, CLUSTER_ID)
     assert len(before) == 3
     followers = [number for number, sent in before.items() if not sent.subjects]
@@ -247,12 +247,12 @@ async def test_only_the_leader_communicates_with_clients(
     assert after[leader].messages >= before[leader].messages + 40
 
 
+@pytest.mark.spec("B396", "B401")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_paused_former_leader_sends_nothing_to_clients_when_it_resumes(
     nodes: ThreeNodes, clients: Clients, nats: NatsProcess, channel: str
 ) -> None:
-    """B396, B401."""
     client, other = await connect(clients), await connect(clients)
     pending = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 5)
@@ -284,10 +284,10 @@ async def test_paused_former_leader_sends_nothing_to_clients_when_it_resumes(
     assert not any(message.data.startswith(b"gap") for message in stored)
 
 
+@pytest.mark.spec("B390")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_short_pause_of_the_leader_loses_no_message(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
-    """B390."""
     client = await connect(clients)
     subscription = await client.subscribe(channel)
     async with Publisher(client, channel) as publisher:
@@ -303,12 +303,12 @@ async def test_short_pause_of_the_leader_loses_no_message(nodes: ThreeNodes, cli
     await read_all(client, channel, publisher.acked[-1])
 
 
+@pytest.mark.spec("B130", "B133", "B391")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_requests_without_a_leader_get_no_responders_and_never_run(
     nodes: ThreeNodes, clients: Clients, channel: str
 ) -> None:
-    """B130, B133, B391."""
     client = await connect(clients)
     subscription = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 1)
@@ -345,12 +345,12 @@ async def test_requests_without_a_leader_get_no_responders_and_never_run(
     bring_back(old)
 
 
+@pytest.mark.spec("B398", "B401")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_leader_without_a_quorum_steps_down_until_the_quorum_returns(
     nodes: ThreeNodes, clients: Clients, channel: str
 ) -> None:
-    """B398, B401."""
     client = await connect(clients)
     subscription = await client.subscribe(channel)
     await publish_numbered(client, channel, 10)
@@ -373,12 +373,12 @@ async def test_leader_without_a_quorum_steps_down_until_the_quorum_returns(
     followers[1].spawn()
 
 
+@pytest.mark.spec("B402", "B403", "B404")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_uncommitted_requests_are_not_acknowledged_and_can_be_retried(
     nodes: ThreeNodes, clients: Clients, channel: str
 ) -> None:
-    """B402, B403, B404."""
     client = await connect(clients)
     await publish_numbered(client, channel, 5)
     leader = await leader_of(nodes)
@@ -408,10 +408,10 @@ async def test_uncommitted_requests_are_not_acknowledged_and_can_be_retried(
     assert durable.error in ("", "stan: duplicate durable registration")
 
 
+@pytest.mark.spec("B397", "B403")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_rapid_leader_changes_lose_no_acked_message(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
-    """B397, B403."""
     client, other = await connect(clients), await connect(clients)
     subscription = await other.subscribe(channel, durable_name="d")
     async with Publisher(client, channel) as publisher:
@@ -429,13 +429,13 @@ async def test_rapid_leader_changes_lose_no_acked_message(nodes: ThreeNodes, cli
     assert set(publisher.acked) <= stored
 
 
+@pytest.mark.spec("B390", "B394", "B403")
 @pytest.mark.parametrize("way", ["killed", "stopped"])
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_leader_change_under_load_loses_no_acked_message(
     nodes: ThreeNodes, clients: Clients, channel: str, way: Way
 ) -> None:
-    """B390, B394, B403."""
     client, other = await connect(clients), await connect(clients)
     plain = await other.subscribe(channel)
     durable = await other.subscribe(channel, durable_name="d", start=pb.First)
@@ -450,12 +450,12 @@ async def test_leader_change_under_load_loses_no_acked_message(
     assert set(publisher.acked) <= stored
 
 
+@pytest.mark.spec("B134")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_first_subscription_after_a_leader_change_works(
     nodes: ThreeNodes, clients: Clients, channel: str
 ) -> None:
-    """B134."""
     client = await connect(clients)
     old = await end_leader(nodes, "killed")
     subscription = None
@@ -471,12 +471,12 @@ async def test_first_subscription_after_a_leader_change_works(
     bring_back(old)
 
 
+@pytest.mark.spec("B395")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
 async def test_reelected_leader_uses_the_replicated_state_instead_of_its_old_one(
     nodes: ThreeNodes, clients: Clients, channel: str
 ) -> None:
-    """B395."""
     client = await connect(clients)
     stalled = await client.subscribe(channel, max_in_flight=2, auto_ack=False, ack_wait_s=1)
     await publish_numbered(client, channel, 6)
@@ -516,10 +516,10 @@ def aging(nats: NatsProcess) -> Iterator[ThreeNodes]:
         assert bad_lines(running.nodes.values()) == []
 
 
+@pytest.mark.spec("B392", "B340", "B341", "B328")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM, "Timed out on heartbeats")
 async def test_heartbeats_and_message_expiry_continue_under_the_new_leader(aging: ThreeNodes, channel: str) -> None:
-    """B392, B340, B341, B328."""
     async with Clients(aging.url) as clients:
         answers = await clients.connect(cluster_id="aging")
         silent = await clients.connect(cluster_id="aging")

@@ -36,9 +36,9 @@ async def stored(client: RawClient, channel: str) -> list[pb.MsgProto]:
     return reader.received
 
 
+@pytest.mark.spec("B213", "B326", "O503")
 @pytest.mark.asyncio
 async def test_max_msgs_removes_the_oldest_messages(limited_server: ServerProcess, channel: str) -> None:
-    """B213, B326, O503."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         await publish_numbered(client, channel, 3)
@@ -47,9 +47,9 @@ async def test_max_msgs_removes_the_oldest_messages(limited_server: ServerProces
         assert [m.sequence for m in await stored(client, channel)] == [19, 20, 21, 22, 23]
 
 
+@pytest.mark.spec("O215", "O503", "B335")
 @pytest.mark.asyncio
 async def test_reaching_a_limit_is_logged_once_per_channel(limited_server: ServerProcess, channel: str) -> None:
-    """O215, O503, B335."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         for number in range(1, 30, 10):
@@ -62,22 +62,23 @@ async def test_reaching_a_limit_is_logged_once_per_channel(limited_server: Serve
         assert "dropping old messages to make room for new ones" in lines[0]
 
 
+@pytest.mark.spec("B326")
 @pytest.mark.asyncio
 async def test_burst_larger_than_max_msgs_is_acked_and_keeps_the_newest(
     limited_server: ServerProcess, channel: str
 ) -> None:
-    """B326."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         await publish_numbered(client, channel, 2000)
         assert [m.sequence for m in await stored(client, channel)] == [1996, 1997, 1998, 1999, 2000]
 
 
+@pytest.mark.spec("B326", "B327", "O511", "B334")
 @pytest.mark.asyncio
 async def test_max_bytes_removes_the_oldest_messages_on_publish_and_on_a_restart_with_a_lower_limit(
     channel: str,
 ) -> None:
-    """B326, B327, O511, B334: a message counts as its encoded size plus 40 bytes, and the newest is always kept."""
+    """A message counts as its encoded size plus 40 bytes, and the newest is always kept."""
     with ServerProcess(options=("-mb", "10000")) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -100,9 +101,9 @@ async def test_max_bytes_removes_the_oldest_messages_on_publish_and_on_a_restart
             assert [m.sequence for m in await stored(again, channel)] == [38, 39, 40]
 
 
+@pytest.mark.spec("B328", "B202", "O504", "O510")
 @in_virtual_time("-ma", "1s")
 async def test_max_age_expires_messages_on_an_idle_channel(clients: Clients, channel: str) -> None:
-    """B328, B202, O504, O510."""
     client = await clients.connect()
     await publish_numbered(client, channel, 3)
     assert len(await stored(client, channel)) == 3
@@ -112,9 +113,9 @@ async def test_max_age_expires_messages_on_an_idle_channel(clients: Clients, cha
     assert [m.sequence for m in await stored(client, channel)] == [4]
 
 
+@pytest.mark.spec("B267", "B329")
 @in_virtual_time("-ma", "1s", "-mc", "0")
 async def test_expired_pending_messages_free_a_full_subscription(clients: Clients, channel: str) -> None:
-    """B267, B329."""
     client = await clients.connect()
     subscription = await client.subscribe(channel, max_in_flight=1, ack_wait_s=2, auto_ack=False)
     await publish_numbered(client, channel, 2)
@@ -130,11 +131,11 @@ async def test_expired_pending_messages_free_a_full_subscription(clients: Client
     assert (sequence > 2, is_redelivered, count) == (True, False, 0)
 
 
+@pytest.mark.spec("B83.6", "B330", "B289", "O502")
 @pytest.mark.asyncio
 async def test_max_subs_counts_plain_subscriptions_and_online_and_offline_durables(
     limited_server: ServerProcess, channel: str
 ) -> None:
-    """B83.6, B330, B289, O502."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         plain = await client.subscribe(channel)
@@ -154,9 +155,9 @@ async def test_max_subs_counts_plain_subscriptions_and_online_and_offline_durabl
         assert (await client.subscribe(channel)).error == ""
 
 
+@pytest.mark.spec("B83")
 @pytest.mark.asyncio
 async def test_duplicate_durable_is_reported_before_max_subs(limited_server: ServerProcess, channel: str) -> None:
-    """B83."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         for name in ("a", "b", "c"):
@@ -164,11 +165,11 @@ async def test_duplicate_durable_is_reported_before_max_subs(limited_server: Ser
         assert (await client.subscribe(channel, durable_name="a")).error == "stan: duplicate durable registration"
 
 
+@pytest.mark.spec("B84")
 @pytest.mark.asyncio
 async def test_max_subs_ignores_refused_requests_and_holds_for_concurrent_ones(
     limited_server: ServerProcess, channel: str
 ) -> None:
-    """B84."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         for _ in range(5):
@@ -185,11 +186,11 @@ async def test_max_subs_ignores_refused_requests_and_holds_for_concurrent_ones(
         assert sorted(answers) == ["", "", ""] + [TOO_MANY_SUBSCRIPTIONS] * 3
 
 
+@pytest.mark.spec("B84", "B345")
 @pytest.mark.asyncio
 async def test_subscriptions_of_closed_clients_do_not_count_towards_max_subs(
     limited_server: ServerProcess, channel: str
 ) -> None:
-    """B84, B345."""
     async with Clients(limited_server.url) as clients:
         for _ in range(10):
             client = await clients.connect()
@@ -200,9 +201,9 @@ async def test_subscriptions_of_closed_clients_do_not_count_towards_max_subs(
         assert [(await client.subscribe(channel)).error for _ in range(4)] == ["", "", "", TOO_MANY_SUBSCRIPTIONS]
 
 
+@pytest.mark.spec("B331", "B334", "O501")
 @pytest.mark.asyncio
 async def test_max_channels_refuses_new_channels_but_keeps_recovered_ones() -> None:
-    """B331, B334, O501."""
     with ServerProcess(options=("-mc", "3")) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -231,9 +232,9 @@ async def test_max_channels_refuses_new_channels_but_keeps_recovered_ones() -> N
             await publish_numbered(again, "one", 1)
 
 
+@pytest.mark.spec("B332")
 @in_virtual_time("-mc", "0", "-msu", "0", "-mm", "0", "-mb", "0", "-ma", "0s", "-mi", "0s")
 async def test_limit_of_zero_means_unlimited(clients: Clients, channel: str) -> None:
-    """B332."""
     client = await clients.connect()
     for number in range(120):
         await publish_numbered(client, f"{channel}.{number}", 1)
@@ -242,11 +243,11 @@ async def test_limit_of_zero_means_unlimited(clients: Clients, channel: str) -> 
     assert len(await stored(client, channel)) == 100
 
 
+@pytest.mark.spec("B200", "B336-B339", "O214", "O509")
 @in_virtual_time("-mi", "1s", "-mc", "3")
 async def test_inactive_channel_is_deleted_with_its_offline_durables(
     clients: Clients, channel: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """B200, B336-B339, O214, O509."""
     client = await clients.connect()
     kept, busy = f"{channel}.kept", f"{channel}.busy"
     online = await client.subscribe(kept, max_in_flight=1, auto_ack=False)
@@ -279,11 +280,11 @@ async def test_inactive_channel_is_deleted_with_its_offline_durables(
     assert marks(await anew.take(1)) == [(1, False, 0)]
 
 
+@pytest.mark.spec("B338", "B353")
 @in_virtual_time("-mi", "2s", "-mc", "0")
 async def test_inactivity_is_measured_from_the_end_of_the_last_subscription(
     clients: Clients, channel: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """B338, B353."""
     client = await clients.connect()
     ended, busy = f"{channel}.ended", f"{channel}.busy"
     first, last = await client.subscribe(ended), await client.subscribe(ended, durable_name="d")
@@ -299,9 +300,9 @@ async def test_inactivity_is_measured_from_the_end_of_the_last_subscription(
     assert deleted == [busy, ended]
 
 
+@pytest.mark.spec("B202", "B328", "B334", "O504", "O508", "O510")
 @pytest.mark.asyncio
 async def test_lower_max_age_is_applied_at_startup_and_is_permanent(channel: str) -> None:
-    """B202, B328, B334, O504, O508, O510."""
     with ServerProcess() as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -320,9 +321,9 @@ async def test_lower_max_age_is_applied_at_startup_and_is_permanent(channel: str
             assert [(m.sequence, m.data) for m in await stored(client, channel)] == [(4, b"4"), (5, b"5")]
 
 
+@pytest.mark.spec("O508")
 @pytest.mark.asyncio
 async def test_startup_warns_if_a_lower_limit_removes_messages() -> None:
-    """O508."""
     with ServerProcess() as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -335,9 +336,9 @@ async def test_startup_warns_if_a_lower_limit_removes_messages() -> None:
         assert server.log.count("Removing the oldest messages") == 1
 
 
+@pytest.mark.spec("B200", "B336", "O509", "O525")
 @pytest.mark.asyncio
 async def test_deleted_channel_stays_deleted_after_a_kill(channel: str) -> None:
-    """B200, B336, O509, O525."""
     with ServerProcess(options=("-mi", "100ms")) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()

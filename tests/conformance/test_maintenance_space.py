@@ -36,9 +36,9 @@ def list_into(file: Path, url: str) -> str:
         ).stderr
 
 
+@pytest.mark.spec("O618", "O619")
 @pytest.mark.parametrize(("age", "text"), [("0", "the backlog needs 29 MiB"), ("1h", "the next step of the mirror")])
 async def test_mirror_and_listing_leave_the_space_of_a_running_server(tmp_path: Path, age: str, text: str) -> None:
-    """O618, O619."""
     with volume(tmp_path / "disk", 160) as disk, ServerProcess(directory=disk / "data") as server:
         await publish(server, 30)
         server.stop()
@@ -54,9 +54,10 @@ async def test_mirror_and_listing_leave_the_space_of_a_running_server(tmp_path: 
         assert "publishes are refused" not in server.log
 
 
+@pytest.mark.spec("O618")
 @pytest.mark.parametrize("age", ["0", "1h"])
 async def test_mirror_continues_if_its_backlog_fits_above_the_reserve(tmp_path: Path, age: str) -> None:
-    """O618: publishes are still accepted there, so limits would remove what a waiting mirror lacks."""
+    """Publishes are still accepted there, so limits would remove what a waiting mirror lacks."""
     with volume(tmp_path / "disk", 160) as disk, ServerProcess(directory=disk / "data") as server:
         await publish(server, 1)
         server.stop()
@@ -69,8 +70,9 @@ async def test_mirror_continues_if_its_backlog_fits_above_the_reserve(tmp_path: 
         assert "not enough disk space" not in server.log
 
 
+@pytest.mark.spec("O619")
 async def test_commands_on_stopped_data_are_refused_before_they_write(tmp_path: Path) -> None:
-    """O619: without a server, they may use the reserve."""
+    """Without a server, they may use the reserve."""
 
     def key() -> OperatorKey:
         return OperatorKey(b"secret", cipher=Cipher.AES)

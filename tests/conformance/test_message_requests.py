@@ -27,10 +27,10 @@ async def work(client, sequence):
         assert await ask(client, "in_progress", sequence) == OK
 
 
+@pytest.mark.spec("B461")
 @either_kind
 @in_virtual_time()
 async def test_in_progress_extends_the_ack_wait_of_only_its_message(client, group):
-    """B461."""
     jobs = await holding(client, group, 3)
     await work(client, 2)
     assert [jobs.sequences.count(seq) for seq in (1, 2, 3)] == [11, 1, 11]
@@ -38,19 +38,20 @@ async def test_in_progress_extends_the_ack_wait_of_only_its_message(client, grou
     assert jobs.sequences.count(2) == 3
 
 
+@pytest.mark.spec("B461")
 @either_kind
 @in_virtual_time(*LIMITED)
 async def test_a_long_job_uses_up_no_attempts_of_the_messages_queued_after_it(client, group):
-    """B461."""
     jobs = await holding(client, group, 3)
     await work(client, 1)
     assert jobs.sequences == [1, 2, 3]
 
 
+@pytest.mark.spec("B461")
 @either_kind
 @in_virtual_time(*LIMITED)
 async def test_a_long_job_does_not_delay_the_retries_of_a_concurrent_worker(client, group):
-    """B461: message 2 is redelivered although its subscriber reports message 1 as still in progress.
+    """Message 2 is redelivered although its subscriber reports message 1 as still in progress.
 
     The subscriber has acked message 3, from which the server infers that it handles messages concurrently.
     """
@@ -61,20 +62,20 @@ async def test_a_long_job_does_not_delay_the_retries_of_a_concurrent_worker(clie
     assert ["sequence=2&" in letter.reply for letter in dead.received] == [True]
 
 
+@pytest.mark.spec("B461")
 @in_virtual_time()
 async def test_a_late_in_progress_request_does_not_cancel_a_nak_delay(client):
-    """B461."""
     jobs = await holding(client, "")
     assert [await ask(client, "nak", delay=20), await ask(client, "in_progress")] == [OK, OK]
     await asyncio.sleep(19.9)
     assert jobs.sequences == [1]
 
 
+@pytest.mark.spec("B462")
 @either_kind
 @pytest.mark.parametrize("delay", [0, 3, 25.5])
 @in_virtual_time()
 async def test_nak_delay_replaces_the_ack_wait(client, group, delay):
-    """B462."""
     jobs, counts = await holding(client, group, ack_wait_s=10), []
     await asyncio.sleep(1)
     assert await ask(client, "nak", delay=delay) == OK
@@ -87,10 +88,10 @@ async def test_nak_delay_replaces_the_ack_wait(client, group, delay):
     assert counts == [2, 2, 3]
 
 
+@pytest.mark.spec("B462")
 @either_kind
 @in_virtual_time("--max_msgs", "1")
 async def test_removing_a_message_cancels_its_nak_delay(client, group):
-    """B462."""
     jobs = await client.subscribe("jobs", queue_group=group, max_in_flight=1, auto_ack=False)
     await client.publish("jobs", b"job")
     assert await ask(client, "nak", delay=3600) == OK
@@ -99,10 +100,11 @@ async def test_removing_a_message_cancels_its_nak_delay(client, group):
     assert jobs.sequences == [1, 2]
 
 
+@pytest.mark.spec("B462", "B464")
 @either_kind
 @in_virtual_time(*LIMITED)
 async def test_a_restart_keeps_the_delivery_count_and_the_nak_delay_of_a_message(server, client, group):
-    """B462, B464: the subscriber NAKs one delivery twice, and the server is killed after each NAK.
+    """The subscriber NAKs one delivery twice, and the server is killed after each NAK.
 
     The redelivery still waits for the delay, and the two NAKs count as one delivery towards `max_deliveries`.
     """
@@ -119,10 +121,10 @@ async def test_a_restart_keeps_the_delivery_count_and_the_nak_delay_of_a_message
     assert "deliveries=2" in (await dead.next(timeout_s=0.2)).reply
 
 
+@pytest.mark.spec("B464")
 @either_kind
 @in_virtual_time()
 async def test_a_restart_does_not_prolong_a_short_nak_delay(server, client, group):
-    """B464."""
     jobs = await holding(client, group, ack_wait_s=600)
     assert await ask(client, "nak", delay=5) == OK
     await server.restart("kill")
@@ -130,10 +132,10 @@ async def test_a_restart_does_not_prolong_a_short_nak_delay(server, client, grou
     assert jobs.sequences == [1, 1]
 
 
+@pytest.mark.spec("B464")
 @pytest.mark.parametrize(("group", "overlaps"), [("", False), ("g", False), ("g", True)])
 @in_virtual_time(*LIMITED)
 async def test_a_nak_delay_survives_the_replacement_of_the_subscriber(client, group, overlaps):
-    """B464."""
     options = {"durable_name": "d", "queue_group": group, "ack_wait_s": 1, "auto_ack": False}
     jobs = await client.subscribe("jobs", **options)
     await client.publish("jobs", b"job")
@@ -155,10 +157,10 @@ async def test_a_nak_delay_survives_the_replacement_of_the_subscriber(client, gr
     assert jobs.sequences == [7, 1]
 
 
+@pytest.mark.spec("B464")
 @either_kind
 @in_virtual_time()
 async def test_a_nak_delay_survives_a_close_in_the_same_log_entry(client, group):
-    """B464."""
     options = {"durable_name": "d", "queue_group": group, "auto_ack": False}
     jobs = await client.subscribe("jobs", **options)
     await client.publish("jobs", b"job")
@@ -172,10 +174,11 @@ async def test_a_nak_delay_survives_a_close_in_the_same_log_entry(client, group)
     assert jobs.sequences == [1]
 
 
+@pytest.mark.spec("B464")
 @pytest.mark.parametrize("returns", [False, True])
 @in_virtual_time()
 async def test_message_reported_as_in_progress_is_not_reassigned_right_after_a_restart(server, clients, returns):
-    """B464: its subscriber gets several ack waits to reconnect before another queue member receives it."""
+    """Its subscriber gets several ack waits to reconnect before another queue member receives it."""
     holder, other = await clients.connect(), await clients.connect()
     jobs, idle = await holding(holder, "g"), await other.subscribe("jobs", queue_group="g")
     await work(holder, 1)
@@ -186,9 +189,9 @@ async def test_message_reported_as_in_progress_is_not_reassigned_right_after_a_r
     assert (jobs.sequences, idle.sequences) == ([1], [] if returns else [1])
 
 
+@pytest.mark.spec("B464")
 @in_virtual_time()
 async def test_a_job_in_progress_is_reassigned_at_once_if_its_subscriber_leaves(clients):
-    """B464."""
     holder, other = await clients.connect(), await clients.connect()
     jobs, idle = await holding(holder, "g", ack_wait_s=30), await other.subscribe("jobs", queue_group="g")
     assert await ask(holder, "in_progress") == OK
@@ -197,10 +200,10 @@ async def test_a_job_in_progress_is_reassigned_at_once_if_its_subscriber_leaves(
     assert idle.sequences == [1]
 
 
+@pytest.mark.spec("B463", "B464")
 @either_kind
 @in_virtual_time("--dead_letters", "dead")
 async def test_an_acknowledged_terminate_request_survives_a_kill(server, client, group):
-    """B463, B464."""
     jobs = await holding(client, group)
     assert await ask(client, "term") == OK
     await server.restart("kill")
@@ -211,10 +214,10 @@ async def test_an_acknowledged_terminate_request_survives_a_kill(server, client,
     assert (jobs.sequences, dead.sequences) == ([1], [1, 1])
 
 
+@pytest.mark.spec("B463")
 @either_kind
 @in_virtual_time()
 async def test_terminate_without_a_dead_letter_channel_frees_the_window(client, group):
-    """B463."""
     jobs = await client.subscribe("jobs", queue_group=group, max_in_flight=1, auto_ack=False)
     for _ in range(2):
         await client.publish("jobs", b"job")
@@ -223,9 +226,9 @@ async def test_terminate_without_a_dead_letter_channel_frees_the_window(client, 
     assert jobs.sequences == [1, 2]
 
 
+@pytest.mark.spec("B460")
 @in_virtual_time()
 async def test_requests_are_accepted_only_from_the_subscriber_that_holds_the_message(clients):
-    """B460."""
     holder, other = await clients.connect(), await clients.connect()
     await holding(holder, "g", ack_wait_s=30)
     assert "no matching subscriptions" in (await ask(other, "term"))["error"]
@@ -238,9 +241,9 @@ async def test_requests_are_accepted_only_from_the_subscriber_that_holds_the_mes
     assert await ask(holder, "in_progress", group="g") == OK
 
 
+@pytest.mark.spec("B460")
 @in_virtual_time()
 async def test_invalid_requests_name_the_field(client):
-    """B460."""
     for name, value in (("sequence", "1"), ("sequence", [1]), ("delay", float("nan")), ("client", None), ("group", 1)):
         assert (await ask(client, "nak", **{name: value}))["error"].startswith(f"invalid {name} {json.dumps(value)}: ")
     assert 'action "ack"' in (await ask(client, "ack"))["error"]
@@ -248,9 +251,10 @@ async def test_invalid_requests_name_the_field(client):
     assert "no matching" in (await ask(client, "nak", channel="\ud800"))["error"]
 
 
+@pytest.mark.spec("B463", "B307")
 @in_virtual_time()
 async def test_terminating_a_message_does_not_enable_poison_message_detection(client):
-    """B463, B307: a message that two queue members left unacked delays new ones only if `max_deliveries` is set.
+    """A message that two queue members left unacked delays new ones only if `max_deliveries` is set.
 
     This channel has no such limit, and a subscriber's `term` request for another message must not change that.
     """
@@ -265,9 +269,9 @@ async def test_terminating_a_message_does_not_enable_poison_message_detection(cl
     assert member.sequences == [3, 2]
 
 
+@pytest.mark.spec("B460")
 @in_virtual_time()
 async def test_a_request_needs_no_reply_subject(client):
-    """B460."""
     jobs = await holding(client, "", ack_wait_s=30)
     request = {"action": "nak", "client": client.identity.client_id, "channel": "jobs", "sequence": 1}
     client.nats.publish(f"{client.connect_subject}.pings", json.dumps(request).encode())

@@ -11,11 +11,11 @@ def close_request(client: RawClient) -> bytes:
     return pb.CloseRequest(clientID=client.identity.client_id).SerializeToString()
 
 
+@pytest.mark.spec("B92", "B126")
 @pytest.mark.asyncio
 async def test_publishes_before_a_connection_close_are_stored(
     client: RawClient, clients: Clients, channel: str
 ) -> None:
-    """B92, B126."""
     leaving = await clients.connect()
     before = [leaving.publish_nowait(channel, b"%d" % number) for number in range(1, 101)]
     closed = listen(leaving.nats, reply := leaving.nats.new_inbox())
@@ -29,11 +29,11 @@ async def test_publishes_before_a_connection_close_are_stored(
     assert [int(message.data) for message in reader.received] == list(range(1, 101))
 
 
+@pytest.mark.spec("B127", "B345")
 @pytest.mark.asyncio
 async def test_publishes_after_a_connection_close_are_refused(
     client: RawClient, clients: Clients, channel: str
 ) -> None:
-    """B127, B345."""
     leaving = await clients.connect()
     await publish_numbered(leaving, channel, 1)
     leaving.nats.publish(leaving.subjects.closeRequests, close_request(leaving))
@@ -44,10 +44,10 @@ async def test_publishes_after_a_connection_close_are_refused(
     assert reader.sequences == [1]
 
 
+@pytest.mark.spec("B126")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("end", ["subscription close", "connection close"])
 async def test_acks_before_a_close_take_effect(clients: Clients, channel: str, end: str) -> None:
-    """B126."""
     client = await clients.connect()
     durable = await client.subscribe(channel, durable_name="d", auto_ack=False)
     await publish_numbered(client, channel, 100)
@@ -64,11 +64,11 @@ async def test_acks_before_a_close_take_effect(clients: Clients, channel: str, e
     assert marks(resumed.received) == [(100, True, 1)]
 
 
+@pytest.mark.spec("B126")
 @pytest.mark.asyncio
 async def test_pipelined_subscription_close_and_connection_close_both_succeed(
     client: RawClient, clients: Clients, channel: str
 ) -> None:
-    """B126."""
     leaving = await clients.connect()
     durable = await leaving.subscribe(channel, durable_name="d")
     answers = listen(leaving.nats, reply := leaving.nats.new_inbox())
@@ -81,12 +81,12 @@ async def test_pipelined_subscription_close_and_connection_close_both_succeed(
     assert [answer.data for answer in answers] == [b"", b""]
 
 
+@pytest.mark.spec("B126")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("publisher", ["the same client", "another client"])
 async def test_new_only_subscription_starts_after_every_acked_publish(
     client: RawClient, clients: Clients, channel: str, publisher: str
 ) -> None:
-    """B126."""
     other = client if publisher == "the same client" else await clients.connect()
     for number in range(1, 11):
         await publish_numbered(other, channel, 1)
@@ -96,9 +96,9 @@ async def test_new_only_subscription_starts_after_every_acked_publish(
         await client.unsubscribe(subscription)
 
 
+@pytest.mark.spec("B125", "B127")
 @pytest.mark.asyncio
 async def test_new_only_subscription_starts_after_earlier_pipelined_publishes(client: RawClient, channel: str) -> None:
-    """B125, B127."""
     inbox = client.nats.new_inbox()
     received = listen(client.nats, inbox)
     acks = [client.publish_nowait(channel, b"before") for _ in range(20)]
@@ -111,9 +111,9 @@ async def test_new_only_subscription_starts_after_earlier_pipelined_publishes(cl
     assert [pb.MsgProto.FromString(message.data).sequence for message in received] == list(range(21, 41))
 
 
+@pytest.mark.spec("B100", "B127")
 @pytest.mark.asyncio
 async def test_pipelined_close_finds_the_subscription_by_its_delivery_inbox(client: RawClient, channel: str) -> None:
-    """B100, B127."""
     request = subscription_request(client, channel, durableName="d")
     close = pb.UnsubscribeRequest(clientID=client.identity.client_id, subject=channel, inbox=request.inbox)
     answers = listen(client.nats, reply := client.nats.new_inbox())
@@ -124,11 +124,11 @@ async def test_pipelined_close_finds_the_subscription_by_its_delivery_inbox(clie
     assert (await client.subscribe(channel, durable_name="d")).error == ""
 
 
+@pytest.mark.spec("B127", "B345")
 @pytest.mark.asyncio
 async def test_pipelined_subscribe_and_connection_close_leave_the_durable_offline(
     clients: Clients, channel: str
 ) -> None:
-    """B127, B345."""
     client = await clients.connect()
     request = subscription_request(client, channel, durableName="d")
     client.nats.publish(client.subjects.subRequests, request.SerializeToString(), reply=client.nats.new_inbox())
@@ -140,12 +140,12 @@ async def test_pipelined_subscribe_and_connection_close_leave_the_durable_offlin
     assert (await resumed.next()).sequence == 1
 
 
+@pytest.mark.spec("B127", "B222", "B288")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("subject", "first"), [("unsubRequests", 5), ("subCloseRequests", 4)])
 async def test_pipelined_subscribe_resumes_a_closed_durable_but_not_an_unsubscribed_one(
     client: RawClient, channel: str, subject: str, first: int
 ) -> None:
-    """B127, B222, B288."""
     durable = await client.subscribe(channel, durable_name="d", max_in_flight=3)
     await publish_numbered(client, channel, 3)
     await durable.wait_count(3)
@@ -166,20 +166,20 @@ async def test_pipelined_subscribe_resumes_a_closed_durable_but_not_an_unsubscri
     assert [pb.MsgProto.FromString(message.data).sequence for message in received] == list(range(first, 6))
 
 
+@pytest.mark.spec("B126")
 @pytest.mark.asyncio
 async def test_publish_after_the_subscribe_response_is_delivered(
     client: RawClient, clients: Clients, channel: str
 ) -> None:
-    """B126."""
     other = await clients.connect()
     subscription = await client.subscribe(channel)
     await publish_numbered(other, channel, 1)
     assert (await subscription.next()).sequence == 1
 
 
+@pytest.mark.spec("B125")
 @pytest.mark.asyncio
 async def test_pipelined_close_and_connect_leave_the_client_registered(clients: Clients, channel: str) -> None:
-    """B125."""
     client = await clients.connect()
     request = pb.ConnectRequest(
         clientID=client.identity.client_id, heartbeatInbox=client.identity.heartbeat_inbox, protocol=1, connID=b"new id"

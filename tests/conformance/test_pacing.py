@@ -33,10 +33,11 @@ async def sent_after_an_interruption(client, group, lasting_s=6):
     return len(jobs.sequences) - 6
 
 
+@pytest.mark.spec("B465")
 @either_kind
 @in_virtual_time()
 async def test_new_client_gets_all_its_large_messages_without_answering_flow_control_probes(client, group):
-    """B465: the server sends heartbeats as probes, to learn whether its deliveries have arrived.
+    """The server sends heartbeats as probes, to learn whether its deliveries have arrived.
 
     A single-threaded client cannot answer one until it has handled all earlier messages, so the server must not wait
     for the answer.
@@ -44,25 +45,26 @@ async def test_new_client_gets_all_its_large_messages_without_answering_flow_con
     assert (await unconfirmed_window(client, group)).sequences == [1, 2, 3, 4, 5, 6]
 
 
+@pytest.mark.spec("B465")
 @either_kind
 @in_virtual_time()
 async def test_a_client_is_paced_after_a_long_interruption(client, group):
-    """B465."""
     assert await sent_after_an_interruption(client, group) == 1
 
 
+@pytest.mark.spec("B465")
 @in_virtual_time()
 async def test_a_client_is_not_paced_after_a_short_interruption(client):
-    """B465."""
     assert await sent_after_an_interruption(client, "", lasting_s=2) == 6
 
 
+@pytest.mark.spec("B465")
 @pytest.mark.parametrize(("is_dropped", "expected"), [(True, [1]), (False, [1, 2, 3, 4, 5, 6])])
 @in_virtual_time()
 async def test_flow_control_carries_over_to_a_clients_next_connection_unless_it_closed_cleanly(
     clients, is_dropped, expected
 ):
-    """B465: the server limits the bytes in transit to a client that misses heartbeats during large deliveries.
+    """The server limits the bytes in transit to a client that misses heartbeats during large deliveries.
 
     NATS may have dropped such a client as a slow consumer, and a new burst would get it dropped again.
     """
@@ -78,9 +80,9 @@ async def test_flow_control_carries_over_to_a_clients_next_connection_unless_it_
     assert jobs.sequences == expected
 
 
+@pytest.mark.spec("B465")
 @in_virtual_time(*PACED)
 async def test_acks_confirm_the_bytes_of_a_client_that_ignores_probes(client):
-    """B465."""
     client.answers_heartbeats = False
     for _ in range(3):
         await client.publish("jobs", bytes(600_000))
@@ -89,15 +91,15 @@ async def test_acks_confirm_the_bytes_of_a_client_that_ignores_probes(client):
     assert [reader.sequences for reader in readers] == [[1, 2, 3]] * 2
 
 
+@pytest.mark.spec("B465")
 @in_virtual_time("--pacing", "never")
 async def test_pacing_can_be_turned_off(client):
-    """B465."""
     assert await sent_after_an_interruption(client, "") == 6
 
 
+@pytest.mark.spec("B465")
 @in_virtual_time()
 async def test_a_client_that_answers_every_probe_late_is_not_paced(client):
-    """B465."""
     client.answers_heartbeats = False
 
     def answer_slowly(probe):
@@ -113,10 +115,11 @@ async def test_a_client_that_answers_every_probe_late_is_not_paced(client):
         await asyncio.sleep(40)
 
 
+@pytest.mark.spec("B465")
 @either_kind
 @in_virtual_time(*PACED)
 async def test_subscriptions_of_a_client_share_one_limit_on_bytes_in_transit(client, group):
-    """B465: a heartbeat reply confirms that earlier deliveries have arrived.
+    """A heartbeat reply confirms that earlier deliveries have arrived.
 
     Without replies, three subscriptions get one large message in total. With replies, each gets all messages, even
     though none is acked.
@@ -137,10 +140,10 @@ async def test_subscriptions_of_a_client_share_one_limit_on_bytes_in_transit(cli
     assert [reader.sequences for reader in readers] == [[1, 2, 3, 4, 5, 6]] * 3
 
 
+@pytest.mark.spec("B465", "B284")
 @either_kind
 @in_virtual_time(*PACED)
 async def test_paced_redeliveries_precede_new_messages(client, group):
-    """B465, B284."""
     first = await client.subscribe("jobs", durable_name="d", queue_group=group, auto_ack=False)
     for _ in range(7):
         await client.publish("jobs", bytes(600_000))
@@ -152,10 +155,10 @@ async def test_paced_redeliveries_precede_new_messages(client, group):
     assert resumed.sequences == list(range(1, 9))
 
 
+@pytest.mark.spec("B466")
 @either_kind
 @in_virtual_time(*PACED)
 async def test_redeliveries_on_a_slow_link_do_not_starve_new_messages(client, group):
-    """B466."""
     for _ in range(8):
         await client.publish("jobs", bytes(600_000))
     client.answers_heartbeats = False
@@ -170,10 +173,10 @@ async def test_redeliveries_on_a_slow_link_do_not_starve_new_messages(client, gr
     assert jobs.sequences.index(1, 1) < jobs.sequences.index(8)
 
 
+@pytest.mark.spec("B466")
 @either_kind
 @in_virtual_time(*PACED)
 async def test_a_paced_redelivery_gets_a_full_ack_wait(client, group):
-    """B466."""
     await client.publish("jobs", bytes(600_000))
     client.answers_heartbeats = False
     jobs = await client.subscribe("jobs", start=pb.First, queue_group=group, ack_wait_s=4, auto_ack=False)
@@ -183,9 +186,10 @@ async def test_a_paced_redelivery_gets_a_full_ack_wait(client, group):
     assert jobs.sequences == [1, 1]
 
 
+@pytest.mark.spec("B466", "B363")
 @in_virtual_time(*PACED)
 async def test_a_restart_redelivers_large_messages_to_the_same_queue_member(server, clients):
-    """B466, B363: redelivery to a different queue member would process the messages twice."""
+    """Redelivery to a different queue member would process the messages twice."""
     holder, other = await clients.connect(), await clients.connect()
     for _ in range(6):
         await holder.publish("jobs", bytes(600_000))

@@ -19,9 +19,10 @@ async def argo_sensor(client: RawClient, channel: str) -> RawSubscription:
     return await join(client, channel, "s", durable_name="s", start=pb.NewOnly, ack_wait_s=1, max_in_flight=4)
 
 
+@pytest.mark.spec("B203")
 @pytest.mark.asyncio
 async def test_argo_events_finds_each_event_newer_than_the_one_before(clients: Clients, channel: str) -> None:
-    """B203: a sensor discards other events, and those that are dated before it last reset its conditions."""
+    """A sensor discards other events, and those that are dated before it last reset its conditions."""
     sources = [await clients.connect() for _ in range(3)]
     sensor = await sources[0].subscribe(channel)
     reset_ns = time.time_ns()
@@ -30,9 +31,10 @@ async def test_argo_events_finds_each_event_newer_than_the_one_before(clients: C
     assert all(float(earlier) < float(later) for earlier, later in pairwise(times))
 
 
+@pytest.mark.spec("B203")
 @in_virtual_time()
 async def test_argo_events_frees_its_window_of_older_events(client: RawClient, channel: str) -> None:
-    """B203: a sensor for `a && b` holds the newest `a`, and takes one with the same timestamp for its redelivery."""
+    """A sensor for `a && b` holds the newest `a`, and takes one with the same timestamp for its redelivery."""
     sensor = await argo_sensor(client, channel)
     await accepted([client.publish_nowait(channel, data) for data in [b"a"] * 8 + [b"b"]])
     held_ns = 0
@@ -63,12 +65,13 @@ async def test_argo_events_holds_an_event_and_recognises_it_by_its_timestamp(
     assert successor.sequences == [1]
 
 
+@pytest.mark.spec("B127")
 @pytest.mark.parametrize("unsubscribes_first", [True, False])
 @in_virtual_time()
 async def test_dapr_unsubscribes_while_it_closes_its_connection(
     clients: Clients, channel: str, unsubscribes_first: bool
 ) -> None:
-    """B127: both requests are answered in either order, and another replica gets the unfinished messages."""
+    """Both requests are answered in either order, and another replica gets the unfinished messages."""
     leaving, staying = await clients.connect(), await clients.connect()
     member = await join(leaving, channel, durable_name="d")
     await publish_numbered(staying, channel, 3)

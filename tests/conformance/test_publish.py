@@ -38,12 +38,12 @@ def _nobody(message: pb.PubMsg) -> None:
     message.connID, message.clientID = b"", ""
 
 
+@pytest.mark.spec("B90", "B91")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("spoil", [_no_guid, _bad_channel, _unknown_connid, _unknown_client, _nobody])
 async def test_invalid_publish_is_refused_with_its_guid_and_not_stored(
     client: RawClient, channel: str, spoil: Callable[[pb.PubMsg], None]
 ) -> None:
-    """B90, B91."""
     message = client.publish_message(channel, b"x")
     spoil(message)
     answer = await client.publish_raw(channel, message.SerializeToString())
@@ -53,56 +53,57 @@ async def test_invalid_publish_is_refused_with_its_guid_and_not_stored(
     assert reader.received == []
 
 
+@pytest.mark.spec("B61", "B62", "B90.3")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("name", ["", "a.", ".a", "a..b", "a/b", "*", "a.*", ">", "sp ace", "a\nb", "x" * 256])
 async def test_invalid_channel_names_are_refused(client: RawClient, channel: str, name: str) -> None:
-    """B61, B62, B90.3."""
     message = client.publish_message(name, b"x")
     answer = await client.publish_raw(channel, message.SerializeToString())
     assert answer == pb.PubAck(guid=message.guid, error=INVALID)
 
 
+@pytest.mark.spec("B91.1")
 @pytest.mark.asyncio
 async def test_client_id_is_ignored_if_the_connid_is_registered(client: RawClient, channel: str) -> None:
-    """B91.1."""
     for client_id in ("somebody else", ""):
         message = client.publish_message(channel, b"x")
         message.clientID = client_id
         assert (await client.publish_raw(channel, message.SerializeToString())) == pb.PubAck(guid=message.guid)
 
 
+@pytest.mark.spec("B91.2")
 @pytest.mark.asyncio
 async def test_client_id_is_enough_without_connid(client: RawClient, channel: str) -> None:
-    """B91.2."""
     message = client.publish_message(channel, b"x")
     message.connID = b""
     assert (await client.publish_raw(channel, message.SerializeToString())) == pb.PubAck(guid=message.guid)
 
 
+@pytest.mark.spec("B91", "B345")
 @pytest.mark.asyncio
 async def test_publish_of_a_closed_client_is_refused(clients: Clients, channel: str) -> None:
-    """B91, B345."""
     client = await clients.connect()
     await publish_numbered(client, channel, 3)
     await client.close()
     assert (await client.publish(channel, b"x")).error == INVALID
 
 
+@pytest.mark.spec("B94")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("routed_to", ["other.chan", "{channel}.more", "{channel}x"])
 async def test_publish_is_refused_if_its_nats_subject_does_not_match_the_channel_in_its_body(
     client: RawClient, channel: str, routed_to: str
 ) -> None:
-    """B94: accepting it would let a client bypass NATS permissions on subjects."""
+    """Accepting it would let a client bypass NATS permissions on subjects."""
     await publish_numbered(client, channel, 1)
     message = client.publish_message(channel, b"x")
     answer = await client.publish_raw(routed_to.format(channel=channel), message.SerializeToString())
     assert answer == pb.PubAck(guid=message.guid, error=INVALID)
 
 
+@pytest.mark.spec("B95")
 @pytest.mark.asyncio
 async def test_publishes_with_the_same_guid_are_not_deduplicated(client: RawClient, channel: str) -> None:
-    """B95."""
     message = client.publish_message(channel, b"x", guid="any string\n é")
     for _ in range(2):
         assert await client.publish_raw(channel, message.SerializeToString()) == pb.PubAck(guid=message.guid)
@@ -110,9 +111,9 @@ async def test_publishes_with_the_same_guid_are_not_deduplicated(client: RawClie
     assert [message.sequence for message in await reader.take(2)] == [1, 2]
 
 
+@pytest.mark.spec("B22", "B96", "B203")
 @pytest.mark.asyncio
 async def test_delivered_message_has_exactly_the_published_fields(client: RawClient, channel: str) -> None:
-    """B22, B96, B203."""
     before_ns = time.time_ns()
     message = client.publish_message(channel, b"", reply="answer.here")
     message.sha256 = b"ignored"
@@ -125,18 +126,18 @@ async def test_delivered_message_has_exactly_the_published_fields(client: RawCli
     assert delivered == pb.MsgProto(sequence=1, subject=channel, reply="answer.here", timestamp=delivered.timestamp)
 
 
+@pytest.mark.spec("B96")
 @pytest.mark.asyncio
 async def test_payload_bytes_are_untouched(client: RawClient, channel: str) -> None:
-    """B96."""
     sent = [b"", b"\x00", bytes(range(256)), b"\r\n", b"MSG x 1 0\r\n\r\n", b"z" * 200_000, b"\xff" * 63 * 1024]
     reader = await client.subscribe(channel)
     await accepted([client.publish_nowait(channel, data) for data in sent])
     assert payloads(await reader.take(len(sent))) == sent
 
 
+@pytest.mark.spec("B98", "B99", "B210")
 @pytest.mark.asyncio
 async def test_pubacks_come_in_the_order_of_publishes(client: RawClient, channel: str) -> None:
-    """B98, B99, B210."""
     inbox = client.nats.new_inbox()
     answers = listen(client.nats, inbox)
     reader = await client.subscribe(channel)
@@ -153,9 +154,9 @@ async def test_pubacks_come_in_the_order_of_publishes(client: RawClient, channel
     assert timestamps == sorted(timestamps)
 
 
+@pytest.mark.spec("B99", "B200")
 @pytest.mark.asyncio
 async def test_each_channel_has_its_own_sequence(client: RawClient) -> None:
-    """B99, B200."""
     names = [new_name("channel") for _ in range(7)]
     readers = [await client.subscribe(name) for name in names]
     await accepted([client.publish_nowait(names[n % 7], b"%d" % n) for n in range(210)])
@@ -164,9 +165,9 @@ async def test_each_channel_has_its_own_sequence(client: RawClient) -> None:
         assert reader.sequences == list(range(1, 31))
 
 
+@pytest.mark.spec("B205")
 @pytest.mark.asyncio
 async def test_refused_publishes_do_not_affect_the_rest_of_their_batch(client: RawClient, channel: str) -> None:
-    """B205."""
     good, bad = [], []
     reader = await client.subscribe(channel)
     for number in range(60):
@@ -185,11 +186,12 @@ async def test_refused_publishes_do_not_affect_the_rest_of_their_batch(client: R
     assert payloads(reader.received) == [b"%d" % number for number in range(0, 60, 3)]
 
 
+@pytest.mark.spec("B91", "B95", "B96")
 @pytest.mark.asyncio
 async def test_publishes_are_decoded_whatever_the_size_and_order_of_their_protobuf_fields(
     client: RawClient, channel: str
 ) -> None:
-    """B91, B95, B96: some messages have their fields in reverse order, and their data field twice."""
+    """Some messages have their fields in reverse order, and their data field twice."""
     chance = random.Random(11)
     inbox = client.nats.new_inbox()
     answers = listen(client.nats, inbox)
@@ -222,18 +224,18 @@ async def test_publishes_are_decoded_whatever_the_size_and_order_of_their_protob
     assert reader.sequences == list(range(1, len(sent) + 1))
 
 
+@pytest.mark.spec("B18")
 @pytest.mark.asyncio
 async def test_publish_without_reply_subject_is_stored(client: RawClient, channel: str) -> None:
-    """B18."""
     message = client.publish_message(channel, b"x")
     reader = await client.subscribe(channel)
     client.nats.publish(f"{client.subjects.pubPrefix}.{channel}", message.SerializeToString())
     assert (await reader.next()).data == b"x"
 
 
+@pytest.mark.spec("B18")
 @pytest.mark.asyncio
 async def test_other_requests_without_reply_subject_are_processed(clients: Clients, channel: str) -> None:
-    """B18."""
     client = await clients.connect()
     other = pb.ConnectRequest(
         clientID=new_name("client"), heartbeatInbox=client.nats.new_inbox(), protocol=1, connID=b"no reply"
@@ -274,9 +276,9 @@ def _delivered_size(channel: str, data_size: int, sequence: int) -> int:
     ).ByteSize()
 
 
+@pytest.mark.spec("B97")
 @pytest.mark.asyncio
 async def test_publish_is_refused_if_its_redelivery_would_exceed_the_nats_max_payload(tmp_path: Path) -> None:
-    """B97."""
     (tmp_path / "nats.conf").write_text(f"max_payload: {MAX_PAYLOAD}\n")
     with (
         NatsProcess(options=("-c", str(tmp_path / "nats.conf"))) as nats,

@@ -40,6 +40,7 @@ async def leave(client: RawClient, member: RawSubscription, end: str) -> None:
         assert (await client.register()).error == ""
 
 
+@pytest.mark.spec("B314-B316", "B222", "B350")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("durable", "end", "rests"),
@@ -55,7 +56,7 @@ async def leave(client: RawClient, member: RawSubscription, end: str) -> None:
 async def test_queue_group_outlives_its_last_member_only_if_durable_and_not_unsubscribed(
     clients: Clients, channel: str, durable: str, end: str, rests: bool
 ) -> None:
-    """B314-B316, B222, B350: any client can resume a surviving queue group.
+    """Any client can resume a surviving queue group.
 
     Its unacked messages arrive before new ones, marked as redelivered and regardless of `MaxInflight`.
     """
@@ -79,13 +80,13 @@ async def test_queue_group_outlives_its_last_member_only_if_durable_and_not_unsu
     assert marks(again.received)[3:] == [(5, False, 0)]
 
 
+@pytest.mark.spec("B315", "B312")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("end", ["unsubscribe", "close", "connection"])
 @pytest.mark.parametrize("last_end", ["unsubscribe", "close"])
 async def test_only_the_last_member_to_leave_decides_whether_the_group_is_kept(
     clients: Clients, channel: str, end: str, last_end: str
 ) -> None:
-    """B315, B312."""
     first, second = await clients.connect(), await clients.connect()
     leaving = await join(first, channel, durable_name="d", ack_wait_s=LONG_S)
     staying = await join(second, channel, durable_name="d", ack_wait_s=LONG_S)
@@ -103,9 +104,9 @@ async def test_only_the_last_member_to_leave_decides_whether_the_group_is_kept(
     assert marks(again.received) == [*pending, (5, False, 0)]
 
 
+@pytest.mark.spec("B282", "B315", "B252")
 @in_virtual_time()
 async def test_offline_group_gets_no_messages_and_ignores_acks(clients: Clients, channel: str) -> None:
-    """B282, B315, B252."""
     client = await clients.connect()
     member = await join(client, channel, durable_name="d", ack_wait_s=1)
     ticks = await join(client, new_name("ticks"), ack_wait_s=1)
@@ -123,10 +124,10 @@ async def test_offline_group_gets_no_messages_and_ignores_acks(clients: Clients,
     assert [(one.sequence, one.redelivered) for one in again.received] == [(1, True), (2, True), (3, False)]
 
 
+@pytest.mark.spec("B102")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("subject", ["unsubRequests", "subCloseRequests"])
 async def test_offline_group_cannot_be_unsubscribed_or_closed(client: RawClient, channel: str, subject: str) -> None:
-    """B102."""
     member = await join(client, channel, durable_name="d")
     await publish_numbered(client, channel, 1)
     await member.wait_count(1)
@@ -141,11 +142,11 @@ async def test_offline_group_cannot_be_unsubscribed_or_closed(client: RawClient,
     assert marks(await again.take(1)) == [(1, True, 1)]
 
 
+@pytest.mark.spec("B301", "B302", "B316")
 @pytest.mark.asyncio
 async def test_offline_group_is_identified_by_channel_durable_name_and_group_name(
     clients: Clients, channel: str
 ) -> None:
-    """B301, B302, B316."""
     client, other = await clients.connect(), await clients.connect()
     member = await join(client, channel, durable_name="d")
     await publish_numbered(client, channel, 1)
@@ -169,9 +170,9 @@ async def test_offline_group_is_identified_by_channel_durable_name_and_group_nam
     assert elsewhere.received == []
 
 
+@pytest.mark.spec("B316", "B260")
 @in_virtual_time()
 async def test_resumed_group_uses_the_new_members_ack_wait_and_max_in_flight(client: RawClient, channel: str) -> None:
-    """B316, B260."""
     member = await join(client, channel, durable_name="d", ack_wait_s=LONG_S)
     await publish_numbered(client, channel, 3)
     await member.wait_count(3)
@@ -185,11 +186,11 @@ async def test_resumed_group_uses_the_new_members_ack_wait_and_max_in_flight(cli
     assert [mark for mark in marks(again.received) if mark[0] >= 4] == [(4, False, 0)]
 
 
+@pytest.mark.spec("B316", "B284", "B80")
 @pytest.mark.asyncio
 async def test_resume_sends_the_response_then_all_pending_messages_then_new_ones(
     client: RawClient, channel: str
 ) -> None:
-    """B316, B284, B80."""
     member = await join(client, channel, durable_name="d", ack_wait_s=LONG_S)
     await publish_numbered(client, channel, 400)
     await member.wait_count(400)
@@ -214,9 +215,9 @@ async def test_resume_sends_the_response_then_all_pending_messages_then_new_ones
     assert marks(decoded) == [(one, one <= 400, int(one <= 400)) for one in (*pending, *range(401, 501))]
 
 
+@pytest.mark.spec("B316", "B305")
 @pytest.mark.asyncio
 async def test_second_member_to_resume_gets_only_new_messages(clients: Clients, channel: str) -> None:
-    """B316, B305."""
     client, other = await clients.connect(), await clients.connect()
     member = await join(client, channel, durable_name="d", ack_wait_s=LONG_S)
     await publish_numbered(client, channel, 3)
@@ -233,9 +234,9 @@ async def test_second_member_to_resume_gets_only_new_messages(clients: Clients, 
     assert sorted([marks(first.received), marks(second.received)]) == sorted([pending, new])
 
 
+@pytest.mark.spec("B271")
 @pytest.mark.asyncio
 async def test_redelivery_count_rises_with_each_resume_by_any_client(clients: Clients, channel: str) -> None:
-    """B271."""
     one, two = await clients.connect(), await clients.connect()
     member = await join(one, channel, durable_name="d", ack_wait_s=LONG_S)
     await publish_numbered(one, channel, 2)
@@ -248,12 +249,12 @@ async def test_redelivery_count_rises_with_each_resume_by_any_client(clients: Cl
         assert marks(await member.take(2)) == [(1, True, count), (2, True, count)]
 
 
+@pytest.mark.spec("B317")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("durable_name", ["", "d"])
 async def test_group_keeps_its_position_when_the_member_with_the_newest_message_leaves(
     clients: Clients, channel: str, durable_name: str
 ) -> None:
-    """B317."""
     one, two = await clients.connect(), await clients.connect()
     old, newest = [await join(client, channel, durable_name=durable_name, ack_wait_s=LONG_S) for client in (one, two)]
     await publish_numbered(one, channel, 4)
@@ -275,11 +276,11 @@ async def test_group_keeps_its_position_when_the_member_with_the_newest_message_
         assert marks(resumed.received) == [(6, False, 0)]
 
 
+@pytest.mark.spec("B287", "B267")
 @pytest.mark.asyncio
 async def test_messages_removed_while_the_group_was_offline_are_skipped(
     limited_server: ServerProcess, channel: str
 ) -> None:
-    """B287, B267."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         member = await join(client, channel, durable_name="d", ack_wait_s=LONG_S)
@@ -293,11 +294,11 @@ async def test_messages_removed_while_the_group_was_offline_are_skipped(
         assert marks(again.received) == [(4, True, 1), (5, True, 1), (6, False, 0)]
 
 
+@pytest.mark.spec("B336-B338", "B353")
 @in_virtual_time("-mi", "1s", "-mc", "3")
 async def test_offline_group_is_deleted_with_its_inactive_channel(
     clients: Clients, channel: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """B336-B338, B353."""
     client = await clients.connect()
     kept = f"{channel}.kept"
     online = await join(client, kept, max_in_flight=1)
@@ -317,9 +318,9 @@ async def test_offline_group_is_deleted_with_its_inactive_channel(
 # ---- concurrent leaves and joins
 
 
+@pytest.mark.spec("B318")
 @pytest.mark.asyncio
 async def test_concurrent_close_and_join_keep_one_group_and_lose_no_message(clients: Clients, channel: str) -> None:
-    """B318."""
     one, two = await clients.connect(), await clients.connect()
     member = await join(one, channel, durable_name="d", ack_wait_s=LONG_S)
     for number in range(30):
@@ -338,13 +339,13 @@ async def test_concurrent_close_and_join_keep_one_group_and_lose_no_message(clie
     assert set(member.sequences) == set(range(1, 91))
 
 
+@pytest.mark.spec("B127", "B222", "B314", "B315", "B318")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("durable_name", ["", "d"])
 @pytest.mark.parametrize("end", ["unsubscribe", "close"])
 async def test_pipelined_leave_and_join_take_effect_in_order(
     client: RawClient, channel: str, durable_name: str, end: str
 ) -> None:
-    """B127, B222, B314, B315, B318."""
     await publish_numbered(client, channel, 2)
     member = await join(client, channel, durable_name=durable_name, start=pb.SequenceStart, start_sequence=2)
     await member.wait_count(1)
@@ -360,9 +361,9 @@ async def test_pipelined_leave_and_join_take_effect_in_order(
         member = following
 
 
+@pytest.mark.spec("B127", "B100", "B318")
 @pytest.mark.asyncio
 async def test_pipelined_join_and_close_keep_the_pending_messages(client: RawClient, channel: str) -> None:
-    """B127, B100, B318."""
     first = await join(client, channel, durable_name="d", ack_wait_s=LONG_S)
     await publish_numbered(client, channel, 3)
     await first.wait_count(3)
@@ -382,11 +383,11 @@ async def test_pipelined_join_and_close_keep_the_pending_messages(client: RawCli
     assert [(one.sequence, one.redelivered) for one in again.received] == [(1, True), (3, True)]
 
 
+@pytest.mark.spec("B318", "B330", "B416")
 @pytest.mark.asyncio
 async def test_random_joins_and_closes_leave_one_group_with_all_unacked_messages(
     clients: Clients, channel: str
 ) -> None:
-    """B318, B330, B416."""
     chance = random.Random(18)
     connected = [await clients.connect() for _ in range(3)]
     online: list[tuple[RawClient, RawSubscription]] = []

@@ -29,9 +29,9 @@ TOO_MANY = "too many subscriptions per channel"
 # ---- membership
 
 
+@pytest.mark.spec("B300-B302")
 @pytest.mark.asyncio
 async def test_each_group_and_each_plain_subscription_gets_every_message(clients: Clients, channel: str) -> None:
-    """B300-B302."""
     one, two = await clients.connect(), await clients.connect()
     groups = [
         [await join(one, channel), await join(two, channel)],
@@ -49,9 +49,9 @@ async def test_each_group_and_each_plain_subscription_gets_every_message(clients
     assert other.sequences == []
 
 
+@pytest.mark.spec("B300", "B301", "B290")
 @pytest.mark.asyncio
 async def test_one_client_may_have_several_members_in_a_group(clients: Clients, channel: str) -> None:
-    """B300, B301, B290."""
     one, two = await clients.connect(), await clients.connect()
     for durable_name in ("", "d"):
         members = [await join(client, channel, durable_name=durable_name) for client in (one, one, two, two)]
@@ -60,10 +60,11 @@ async def test_one_client_may_have_several_members_in_a_group(clients: Clients, 
     assert [subscription.error for subscription in owned] == ["", ""]
 
 
+@pytest.mark.spec("B65", "B302")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("group", ["d:g", "g:", ":", "a b", "*", ">", "é\n", "x" * 255])
 async def test_queue_group_name_may_contain_any_character(client: RawClient, channel: str, group: str) -> None:
-    """B65, B302: a colon in the name does not make the queue group durable."""
+    """A colon in the name does not make the queue group durable."""
     member = await join(client, channel, group)
     await publish_numbered(client, channel, 1)
     await member.wait_count(1)
@@ -73,19 +74,19 @@ async def test_queue_group_name_may_contain_any_character(client: RawClient, cha
     assert marks(await again.take(1)) == [(1, False, 0)]
 
 
+@pytest.mark.spec("B66")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("group", ["x" * 256, "é" * 128])
 async def test_group_names_over_255_bytes_are_refused(client: RawClient, channel: str, group: str) -> None:
-    """B66."""
     assert (await client.subscribe(channel, queue_group=group)).error == "stan: invalid subscription request"
 
 
+@pytest.mark.spec("B222", "B303")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("durable_name", ["", "d"])
 async def test_only_the_first_members_start_position_applies(
     client: RawClient, channel: str, durable_name: str
 ) -> None:
-    """B222, B303."""
     await publish_numbered(client, channel, 4)
     first = await join(client, channel, durable_name=durable_name, start=pb.SequenceStart, start_sequence=3)
     await first.wait_count(2)
@@ -97,9 +98,9 @@ async def test_only_the_first_members_start_position_applies(
     assert (first.sequences, second.sequences) == ([3, 4], [5, 6])
 
 
+@pytest.mark.spec("B80", "B231")
 @pytest.mark.asyncio
 async def test_first_member_can_ack_from_its_first_message_on(client: RawClient, channel: str) -> None:
-    """B80, B231."""
     await publish_numbered(client, channel, 20)
     member = await join(client, channel, max_in_flight=1, auto_ack=True)
     await member.wait_count(20)
@@ -109,9 +110,9 @@ async def test_first_member_can_ack_from_its_first_message_on(client: RawClient,
 # ---- distribution
 
 
+@pytest.mark.spec("B305", "B319")
 @pytest.mark.asyncio
 async def test_equally_loaded_members_get_messages_round_robin(client: RawClient, channel: str) -> None:
-    """B305, B319."""
     members = [await join(client, channel) for _ in range(3)]
     await publish_numbered(client, channel, 12)
     await settle(client)
@@ -119,9 +120,9 @@ async def test_equally_loaded_members_get_messages_round_robin(client: RawClient
     assert not any(message.redelivered for member in members for message in member.received)
 
 
+@pytest.mark.spec("B305")
 @pytest.mark.asyncio
 async def test_round_robin_continues_across_separate_publishes(client: RawClient, channel: str) -> None:
-    """B305."""
     members = [await join(client, channel) for _ in range(3)]
     for sequence in range(1, 13):
         await publish_numbered(client, channel, 1)
@@ -133,9 +134,9 @@ async def test_round_robin_continues_across_separate_publishes(client: RawClient
             assert (await client.ping()).error == ""
 
 
+@pytest.mark.spec("B305")
 @pytest.mark.asyncio
 async def test_member_with_the_fewest_unacked_messages_is_chosen(client: RawClient, channel: str) -> None:
-    """B305."""
     quick, slow = await join(client, channel), await join(client, channel)
     await publish_numbered(client, channel, 4)
     await quick.wait_count(2)
@@ -147,9 +148,9 @@ async def test_member_with_the_fewest_unacked_messages_is_chosen(client: RawClie
     assert (quick.sequences, slow.sequences) == ([1, 3, 5, 6], [2, 4])
 
 
+@pytest.mark.spec("B305")
 @pytest.mark.asyncio
 async def test_new_member_gets_all_new_messages_until_the_load_is_even(client: RawClient, channel: str) -> None:
-    """B305."""
     old = await join(client, channel)
     await publish_numbered(client, channel, 3)
     await old.wait_count(3)
@@ -159,9 +160,9 @@ async def test_new_member_gets_all_new_messages_until_the_load_is_even(client: R
     assert (old.sequences, new.sequences) == ([1, 2, 3, 7], [4, 5, 6, 8])
 
 
+@pytest.mark.spec("B300", "B319")
 @pytest.mark.asyncio
 async def test_each_message_goes_to_exactly_one_acking_member_in_order(clients: Clients, channel: str) -> None:
-    """B300, B319."""
     one, two = await clients.connect(), await clients.connect()
     members = [await join(client, channel, max_in_flight=3, auto_ack=True) for client in (one, two, one)]
     await publish_numbered(two, channel, 300)
@@ -175,9 +176,9 @@ async def test_each_message_goes_to_exactly_one_acking_member_in_order(clients: 
 # ---- max in flight
 
 
+@pytest.mark.spec("B304", "B307", "B421")
 @pytest.mark.asyncio
 async def test_group_stalls_only_when_all_members_are_at_max_in_flight(clients: Clients, channel: str) -> None:
-    """B304, B307, B421."""
     client, other = await clients.connect(), await clients.connect()
     small, large = await join(client, channel, max_in_flight=1), await join(other, channel, max_in_flight=3)
     await publish_numbered(client, channel, 9)
@@ -193,10 +194,10 @@ async def test_group_stalls_only_when_all_members_are_at_max_in_flight(clients: 
     assert (small.sequences, large.sequences, third.sequences) == ([1, 6], [2, 3, 4, 5], [7, 8])
 
 
+@pytest.mark.spec("B307", "B232")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("number", range(3))
 async def test_ack_from_any_member_resumes_a_stalled_group(client: RawClient, channel: str, number: int) -> None:
-    """B307, B232."""
     members = [await join(client, channel, max_in_flight=2) for _ in range(3)]
     await publish_numbered(client, channel, 10)
     await settle(client)
@@ -210,12 +211,12 @@ async def test_ack_from_any_member_resumes_a_stalled_group(client: RawClient, ch
     assert marks(acking.received[2:]) == [(7, False, 0), (8, False, 0)]
 
 
+@pytest.mark.spec("B307", "B311", "B312")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("end", ["unsubscribe", "close"])
 async def test_messages_of_a_leaving_member_are_reassigned_beyond_max_in_flight(
     client: RawClient, channel: str, end: str
 ) -> None:
-    """B307, B311, B312."""
     leaving, staying = await join(client, channel, max_in_flight=1), await join(client, channel, max_in_flight=2)
     await publish_numbered(client, channel, 5)
     await settle(client)
@@ -233,9 +234,9 @@ async def test_messages_of_a_leaving_member_are_reassigned_beyond_max_in_flight(
     assert marks(staying.received)[3:] == [(4, False, 0), (5, False, 0)]
 
 
+@pytest.mark.spec("B307")
 @pytest.mark.asyncio
 async def test_group_stalls_when_the_only_member_with_a_free_window_leaves(client: RawClient, channel: str) -> None:
-    """B307."""
     full, roomy = await join(client, channel, max_in_flight=1), await join(client, channel, max_in_flight=10)
     await publish_numbered(client, channel, 2)
     await settle(client)
@@ -249,9 +250,9 @@ async def test_group_stalls_when_the_only_member_with_a_free_window_leaves(clien
     assert marks(full.received) == [(1, False, 0), (3, False, 0)]
 
 
+@pytest.mark.spec("B308")
 @in_virtual_time()
 async def test_member_filled_by_a_redelivery_does_not_stall_the_group(client: RawClient, channel: str) -> None:
-    """B308."""
     large = await join(client, channel, ack_wait_s=1)
     await publish_numbered(client, channel, 3)
     await large.wait_count(3)
@@ -266,9 +267,9 @@ async def test_member_filled_by_a_redelivery_does_not_stall_the_group(client: Ra
     assert len(small.received) == 1
 
 
+@pytest.mark.spec("B241", "B300")
 @pytest.mark.asyncio
 async def test_stalled_group_delays_no_publisher_or_other_subscription(client: RawClient, channel: str) -> None:
-    """B241, B300."""
     full = await join(client, channel, max_in_flight=1)
     other = await join(client, channel, "h", auto_ack=True)
     plain = await client.subscribe(channel)
@@ -284,12 +285,12 @@ async def test_stalled_group_delays_no_publisher_or_other_subscription(client: R
 # ---- acks
 
 
+@pytest.mark.spec("B248", "B249")
 @pytest.mark.parametrize("acked", [(1,), (1, 3)])
 @in_virtual_time()
 async def test_member_can_ack_a_message_that_another_member_holds(
     client: RawClient, channel: str, acked: tuple[int, ...]
 ) -> None:
-    """B248, B249."""
     one = await join(client, channel, max_in_flight=2, ack_wait_s=1)
     two = await join(client, channel, max_in_flight=2, ack_wait_s=3600)
     await publish_numbered(client, channel, 5)
@@ -305,9 +306,9 @@ async def test_member_can_ack_a_message_that_another_member_holds(
     assert again == {1, 3, 5} - set(acked)
 
 
+@pytest.mark.spec("B247", "B248")
 @pytest.mark.asyncio
 async def test_acks_from_outside_the_group_are_ignored(client: RawClient, channel: str) -> None:
-    """B247, B248."""
     member = await join(client, channel, max_in_flight=1)
     strangers = [
         await join(client, channel, "h"),
@@ -325,9 +326,9 @@ async def test_acks_from_outside_the_group_are_ignored(client: RawClient, channe
     await member.wait_count(2)
 
 
+@pytest.mark.spec("B246")
 @pytest.mark.asyncio
 async def test_acks_of_sequences_that_no_member_holds_are_ignored(client: RawClient, channel: str) -> None:
-    """B246."""
     one, two = [await join(client, channel, max_in_flight=1) for _ in range(2)]
     await publish_numbered(client, channel, 4)
     await settle(client)
@@ -346,9 +347,9 @@ async def test_acks_of_sequences_that_no_member_holds_are_ignored(client: RawCli
 # ---- limits
 
 
+@pytest.mark.spec("B330")
 @pytest.mark.asyncio
 async def test_max_subs_counts_members_and_offline_durable_groups(limited_server: ServerProcess, channel: str) -> None:
-    """B330."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         for _ in range(2):
@@ -361,11 +362,11 @@ async def test_max_subs_counts_members_and_offline_durable_groups(limited_server
         assert (await client.subscribe(channel, queue_group="h", durable_name="d")).error == TOO_MANY
 
 
+@pytest.mark.spec("B330", "B315")
 @pytest.mark.asyncio
 async def test_group_without_members_counts_towards_max_subs_only_if_it_is_durable(
     limited_server: ServerProcess, channel: str
 ) -> None:
-    """B330, B315."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         for durable_name, count in (("d", 3), ("", 2)):
@@ -376,11 +377,11 @@ async def test_group_without_members_counts_towards_max_subs_only_if_it_is_durab
         assert [one.error for one in kept] == ["", "", TOO_MANY]
 
 
+@pytest.mark.spec("B330", "B84")
 @pytest.mark.asyncio
 async def test_only_one_of_two_concurrent_resumes_succeeds_at_max_subs(
     limited_server: ServerProcess, channel: str
 ) -> None:
-    """B330, B84."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         resting = await join(client, channel, durable_name="d")

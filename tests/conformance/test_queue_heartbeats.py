@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import (
     Clients,
@@ -21,9 +23,9 @@ TOLERANT = ("-hbi", "200ms", "-hbt", "200ms", "-hbf", "100000")
 """Quick heartbeats, and no client is closed for failing them."""
 
 
+@pytest.mark.spec("B305", "B306", "B342")
 @in_virtual_time(*TOLERANT)
 async def test_members_of_unresponsive_clients_are_chosen_last(clients: Clients, channel: str) -> None:
-    """B305, B306, B342."""
     healthy, silent = await clients.connect(), await clients.connect()
     avoided = await join(silent, channel)
     taken = await join(healthy, channel, max_in_flight=4)
@@ -35,9 +37,9 @@ async def test_members_of_unresponsive_clients_are_chosen_last(clients: Clients,
     assert sorted(avoided.sequences + later.sequences) == [5, 6]
 
 
+@pytest.mark.spec("B305", "B342")
 @in_virtual_time(*TOLERANT)
 async def test_members_are_chosen_again_once_their_client_answers_a_heartbeat(clients: Clients, channel: str) -> None:
-    """B305, B342."""
     healthy, moody = await clients.connect(), await clients.connect()
     avoided, taken = await join(moody, channel), await join(healthy, channel)
     await fail_heartbeats(moody)
@@ -51,9 +53,9 @@ async def test_members_are_chosen_again_once_their_client_answers_a_heartbeat(cl
     assert (avoided.sequences, taken.sequences) == ([4, 5, 6], [1, 2, 3])
 
 
+@pytest.mark.spec("B306", "B305")
 @in_virtual_time(*TOLERANT)
 async def test_messages_go_round_robin_when_all_clients_are_unresponsive(clients: Clients, channel: str) -> None:
-    """B306, B305."""
     publisher = await clients.connect()
     silent = [await clients.connect() for _ in range(2)]
     members = [await join(client, channel) for client in silent]
@@ -63,9 +65,9 @@ async def test_messages_go_round_robin_when_all_clients_are_unresponsive(clients
     assert [member.sequences for member in members] == [[1, 3], [2, 4]]
 
 
+@pytest.mark.spec("B269", "B309", "B268")
 @in_virtual_time(*TOLERANT)
 async def test_unresponsive_client_gets_redeliveries_only_as_a_queue_member(clients: Clients, channel: str) -> None:
-    """B269, B309, B268."""
     silent, healthy = await clients.connect(), await clients.connect()
     await fail_heartbeats(silent)
     member = await join(silent, channel, ack_wait_s=1)
@@ -76,9 +78,9 @@ async def test_unresponsive_client_gets_redeliveries_only_as_a_queue_member(clie
     assert marks(plain.received) == [(1, False, 0)]
 
 
+@pytest.mark.spec("B309", "B305")
 @in_virtual_time(*TOLERANT)
 async def test_redelivery_prefers_a_busier_member_to_an_unresponsive_one(clients: Clients, channel: str) -> None:
-    """B309, B305."""
     silent, healthy = await clients.connect(), await clients.connect()
     await fail_heartbeats(silent)
     member = await join(silent, channel, ack_wait_s=1)
@@ -95,9 +97,9 @@ async def test_redelivery_prefers_a_busier_member_to_an_unresponsive_one(clients
     ]  # fmt: skip
 
 
+@pytest.mark.spec("B306", "B309")
 @in_virtual_time(*TOLERANT)
 async def test_redeliveries_go_round_robin_when_all_clients_are_unresponsive(clients: Clients, channel: str) -> None:
-    """B306, B309."""
     publisher = await clients.connect()
     silent = [await clients.connect() for _ in range(2)]
     await asyncio.gather(*map(fail_heartbeats, silent))
@@ -109,9 +111,9 @@ async def test_redeliveries_go_round_robin_when_all_clients_are_unresponsive(cli
     assert counts == list(range(len(counts)))
 
 
+@pytest.mark.spec("B312", "B341", "B345")
 @in_virtual_time("-hbi", "500ms", "-hbt", "500ms", "-hbf", "2")
 async def test_pending_messages_of_a_timed_out_client_go_to_the_other_members(clients: Clients, channel: str) -> None:
-    """B312, B341, B345."""
     healthy, vanishing = await clients.connect(), await clients.connect()
     await join(vanishing, channel, ack_wait_s=LONG_S)
     await publish_numbered(healthy, channel, 3)

@@ -64,9 +64,9 @@ def again(members: list[RawSubscription]) -> list[tuple[int, int]]:
 # ---- messages that are due
 
 
+@pytest.mark.spec("B309-B311", "B271")
 @in_virtual_time()
 async def test_redelivery_goes_to_the_least_loaded_member_and_keeps_its_count(clients: Clients, channel: str) -> None:
-    """B309-B311, B271."""
     client, other = await clients.connect(), await clients.connect()
     one = await join(client, channel, ack_wait_s=1)
     await publish_numbered(client, channel, 4)
@@ -84,9 +84,9 @@ async def test_redelivery_goes_to_the_least_loaded_member_and_keeps_its_count(cl
     assert third.redeliveryCount == max(before) + 1
 
 
+@pytest.mark.spec("B260", "B265", "B266", "B271", "B272")
 @in_virtual_time()
 async def test_single_member_gets_repeated_redeliveries_in_order(client: RawClient, channel: str) -> None:
-    """B260, B265, B266, B271, B272."""
     member = await join(client, channel, ack_wait_s=1, max_in_flight=2)
     await publish_numbered(client, channel, 4)
     assert marks(await member.take(6)) == [
@@ -96,9 +96,9 @@ async def test_single_member_gets_repeated_redeliveries_in_order(client: RawClie
     assert marks(await member.take(3)) == [(3, False, 0), (2, True, 3), (3, True, 1)]
 
 
+@pytest.mark.spec("B304", "B309", "B310")
 @in_virtual_time()
 async def test_ack_wait_is_that_of_the_member_holding_the_message(client: RawClient, channel: str) -> None:
-    """B304, B309, B310."""
     short, long = await join(client, channel, ack_wait_s=1), await join(client, channel, ack_wait_s=LONG_S)
     await publish_numbered(client, channel, 4)
     await settle(client)
@@ -113,9 +113,9 @@ async def test_ack_wait_is_that_of_the_member_holding_the_message(client: RawCli
     assert again([short, long]) == seen  # the long ack wait applies now
 
 
+@pytest.mark.spec("B310", "B422")
 @in_virtual_time()
 async def test_reassigned_message_uses_the_ack_wait_of_its_new_member(client: RawClient, channel: str) -> None:
-    """B310, B422."""
     long = await join(client, channel, ack_wait_s=LONG_S)
     await publish_numbered(client, channel, 1)
     await long.wait_count(1)
@@ -125,9 +125,9 @@ async def test_reassigned_message_uses_the_ack_wait_of_its_new_member(client: Ra
     short.ack(1)
 
 
+@pytest.mark.spec("B309", "B311", "B305")
 @in_virtual_time()
 async def test_redelivery_continues_when_all_members_are_at_max_in_flight(client: RawClient, channel: str) -> None:
-    """B309, B311, B305."""
     short = await join(client, channel, ack_wait_s=1, max_in_flight=4)
     long = await join(client, channel, ack_wait_s=LONG_S, max_in_flight=4)
     await publish_numbered(client, channel, 8)
@@ -139,9 +139,9 @@ async def test_redelivery_continues_when_all_members_are_at_max_in_flight(client
     assert marks(long.received)[4:] == [(3, True, 1)]
 
 
+@pytest.mark.spec("B248", "B249", "B270")
 @in_virtual_time()
 async def test_ack_from_the_previous_member_stops_redelivery(client: RawClient, channel: str) -> None:
-    """B248, B249, B270."""
     old = await join(client, channel, ack_wait_s=1, max_in_flight=1)
     await publish_numbered(client, channel, 1)
     await old.wait_count(1)
@@ -157,9 +157,9 @@ async def test_ack_from_the_previous_member_stops_redelivery(client: RawClient, 
     assert [len([one for one in member.received if one.sequence == 1]) for member in (old, new)] == counts
 
 
+@pytest.mark.spec("B243", "B271")
 @in_virtual_time()
 async def test_redelivered_flag_and_count_are_per_group(client: RawClient, channel: str) -> None:
-    """B243, B271."""
     one = await join(client, channel, ack_wait_s=1)
     await publish_numbered(client, channel, 1)
     assert marks(await one.take(3)) == [(1, False, 0), (1, True, 1), (1, True, 2)]
@@ -167,9 +167,9 @@ async def test_redelivered_flag_and_count_are_per_group(client: RawClient, chann
     assert marks(await other.take(2)) == [(1, False, 0), (1, True, 1)]
 
 
+@pytest.mark.spec("B267", "B235")
 @in_virtual_time("-mm", "5", "-msu", "3")
 async def test_pending_messages_removed_by_a_limit_count_as_acked(clients: Clients, channel: str) -> None:
-    """B267, B235."""
     client = await clients.connect()
     members = [await join(client, channel, ack_wait_s=1, max_in_flight=2) for _ in range(2)]
     await publish_numbered(client, channel, 4)
@@ -191,12 +191,12 @@ async def test_pending_messages_removed_by_a_limit_count_as_acked(clients: Clien
 # ---- leaving
 
 
+@pytest.mark.spec("B312", "B345", "B350", "B352")
 @EVERY_END
 @in_virtual_time()
 async def test_pending_messages_of_a_leaving_member_go_to_the_others_at_once(
     clients: Clients, channel: str, leave: End
 ) -> None:
-    """B312, B345, B350, B352."""
     stays, leaves = await clients.connect(), await clients.connect()
     leaving = await join(leaves, channel, ack_wait_s=LONG_S)
     await publish_numbered(stays, channel, 6)
@@ -212,9 +212,9 @@ async def test_pending_messages_of_a_leaving_member_go_to_the_others_at_once(
     assert len(leaving.received) == 6
 
 
+@pytest.mark.spec("B312", "B345")
 @pytest.mark.asyncio
 async def test_closing_a_client_reassigns_the_messages_of_all_its_members(clients: Clients, channel: str) -> None:
-    """B312, B345."""
     stays, leaves = await clients.connect(), await clients.connect()
     leaving = [await join(leaves, channel, ack_wait_s=LONG_S) for _ in range(3)]
     await publish_numbered(stays, channel, 9)
@@ -225,9 +225,9 @@ async def test_closing_a_client_reassigns_the_messages_of_all_its_members(client
     assert again([other]) == [(sequence, 1) for sequence in range(1, 10)]
 
 
+@pytest.mark.spec("B312", "B271", "B317")
 @pytest.mark.asyncio
 async def test_last_remaining_member_gets_all_unacked_messages(clients: Clients, channel: str) -> None:
-    """B312, B271, B317."""
     client = await clients.connect()
     members = [await join(client, channel, ack_wait_s=LONG_S) for _ in range(3)]
     await publish_numbered(client, channel, 6)
@@ -247,9 +247,9 @@ async def test_last_remaining_member_gets_all_unacked_messages(clients: Clients,
     assert marks(last.received)[-1] == (7, False, 0)
 
 
+@pytest.mark.spec("B252")
 @in_virtual_time()
 async def test_ack_from_a_member_that_has_left_is_ignored(clients: Clients, channel: str) -> None:
-    """B252."""
     client = await clients.connect()
     leaving = await join(client, channel, ack_wait_s=LONG_S)
     await publish_numbered(client, channel, 1)
@@ -260,10 +260,10 @@ async def test_ack_from_a_member_that_has_left_is_ignored(clients: Clients, chan
     assert marks(await other.take(3)) == [(1, True, 1), (1, True, 2), (1, True, 3)]
 
 
+@pytest.mark.spec("B103", "B126", "B424")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("durable_name", ["", "d"])
 async def test_acks_sent_just_before_leaving_take_effect(clients: Clients, channel: str, durable_name: str) -> None:
-    """B103, B126, B424."""
     client, other_client = await clients.connect(), await clients.connect()
     leaving = await join(client, channel, durable_name=durable_name, ack_wait_s=LONG_S)
     await publish_numbered(client, channel, 10)
@@ -277,10 +277,10 @@ async def test_acks_sent_just_before_leaving_take_effect(clients: Clients, chann
     assert again([other]) == [(8, 1), (9, 1), (10, 1)]
 
 
+@pytest.mark.spec("B101", "B104")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("subject", ["unsubRequests", "subCloseRequests"])
 async def test_only_the_owning_client_can_remove_a_member(clients: Clients, channel: str, subject: str) -> None:
-    """B101, B104."""
     owner, other = await clients.connect(), await clients.connect()
     member, _ = await join(owner, channel), await join(other, channel)
     request = pb.UnsubscribeRequest(clientID=other.identity.client_id, subject=channel, inbox=member.ack_inbox)
@@ -295,9 +295,9 @@ async def test_only_the_owning_client_can_remove_a_member(clients: Clients, chan
     assert await end() == "stan: invalid subscription"
 
 
+@pytest.mark.spec("B300", "B312", "B416")
 @pytest.mark.asyncio
 async def test_no_message_is_lost_while_members_join_and_leave(clients: Clients, channel: str) -> None:
-    """B300, B312, B416."""
     one, two = await clients.connect(), await clients.connect()
     keeper = await join(one, channel, auto_ack=True, ack_wait_s=LONG_S)
     members = [keeper]

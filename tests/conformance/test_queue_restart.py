@@ -56,12 +56,12 @@ async def publish_old(client: RawClient, channel: str, count: int) -> None:
     await asyncio.sleep(2)
 
 
+@pytest.mark.spec("B361", "B363-B366")
 @BOTH_ENDS
 @in_virtual_time()
 async def test_overdue_messages_are_redelivered_to_the_same_member_after_a_restart(
     clients: Clients, server: VirtualServer, channel: str, end: str
 ) -> None:
-    """B361, B363-B366."""
     client, other = await clients.connect(), await clients.connect()
     await publish_old(client, channel, 12)
     members = [await join(one, channel, ack_wait_s=2, max_in_flight=4) for one in (client, other, other)]
@@ -86,12 +86,12 @@ async def test_overdue_messages_are_redelivered_to_the_same_member_after_a_resta
     ]  # fmt: skip
 
 
+@pytest.mark.spec("B361", "B363", "B366")
 @BOTH_ENDS
 @in_virtual_time()
 async def test_only_unacked_messages_are_redelivered_after_a_restart(
     clients: Clients, server: VirtualServer, channel: str, end: str
 ) -> None:
-    """B361, B363, B366."""
     client = await clients.connect()
     members = [await join(client, channel, ack_wait_s=1) for _ in range(2)]
     await publish_numbered(client, channel, 8)
@@ -109,12 +109,12 @@ async def test_only_unacked_messages_are_redelivered_after_a_restart(
     assert {(9, False, 0), (10, False, 0)} <= set(marks(after.of_all()))
 
 
+@pytest.mark.spec("B363", "B364")
 @BOTH_ENDS
 @in_virtual_time()
 async def test_ack_wait_counts_from_the_message_timestamp_after_a_restart(
     clients: Clients, server: VirtualServer, channel: str, end: str
 ) -> None:
-    """B363, B364."""
     client = await clients.connect()
     await publish_old(client, channel, 2)
     short = await join(client, channel, "short", ack_wait_s=2)
@@ -130,12 +130,12 @@ async def test_ack_wait_counts_from_the_message_timestamp_after_a_restart(
     assert len(long.received) == 2
 
 
+@pytest.mark.spec("B307", "B360", "B367")
 @BOTH_ENDS
 @pytest.mark.asyncio
 async def test_group_at_max_in_flight_waits_for_acks_after_a_restart(
     clients: Clients, server: ServerProcess, channel: str, end: str
 ) -> None:
-    """B307, B360, B367."""
     client = await clients.connect()
     members = [await join(client, channel, max_in_flight=2, ack_wait_s=LONG_S) for _ in range(2)]
     await publish_numbered(client, channel, 8)
@@ -151,11 +151,11 @@ async def test_group_at_max_in_flight_waits_for_acks_after_a_restart(
     assert [member.sequences for member in members] == [[1, 3, 6], [2, 4, 5]]
 
 
+@pytest.mark.spec("B253", "B317", "B366")
 @pytest.mark.asyncio
 async def test_graceful_restart_loses_no_ack_and_flags_no_new_message(
     clients: Clients, server: ServerProcess, channel: str
 ) -> None:
-    """B253, B317, B366."""
     client = await clients.connect()
     members = [await join(client, channel, max_in_flight=5, ack_wait_s=LONG_S) for _ in range(2)]
     await publish_numbered(client, channel, 16)
@@ -173,12 +173,12 @@ async def test_graceful_restart_loses_no_ack_and_flags_no_new_message(
 # ---- members that left
 
 
+@pytest.mark.spec("B312", "B313", "B352")
 @BOTH_ENDS
 @in_virtual_time()
 async def test_messages_of_a_member_that_left_just_before_a_restart_are_reassigned(
     clients: Clients, server: VirtualServer, channel: str, end: str
 ) -> None:
-    """B312, B313, B352."""
     client = await clients.connect()
     leaving = await join(client, channel, ack_wait_s=LONG_S)
     await publish_numbered(client, channel, 25)
@@ -195,12 +195,12 @@ async def test_messages_of_a_member_that_left_just_before_a_restart_are_reassign
     assert len(leaving.received) == 25
 
 
+@pytest.mark.spec("B314", "B315", "B345", "B350")
 @BOTH_ENDS
 @in_virtual_time()
 async def test_removed_groups_and_members_stay_removed_after_a_restart(
     clients: Clients, server: VirtualServer, channel: str, end: str
 ) -> None:
-    """B314, B315, B345, B350."""
     client, closed = await clients.connect(), await clients.connect()
     plain = await join(client, channel)
     removed = await join(client, channel, durable_name="removed")
@@ -228,13 +228,13 @@ async def test_removed_groups_and_members_stay_removed_after_a_restart(
 # ---- offline groups
 
 
+@pytest.mark.spec("B368", "B291", "B316", "B317")
 @BOTH_ENDS
 @pytest.mark.parametrize("how", ["close", "connection"])
 @in_virtual_time()
 async def test_offline_group_stays_offline_and_resumable_after_a_restart(
     clients: Clients, server: VirtualServer, channel: str, end: str, how: str
 ) -> None:
-    """B368, B291, B316, B317."""
     client, other = await clients.connect(), await clients.connect()
     first, second = [await join(other, channel, durable_name="d", ack_wait_s=1) for _ in range(2)]
     await publish_numbered(client, channel, 4)
@@ -259,12 +259,12 @@ async def test_offline_group_stays_offline_and_resumable_after_a_restart(
     assert marks(joined.received)[3:] == [(5, False, 0)]
 
 
+@pytest.mark.spec("B301", "B302", "B360")
 @BOTH_ENDS
 @pytest.mark.asyncio
 async def test_groups_with_similar_names_stay_distinct_after_a_restart(
     clients: Clients, server: ServerProcess, channel: str, end: str
 ) -> None:
-    """B301, B302, B360."""
     client = await clients.connect()
     members = [
         await join(client, channel, group, durable_name=durable_name, auto_ack=True)
@@ -295,12 +295,12 @@ def check_flow(members: list[RawSubscription]) -> None:
     assert all(one.redelivered == (one.redeliveryCount > 0) for member in members for one in member.received)
 
 
+@pytest.mark.spec("B394", "B415", "B420")
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_kills_under_load_lose_no_acked_publish_and_flag_every_duplicate(
     clients: Clients, server: ServerProcess, channel: str
 ) -> None:
-    """B394, B415, B420."""
     client, publisher = await clients.connect(), await clients.connect()
     members = [
         await client.subscribe(channel, queue_group="g", start=pb.First, auto_ack=number != 0, ack_wait_s=1)
@@ -326,12 +326,12 @@ async def test_kills_under_load_lose_no_acked_publish_and_flag_every_duplicate(
     check_flow(members)
 
 
+@pytest.mark.spec("B313", "B394")
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_kills_while_members_join_and_leave_lose_no_message(
     clients: Clients, server: ServerProcess, channel: str
 ) -> None:
-    """B313, B394."""
     client, visitor = await clients.connect(), await clients.connect()
     members = [await join(client, channel, durable_name="d", ack_wait_s=1) for _ in range(2)]
     acked: set[int] = set()

@@ -1,14 +1,16 @@
 """Redelivery (B260-B274, B422). Heartbeat failures (B268) are in test_heartbeats.py."""
 
+import pytest
+
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, marks, payloads, publish_numbered, settle
 from tests.conformance.virtual_time import in_virtual_time
 from tests.support.raw_client import RawClient
 
 
+@pytest.mark.spec("B260", "B262", "B271", "B272")
 @in_virtual_time()
 async def test_unacked_messages_are_redelivered_repeatedly_with_a_rising_count(client: RawClient, channel: str) -> None:
-    """B260, B262, B271, B272."""
     subscription = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 4)
     first = await subscription.take(4)
@@ -32,9 +34,9 @@ async def test_unacked_messages_are_redelivered_repeatedly_with_a_rising_count(c
         )
 
 
+@pytest.mark.spec("B265", "B266")
 @in_virtual_time()
 async def test_redelivery_ignores_max_in_flight(client: RawClient, channel: str) -> None:
-    """B265, B266."""
     subscription = await client.subscribe(channel, ack_wait_s=1, max_in_flight=2, auto_ack=False)
     await publish_numbered(client, channel, 5)
     assert marks(await subscription.take(6)) == [
@@ -44,9 +46,9 @@ async def test_redelivery_ignores_max_in_flight(client: RawClient, channel: str)
     assert marks(await subscription.take(3)) == [(3, False, 0), (2, True, 3), (3, True, 1)]
 
 
+@pytest.mark.spec("B263", "B274", "B422")
 @in_virtual_time()
 async def test_each_subscription_has_its_own_ack_wait(client: RawClient, channel: str) -> None:
-    """B263, B274, B422."""
     order: list[str] = []
     short = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     long = await client.subscribe(channel, ack_wait_s=2, auto_ack=False)
@@ -62,9 +64,9 @@ async def test_each_subscription_has_its_own_ack_wait(client: RawClient, channel
     assert order[3:] in (["short", "long"], ["long", "short"])
 
 
+@pytest.mark.spec("B234")
 @in_virtual_time()
 async def test_ack_wait_counts_from_delivery_not_from_publishing(client: RawClient, channel: str) -> None:
-    """B234."""
     ticks = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 1)
     await ticks.wait_count(2)
@@ -75,9 +77,9 @@ async def test_ack_wait_counts_from_delivery_not_from_publishing(client: RawClie
     assert marks(await late.take(1)) == [(1, True, 1)]
 
 
+@pytest.mark.spec("B267")
 @in_virtual_time("-mm", "5", "-msu", "3")
 async def test_pending_messages_removed_by_a_limit_count_as_acked(clients: Clients, channel: str) -> None:
-    """B267."""
     client = await clients.connect()
     subscription = await client.subscribe(channel, ack_wait_s=1, max_in_flight=3, auto_ack=False)
     await publish_numbered(client, channel, 3)
@@ -91,9 +93,9 @@ async def test_pending_messages_removed_by_a_limit_count_as_acked(clients: Clien
     assert sorted(payloads(seen)) == [b"3", b"4", b"5"]
 
 
+@pytest.mark.spec("B261", "B262")
 @in_virtual_time()
 async def test_large_window_is_redelivered_completely_and_in_order(client: RawClient, channel: str) -> None:
-    """B261, B262."""
     subscription = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 500)
     await subscription.wait_count(500)

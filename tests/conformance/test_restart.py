@@ -22,12 +22,12 @@ def server(restarted_server: ServerProcess) -> ServerProcess:
     return restarted_server
 
 
+@pytest.mark.spec("B200", "B203", "B360", "B361", "B367", "O520")
 @BOTH_ENDS
 @pytest.mark.asyncio
 async def test_clients_subscriptions_and_messages_survive_a_restart(
     clients: Clients, server: ServerProcess, channel: str, end: str
 ) -> None:
-    """B200, B203, B360, B361, B367, O520."""
     client, publisher = await clients.connect(), await clients.connect()
     plain = await client.subscribe(channel)
     durable = await client.subscribe(channel, durable_name="d")
@@ -52,11 +52,11 @@ async def test_clients_subscriptions_and_messages_survive_a_restart(
     assert all(first_copies.get(m.sequence, m.SerializeToString()) == m.SerializeToString() for m in reader.received)
 
 
+@pytest.mark.spec("B253", "B286")
 @in_virtual_time()
 async def test_graceful_restart_redelivers_only_unacked_messages(
     clients: Clients, server: VirtualServer, channel: str
 ) -> None:
-    """B253, B286."""
     client = await clients.connect()
     plain = await client.subscribe(channel, auto_ack=False, ack_wait_s=1)
     durable = await client.subscribe(channel, durable_name="d", auto_ack=False, ack_wait_s=1)
@@ -85,11 +85,11 @@ async def test_graceful_restart_redelivers_only_unacked_messages(
     assert marks(acked.received) == [(sequence, False, 0) for sequence in range(1, 12)]
 
 
+@pytest.mark.spec("B366", "B394", "O523")
 @pytest.mark.asyncio
 async def test_crash_loses_no_message_and_flags_every_duplicate(
     clients: Clients, server: ServerProcess, channel: str
 ) -> None:
-    """B366, B394, O523."""
     client = await clients.connect()
     unacked = await client.subscribe(channel, auto_ack=False, ack_wait_s=1)
     acked = await client.subscribe(channel)
@@ -113,12 +113,12 @@ async def test_crash_loses_no_message_and_flags_every_duplicate(
             seen.add(message.sequence)
 
 
+@pytest.mark.spec("B271", "B363-B365")
 @BOTH_ENDS
 @in_virtual_time()
 async def test_pending_messages_are_redelivered_before_new_ones_after_a_restart(
     clients: Clients, server: VirtualServer, channel: str, end: str
 ) -> None:
-    """B271, B363-B365."""
     client = await clients.connect()
     subscription = await client.subscribe(channel, ack_wait_s=1, max_in_flight=3, auto_ack=False)
     await publish_numbered(client, channel, 5)
@@ -131,12 +131,12 @@ async def test_pending_messages_are_redelivered_before_new_ones_after_a_restart(
     assert marks(subscription.received[position : position + 3]) == [(1, True, 1), (2, True, 1), (3, True, 1)]
 
 
+@pytest.mark.spec("B282", "B291", "B368")
 @BOTH_ENDS
 @in_virtual_time()
 async def test_offline_durable_stays_offline_after_a_restart(
     clients: Clients, server: VirtualServer, channel: str, end: str
 ) -> None:
-    """B282, B291, B368."""
     client = await clients.connect()
     durable = await client.subscribe(channel, durable_name="d", auto_ack=False, ack_wait_s=1)
     removed = await client.subscribe(channel, durable_name="removed", auto_ack=False)
@@ -158,12 +158,12 @@ async def test_offline_durable_stays_offline_after_a_restart(
     assert marks(await anew.take(1)) == [(1, False, 0)]
 
 
+@pytest.mark.spec("B345", "B361", "B63", "B290")
 @BOTH_ENDS
 @in_virtual_time()
 async def test_restart_recovers_open_clients_and_subscriptions_but_not_closed_ones(
     clients: Clients, server: VirtualServer, channel: str, end: str
 ) -> None:
-    """B345, B361, B63, B290."""
     client, closed = await clients.connect(), await clients.connect()
     await closed.subscribe(channel, durable_name="d")
     ended = await client.subscribe(channel)
@@ -181,11 +181,11 @@ async def test_restart_recovers_open_clients_and_subscriptions_but_not_closed_on
         await clients.connect(client.identity.client_id)
 
 
+@pytest.mark.spec("B130", "B369")
 @pytest.mark.asyncio
 async def test_requests_get_no_responders_while_the_server_is_down(
     clients: Clients, server: ServerProcess, channel: str
 ) -> None:
-    """B130, B369."""
     client = await clients.connect()
     subscription = await client.subscribe(channel, auto_ack=False, ack_wait_s=1)
     await publish_numbered(client, channel, 1)
@@ -205,11 +205,11 @@ async def test_requests_get_no_responders_while_the_server_is_down(
     assert not lost.done()
 
 
+@pytest.mark.spec("B200", "B211", "O523")
 @pytest.mark.asyncio
 async def test_acked_messages_survive_repeated_kills_in_order(
     clients: Clients, server: ServerProcess, channel: str
 ) -> None:
-    """B200, B211, O523."""
     client = await clients.connect()
     for number in range(3):
         await publish_numbered(client, channel, 50, first=50 * number + 1)
@@ -220,9 +220,9 @@ async def test_acked_messages_survive_repeated_kills_in_order(
     assert reader.sequences == list(range(1, 151))
 
 
+@pytest.mark.spec("B362", "O520")
 @pytest.mark.asyncio
 async def test_memory_store_is_empty_after_a_restart(nats_process: NatsProcess, channel: str) -> None:
-    """B362, O520."""
     with ServerProcess(nats_url=nats_process.url, store="MEMORY", cluster_id="memory") as server:
         async with Clients(server.url) as clients:
             client = await clients.connect(cluster_id="memory")

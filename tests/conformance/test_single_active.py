@@ -20,20 +20,21 @@ async def received(workers, after_s=1):
     return [worker.sequences for worker in workers]
 
 
+@pytest.mark.spec("B480")
 @in_virtual_time("--single_active")
 async def test_the_oldest_member_gets_every_message(clients, client):
-    """B480."""
     _, workers = await members(clients, 3, auto_ack=True, max_in_flight=2)
     await publish_numbered(client, "jobs", 10)
     assert await received(workers) == [list(range(1, 11)), [], []]
 
 
+@pytest.mark.spec("B480", "B482")
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @in_virtual_time("--single_active")
 async def test_queue_member_that_took_over_as_the_single_active_one_stays_active_across_restarts(
     server, clients, client, how
 ):
-    """B480, B482: the previously active member is older and healthy again, but must not take over."""
+    """The previously active member is older and healthy again, but must not take over."""
     _, workers = await members(clients, 2)
     await publish_numbered(client, "jobs", 1)
     assert await received(workers, 21) == [[1], [1]]
@@ -47,11 +48,11 @@ async def test_queue_member_that_took_over_as_the_single_active_one_stays_active
     assert await received(workers, 60) == [[1], [1, 2, 3]]
 
 
+@pytest.mark.spec("B481")
 @pytest.mark.parametrize("count", [3, 5000])
 @pytest.mark.parametrize("how", ["close", "unsubscribe"])
 @in_virtual_time("--single_active")
 async def test_pending_messages_go_to_the_newest_member_before_new_ones(clients, client, count, how):
-    """B481."""
     owners, workers = await members(clients, 1, max_in_flight=count)
     _, standbys = await members(clients, 2, max_in_flight=2 * count)
     await publish_numbered(client, "jobs", count + 2)
@@ -61,9 +62,9 @@ async def test_pending_messages_go_to_the_newest_member_before_new_ones(clients,
     assert [message.redelivered for message in standbys[1].received] == [True] * (count - 1) + [False] * 2
 
 
+@pytest.mark.spec("B481")
 @in_virtual_time("--single_active")
 async def test_a_disconnected_standby_is_skipped(clients, client):
-    """B481."""
     owners, workers = await members(clients, 3)
     await publish_numbered(client, "jobs", 1)
     await owners[2].nats.close()
@@ -72,10 +73,10 @@ async def test_a_disconnected_standby_is_skipped(clients, client):
     clients.forget()
 
 
+@pytest.mark.spec("B482")
 @pytest.mark.parametrize("fault", ["ignores", "freezes", "dies"])
 @in_virtual_time("--single_active")
 async def test_a_member_that_does_not_ack_is_replaced_after_its_ack_wait(clients, client, fault):
-    """B482."""
     owners, workers = await members(clients, 2, max_in_flight=1)
     await publish_numbered(client, "jobs", 2)
     owners[0].answers_heartbeats = fault == "ignores"
@@ -88,18 +89,18 @@ async def test_a_member_that_does_not_ack_is_replaced_after_its_ack_wait(clients
     clients.forget()
 
 
+@pytest.mark.spec("B482")
 @in_virtual_time("--single_active")
 async def test_members_become_active_in_turn_if_none_acks(clients, client):
-    """B482."""
     _, workers = await members(clients, 3)
     await publish_numbered(client, "jobs", 1)
     assert await received(workers, 21) == [[1], [], [1]]
     assert await received(workers, 40) == [[1, 1], [1], [1]]
 
 
+@pytest.mark.spec("B482")
 @in_virtual_time("--single_active")
 async def test_a_slow_member_that_makes_progress_stays_active(clients, client):
-    """B482."""
     owners, workers = await members(clients, 2)
     await publish_numbered(client, "jobs", 6)
     for seq in (1, 2, 3):
@@ -111,9 +112,9 @@ async def test_a_slow_member_that_makes_progress_stays_active(clients, client):
     assert workers[1].sequences == []
 
 
+@pytest.mark.spec("B482")
 @in_virtual_time("--single_active")
 async def test_a_restart_gives_the_active_member_time_to_reconnect(server, clients, client):
-    """B482."""
     owners, workers = await members(clients, 2, ack_wait_s=1)
     await publish_numbered(client, "jobs", 1)
     await owners[0].nats.close()
@@ -123,10 +124,10 @@ async def test_a_restart_gives_the_active_member_time_to_reconnect(server, clien
     clients.forget()
 
 
+@pytest.mark.spec("B482", "B484")
 @pytest.mark.parametrize("is_frozen", [False, True])
 @in_virtual_time("--single_active", "--max_deliveries", "3", "--dead_letters", "dead")
 async def test_a_message_on_which_every_member_hangs_becomes_a_dead_letter(clients, client, is_frozen):
-    """B482, B484."""
     dead = await client.subscribe("dead")
     owners, workers = await members(clients, 8, max_in_flight=1)
     await publish_numbered(client, "jobs", 2)
@@ -140,9 +141,9 @@ async def test_a_message_on_which_every_member_hangs_becomes_a_dead_letter(clien
     pytest.fail("message 2 was not delivered")
 
 
+@pytest.mark.spec("B483")
 @in_virtual_time("--single_active")
 async def test_a_late_ack_of_the_replaced_member_counts(clients, client):
-    """B483."""
     _, workers = await members(clients, 2, max_in_flight=1)
     await publish_numbered(client, "jobs", 2)
     assert await received(workers, 21) == [[1], [1]]
@@ -150,9 +151,9 @@ async def test_a_late_ack_of_the_replaced_member_counts(clients, client):
     assert await received(workers) == [[1], [1, 2]]
 
 
+@pytest.mark.spec("B483")
 @in_virtual_time()
 async def test_enabling_single_active_waits_for_the_other_members_pending_messages(server, clients, client):
-    """B483."""
     _, workers = await members(clients, 2)
     await publish_numbered(client, "jobs", 2)
     reload(server, single_active=True)
@@ -167,9 +168,9 @@ async def test_enabling_single_active_waits_for_the_other_members_pending_messag
     assert await received(workers) == [[1, 5], [2, 3, 4]]
 
 
+@pytest.mark.spec("B484")
 @in_virtual_time("--single_active")
 async def test_a_nak_delay_still_blocks_later_messages_after_a_failover(clients, client):
-    """B484."""
     owners, workers = await members(clients, 2, max_in_flight=1)
     await publish_numbered(client, "jobs", 2)
     assert await ask(owners[0], "nak", 1, delay=50) == OK
@@ -178,9 +179,10 @@ async def test_a_nak_delay_still_blocks_later_messages_after_a_failover(clients,
     assert await received(workers, 2) == [[1], [1]]
 
 
+@pytest.mark.spec("B481", "B455")
 @in_virtual_time("--single_active", "--max_deliveries", "5")
 async def test_single_active_keeps_the_order_after_a_suspected_poison_message(clients, client):
-    """B481, B455: the server suspects message 1 of crashing workers, because two queue members left without acking it.
+    """The server suspects message 1 of crashing workers, because two queue members left without acking it.
 
     It therefore sends that message alone to the last member. The remaining unacked messages take several batches to
     redeliver, and new messages must not overtake them.
@@ -197,12 +199,13 @@ async def test_single_active_keeps_the_order_after_a_suspected_poison_message(cl
     assert await received(workers, 5) == [list(range(1, count + 3))]
 
 
+@pytest.mark.spec("B481")
 @pytest.mark.parametrize("is_acknowledged", [False, True])
 @in_virtual_time("--single_active")
 async def test_after_a_restart_new_messages_wait_until_unacked_ones_are_acked_or_redelivered(
     server, clients, client, is_acknowledged
 ):
-    """B481: `single_active` guarantees order, and the server cannot know whether the unacked messages arrived."""
+    """`single_active` guarantees order, and the server cannot know whether the unacked messages arrived."""
     _, workers = await members(clients, 2)
     await publish_numbered(client, "jobs", 1)
     await asyncio.sleep(1)
@@ -216,9 +219,9 @@ async def test_after_a_restart_new_messages_wait_until_unacked_ones_are_acked_or
         assert await received(workers, 20) == [[1, 1, 2], []]
 
 
+@pytest.mark.spec("B481")
 @in_virtual_time("--single_active", "--max_deliveries", "2")
 async def test_a_rolling_deployment_interrupts_a_long_job_only_once(clients, client):
-    """B481."""
     owners, workers = await members(clients, 4, max_in_flight=1)
     await publish_numbered(client, "jobs", 1)
     for owner in owners:

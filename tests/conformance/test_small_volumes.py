@@ -99,8 +99,9 @@ async def change(server: ServerProcess, verb: str) -> None:
     assert done.status == 0, done
 
 
+@pytest.mark.spec("O977")
 async def test_large_messages_get_the_space_of_removed_small_ones(tmp_path: Path) -> None:
-    """O977: a third of the store becomes free, which is too little for a compaction."""
+    """A third of the store becomes free, which is too little for a compaction."""
     with volume(tmp_path / "disk", 256) as disk, ServerProcess(directory=disk / "data", options=OPTIONS) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -121,9 +122,9 @@ async def test_large_messages_get_the_space_of_removed_small_ones(tmp_path: Path
         assert "compacting the store" not in server.log
 
 
+@pytest.mark.spec("O532", "O600", "O601")
 @pytest.mark.parametrize("verb", ["delete", "purge"])
 async def test_volume_can_be_refilled_after_messages_are_removed(tmp_path: Path, verb: str) -> None:
-    """O532, O600, O601."""
     with volume(tmp_path / "disk", 64) as disk, ServerProcess(directory=disk / "data", options=OPTIONS) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -132,8 +133,8 @@ async def test_volume_can_be_refilled_after_messages_are_removed(tmp_path: Path,
             await fill_up(client, at_least_mib=36)
 
 
+@pytest.mark.spec("O614")
 async def test_jetstream_streams_that_fill_the_volume_are_named(tmp_path: Path) -> None:
-    """O614."""
     with volume(tmp_path / "disk", 64) as disk:
         (tmp_path / "stan.conf").write_text(f'jetstream {{ store_dir: "{disk}/js", max_file: 1GB }}')
         options = ("-c", str(tmp_path / "stan.conf"))
@@ -148,8 +149,8 @@ async def test_jetstream_streams_that_fill_the_volume_are_named(tmp_path: Path) 
                 await wait_accepted(await clients.connect())
 
 
+@pytest.mark.spec("O532", "O600")
 async def test_expiry_after_a_restart_frees_space_without_compaction(tmp_path: Path) -> None:
-    """O532, O600."""
     options = ("--file_compact_enabled=false",)
     with volume(tmp_path / "disk", 64) as disk, ServerProcess(directory=disk / "data", options=options) as server:
         async with Clients(server.url) as clients:
@@ -177,8 +178,9 @@ def archiving_server(disk: Path, script: Path, text: str) -> ServerProcess:
     )
 
 
+@pytest.mark.spec("O606")
 async def test_purged_messages_go_to_the_archive_script_early_if_disk_space_is_low(tmp_path: Path) -> None:
-    """O606: the server does not wait for a full archive file, and each message reaches the script once."""
+    """The server does not wait for a full archive file, and each message reaches the script once."""
     with volume(tmp_path / "disk", 64) as disk, archiving_server(disk, tmp_path / "script", SCRIPT) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -195,8 +197,8 @@ async def test_purged_messages_go_to_the_archive_script_early_if_disk_space_is_l
     assert archived(tmp_path / CHANNEL) == [(seq, BODY) for seq in range(1, acked + 1)]
 
 
+@pytest.mark.spec("O607")
 async def test_archive_files_that_fill_the_disk_are_reported(tmp_path: Path) -> None:
-    """O607."""
     with volume(tmp_path / "disk", 64) as disk, archiving_server(disk, tmp_path / "script", "#!/bin/sh\n") as server:
         async with Clients(server.url) as clients:
             await fill_up(await clients.connect(), at_least_mib=36)
@@ -204,8 +206,9 @@ async def test_archive_files_that_fill_the_disk_are_reported(tmp_path: Path) -> 
         server.wait_for_log(f"until the archive script moves or removes them: directory={disk}/data/archive ")
 
 
+@pytest.mark.spec("O600", "O541")
 async def test_deleting_a_channel_on_a_full_disk_lets_publishes_resume(tmp_path: Path) -> None:
-    """O600, O541: the channel holds less than half of the data, which would not normally trigger a compaction."""
+    """The channel holds less than half of the data, which would not normally trigger a compaction."""
     with volume(tmp_path / "disk", 128) as disk, ServerProcess(directory=disk / "data", options=OPTIONS) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -220,8 +223,8 @@ async def test_deleting_a_channel_on_a_full_disk_lets_publishes_resume(tmp_path:
             await kept.wait_count(90)
 
 
+@pytest.mark.spec("O600")
 async def test_bursts_larger_than_the_disk_reserve_fill_the_volume_safely(tmp_path: Path) -> None:
-    """O600."""
     with volume(tmp_path / "disk", 256) as disk, ServerProcess(directory=disk / "data", command=INTERPRETER) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -231,8 +234,8 @@ async def test_bursts_larger_than_the_disk_reserve_fill_the_volume_safely(tmp_pa
             assert reader.sequences == [acked]
 
 
+@pytest.mark.spec("O602", "O601", "O532")
 async def test_server_reports_a_full_disk_restarts_on_it_and_recovers(tmp_path: Path) -> None:
-    """O602, O601, O532."""
     with (
         volume(tmp_path / "disk", 128) as disk,
         ServerProcess(
@@ -270,8 +273,8 @@ async def test_server_reports_a_full_disk_restarts_on_it_and_recovers(tmp_path: 
         assert in_process("status", "-m", server.monitoring_url).status == 0
 
 
+@pytest.mark.spec("O600", "O601")
 async def test_separate_journal_volume_is_reused_and_checked_for_free_space(tmp_path: Path) -> None:
-    """O600, O601."""
     with volume(tmp_path / "log", 64) as log:
         options = ("-clustered", "-cluster_node_id", "a", "-cluster_peers", "a", "-cluster_log_path", str(log))
         with volume(tmp_path / "data", 512) as data, ServerProcess(directory=data, options=options) as server:
@@ -286,8 +289,8 @@ async def test_separate_journal_volume_is_reused_and_checked_for_free_space(tmp_
                 await wait_accepted(client)
 
 
+@pytest.mark.spec("O600", "O601")
 async def test_cluster_survives_full_volumes_and_recovers_after_a_delete() -> None:
-    """O600, O601."""
     with cluster({"a": 128, "b": 128, "c": 128}) as nodes:
         async with Clients(nodes.url) as clients:
             client = await clients.connect(cluster_id=CLUSTER_ID)
@@ -297,8 +300,8 @@ async def test_cluster_survives_full_volumes_and_recovers_after_a_delete() -> No
             nodes.wait_until(lambda: all(health(one)[1] == {"status": "ok"} for one in nodes.nodes.values()), "room")
 
 
+@pytest.mark.spec("O962")
 async def test_leader_whose_volume_is_filled_by_other_files_transfers_leadership_once_a_quorum_has_room() -> None:
-    """O962."""
     with cluster({"a": 128, "b": 128, "c": 128}) as nodes:
         async with Clients(nodes.url) as clients:
             client = await clients.connect(cluster_id=CLUSTER_ID)
@@ -315,8 +318,9 @@ async def test_leader_whose_volume_is_filled_by_other_files_transfers_leadership
             assert len(nodes.running) == 3
 
 
+@pytest.mark.spec("O603")
 async def test_publishes_are_refused_before_followers_with_smaller_disks_are_full() -> None:
-    """O603: even after a large burst, the followers keep enough space to commit the deletion of a channel."""
+    """Even after a large burst, the followers keep enough space to commit the deletion of a channel."""
     with cluster({"a": 512, "b": 128, "c": 128}) as nodes:
         async with Clients(nodes.url) as clients:
             client = await clients.connect(cluster_id=CLUSTER_ID)
@@ -327,8 +331,9 @@ async def test_publishes_are_refused_before_followers_with_smaller_disks_are_ful
             assert len(nodes.running) == 3
 
 
+@pytest.mark.spec("O603")
 async def test_follower_without_space_for_a_snapshot_does_not_count_towards_the_quorum_with_free_space() -> None:
-    """O603: the leader accepts publishes only while a quorum of nodes has free disk space.
+    """The leader accepts publishes only while a quorum of nodes has free disk space.
 
     Follower b cannot store a snapshot, so publishes are refused as soon as follower c runs low.
     """
@@ -346,8 +351,8 @@ async def test_follower_without_space_for_a_snapshot_does_not_count_towards_the_
             await wait_accepted(client)
 
 
+@pytest.mark.spec("O603")
 async def test_one_full_follower_pauses_and_catches_up_after_a_delete() -> None:
-    """O603."""
     with cluster({"a": 512, "b": 512, "c": 64}, "-cluster_trailing_logs", "100") as nodes:
         small = nodes["c"]
         async with Clients(nodes.url) as clients:
@@ -365,8 +370,9 @@ async def test_one_full_follower_pauses_and_catches_up_after_a_delete() -> None:
             nodes.wait_until(lambda: health(small) == (200, {"status": "ok"}), "the follower has room")
 
 
+@pytest.mark.spec("O603")
 async def test_follower_with_a_full_disk_keeps_running_when_the_quorum_needs_it() -> None:
-    """O603: replication to a follower that is low on disk space pauses while the other nodes form a quorum.
+    """Replication to a follower that is low on disk space pauses while the other nodes form a quorum.
 
     It resumes while the second follower is down, and pauses again when that follower returns.
     """
@@ -386,8 +392,8 @@ async def test_follower_with_a_full_disk_keeps_running_when_the_quorum_needs_it(
             assert small in nodes.running
 
 
+@pytest.mark.spec("O616", "O617")
 async def test_copy_that_does_not_fit_on_one_follower_is_refused() -> None:
-    """O616, O617."""
     with cluster({"a": 256, "b": 256, "c": 64}) as nodes:
         async with await RawClient.connect(nodes.url, "me", cluster_id=CLUSTER_ID) as client:
             for _ in range(100):

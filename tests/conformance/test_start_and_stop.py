@@ -31,10 +31,10 @@ from tests.support.server_process import ServerProcess
 from tests.support.volumes import LOW_SPACE, MIB, mount_tmpfs, remount
 
 
+@pytest.mark.spec("B92", "B211", "O225", "O234")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 143), (signal.SIGINT, 0)])
 async def test_every_acked_publish_survives_a_signal(number: signal.Signals, status: int, channel: str) -> None:
-    """B92, B211, O225, O234."""
     history = History()
     with ServerProcess() as server:
         async with Clients(server.url) as clients:
@@ -68,9 +68,9 @@ async def test_every_acked_publish_survives_a_signal(number: signal.Signals, sta
             assert check(history, {channel: read}) == []
 
 
+@pytest.mark.spec("O234")
 @pytest.mark.asyncio
 async def test_second_sigterm_during_shutdown_changes_nothing() -> None:
-    """O234."""
     with ServerProcess() as server:
         async with Clients(server.url) as clients:
             await publish_numbered(await clients.connect(), "c", 100)
@@ -80,10 +80,10 @@ async def test_second_sigterm_during_shutdown_changes_nothing() -> None:
             assert await asyncio.to_thread(server.wait_end) == 143
 
 
+@pytest.mark.spec("B146", "O256")
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_second_server_with_the_same_cluster_id_refuses_to_start(nats_process: NatsProcess, channel: str) -> None:
-    """B146, O256."""
     with ServerProcess(nats_url=nats_process.url, cluster_id="alone") as first:
         async with Clients(first.url) as clients:
             client = await clients.connect(cluster_id="alone")
@@ -96,8 +96,8 @@ async def test_second_server_with_the_same_cluster_id_refuses_to_start(nats_proc
             assert fatal_line(log) == 'discovered another streaming server with cluster ID "alone"'
 
 
+@pytest.mark.spec("O255")
 def test_start_fails_and_names_the_port_if_it_is_in_use() -> None:
-    """O255."""
     with socket.socket() as taken:
         taken.bind((HOST, 0))
         taken.listen()
@@ -106,22 +106,22 @@ def test_start_fails_and_names_the_port_if_it_is_in_use() -> None:
         assert str(process.port) in fatal_line(refused_start(process))
 
 
+@pytest.mark.spec("O241")
 def test_start_fails_if_the_external_nats_server_is_unreachable() -> None:
-    """O241."""
     log = refused_start(ServerProcess(nats_url=f"nats://{HOST}:{free_port()}"))
     assert fatal_line(log) == "nats: no servers available for connection"
 
 
+@pytest.mark.spec("O459")
 def test_start_fails_if_the_data_directory_is_in_use(tmp_path: Path) -> None:
-    """O459."""
     with ServerProcess(directory=tmp_path) as first:
         log = refused_start(ServerProcess(directory=tmp_path))
         assert first.is_running
         assert fatal_line(log) == f'store "{tmp_path}" is in use by another process'
 
 
+@pytest.mark.spec("O20")
 def test_start_fails_on_the_directory_of_another_cluster_id(tmp_path: Path) -> None:
-    """O20."""
     with ServerProcess(directory=tmp_path, cluster_id="mine"):
         pass
     log = refused_start(ServerProcess(directory=tmp_path, cluster_id="yours"))
@@ -130,8 +130,8 @@ def test_start_fails_on_the_directory_of_another_cluster_id(tmp_path: Path) -> N
     assert fatal_line(log) == 'cluster ID "yours" does not match recovered value of "mine"'
 
 
+@pytest.mark.spec("O531")
 def test_corrupt_directory_of_the_original_is_refused_and_left_unchanged(tmp_path: Path) -> None:
-    """O531."""
     (tmp_path / "server.dat").write_bytes(b"data")
     (tmp_path / "clients.dat").write_bytes(b"more")
     log = refused_start(ServerProcess(directory=tmp_path))
@@ -140,8 +140,8 @@ def test_corrupt_directory_of_the_original_is_refused_and_left_unchanged(tmp_pat
     assert (tmp_path / "server.dat").read_bytes() == b"data"
 
 
+@pytest.mark.spec("O255")
 def test_start_fails_if_the_data_directory_is_a_file(tmp_path: Path) -> None:
-    """O255."""
     (tmp_path / "file").write_bytes(b"")
     assert str(tmp_path / "file") in fatal_line(refused_start(ServerProcess(directory=tmp_path / "file")))
 
@@ -156,17 +156,17 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", str(directory)], check=True)
 
 
+@pytest.mark.spec("O255")
 @pytest.mark.slow
 def test_start_fails_on_a_read_only_file_system(small_disk: Path) -> None:
-    """O255."""
     remount(small_disk, "ro")
     assert str(small_disk / "data") in fatal_line(refused_start(ServerProcess(directory=small_disk / "data")))
 
 
+@pytest.mark.spec("O532", "B124")
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_only_publishes_are_refused_while_disk_space_is_low(small_disk: Path, channel: str) -> None:
-    """O532, B124."""
     with ServerProcess(directory=small_disk / "data") as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -201,11 +201,11 @@ async def test_only_publishes_are_refused_while_disk_space_is_low(small_disk: Pa
             assert reader.sequences == list(range(1, len(reader.received) + 1))
 
 
+@pytest.mark.spec("B236", "O243")
 @pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("end", ["kill", "stop"])
 async def test_server_reconnects_and_resumes_delivery_after_nats_restarts(end: str, channel: str) -> None:
-    """B236, O243."""
     with NatsProcess() as nats, ServerProcess(nats_url=nats.url) as server:
         async with Clients(nats.url) as clients:
             client = await clients.connect()
@@ -239,10 +239,10 @@ async def test_server_reconnects_and_resumes_delivery_after_nats_restarts(end: s
             assert server.is_running
 
 
+@pytest.mark.spec("B215", "B236")
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_backlog_is_delivered_completely_across_a_nats_restart(channel: str) -> None:
-    """B215, B236."""
     with NatsProcess() as nats, ServerProcess(nats_url=nats.url) as server:
         async with Clients(nats.url) as clients:
             client = await clients.connect()

@@ -47,24 +47,24 @@ async def first_sequences(client: RawClient, channel: str) -> list[int]:
     return [subscription.sequences[0] for subscription in subscriptions]
 
 
+@pytest.mark.spec("B220")
 @pytest.mark.asyncio
 async def test_first_delivered_sequence_for_each_start_position(client: RawClient, channel: str) -> None:
-    """B220."""
     await publish_numbered(client, channel, 5)
     assert await first_sequences(client, channel) == [6, 5, 1, 1, 1, 3, 5, 6, 6, 1, 1, 6, 6, 6]
 
 
+@pytest.mark.spec("B220")
 @pytest.mark.asyncio
 async def test_every_position_starts_at_the_next_message_on_an_empty_channel(client: RawClient, channel: str) -> None:
-    """B220."""
     assert await first_sequences(client, channel) == [1] * len(POSITIONS)
 
 
+@pytest.mark.spec("B220")
 @pytest.mark.asyncio
 async def test_sequence_before_the_oldest_message_starts_at_the_oldest(
     limited_server: ServerProcess, channel: str
 ) -> None:
-    """B220."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         await publish_numbered(client, channel, 8)
@@ -76,18 +76,18 @@ async def test_sequence_before_the_oldest_message_starts_at_the_oldest(
             await client.unsubscribe(subscription)
 
 
+@pytest.mark.spec("B202", "B220")
 @in_virtual_time("-ma", "1s")
 async def test_every_position_starts_at_the_next_message_after_all_expired(clients: Clients, channel: str) -> None:
-    """B202, B220."""
     client = await clients.connect()
     await publish_numbered(client, channel, 5)
     await asyncio.sleep(1.5)
     assert await first_sequences(client, channel) == [6] * len(POSITIONS)
 
 
+@pytest.mark.spec("B220", "B221")
 @in_virtual_time()
 async def test_time_delta_starts_at_the_first_message_within_the_delta(client: RawClient, channel: str) -> None:
-    """B220, B221."""
     ticks = await start_ticks(client)
     await publish_numbered(client, channel, 2)
     await ticks.next()
@@ -101,9 +101,9 @@ async def test_time_delta_starts_at_the_first_message_within_the_delta(client: R
     assert subscription.sequences == [3, 4]
 
 
+@pytest.mark.spec("B224")
 @pytest.mark.asyncio
 async def test_subscribing_during_publishes_skips_and_repeats_nothing(clients: Clients, channel: str) -> None:
-    """B224."""
     publisher, client = await clients.connect(), await clients.connect()
     acks: list[asyncio.Future[pb.PubAck]] = []
     subscriptions = []

@@ -40,11 +40,11 @@ def listened_to(server: ServerProcess) -> list[dict[str, Any]]:
     return list(found)
 
 
+@pytest.mark.spec("B11", "B12", "B14", "B17", "O766")
 @pytest.mark.asyncio
 async def test_server_subscribes_to_its_cluster_subjects_and_one_ack_wildcard(
     server: ServerProcess, clients: Clients
 ) -> None:
-    """B11, B12, B14, B17, O766."""
     client = await clients.connect(cluster_id="Other_1")
     subscriptions = [await client.subscribe(new_name("channel")) for _ in range(20)]
     (prefix,) = {subscription.ack_inbox.rpartition(".")[0] for subscription in subscriptions}
@@ -59,6 +59,7 @@ async def test_server_subscribes_to_its_cluster_subjects_and_one_ack_wildcard(
     assert not any(item.get("qgroup") for item in found)
 
 
+@pytest.mark.spec("B11", "B19")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     "subject",
@@ -69,16 +70,15 @@ async def test_server_subscribes_to_its_cluster_subjects_and_one_ack_wildcard(
     ],
 )  # fmt: skip
 async def test_subjects_of_other_clusters_and_between_servers_are_not_served(clients: Clients, subject: str) -> None:
-    """B11, B19."""
     nats = await clients.nats()
     with pytest.raises(NoRespondersError):
         await nats.request(subject, b"")
 
 
+@pytest.mark.spec("B15")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("reply", ["_STAN.acks.token", "_INBOX.a.b.c", "reply", "some.where.else"])
 async def test_puback_goes_to_the_reply_subject(clients: Clients, channel: str, reply: str) -> None:
-    """B15."""
     client = await clients.connect(cluster_id="Other_1")
     answers: list[bytes] = []
     client.nats.subscribe(reply, lambda message: answers.append(message.data))
@@ -88,8 +88,8 @@ async def test_puback_goes_to_the_reply_subject(clients: Clients, channel: str, 
     assert answers == [b"\x0a\x01g"]
 
 
+@pytest.mark.spec("B134")
 def test_new_leader_subscribes_to_client_subjects_after_its_first_commit_with_acks_first_and_connects_last() -> None:
-    """B134."""
     with leading() as leader:
         me = leader.client()
         me.subscribe("foo", "in")

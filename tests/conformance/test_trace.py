@@ -11,6 +11,7 @@ from tests.conformance.virtual_time import in_virtual_time
 from tests.support.server_process import ServerProcess
 
 
+@pytest.mark.spec("O216", "O218")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("options", "is_traced", "is_debugged"),
@@ -23,7 +24,6 @@ from tests.support.server_process import ServerProcess
 async def test_trace_logs_each_publish_delivery_and_ack_only_if_enabled(
     options: list[str], is_traced: bool, is_debugged: bool
 ) -> None:
-    """O216, O218."""
     with ServerProcess(store="MEMORY", options=options) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect("tracer")
@@ -48,20 +48,20 @@ async def test_trace_logs_each_publish_delivery_and_ack_only_if_enabled(
     assert any("[Client:tracer] Connected (Inbox=" in line for line in debug) == is_debugged
 
 
+@pytest.mark.spec("O216")
 @pytest.mark.asyncio
 async def test_large_publish_is_acked_while_nats_traces_its_payload() -> None:
-    """O216."""
     with ServerProcess(store="MEMORY", options=["-DV"]) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
             assert (await client.publish("c", bytes(1_000_000))).error == ""
 
 
+@pytest.mark.spec("O214", "O216")
 @in_virtual_time("-SD", "-mc", "1")
 async def test_channel_creation_and_client_connections_are_logged(
     clients: Clients, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """O214, O216."""
     caplog.set_level(logging.DEBUG)
     old = await clients.connect("me")
     with pytest.raises(ConnectionRefusedError):
@@ -85,9 +85,9 @@ async def test_channel_creation_and_client_connections_are_logged(
     ]
 
 
+@pytest.mark.spec("O214", "O220", "O221")
 @pytest.mark.asyncio
 async def test_refused_requests_are_logged_as_in_the_original() -> None:
-    """O214, O220, O221."""
     with ServerProcess(store="MEMORY", options=["-mc", "1", "-msu", "1"]) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect("me")

@@ -27,10 +27,10 @@ def request_for(client: RawClient, subscription: RawSubscription, **fields: obje
     return request
 
 
+@pytest.mark.spec("B100", "B104", "B239")
 @BOTH
 @pytest.mark.asyncio
 async def test_delivery_stops_and_a_second_request_fails(client: RawClient, channel: str, subject: str) -> None:
-    """B100, B104, B239."""
     ended, other = await client.subscribe(channel), await client.subscribe(channel)
     await publish_numbered(client, channel, 1)
     await settle(client)
@@ -41,23 +41,25 @@ async def test_delivery_stops_and_a_second_request_fails(client: RawClient, chan
     assert await end(client, subject, request_for(client, ended)) == "stan: invalid subscription"
 
 
+@pytest.mark.spec("B100")
 @BOTH
 @pytest.mark.asyncio
 async def test_close_or_unsubscribe_request_may_identify_the_subscription_by_its_delivery_inbox(
     client: RawClient, channel: str, subject: str
 ) -> None:
-    """B100: a client that missed the subscribe response does not know the ack inbox."""
+    """A client that missed the subscribe response does not know the ack inbox."""
     ended = await client.subscribe(channel)
     assert await end(client, subject, request_for(client, ended, inbox=ended.inbox)) == ""
     assert await end(client, subject, request_for(client, ended)) == "stan: invalid subscription"
 
 
+@pytest.mark.spec("B18", "B100")
 @BOTH
 @pytest.mark.asyncio
 async def test_close_or_unsubscribe_request_without_a_reply_subject_takes_effect(
     client: RawClient, channel: str, subject: str
 ) -> None:
-    """B18, B100: stan.go sends such a request when its subscribe request has timed out."""
+    """stan.go sends such a request when its subscribe request has timed out."""
     ended = await client.subscribe(channel)
     request = request_for(client, ended, inbox=ended.inbox)
     client.nats.publish(getattr(client.subjects, subject), request.SerializeToString())
@@ -65,12 +67,12 @@ async def test_close_or_unsubscribe_request_without_a_reply_subject_takes_effect
     assert await end(client, subject, request_for(client, ended)) == "stan: invalid subscription"
 
 
+@pytest.mark.spec("B101")
 @BOTH
 @pytest.mark.asyncio
 async def test_channel_is_checked_before_the_subscription_and_its_owner(
     client: RawClient, clients: Clients, channel: str, subject: str
 ) -> None:
-    """B101."""
     subscription = await client.subscribe(channel)
     other = await clients.connect()
     cases = [
@@ -92,28 +94,28 @@ async def test_channel_is_checked_before_the_subscription_and_its_owner(
     assert subscription.sequences == [1]
 
 
+@pytest.mark.spec("B100")
 @BOTH
 @pytest.mark.asyncio
 async def test_subscription_is_looked_up_in_the_requests_channel(client: RawClient, channel: str, subject: str) -> None:
-    """B100."""
     subscription = await client.subscribe(channel)
     await publish_numbered(client, f"{channel}.other", 1)
     request = request_for(client, subscription, subject=f"{channel}.other")
     assert await end(client, subject, request) == "stan: invalid subscription"
 
 
+@pytest.mark.spec("B102")
 @BOTH
 @pytest.mark.asyncio
 async def test_durable_name_is_ignored(client: RawClient, channel: str, subject: str) -> None:
-    """B102."""
     subscription = await client.subscribe(channel)
     assert await end(client, subject, request_for(client, subscription, durableName="other")) == ""
 
 
+@pytest.mark.spec("B102")
 @BOTH
 @pytest.mark.asyncio
 async def test_offline_durable_cannot_be_unsubscribed_or_closed(client: RawClient, channel: str, subject: str) -> None:
-    """B102."""
     durable = await client.subscribe(channel, durable_name="d")
     await client.close_subscription(durable)
     for inbox in (durable.ack_inbox, durable.inbox):
@@ -124,9 +126,9 @@ async def test_offline_durable_cannot_be_unsubscribed_or_closed(client: RawClien
     assert (await resumed.next()).sequence == 1
 
 
+@pytest.mark.spec("B103")
 @pytest.mark.asyncio
 async def test_acks_sent_just_before_the_close_take_effect(client: RawClient, channel: str) -> None:
-    """B103."""
     durable = await client.subscribe(channel, durable_name="d", auto_ack=False)
     await publish_numbered(client, channel, 4)
     await durable.wait_count(4)
@@ -138,9 +140,9 @@ async def test_acks_sent_just_before_the_close_take_effect(client: RawClient, ch
     assert resumed.sequences == [3]
 
 
+@pytest.mark.spec("B351")
 @pytest.mark.asyncio
 async def test_pending_messages_stay_stored_after_an_unsubscribe(client: RawClient, channel: str) -> None:
-    """B351."""
     ended = await client.subscribe(channel, auto_ack=False)
     await publish_numbered(client, channel, 3)
     await ended.wait_count(3)

@@ -99,29 +99,29 @@ def wire(*fields: tuple[int, int | str | bytes]) -> bytes:
     return encoded
 
 
+@pytest.mark.spec("B20-B22")
 @pytest.mark.parametrize("name", MESSAGES)
 def test_messages_have_exactly_the_specified_fields(name: str) -> None:
-    """B20-B22."""
     fields = pb.DESCRIPTOR.message_types_by_name[name].fields
     assert [(field.number, TYPE_NAMES[field.type], field.name) for field in fields] == MESSAGES[name]
 
 
+@pytest.mark.spec("B23")
 def test_start_positions_have_the_specified_numbers() -> None:
-    """B23."""
     assert dict(pb.StartPosition.items()) == {
         "NewOnly": 0, "LastReceived": 1, "TimeDeltaStart": 2, "SequenceStart": 3, "First": 4
     }  # fmt: skip
 
 
+@pytest.mark.spec("B120")
 @pytest.mark.parametrize("text", sorted(TEXTS))
 def test_error_texts_match_byte_for_byte(text: str) -> None:
-    """B120."""
     assert text in vars(responses).values()
 
 
+@pytest.mark.spec("B9", "B10", "B20-B24")
 @pytest.mark.asyncio
 async def test_full_session_matches_independently_encoded_bytes(clients: Clients, channel: str) -> None:
-    """B9, B10, B20-B24."""
     nats, client_id = await clients.nats(), new_name("client")
     hears: asyncio.Queue[NatsMessage] = asyncio.Queue()
     nats.subscribe("raw.inbox", hears.put_nowait)

@@ -35,10 +35,10 @@ async def errors(client, count, data=b"job"):
     ]
 
 
+@pytest.mark.spec("B470")
 @either_kind
 @in_virtual_time("--remove_acked")
 async def test_messages_are_removed_up_to_the_first_unacknowledged_one(server, client, caplog, group):
-    """B470."""
     jobs = await worker(client, group)
     await publish_numbered(client, "jobs", 5)
     ack(jobs, 1, 2, 4)
@@ -50,10 +50,10 @@ async def test_messages_are_removed_up_to_the_first_unacknowledged_one(server, c
     assert "Reached limits" not in caplog.text
 
 
+@pytest.mark.spec("B470")
 @pytest.mark.parametrize(("name", "group"), [("other", ""), ("other", "g"), ("", ""), ("", "g")])
 @in_virtual_time("--remove_acked")
 async def test_every_subscription_retains_its_unacked_messages(server, client, name, group):
-    """B470."""
     await worker(client, auto_ack=True)
     slow = await worker(client, group, name)
     await publish_numbered(client, "jobs", 3)
@@ -65,18 +65,18 @@ async def test_every_subscription_retains_its_unacked_messages(server, client, n
     assert not await stored(server)
 
 
+@pytest.mark.spec("B470")
 @either_kind
 @in_virtual_time("--remove_acked")
 async def test_a_channel_without_a_durable_keeps_its_messages(server, client, group):
-    """B470."""
     await worker(client, group, "", auto_ack=True)
     await publish_numbered(client, "jobs", 3)
     assert await stored(server) == range(1, 4)
 
 
+@pytest.mark.spec("B472")
 @in_virtual_time("--remove_acked", "--min_age", "10s")
 async def test_min_age_keeps_acknowledged_messages(server, client):
-    """B472."""
     await worker(client, auto_ack=True)
     await publish_numbered(client, "jobs", 2)
     await asyncio.sleep(6)
@@ -84,21 +84,22 @@ async def test_min_age_keeps_acknowledged_messages(server, client):
     assert [await stored(server) for _ in range(6)] == [range(1, 5)] + [ANY] + [range(3, 5)] * 2 + [ANY, range(0)]
 
 
+@pytest.mark.spec("B473")
 @either_kind
 @pytest.mark.parametrize("start", [pb.NewOnly, pb.LastReceived])
 @in_virtual_time("--remove_acked")
 async def test_the_first_durable_gets_the_jobs_that_were_published_before_it(server, client, group, start):
-    """B473."""
     await publish_numbered(client, "jobs", 3)
     first, second = await worker(client, group, start=start), await worker(client, group, "second")
     assert await stored(server) == range(1, 4)
     assert (first.sequences, second.sequences) == ([1, 2, 3], [])
 
 
+@pytest.mark.spec("B477")
 @either_kind
 @in_virtual_time("--remove_acked")
 async def test_a_durable_that_unsubscribes_resumes_with_its_unfinished_jobs(server, client, group):
-    """B477: the acks of a second durable remove none of them meanwhile."""
+    """The acks of a second durable remove none of them meanwhile."""
     await worker(client, name="audit", auto_ack=True)
     jobs = await worker(client, group)
     await publish_numbered(client, "jobs", 4)
@@ -112,9 +113,9 @@ async def test_a_durable_that_unsubscribes_resumes_with_its_unfinished_jobs(serv
     assert [(job.sequence, job.redelivered) for job in again.received] == [(3, True), (5, False)]
 
 
+@pytest.mark.spec("B474")
 @in_virtual_time(*QUEUE, "--max_msgs", "100")
 async def test_a_full_channel_refuses_until_messages_are_acknowledged(server, client):
-    """B474."""
     jobs = await worker(client)
     assert await errors(client, 103) == [""] * 100 + [responses.FULL_CHANNEL] * 3
     await server.restart("kill")
@@ -123,10 +124,11 @@ async def test_a_full_channel_refuses_until_messages_are_acknowledged(server, cl
     assert await errors(client, 3) == ["", "", responses.FULL_CHANNEL]
 
 
+@pytest.mark.spec("B474")
 @pytest.mark.parametrize("size", [0, 1, 100, 3000])
 @in_virtual_time(*QUEUE, "--max_bytes", "20000")
 async def test_refuse_when_full_accepts_publishes_until_the_next_would_exceed_max_bytes(server, client, size):
-    """B474: the limit must also count the publishes that are still queued or being committed."""
+    """The limit must also count the publishes that are still queued or being committed."""
     answers = []
     for _ in range(60):
         answers += [client.publish_nowait("jobs", bytes(size)) for _ in range(30)]
@@ -137,34 +139,34 @@ async def test_refuse_when_full_accepts_publishes_until_the_next_would_exceed_ma
     assert 20000 - channel.counted_bytes / channel.count - 2 < channel.counted_bytes <= 20000
 
 
+@pytest.mark.spec("B474")
 @in_virtual_time(*QUEUE, "--max_bytes", "1000")
 async def test_an_empty_channel_accepts_a_message_above_max_bytes(client):
-    """B474."""
     assert await errors(client, 2, bytes(2000)) == ["", responses.FULL_CHANNEL]
 
 
+@pytest.mark.spec("B474")
 @in_virtual_time(*QUEUE, "--max_msgs", "10")
 async def test_a_lowered_limit_removes_nothing(server, client):
-    """B474."""
     await publish_numbered(client, "jobs", 5)
     server.leader.leadership.adopt_limits(server.leader.options.limits.model_copy(update={"max_msgs": 2}))
     assert await stored(server) == range(1, 6)
     assert await errors(client, 1) == [responses.FULL_CHANNEL]
 
 
+@pytest.mark.spec("B474")
 @in_virtual_time(*QUEUE, "--max_msgs", "2")
 async def test_time_limits_do_not_apply_with_refuse_when_full(server, client):
-    """B474."""
     limits = server.leader.options.limits.model_copy(update={"max_age_ns": 1, "max_inactivity_ns": 1})
     server.leader.leadership.adopt_limits(limits)
     await publish_numbered(client, "jobs", 2)
     assert await stored(server) == range(1, 3)
 
 
+@pytest.mark.spec("B472", "B475")
 @pytest.mark.parametrize("options", [{}, {"remove_acked": True, "min_age_ns": 10**15}])
 @in_virtual_time("--refuse_when_full", "--max_msgs", "20")
 async def test_retained_acked_messages_are_removed_to_fit_new_ones(server, client, options):
-    """B472, B475."""
     server.leader.leadership.adopt_limits(server.leader.options.limits.model_copy(update=options))
     await worker(client, auto_ack=True)
     for _ in range(100):
@@ -173,9 +175,9 @@ async def test_retained_acked_messages_are_removed_to_fit_new_ones(server, clien
     assert await stored(server) == range(81, 101)
 
 
+@pytest.mark.spec("B475")
 @in_virtual_time("--refuse_when_full", "--max_bytes", "10000")
 async def test_retained_acked_messages_are_removed_to_fit_a_large_one(server, client):
-    """B475."""
     await worker(client, auto_ack=True)
     await errors(client, 4, bytes(1500))
     assert await stored(server) == range(1, 5)
@@ -185,16 +187,17 @@ async def test_retained_acked_messages_are_removed_to_fit_a_large_one(server, cl
     assert not await stored(server)  # once acknowledged, it is history above the limit
 
 
+@pytest.mark.spec("B475")
 @in_virtual_time(*QUEUE, "--max_msgs", "1")
 async def test_internal_channels_accept_publishes_when_full(client):
-    """B475."""
     assert [(await client.publish("_STAN.x", b"")).error for _ in range(2)] == ["", ""]
 
 
+@pytest.mark.spec("B475")
 @either_kind
 @in_virtual_time(*QUEUE, "--max_msgs", "1")
 async def test_an_ack_makes_room_for_the_publish_that_follows_it(client, group):
-    """B475: neither a sweep nor the replication of the ack limits the rate."""
+    """Neither a sweep nor the replication of the ack limits the rate."""
     jobs = await worker(client, group)
     for seq in range(1, 11):
         assert await errors(client, 2) == ["", responses.FULL_CHANNEL]
@@ -203,10 +206,10 @@ async def test_an_ack_makes_room_for_the_publish_that_follows_it(client, group):
     assert jobs.sequences == list(range(1, 11))
 
 
+@pytest.mark.spec("B475")
 @pytest.mark.parametrize("limit", [10, 300])
 @in_virtual_time("--refuse_when_full")
 async def test_a_burst_can_use_the_whole_limit_of_a_channel_with_history(server, client, caplog, limit):
-    """B475."""
     reload(server, max_msgs=limit)
     jobs = await worker(client, auto_ack=True)
     await publish_numbered(client, "jobs", limit - 1)
@@ -217,10 +220,11 @@ async def test_a_burst_can_use_the_whole_limit_of_a_channel_with_history(server,
     assert "Reached limits" not in caplog.text
 
 
+@pytest.mark.spec("B475")
 @either_kind
 @in_virtual_time(*QUEUE, "--max_msgs", "3")
 async def test_a_subscription_that_is_not_durable_never_causes_a_refusal(server, client, group):
-    """B475: it holds messages while there is room, and counts the displaced ones as lost."""
+    """It holds messages while there is room, and counts the displaced ones as lost."""
     await worker(client, auto_ack=True)
     viewer = await worker(client, group, "", max_in_flight=1)
     for first in (1, 4):
@@ -232,10 +236,10 @@ async def test_a_subscription_that_is_not_durable_never_causes_a_refusal(server,
     assert server.leader.leadership.components.delivery.context.totals.lost == 3
 
 
+@pytest.mark.spec("B475")
 @pytest.mark.parametrize("lowered", [{"max_msgs": 2}, {"max_bytes": 2500}])
 @in_virtual_time("--refuse_when_full")
 async def test_a_channel_shrinks_to_a_lowered_limit_as_its_jobs_are_finished(server, client, lowered):
-    """B475."""
     jobs = await worker(client)
     await errors(client, 6, bytes(1000))
     ack(jobs, 1, 2)
@@ -246,9 +250,10 @@ async def test_a_channel_shrinks_to_a_lowered_limit_as_its_jobs_are_finished(ser
     assert await stored(server) == range(5, 7)
 
 
+@pytest.mark.spec("B474")
 @in_virtual_time(*QUEUE, "--max_msgs", "1")
 async def test_the_log_has_one_line_when_a_channel_fills_and_one_when_it_resumes(client, caplog):
-    """B474: a channel that accepts some publishes and refuses others has not resumed."""
+    """A channel that accepts some publishes and refuses others has not resumed."""
     jobs = await worker(client)
     for _ in range(2):
         caplog.clear()
@@ -266,9 +271,9 @@ async def test_the_log_has_one_line_when_a_channel_fills_and_one_when_it_resumes
         ]
 
 
+@pytest.mark.spec("B476")
 @in_virtual_time(*QUEUE, "--max_msgs", "3", "--keep_for", "d:g,audit")
 async def test_jobs_wait_for_every_durable_that_keep_for_names(server, client):
-    """B476."""
     await publish_numbered(client, "jobs", 3)
     early = await worker(client, "g", auto_ack=True)
     await server.restart("kill")
@@ -279,10 +284,11 @@ async def test_jobs_wait_for_every_durable_that_keep_for_names(server, client):
     assert (set(early.sequences), late.sequences, await stored(server)) == ({1, 2, 3}, [1, 2, 3], range(0))
 
 
+@pytest.mark.spec("B476")
 @pytest.mark.parametrize(("name", "group"), [("debug", ""), ("d", ""), ("d", "other")])
 @in_virtual_time(*QUEUE, "--keep_for", "d:g")
 async def test_a_durable_that_keep_for_omits_gets_the_waiting_jobs_too(server, client, name, group):
-    """B476: neither its acks nor its removal take jobs from the named one."""
+    """Neither its acks nor its removal take jobs from the named one."""
     await publish_numbered(client, "jobs", 2)
     observer = await worker(client, group, name, auto_ack=True)
     await publish_numbered(client, "jobs", 1)
@@ -294,11 +300,12 @@ async def test_a_durable_that_keep_for_omits_gets_the_waiting_jobs_too(server, c
     assert (observer.sequences, jobs.sequences) == ([1, 2, 3], [1, 2, 3])
 
 
+@pytest.mark.spec("B473", "B477")
 @either_kind
 @pytest.mark.parametrize("keep_for", [(), ("d", "d:g")])
 @in_virtual_time("--refuse_when_full")
 async def test_an_unsubscribe_deletes_a_finished_durable_unless_keep_for_names_it(server, client, group, keep_for):
-    """B473, B477: either way, it gets exactly the new jobs when it returns."""
+    """Either way, it gets exactly the new jobs when it returns."""
     reload(server, keep_for=keep_for)
     jobs = await worker(client, group)
     await publish_numbered(client, "jobs", 2)
@@ -312,9 +319,9 @@ async def test_an_unsubscribe_deletes_a_finished_durable_unless_keep_for_names_i
     assert (await stored(server), again.sequences) == (range(1, 4), [3])
 
 
+@pytest.mark.spec("B470", "B475")
 @in_virtual_time("--refuse_when_full", "--max_msgs", "2")
 async def test_history_is_displaced_after_the_last_durable_is_deleted(server, client):
-    """B470, B475."""
     jobs = await worker(client, auto_ack=True)
     await publish_numbered(client, "jobs", 2)
     assert await stored(server) == range(1, 3)
@@ -322,10 +329,11 @@ async def test_history_is_displaced_after_the_last_durable_is_deleted(server, cl
     assert await errors(client, 3) == ["", "", responses.FULL_CHANNEL]
 
 
+@pytest.mark.spec("B278")
 @either_kind
 @in_virtual_time(*QUEUE, "--max_msgs", "2", "--max_deliveries", "1", "--dead_letters", "dead")
 async def test_a_job_does_not_run_again_while_its_dead_letter_waits_for_room(server, client, group):
-    """B278: it counts towards MaxInflight meanwhile."""
+    """It counts towards MaxInflight meanwhile."""
     await publish_numbered(client, "dead", 2)
     jobs = await worker(client, group, ack_wait_s=1, max_in_flight=1)
     await publish_numbered(client, "jobs", 2)

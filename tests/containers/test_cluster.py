@@ -257,10 +257,10 @@ def prometheus(tmp_path: Path) -> None:
     compose("--profile", "monitoring", "up", "--detach", "--no-build", "prometheus")
 
 
+@pytest.mark.spec("O341")
 @pytest.mark.asyncio
 @pytest.mark.usefixtures("cluster", "prometheus")
 async def test_prometheus_scrapes_all_nodes_and_evaluates_every_rule() -> None:
-    """O341."""
     targets = {f"{node}:8222": "up" for node in NODES}
     rules = (ROOT / "deploy/monitoring/prometheus-rules.yml").read_text()
     verdicts = dict.fromkeys(re.findall(r"- alert: (\w+)", rules), "ok")

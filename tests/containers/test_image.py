@@ -34,10 +34,11 @@ async def publish_and_read(url: str, client_id: str, payload: bytes) -> list[byt
         return [message.data for message in subscription.received]
 
 
+@pytest.mark.spec("O203", "O260", "O270")
 @pytest.mark.asyncio
 @on_all_targets
 async def test_image_starts_with_a_memory_store_and_ports_4222_and_8222_by_default(image: str) -> None:
-    """O203, O260, O270: this smoke test runs the image without arguments, from its startup log to SIGTERM."""
+    """This smoke test runs the image without arguments, from its startup log to SIGTERM."""
     with Container(image=image) as server:
         log = server.wait_log(READY)
         assert "Message store is MEMORY" in log
@@ -53,20 +54,20 @@ async def test_image_starts_with_a_memory_store_and_ports_4222_and_8222_by_defau
         assert server.stop() == SIGTERM_STATUS
 
 
+@pytest.mark.spec("O260", "O271")
 @pytest.mark.asyncio
 @on_all_targets
 async def test_arguments_replace_the_default_ports(image: str) -> None:
-    """O260, O271."""
     with Container("-p", "4333", "-m", "8333", options=("-p", "4333:4333", "-p", "8333:8333"), image=image) as server:
         server.wait_log(READY)
         assert fetch("http://127.0.0.1:8333/healthz").status == 200
         assert await publish_and_read("nats://127.0.0.1:4333", "a", b"tea") == [b"tea"]
 
 
+@pytest.mark.spec("O260", "O272")
 @pytest.mark.asyncio
 @on_default_and_minimal
 async def test_relative_store_directory_is_on_the_volume_and_outlives_the_container(image: str) -> None:
-    """O260, O272."""
     options = ("--volume", "stan-data:/data")
     for payload, expected in ((b"one", [b"one"]), (b"two", [b"one", b"two"])):
         with Container("-store", "file", "-dir", "datastore", options=options, image=image) as server:
@@ -80,10 +81,10 @@ async def test_relative_store_directory_is_on_the_volume_and_outlives_the_contai
     podman("volume", "rm", "stan-data")
 
 
+@pytest.mark.spec("O260", "O273")
 @pytest.mark.asyncio
 @on_all_targets
 async def test_server_uses_the_nats_server_of_another_container(image: str) -> None:
-    """O260, O273."""
     podman("network", "create", "nats")
     with Container(
         options=("--network", "nats", "--name", "nats-main", "--entrypoint", "nats-server"), image=image
@@ -113,9 +114,10 @@ def test_image_refuses_a_volume_owned_by_root_and_starts_after_a_chown(image: st
     podman("volume", "rm", "old")
 
 
+@pytest.mark.spec("O260")
 @pytest.mark.asyncio
 async def test_drop_in_image_resolves_relative_data_paths_like_the_original_image(tmp_path: Path) -> None:
-    """O260: the drop-in image replaces the original server's image without other changes to a deployment.
+    """The drop-in image replaces the original server's image without other changes to a deployment.
 
     `dir: datastore` must therefore mean /datastore, whereas our standard image resolves it to /data/datastore.
     """

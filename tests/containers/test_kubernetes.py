@@ -165,8 +165,8 @@ def installation(cluster: Kubernetes) -> Iterator[Installation]:
         cluster.kubectl("--namespace", NAMESPACE, "delete", rest, "--all")
 
 
+@pytest.mark.spec("O842")
 def test_cluster_survives_a_restart_a_kill_a_drain_a_lost_volume_and_a_restore(installation: Installation) -> None:
-    """O842."""
     kubectl = installation.kubectl
     kubectl("apply", "-k", "deploy/k8s/overlays/single-node")
     installation.wait_rollout()
@@ -199,8 +199,8 @@ def test_cluster_survives_a_restart_a_kill_a_drain_a_lost_volume_and_a_restore(i
     installation.check_restore((ROOT / "deploy/k8s/restore.yaml").read_text())
 
 
+@pytest.mark.spec("O842")
 def test_helm_release_scaled_to_three_nodes_survives_a_lost_volume_and_a_restore(installation: Installation) -> None:
-    """O842."""
     place = ("stan", "deploy/helm/stan", "--namespace", NAMESPACE)
     backups = "--set=backup.claimName=stan-backups,backup.schedule=@yearly,backup.keep=1"
     installation.cluster.helm("install", *place, backups)
@@ -235,9 +235,10 @@ def test_tls_overlay_forms_a_cluster_with_certificates_from_a_kubernetes_secret(
     installation.wait_members()
 
 
+@pytest.mark.spec("O474")
 @pytest.mark.parametrize("way", ["kustomize", "helm"])
 def test_three_cluster_groups_share_three_machines(installation: Installation, way: str) -> None:
-    """O474: each machine runs one node of each cluster group, and clients can use all channels."""
+    """Each machine runs one node of each cluster group, and clients can use all channels."""
     if way == "kustomize":
         installation.kubectl("apply", "-k", "deploy/k8s/overlays/three-groups")
     else:

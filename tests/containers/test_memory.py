@@ -63,9 +63,9 @@ def completed(mode: str, **options: object) -> int:
     return int(generator.result()["done"])
 
 
+@pytest.mark.spec("O880", "O881")
 @on_all_targets
 def test_container_limited_to_64_mib_handles_2000_messages_of_1_kb_per_second(image: str) -> None:
-    """O880, O881."""
     with limited(64, image=image) as server:
         assert "Memory limit: 64 MiB" in server.wait_log(READY)
         traffic = LoadProgram("traffic", prefix=(), min=1000, max=1000, rate=2000, window=500, **CLIENT)
@@ -75,8 +75,9 @@ def test_container_limited_to_64_mib_handles_2000_messages_of_1_kb_per_second(im
         assert log_of(server.name).count("Starting nats-server") == 1
 
 
+@pytest.mark.spec("O881", "O883")
 def test_container_limited_to_100_mib_stores_300_mb_and_replays_it_after_a_kill() -> None:
-    """O881, O883: the server refuses publishes when too many are waiting in memory for the disk.
+    """The server refuses publishes when too many are waiting in memory for the disk.
 
     The test limits its publishes in flight to stay below that threshold.
     """
@@ -92,16 +93,16 @@ def test_container_limited_to_100_mib_stores_300_mb_and_replays_it_after_a_kill(
             assert completed("sub", count=300_000, start="first") == 300_000
 
 
+@pytest.mark.spec("O881")
 def test_encryption_and_many_channels_within_100_mib() -> None:
-    """O881."""
     with limited(100, "--env", "NATS_STREAMING_ENCRYPTION_KEY=key", flags="-encrypt -mc 0") as server:
         server.wait_log(READY)
         with health_checks(server):
             assert completed("pub", count=40_000, size=1000, window=500, channels=2000) == 40_000
 
 
+@pytest.mark.spec("O884")
 def test_a_limit_that_cannot_work_is_reported() -> None:
-    """O884."""
     with limited(32, "--env", "NATS_STREAMING_MEMORY_LIMIT=much") as server:
         server.wait_log("the memory limit of 32 MiB is too low, and the server may be killed: it needs 64 MiB")
         assert 'ignoring NATS_STREAMING_MEMORY_LIMIT="much"' in log_of(server.name)

@@ -63,8 +63,9 @@ def test_configuration_rendered_by_the_chart_passes_the_server_configuration_che
     assert [line for line in text.splitlines()[:-1] if not any(one in line for one in expected)] == []
 
 
+@pytest.mark.spec("O890")
 def test_work_queue_settings_reach_the_server(tmp_path: Path) -> None:
-    """O890: `false` and `0s` are rendered too, so that a channel can override the global settings."""
+    """`false` and `0s` are rendered too, so that a channel can override the global settings."""
     objects = render(yaml.safe_load(VALUES["work-queues"].read_text()))
     *_, pod = prepare(objects, tmp_path / "pods", hosts={}, secrets={})
     done = run("server", [*pod.arguments, "-t", "--json"], environment=pod.environment)
@@ -148,6 +149,7 @@ def test_ignored_values_of_the_former_chart_are_listed_in_the_notes() -> None:
     assert "Values without effect" not in notes({})
 
 
+@pytest.mark.spec("O956")
 @pytest.mark.parametrize(
     ("strategy", "expected"),
     [
@@ -159,7 +161,6 @@ def test_ignored_values_of_the_former_chart_are_listed_in_the_notes() -> None:
     ],
 )
 def test_update_strategy_is_rendered_only_if_set_and_restarts_no_pod(strategy: object, expected: object) -> None:
-    """O956."""
     objects = render({"updateStrategy": strategy})
     spec = the("StatefulSet", objects)["spec"]
     assert complaints(objects) == []
@@ -173,8 +174,8 @@ def test_notes_do_not_suggest_rollout_status_with_on_delete() -> None:
     assert "rollout status" not in notes({"updateStrategy": {"type": "OnDelete"}})
 
 
+@pytest.mark.spec("O450")
 def test_ft_group_shares_one_volume_and_is_not_clustered() -> None:
-    """O450."""
     objects = render(yaml.safe_load(VALUES["group"].read_text()))
     spec = the("StatefulSet", objects)["spec"]
     assert "volumeClaimTemplates" not in spec
@@ -182,8 +183,9 @@ def test_ft_group_shares_one_volume_and_is_not_clustered() -> None:
     assert "node_id" not in the("ConfigMap", objects)["data"]["stan.conf"]
 
 
+@pytest.mark.spec("O69")
 def test_sql_password_is_rendered_only_into_a_secret() -> None:
-    """O69: the original server's chart kept it in a ConfigMap, where anyone could read it."""
+    """The original server's chart kept it in a ConfigMap, where anyone could read it."""
     objects = render({"store": sql(source="host=db password=pa55 dbname=$(POD_NAME)")})
     assert [one["kind"] for one in objects if "pa55" in str(one)] == ["Secret"]
 
@@ -197,8 +199,9 @@ def test_pod_template_changes_only_with_the_configuration() -> None:
     assert before != after
 
 
+@pytest.mark.spec("O840")
 def test_upgrade_from_the_original_chart_keeps_immutable_fields_and_server_settings() -> None:
-    """O840: the server still runs standalone, as the same user and with the same cluster ID."""
+    """The server still runs standalone, as the same user and with the same cluster ID."""
     objects = after_former_chart({})
     spec = the("StatefulSet", objects, "bus")["spec"]
     assert (spec["selector"], spec["podManagementPolicy"]) == ({"matchLabels": {"app": "bus"}}, "OrderedReady")
@@ -211,11 +214,12 @@ def test_upgrade_from_the_original_chart_keeps_immutable_fields_and_server_setti
     assert "cluster" not in configuration
 
 
+@pytest.mark.spec("O840")
 @pytest.mark.parametrize(("is_existing", "used", "created"), [(False, "bus-pvc", ["bus-pvc"]), (True, "mine", [])])
 def test_upgrade_from_the_original_chart_keeps_the_persistent_volume_claim(
     is_existing: bool, used: str, created: list[str]
 ) -> None:
-    """O840: unless `existingClaim` was set, that chart created the claim, so Helm would delete it if ours did not."""
+    """Unless `existingClaim` was set, that chart created the claim, so Helm would delete it if ours did not."""
     claim = {"claimName": "mine", "existingClaim": is_existing}
     objects = after_former_chart({"store": {"volume": {"persistentVolumeClaim": claim}}})
     volumes = the("StatefulSet", objects)["spec"]["template"]["spec"]["volumes"]
@@ -223,8 +227,9 @@ def test_upgrade_from_the_original_chart_keeps_the_persistent_volume_claim(
     assert [one["metadata"]["name"] for one in objects if one["kind"] == "PersistentVolumeClaim"] == created
 
 
+@pytest.mark.spec("O840")
 def test_ca_implies_client_verification_except_after_an_upgrade_from_the_original_chart() -> None:
-    """O840: the original server's chart required client certificates only if `verify` was set.
+    """The original server's chart required client certificates only if `verify` was set.
 
     An upgrade from that chart must not lock out clients that have none.
     """
@@ -234,8 +239,9 @@ def test_ca_implies_client_verification_except_after_an_upgrade_from_the_origina
     assert "verify: true" in str(after_former_chart({"nats": {"tls": tls | {"verify": True}}}))
 
 
+@pytest.mark.spec("O841")
 def test_custom_pod_settings_are_rendered_without_changing_selector_labels_or_exposing_passwords() -> None:
-    """O841: the Helm values add labels, an init container, a volume and a NATS password."""
+    """The Helm values add labels, an init container, a volume and a NATS password."""
     values = yaml.safe_load(VALUES["additions"].read_text())
     objects = render(values)
     spec = the("StatefulSet", objects)["spec"]

@@ -132,9 +132,10 @@ def known_to_both(store: Store) -> str:
     return digest(store)
 
 
+@pytest.mark.spec("O690", "O693")
 @pytest.mark.parametrize("former", RUN_IN_CI, indirect=True)
 def test_rolling_upgrade_and_downgrade_lose_no_message(former: Release, tmp_path: Path) -> None:
-    """O690, O693: order is preserved, and duplicates are marked as redelivered.
+    """Order is preserved, and duplicates are marked as redelivered.
 
     A downgrade is possible as long as the Raft log has no operation that only the new release knows, and this load
     creates none.
@@ -151,11 +152,12 @@ def test_rolling_upgrade_and_downgrade_lose_no_message(former: Release, tmp_path
         assert bad_lines(nodes.nodes.values(), allowed=ALLOWED) == []
 
 
+@pytest.mark.spec("O656")
 @pytest.mark.parametrize("former", ["b5e0044"], indirect=True)
 def test_node_whose_log_diverged_under_an_older_release_detects_that_after_its_upgrade(
     former: Release, tmp_path: Path
 ) -> None:
-    """O656: the upgraded leader ignores the node, which keeps its data and reports that it is not ready."""
+    """The upgraded leader ignores the node, which keeps its data and reports that it is not ready."""
     nodes = revert_steps.monitored()
     for node in nodes.nodes.values():
         node.fork_host = former.host
@@ -180,11 +182,12 @@ async def bury(nodes: ThreeNodes, *letters: DeadLetter) -> None:
             await grave.publish("dead", b"poison", reply=letter.encode())
 
 
+@pytest.mark.spec("O582-O585", "O591", "O592")
 @pytest.mark.parametrize("former", [*OLDER, NEWEST], indirect=True)
 def test_followers_of_an_older_release_apply_admin_changes_from_an_upgraded_leader(
     former: Release, tmp_path: Path
 ) -> None:
-    """O582 to O585, O591, O592: after a purge, a delete and other `stan-admin` commands, all stores are equal."""
+    """After a purge, a delete and other `stan-admin` commands, all stores are equal."""
     nodes = ThreeNodes()
     for node in nodes.nodes.values():
         node.fork_host, node.monitoring_port = former.host, free_port()
@@ -228,11 +231,12 @@ def test_followers_of_an_older_release_apply_admin_changes_from_an_upgraded_lead
         assert bad_lines(nodes.nodes.values(), allowed=ALLOWED) == []
 
 
+@pytest.mark.spec("O691", "O695")
 @pytest.mark.parametrize("former", ["1a748bf"], indirect=True)
 def test_channel_move_is_refused_while_a_cluster_group_has_nodes_of_an_older_release(
     former: Release, tmp_path: Path
 ) -> None:
-    """O691, O695: the channels keep working after the refusal."""
+    """The channels keep working after the refusal."""
     with NatsProcess() as nats:
         eu, us = group_of(nats, tmp_path, "eu", ("orders", "beside")), group_of(nats, tmp_path, "us", ("stock",))
         nodes = [*eu.nodes.values(), *us.nodes.values()]
@@ -267,11 +271,12 @@ async def subscribe_in_silence(nodes: ThreeNodes, client_id: str) -> None:
     await client.nats.close()
 
 
+@pytest.mark.spec("O696")
 @pytest.mark.parametrize("former", ["021a09f"], indirect=True)
 def test_node_can_be_downgraded_if_the_other_cluster_group_was_discovered_during_the_upgrade(
     former: Release, tmp_path: Path
 ) -> None:
-    """O696: a cluster group switches to newer Raft entry formats when it discovers another cluster group.
+    """A cluster group switches to newer Raft entry formats when it discovers another cluster group.
 
     It does so only if all its nodes are upgraded by then. Here they are not, so the old formats stay in use.
     """
@@ -311,9 +316,10 @@ def test_node_can_be_downgraded_if_the_other_cluster_group_was_discovered_during
             assert (compared.violations, compared.damage) == ([], [])
 
 
+@pytest.mark.spec("O696")
 @pytest.mark.parametrize("former", ["021a09f"], indirect=True)
 def test_channel_moves_both_ways_between_cluster_groups_of_different_releases(former: Release, tmp_path: Path) -> None:
-    """O696: the newer cluster group writes Raft log operations that the older release cannot read.
+    """The newer cluster group writes Raft log operations that the older release cannot read.
 
     Moving a channel must not copy such operations into the log of the older cluster group.
     """
@@ -352,11 +358,12 @@ async def postpone_a_job(nodes: ThreeNodes) -> None:
         assert await ask(client, "nak", delay=3600) == OK
 
 
+@pytest.mark.spec("O697", "O698")
 @pytest.mark.parametrize("former", ["b5e0044"], indirect=True)
 def test_channel_loses_its_nak_delays_when_moved_to_a_partly_upgraded_cluster_group(
     former: Release, tmp_path: Path
 ) -> None:
-    """O697, O698: nodes of release 0.6.0 cannot store the delays, so the upgraded leader drops them too."""
+    """Nodes of release 0.6.0 cannot store the delays, so the upgraded leader drops them too."""
 
     def checked_digest(store: Store) -> str:
         (durable,) = store.state.subscriptions.values()
@@ -477,13 +484,14 @@ async def wait_logged(node: ClusterNode, text: str) -> None:
     await asyncio.to_thread(node.wait_for_log, text, timeout_s=DEADLINE_S)
 
 
+@pytest.mark.spec("O733")
 @pytest.mark.asyncio
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("former", ["e85ccaf"], indirect=True)
 async def test_jetstream_mirror_and_source_copy_each_message_once_during_a_rolling_upgrade(
     former: Release, tmp_path: Path
 ) -> None:
-    """O733: nodes of both releases lead in turn, and one node is temporarily downgraded.
+    """Nodes of both releases lead in turn, and one node is temporarily downgraded.
 
     At the end, the older release's `stan-admin` is used to inspect the copies.
     """

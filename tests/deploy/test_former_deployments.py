@@ -122,12 +122,13 @@ def manual(name: str) -> str:
     return next(block for block in text.split("```")[1::2] if "\nstreaming {" in block)
 
 
+@pytest.mark.spec("O172", "O207")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("source", ["Argo Events", "configure.md"])
 async def test_three_pods_form_a_cluster_from_one_configuration_file_written_for_the_original(
     source: str, tmp_path: Path
 ) -> None:
-    """O172, O207: the file uses `$POD_NAME` as the node ID, and may include an empty credentials file."""
+    """The file uses `$POD_NAME` as the node ID, and may include an empty credentials file."""
     (tmp_path / "auth.conf").write_text("")
     pods = on_loopback(EVENT_BUS if source == "Argo Events" else manual(source), tmp_path)
     with running(pods):
@@ -137,17 +138,19 @@ async def test_three_pods_form_a_cluster_from_one_configuration_file_written_for
                 assert (await client.publish("audit.x", b"y")).error == ""
 
 
+@pytest.mark.spec("O115")
 def test_argo_events_configuration_starts_three_pods_with_token_authentication(tmp_path: Path) -> None:
-    """O115: the token is in an included file, and the nodes also use it for their own NATS connections."""
+    """The token is in an included file, and the nodes also use it for their own NATS connections."""
     (tmp_path / "auth.conf").write_text('authorization {\n  token: "abcd1234"\n}')
     pods = on_loopback(EVENT_BUS, tmp_path)
     with running(pods):
         assert page(f"{pods[0].monitoring_url}/varz")["auth_required"]
 
 
+@pytest.mark.spec("O41", "O42")
 @pytest.mark.asyncio
 async def test_command_lines_of_the_nats_streaming_kubernetes_operator_form_a_cluster(tmp_path: Path) -> None:
-    """O41, O42: the first pod bootstraps the cluster, and the others join without a list of peers.
+    """The first pod bootstraps the cluster, and the others join without a list of peers.
 
     The node IDs keep their quotation marks, because no shell removes them.
     """

@@ -62,10 +62,11 @@ def test_manual_enables_the_service_monitor_for_the_prometheus_scaler() -> None:
     assert monitor["metadata"]["labels"]["release"] == "prometheus"
 
 
+@pytest.mark.spec("O354", "O355")
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="Prometheus is not installed")
 @pytest.mark.asyncio
 async def test_both_scalers_follow_the_backlog_from_zero_through_a_leader_kill(tmp_path: Path) -> None:
-    """O354, O355: KEDA needs status 200 and a number from a pod, or exactly one series from Prometheus."""
+    """KEDA needs status 200 and a number from a pod, or exactly one series from Prometheus."""
     config = tmp_path / "stan.conf"
     config.write_text(f"streaming {{ {PATIENT}, store_limits: {json.dumps(example('values')['store']['limits'])} }}")
     path = urlsplit(trigger("metrics-api")["url"]).path

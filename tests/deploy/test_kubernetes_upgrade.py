@@ -148,6 +148,7 @@ def test_upgrade_replaces_a_broken_pod_first_and_pauses_whenever_a_pod_is_not_re
     assert pods.strategy() == rolling_update()
 
 
+@pytest.mark.spec("O957")
 @pytest.mark.parametrize(
     ("role", "options"),
     [("Leader", "-clustered -cluster_bootstrap -cluster_log_path {}/log"), ("FT_ACTIVE", "-ft_group orders")],
@@ -156,7 +157,7 @@ def test_upgrade_replaces_a_broken_pod_first_and_pauses_whenever_a_pod_is_not_re
 def test_upgrade_replaces_the_serving_pod_last(
     plane: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, role: str, options: str
 ) -> None:
-    """O957: there is no kubelet, so a wrapper runs the script's query for stan-2 against a local server."""
+    """There is no kubelet, so a wrapper runs the script's query for stan-2 against a local server."""
     pods, port, wrapper = Installation(plane, role.lower().replace("_", "-")), free_port(), tmp_path / "kubectl"
     wrapper.write_text(f"""#!/bin/sh
         [ "$3 $4" = "exec stan-2" ] || exec {shutil.which("kubectl")} "$@"
@@ -171,8 +172,8 @@ def test_upgrade_replaces_the_serving_pod_last(
     assert "Cannot tell whether stan-1 is the leader" in log
 
 
+@pytest.mark.spec("O958")
 def test_patched_strategy_is_respected_and_survives_a_failed_command_and_an_interruption(plane: ControlPlane) -> None:
-    """O958."""
     pods = Installation(plane, "patched")
     plane.request(pods.statefulset, {"spec": {"updateStrategy": rolling_update(2)}})
     plane.run(f"{SCRIPT} patched stan -- false", status=1)
@@ -192,9 +193,10 @@ def test_patched_strategy_is_respected_and_survives_a_failed_command_and_an_inte
     assert pods.strategy() == ON_DELETE
 
 
+@pytest.mark.spec("O958")
 @pytest.mark.parametrize("server_side", ["true", "false"])
 def test_upgrade_keeps_the_strategy_that_the_values_set(plane: ControlPlane, server_side: str) -> None:
-    """O958: Helm 4 applies on the server, where fields have owners. Helm 3 merges on the client."""
+    """Helm 4 applies on the server, where fields have owners. Helm 3 merges on the client."""
     pods = Installation(plane, f"values-{server_side}", f"{HELM_INSTALL} --server-side={server_side}")
     upgrade = "helm upgrade stan deploy/helm/stan --set stan.replicas=3"
     assert "set RollingUpdate" in pods.upgrade(f"{upgrade} --set updateStrategy.rollingUpdate.partition=2")
@@ -205,11 +207,11 @@ def test_upgrade_keeps_the_strategy_that_the_values_set(plane: ControlPlane, ser
     assert pods.strategy() == ON_DELETE
 
 
+@pytest.mark.spec("O958")
 @pytest.mark.parametrize("server_side", ["true", "false"])
 def test_upgrade_keeps_the_strategy_that_the_documented_overlay_sets(
     plane: ControlPlane, tmp_path: Path, server_side: str
 ) -> None:
-    """O958."""
     namespace, command = f"overlay-{server_side}", f"kubectl apply --server-side={server_side} -k {tmp_path}"
     shutil.copytree(REPOSITORY / "deploy/k8s", tmp_path / "k8s")
     overlay = f"namespace: {namespace}\nresources: [k8s/overlays/three-nodes]\n"
@@ -220,8 +222,9 @@ def test_upgrade_keeps_the_strategy_that_the_documented_overlay_sets(
     assert pods.strategy() == ON_DELETE
 
 
+@pytest.mark.spec("O956", "O958")
 def test_documented_commands_switch_to_on_delete_and_replace_the_pods(plane: ControlPlane) -> None:
-    """O956, O958: the script finishes what was begun by hand, and does not change the StatefulSet."""
+    """The script finishes what was begun by hand, and does not change the StatefulSet."""
     _, patch, list_revisions, _, replace = examples("Argo CD and Flux", "gitops")
     pods = Installation(plane, "gitops")
     plane.run(patch)
@@ -238,8 +241,8 @@ def test_documented_commands_switch_to_on_delete_and_replace_the_pods(plane: Con
     assert plane.request(pods.statefulset)["metadata"]["generation"] == generation
 
 
+@pytest.mark.spec("O959")
 def test_script_installs_into_a_new_namespace_but_refuses_a_mistyped_name(plane: ControlPlane) -> None:
-    """O959."""
     install = "helm upgrade --install stan deploy/helm/stan --create-namespace"
     assert "incomplete" not in plane.run(f"{SCRIPT} first stan -- {install} -n first --set typo=1", status=1)
     with upgrading(plane, "first", install) as script:

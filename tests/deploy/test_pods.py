@@ -77,8 +77,9 @@ def test_rolling_restart_of_the_pods_keeps_all_acked_messages_in_order(
     assert check(load.history, {CHANNEL: found}) == []
 
 
+@pytest.mark.spec("O38", "O553")
 def test_archive_script_receives_encrypted_files_if_the_chart_enables_encryption(tmp_path: Path) -> None:
-    """O38, O553: the server passes the messages that `max_msgs` removes to a script from the Helm values."""
+    """The server passes the messages that `max_msgs` removes to a script from the Helm values."""
     store = {
         "encryption": {"enabled": True, "secret": {"name": "login", "key": "key"}},
         "limits": {"max_msgs": 10},

@@ -75,8 +75,9 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.spec("O631")
 def test_client_trusts_a_private_ca_without_a_key_usage_extension(tmp_path: Path) -> None:
-    """O631: `openssl req -x509` creates such CA certificates, but Python 3.13 and later refuse them by default."""
+    """`openssl req -x509` creates such CA certificates, but Python 3.13 and later refuse them by default."""
     ca, files = write_openssl_certificate(tmp_path, HOST)
     with ServerProcess(options=("--tls", "--tlscert", files.cert, "--tlskey", files.key)) as server:
         done = subprocess.run(

@@ -13,10 +13,11 @@ from tests.support.work_queues import BOUNDED, configure, reload, wait_problem, 
 __all__ = ["former"]
 
 
+@pytest.mark.spec("B478")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("former", ["8c19e3f"], indirect=True)
 async def test_a_stale_record_removes_nothing_from_a_former_queue(former: Release, tmp_path: Path) -> None:
-    """B478: `other` remains a queue, and shows when the server has looked for acknowledged messages."""
+    """`other` remains a queue, and shows when the server has looked for acknowledged messages."""
     path = tmp_path / "stan.conf"
     options = (*configure(path, f"jobs {{ max_msgs: 3, {BOUNDED} }}"), "-ft_group", "pair")
     with NatsProcess() as nats, ServerProcess(nats_url=nats.url, monitoring=True, options=options) as server:

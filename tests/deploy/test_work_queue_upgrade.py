@@ -23,12 +23,13 @@ async def lead(nodes, nats, name):
     assert await all_follow(nodes, nats) is nodes[name]
 
 
+@pytest.mark.spec("B470", "B474", "B480")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("former", ["b5e0044"], indirect=True)
 async def test_work_queue_settings_take_effect_with_followers_of_an_older_release(
     former: Release, tmp_path: Path
 ) -> None:
-    """B470, B474, B480: if an older node becomes the leader, it ignores the settings but loses no unacked message."""
+    """If an older node becomes the leader, it ignores the settings but loses no unacked message."""
     options = configure(tmp_path / "stan.conf", f"jobs {{ max_msgs: 3, {BOUNDED}, single_active: true }}", PATIENT)
     nodes = ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node"))
     ours, old = nodes["a"], nodes["b"]
@@ -65,10 +66,11 @@ async def test_work_queue_settings_take_effect_with_followers_of_an_older_releas
         await end_alike(nodes, tmp_path / "copies")
 
 
+@pytest.mark.spec("B473", "B475")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("former", ["8c19e3f"], indirect=True)
 async def test_jobs_of_a_durable_that_an_older_release_deleted_go_to_the_next(former: Release, tmp_path: Path) -> None:
-    """B473, B475: 0.7.0 stored only the position of a durable that unsubscribed. It also opens the data again."""
+    """0.7.0 stored only the position of a durable that unsubscribed. It also opens the data again."""
     options = configure(tmp_path / "stan.conf", "jobs { max_msgs: 6, refuse_when_full: true }")
     with NatsProcess() as nats:
         server = ServerProcess(nats_url=nats.url, monitoring=True, options=options)
@@ -98,10 +100,11 @@ async def test_jobs_of_a_durable_that_an_older_release_deleted_go_to_the_next(fo
                 assert [one.sequence for one in await worker.take(5)] == [2, 4, 5, 6, 7]
 
 
+@pytest.mark.spec("B476", "B477")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("former", ["8c19e3f", "fd849eb"], indirect=True)
 async def test_jobs_survive_leaders_of_both_releases_in_turn(former: Release, tmp_path: Path) -> None:
-    """B476, B477: older nodes apply a durable's change of client, and an older leader continues from the mark."""
+    """Older nodes apply a durable's change of client, and an older leader continues from the mark."""
     options = configure(tmp_path / "stan.conf", "jobs { max_msgs: 20, refuse_when_full: true }", PATIENT)
     nodes = ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node"))
     nodes["b"].fork_host = nodes["c"].fork_host = former.host
@@ -136,12 +139,13 @@ async def test_jobs_survive_leaders_of_both_releases_in_turn(former: Release, tm
         await end_alike(nodes, tmp_path / "copies")
 
 
+@pytest.mark.spec("B476")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("former", ["fd849eb"], indirect=True)
 async def test_an_awaited_service_keeps_its_jobs_through_an_upgrade_and_a_rollback(
     former: Release, tmp_path: Path
 ) -> None:
-    """B476: 0.8.0 records the position of a deleted service even while another one is awaited."""
+    """0.8.0 records the position of a deleted service even while another one is awaited."""
     options = configure(tmp_path / "stan.conf", f'jobs {{ {BOUNDED}, keep_for: ["early", "late", "last"] }}')
     with NatsProcess() as nats:
         server = ServerProcess(nats_url=nats.url, monitoring=True, options=options)
@@ -159,10 +163,11 @@ async def test_an_awaited_service_keeps_its_jobs_through_an_upgrade_and_a_rollba
                     await restart(server, "kill", client)
 
 
+@pytest.mark.spec("B477")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("former", ["92c9f53"], indirect=True)
 async def test_a_position_survives_a_leader_that_does_not_know_it(former: Release, tmp_path: Path) -> None:
-    """B477: 0.9.0 replicates the positions, and leaves them alone when it updates the mark."""
+    """0.9.0 replicates the positions, and leaves them alone when it updates the mark."""
     options = configure(tmp_path / "stan.conf", "jobs { refuse_when_full: true }", PATIENT)
     nodes = ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node"))
     nodes["b"].fork_host = nodes["c"].fork_host = former.host

@@ -135,11 +135,12 @@ def test_any_configuration_text_raises_grammar_error_or_survives_a_round_trip(te
     assert plain(parse_file("f", {}, lambda _: render(plain(parsed.root))).root) == plain(parsed.root)
 
 
+@pytest.mark.spec("O130-O142")
 @pytest.mark.slow
 @settings(max_examples=examples(100))
 @given(FILES)
 def test_valid_configuration_files_are_parsed_as_nats_server_parses_them(text: str) -> None:
-    """O130 to O142: nats-server also reads the same values from our rendering of the parsed file."""
+    """nats-server also reads the same values from our rendering of the parsed file."""
     with tempfile.TemporaryDirectory() as folder:
         verdict = judge(text, Path(folder))
         assert verdict.is_accepted, verdict.output
@@ -148,11 +149,11 @@ def test_valid_configuration_files_are_parsed_as_nats_server_parses_them(text: s
     assert verdict.digest == handed_on.digest, handed_on.output
 
 
+@pytest.mark.spec("O131-O137")
 @pytest.mark.slow
 @settings(max_examples=examples(150))
 @given(DAMAGED)
 def test_odd_values_are_accepted_or_refused_as_by_nats_server(word: str) -> None:
-    """O131 to O137."""
     text = f"v: 1\nx: {word}\nport: $v\nport: $x\nport: 4222\n"
     with tempfile.TemporaryDirectory() as folder:
         verdict = judge(text, Path(folder))

@@ -68,19 +68,20 @@ def judged(words: list[str]) -> None:
         assert options.store in ("FILE", "MEMORY")
 
 
+@pytest.mark.spec("O1-O10")
 @pytest.mark.slow
 @settings(max_examples=examples(200))
 @given(st.lists(WORDS, max_size=6))
 def test_random_command_lines_raise_only_flag_or_config_errors(words: list[str]) -> None:
-    """O1-O10."""
     judged(words)
 
 
+@pytest.mark.spec("O150-O153")
 @pytest.mark.slow
 @settings(max_examples=examples(125), suppress_health_check=list(HealthCheck))
 @given(st.dictionaries(st.sampled_from([*KEY_NAMES, *(section.names[0] for section in SECTIONS)]), TREES, max_size=5))
 def test_random_streaming_configuration_sections_raise_only_config_errors(tmp_path: Path, section: dict) -> None:
-    """O150-O153: the sections have wrong types, unknown keys and out-of-range values at every level."""
+    """The sections have wrong types, unknown keys and out-of-range values at every level."""
     path = tmp_path / "c"
     path.write_text(render({"streaming": section}), encoding="utf-8", errors="surrogateescape")
     judged(["-sc", str(path)])

@@ -13,6 +13,7 @@ from tests.fuzz.world import world
 from tests.support.effort import counts
 
 
+@pytest.mark.spec("B25-B32", "B40-B75", "B80-B105", "B110", "B111", "B120")
 @counts(quick=12, slow=50)
 def test_random_client_requests_get_the_specified_response(count: int) -> None:
     """A refused request leaves no state behind (B25 to B32, B40 to B75, B80 to B105, B110, B111, B120)."""
@@ -49,21 +50,23 @@ def test_corrupt_input_from_nats_at_worst_closes_the_nats_connection(count: int)
     run("damage", examples=count)
 
 
+@pytest.mark.spec("O581")
 @counts(quick=10, slow=40)
 def test_arbitrary_operator_requests_get_exactly_one_response(count: int) -> None:
-    """O581."""
     run("operators", examples=count)
 
 
+@pytest.mark.spec("O621")
 @counts(quick=40, slow=250)
 def test_no_configuration_ends_in_a_traceback(count: int) -> None:
-    """O621: reading a configuration raises only ConfigError, whatever its variable names and value types are."""
+    """Reading a configuration raises only ConfigError, whatever its variable names and value types are."""
     run("config-errors", examples=count)
 
 
+@pytest.mark.spec("O621")
 @counts(quick=10, slow=80)
 def test_generated_nats_configuration_is_valid_if_and_only_if_the_users_file_is(count: int) -> None:
-    """O621: the server generates its embedded NATS server's configuration from the user's configuration file.
+    """The server generates its embedded NATS server's configuration from the user's configuration file.
 
     `nats-server -t` must give both the same verdict, except for settings that this server refuses on purpose.
     """

@@ -14,8 +14,9 @@ from server.protocol.stan_pb2 import Ack, PubMsg
 from tests.fuzz.inner_loops import check_round, implementations
 
 
+@pytest.mark.spec("B98", "B99", "B245", "O940")
 def test_c_and_python_parsers_agree_on_valid_fragmented_and_corrupt_input() -> None:
-    """B98, B99, B245, O940: both produce the same stored messages, PubAcks, subscriber acks and tallies."""
+    """Both produce the same stored messages, PubAcks, subscriber acks and tallies."""
     for seed in range(120):
         check_round(seed)
 

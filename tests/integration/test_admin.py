@@ -132,8 +132,9 @@ async def test_leader_that_refuses_requests_names_the_missing_option(server, cli
     assert done == (1, "", f"stan-admin: {reason}\n")
 
 
+@pytest.mark.spec("O624")
 async def test_cluster_add_suggests_the_missing_server_option_despite_a_wildcard_subscriber(server):
-    """O624: without `-cluster_allow_add_remove_node`, no node subscribes to requests to add a node.
+    """Without `-cluster_allow_add_remove_node`, no node subscribes to requests to add a node.
 
     `stan-admin` cannot rely on NATS to report "no responders", because any wildcard subscriber suppresses that status.
     """
@@ -145,8 +146,9 @@ async def test_cluster_add_suggests_the_missing_server_option_despite_a_wildcard
     assert done.err.endswith("start the nodes with -cluster_allow_add_remove_node\n")
 
 
+@pytest.mark.spec("O624")
 async def test_cluster_add_reports_that_an_older_leader_does_not_accept_the_request(server):
-    """O624: a leader of release 0.2.0 does not report whether it allows adding nodes.
+    """A leader of release 0.2.0 does not report whether it allows adding nodes.
 
     `stan-admin` infers the refusal from the "no responders" status that NATS returns for the request.
     """
@@ -192,8 +194,8 @@ async def test_top_restores_the_terminal_on_every_kind_of_exit(server, client, e
     await asyncio.to_thread(watch)
 
 
+@pytest.mark.spec("O872")
 async def test_listings_of_one_channel(server, client):
-    """O872."""
     for words in (("subs", "ls"), ("durables", "ls"), ("pending",)):
         (found,) = (await run(server, *words, "bills", "--json", how=in_process)).document
         assert found["durable_name"] == "away"

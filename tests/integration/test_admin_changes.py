@@ -24,8 +24,9 @@ def run(server, *arguments, how=in_process):
     return how(*arguments, "--server", server.url)
 
 
+@pytest.mark.spec("O582", "O583")
 def test_clients_continue_after_a_purge_or_a_delete(server, program, names):
-    """O582, O583: a subscriber of a purged channel keeps receiving. After a delete, its client can subscribe again."""
+    """A subscriber of a purged channel keeps receiving. After a delete, its client can subscribe again."""
     with ClientWorker(program, names) as client:
         client.connect(server.url, names)
         client.subscribe("auto", names, "first")
@@ -99,8 +100,9 @@ def test_error_lists_possible_causes_when_the_server_refuses_requests():
         assert "started without -allow_data_requests" in refused.err
 
 
+@pytest.mark.spec("O584", "O585")
 def test_durable_can_be_reset_or_removed_once_it_is_offline(server):
-    """O584, O585: after a reset, the client resumes at the new position. After a removal, it starts over."""
+    """After a reset, the client resumes at the new position. After a removal, it starts over."""
     with ClientWorker(python_client(), "app") as client:
         client.connect(server.url, "app")
         publish_all(client, "bills", "1", "2", "3", "4")
@@ -135,8 +137,8 @@ def test_durable_can_be_reset_or_removed_once_it_is_offline(server):
         client.call("closed", "close")
 
 
+@pytest.mark.spec("O586")
 def test_closing_a_client_frees_its_id(server):
-    """O586."""
     with ClientWorker(python_client(), "first") as client:
         client.connect(server.url, "billing")
         assert run(server, "clients", "close", "billing", "--yes").out == 'client "billing" closed\n'
@@ -147,9 +149,9 @@ def test_closing_a_client_frees_its_id(server):
             successor.call("closed", "close")
 
 
+@pytest.mark.spec("O581")
 @pytest.mark.asyncio
 async def test_read_only_nats_user_gets_a_permissions_error_from_channels_delete():
-    """O581."""
     viewer = (
         '{user: viewer, password: p, permissions: {publish: "_STAN.data.test-cluster.read.>", subscribe: "_INBOX.>"}}'
     )

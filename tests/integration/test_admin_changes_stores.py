@@ -23,9 +23,10 @@ COUNT = 80
 """Removing this many large messages takes five log entries."""
 
 
+@pytest.mark.spec("O583", "O585")
 @pytest.mark.asyncio
 async def test_channels_purge_completes_on_the_next_leader_if_the_leader_is_killed():
-    """O583, O585: a large purge takes several steps, and the leader is killed as soon as the first has taken effect.
+    """A large purge takes several steps, and the leader is killed as soon as the first has taken effect.
 
     A durable that was reset before the purge must keep its new position.
     """
@@ -58,8 +59,8 @@ async def test_channels_purge_completes_on_the_next_leader_if_the_leader_is_kill
         assert bad_lines(nodes.running, allowed=(NO_QUORUM,)) == []
 
 
+@pytest.mark.spec("O582-O585", "O934")
 def test_changes_to_an_sql_store_survive_a_kill(names):
-    """O582 to O585, O934."""
     options = ("-allow_data_requests", "--sql_driver", "postgres", "--sql_source", created("postgres"))
     with ServerProcess(store="SQL", options=options) as server:
 

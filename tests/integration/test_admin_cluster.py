@@ -57,9 +57,10 @@ async def test_cluster_transfer_makes_the_named_node_leader_and_loses_no_acked_m
     assert bad_lines(nodes.nodes.values(), allowed=allowed) == []
 
 
+@pytest.mark.spec("O940-O944")
 @pytest.mark.asyncio
 async def test_clients_ls_finds_the_busiest_publisher_on_the_current_leader(nodes):
-    """O940-O944: a node that is not the leader, or no longer, reports no rates instead of 0."""
+    """A node that is not the leader, or no longer, reports no rates instead of 0."""
     urls = {name: one.wait_for_log("Starting http monitor on ").rpartition(" ")[2] for name, one in nodes.nodes.items()}
 
     def clients_ls(where, *words):
@@ -101,8 +102,9 @@ def test_cluster_remove_removes_a_node_after_confirmation_and_cluster_add_restor
     assert set(members(nodes)) == {"a", "b", "c"}
 
 
+@pytest.mark.spec("O660")
 def test_dry_runs_of_cluster_commands_leave_the_membership_unchanged(nodes):
-    """O660: a dry run shows the resulting quorum, and refuses a node that is not a member."""
+    """A dry run shows the resulting quorum, and refuses a node that is not a member."""
     follower, name = nodes.followers()[0].node_id, f'cluster "{nodes.cluster_id}"'
     for words, effect in (
         (("remove", follower), f"leaves {name} with 2 members"),
@@ -119,8 +121,9 @@ def test_dry_runs_of_cluster_commands_leave_the_membership_unchanged(nodes):
     assert set(members(nodes)) == {"a", "b", "c"}
 
 
+@pytest.mark.spec("O640", "O647")
 def test_removed_node_is_not_shown_as_healthy(nodes):
-    """O640, O647: /healthz, the metrics, the console and `stan-admin status` show it as not ready until it rejoins."""
+    """/healthz, the metrics, the console and `stan-admin status` show it as not ready until it rejoins."""
     gone = nodes.followers()[0]
     url = f"http://{gone.wait_for_log('Starting http monitor on ').rpartition(' ')[2]}"
     mark = gone.mark()
@@ -146,8 +149,8 @@ def test_removed_node_is_not_shown_as_healthy(nodes):
     assert f"Git commit: [{node['commit'] or UNKNOWN_COMMIT}]" in gone.log
 
 
+@pytest.mark.spec("O642")
 def test_misspelt_node_ids_are_reported_in_text_json_and_exit_status(nodes):
-    """O642."""
     error = f'cluster "{nodes.cluster_id}" has no member "typo"; its members are a, b, c'
     assert cluster(nodes, "remove", "typo", "--yes", how=in_process) == (1, "", f"stan-admin: {error}\n")
     done = cluster(nodes, "remove", "typo", "--yes", "--json", how=in_process)

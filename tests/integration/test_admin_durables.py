@@ -36,8 +36,9 @@ def prepare(server, channel, *durables, count=0, client_id="app"):
     asyncio.run(work())
 
 
+@pytest.mark.spec("O651")
 def test_durables_reset_accepts_timestamps_as_printed_by_messages_get_and_the_server_log(server):
-    """O651: the durable resumes at the first message from that time. A log timestamp is in the server's time zone."""
+    """The durable resumes at the first message from that time. A log timestamp is in the server's time zone."""
     prepare(server, "times", "d", count=5)
 
     def reset(to):
@@ -55,8 +56,9 @@ def test_durables_reset_accepts_timestamps_as_printed_by_messages_get_and_the_se
     assert run(server, "channels", "purge", "times", "--before", logged, "--yes", "--json").document[0]["messages"] == 5
 
 
+@pytest.mark.spec("O652")
 def test_durables_reset_moves_to_the_position_that_its_confirmation_prompt_showed(server):
-    """O652: messages that arrive during the prompt are not skipped, and a dry run changes nothing."""
+    """Messages that arrive during the prompt are not skipped, and a dry run changes nothing."""
     prepare(server, "effect", "d", count=5)
     command = ("durables", "reset", "effect", "d", "--to")
     assert "to message 4 skips 3 messages" in run(server, *command, "4", "--dry-run", "--yes").out
@@ -70,8 +72,8 @@ def test_durables_reset_moves_to_the_position_that_its_confirmation_prompt_showe
     assert (planned["dry_run"], planned["skipped"], planned["repeated"], planned["next"]) == (True, 2, 0, 8)
 
 
+@pytest.mark.spec("O650")
 def test_ambiguous_values_are_refused_and_leave_the_durable_unchanged(server):
-    """O650."""
     prepare(server, "doubt", "d", count=3)
     before = run(server, "durables", "rm", "doubt", "d", "--dry-run", "--json").document
     for to in ("", " ", "1,000", "1_0", "1.000", "20260331", "5", "9" * 30, "2999-01-01"):
@@ -89,8 +91,8 @@ def test_ambiguous_values_are_refused_and_leave_the_durable_unchanged(server):
     assert [run(server, *reset, to).document["next"] for to in ("003", "0")] == [3, 1]
 
 
+@pytest.mark.spec("O653")
 def test_durables_are_removed_by_name_patterns_and_age(server):
-    """O653."""
     prepare(server, "left.a", *(f"tmp-{number}" for number in range(101)), "tmp-1*", "keep")
     for client_id in ("one", "two"):
         prepare(server, "left.b", "tmp-x", client_id=client_id)

@@ -36,8 +36,8 @@ def stored(server: ServerProcess, channel: str) -> list[int]:
     return [one["sequence"] for one in run(server, f"messages ls {channel} --from 1 --json").document]
 
 
+@pytest.mark.spec("O660")
 def test_dry_runs_print_their_effect_and_change_nothing(server):
-    """O660."""
     publish(server, "dry", 1200)
     for line, effect, document in (
         (
@@ -92,9 +92,9 @@ def test_dry_runs_print_their_effect_and_change_nothing(server):
     assert run(server, "messages ls dry.out").err == 'stan-admin: there is no channel "dry.out"\n'
 
 
+@pytest.mark.spec("O660")
 @pytest.mark.asyncio
 async def test_dry_run_does_not_close_the_client(server):
-    """O660."""
     async with await RawClient.connect(server.url, "billing") as client:
         await client.subscribe("bills")
         done = await asyncio.to_thread(run, server, "clients close billing --dry-run")
@@ -102,12 +102,12 @@ async def test_dry_run_does_not_close_the_client(server):
         assert (await client.publish_nowait("bills", b"x")).error == ""
 
 
+@pytest.mark.spec("O661")
 @pytest.mark.parametrize(
     ("channel", "line", "status", "left"),
     [("a", "channels purge a", 0, [4, 5]), ("b", "channels delete b", 1, [1, 2, 3, 4, 5])],
 )
 def test_messages_that_arrive_during_the_prompt_are_not_removed(server, channel, line, status, left):
-    """O661."""
     publish(server, channel, 3)
     with Terminal(*line.split(), "--server", server.url) as terminal:
         assert "sequences 1 to 3" in terminal.wait_for(r"\[y/N\]: ")
@@ -117,17 +117,18 @@ def test_messages_that_arrive_during_the_prompt_are_not_removed(server, channel,
     assert stored(server, channel) == left
 
 
+@pytest.mark.spec("O660")
 @pytest.mark.parametrize(("channel", "line"), [("c", "messages copy c c.out"), ("d", "dead-letters replay d")])
 def test_commands_that_destroy_nothing_do_not_prompt(server, channel, line):
-    """O660: `messages copy` and `dead-letters replay` run without --yes, even on a terminal."""
+    """`messages copy` and `dead-letters replay` run without --yes, even on a terminal."""
     publish(server, channel, 3)
     with Terminal(*line.split(), "--server", server.url) as terminal:
         assert terminal.wait_end() == 0, terminal.text
     assert stored(server, f"{channel}.out") == [1, 2, 3]
 
 
+@pytest.mark.spec("O661")
 def test_purge_reports_a_channel_that_was_recreated_during_the_prompt(server):
-    """O661."""
     publish(server, "again", 3)
     with Terminal("channels", "purge", "again", "--server", server.url) as terminal:
         terminal.wait_for(r"\[y/N\]: ")
@@ -139,17 +140,18 @@ def test_purge_reports_a_channel_that_was_recreated_during_the_prompt(server):
     assert stored(server, "again") == [1, 2]
 
 
+@pytest.mark.spec("O660")
 @pytest.mark.asyncio
 async def test_dry_run_of_a_replay_reports_a_message_that_is_not_a_dead_letter(server):
-    """O660."""
     async with await RawClient.connect(server.url, "plain") as client:
         assert (await client.publish_nowait("plain", b"x")).error == ""
     done = await asyncio.to_thread(run, server, "dead-letters replay plain --dry-run")
     assert (done.status, "message 1, which is not a dead letter" in done.err) == (1, True)
 
 
+@pytest.mark.spec("O662")
 def test_copy_purge_and_replay_accept_sequence_ranges_beyond_the_stored_messages(server):
-    """O662: each command acts on the stored messages within the range, which may be none."""
+    """Each command acts on the stored messages within the range, which may be none."""
     publish(server, "short", 5)
     assert run(server, "channels purge short --to-seq 2 --yes").status == 0
     for options, count in (("--from 6", 0), ("--from 9", 0), ("--from 5 --to 4", 0), ("--to 6", 3)):
@@ -165,6 +167,7 @@ def test_copy_purge_and_replay_accept_sequence_ranges_beyond_the_stored_messages
     assert stored(server, "tmp.b") == [6, 7]
 
 
+@pytest.mark.spec("O947")
 @pytest.mark.parametrize(
     ("channel", "line", "count"),
     [
@@ -174,7 +177,6 @@ def test_copy_purge_and_replay_accept_sequence_ranges_beyond_the_stored_messages
     ],
 )
 def test_removals_name_the_consumers_that_need_the_messages(server, channel, line, count):
-    """O947."""
 
     async def subscribe_and_close() -> None:
         async with await RawClient.connect(server.url, "billing") as client:
@@ -194,8 +196,8 @@ def test_removals_name_the_consumers_that_need_the_messages(server, channel, lin
         assert document["backlog"] == {"consumers": 1, "largest": [consumer]}
 
 
+@pytest.mark.spec("O949")
 def test_number_that_resembles_a_time_is_a_sequence_and_the_command_says_so(server):
-    """O949."""
     publish(server, "timed", 3)
     for line, status in (
         ("messages copy timed x --dry-run --to", 0),

@@ -28,8 +28,9 @@ def nodes() -> Iterator[ThreeNodes]:
         yield running
 
 
+@pytest.mark.spec("O643")
 async def test_next_leader_serves_commands_that_start_while_the_leader_hangs(nodes):
-    """O643: one of the `stan-admin` commands is `messages copy`, whose retry must not create duplicates."""
+    """One of the `stan-admin` commands is `messages copy`, whose retry must not create duplicates."""
     place = ("--server", nodes.url, "--cluster", nodes.cluster_id)
     async with await RawClient.connect(nodes.url, "me", cluster_id=nodes.cluster_id) as client:
         await publish_again(client, "orders", b"one")
@@ -49,8 +50,9 @@ async def test_next_leader_serves_commands_that_start_while_the_leader_hangs(nod
     assert len(copy.document) == len(before)
 
 
+@pytest.mark.spec("O643", "O644")
 async def test_only_idempotent_requests_are_retried_when_the_leader_hangs(nodes):
-    """O643, O644: deleting a channel is retried. Closing a client is not, because it may have reconnected."""
+    """Deleting a channel is retried. Closing a client is not, because it may have reconnected."""
     async with (
         await RawClient.connect(nodes.url, "stays", cluster_id=nodes.cluster_id) as client,
         connected((nodes.url,), Security()) as link,

@@ -5,6 +5,8 @@ import re
 import shlex
 from contextlib import ExitStack
 
+import pytest
+
 from server.admin.connection import ClusterAddress, run_connected
 from server.admin.monitoring_client import open_monitors
 from server.monitoring.console.details import DETAILS, MESSAGES
@@ -16,8 +18,8 @@ from tests.support.raw_client import RawClient
 from tests.support.three_nodes import ThreeNodes, bad_lines
 
 
+@pytest.mark.spec("O870", "O871", "O933")
 def test_purge_on_any_node():
-    """O870, O871, O933."""
 
     async def publish(url):
         async with await RawClient.connect(url, "me") as client:
@@ -65,8 +67,9 @@ def offered(cluster, node, channel):
     return problem["advice"].split("`")[1], [one["get"] for one in messages], [one["skip"] for one in pending]
 
 
+@pytest.mark.spec("O855", "O870")
 def test_admin_commands_suggested_by_monitoring_reach_the_right_cluster_group_on_one_host(tmp_path):
-    """O855, O870: a node's monitoring suggests `stan-admin` command lines for the operator to paste.
+    """A node's monitoring suggests `stan-admin` command lines for the operator to paste.
 
     Here two cluster groups share a host. The commands must work even if the node that suggested them has exited or
     hangs.

@@ -29,9 +29,10 @@ authorization { users: [{user: anyone}, {user: operator, password: p, permission
 """
 
 
+@pytest.mark.spec("O805")
 @pytest.mark.asyncio
 async def test_admin_commands_report_that_the_original_server_does_not_support_them(monkeypatch):
-    """O805: `stan-admin` recognises the original server because it answers a STAN ping but no admin request.
+    """`stan-admin` recognises the original server because it answers a STAN ping but no admin request.
 
     If NATS permissions forbid that ping, the commands must still work against our server.
     """

@@ -37,8 +37,8 @@ def publishing(server, channel, text):
             process.kill()
 
 
+@pytest.mark.spec("O997")
 async def test_copy_waits_for_a_full_queue_and_resumes_after_a_signal(server, tmp_path):
-    """O997."""
     messages = [(b"", ""), (bytes(range(256)), "answer"), ("é\n".encode(), ""), *((b"%d" % n, "") for n in range(5))]
     async with await RawClient.connect(server.url, "me") as client:
         for data, reply in messages:
@@ -66,9 +66,9 @@ async def test_copy_can_be_interrupted_while_its_pipe_is_idle(server):
         assert "1 message published, up to line 1. To continue" in process.stdout.read()
 
 
+@pytest.mark.spec("O997")
 @pytest.mark.parametrize("action", ["SIG_DFL", "SIG_IGN"])
 async def test_sighup_interrupts_a_copy_unless_it_runs_under_nohup(server, action):
-    """O997."""
     async with await RawClient.connect(server.url, action) as client:
         await client.publish(action, b"")
     script = f"import signal, server.admin.main as m; signal.signal(signal.SIGHUP, signal.{action}); m.main()"
@@ -90,8 +90,8 @@ async def test_sighup_interrupts_a_copy_unless_it_runs_under_nohup(server, actio
     assert status == (0 if action == "SIG_IGN" else 128 + signal.SIGHUP)
 
 
+@pytest.mark.spec("O998")
 async def test_reset_lists_and_closes_the_clients_of_an_online_durable(server):
-    """O998."""
     reset = ("durables", "reset", "bills", "d", "--to", "2", "--close-clients")
     async with await RawClient.connect(server.url, "a") as one, await RawClient.connect(server.url, "b") as two:
         for client in (one, two):
@@ -110,8 +110,8 @@ async def test_reset_lists_and_closes_the_clients_of_an_online_durable(server):
         assert (message.sequence, message.redelivered) == (2, False)
 
 
+@pytest.mark.spec("O998")
 async def test_reset_warns_of_each_client_that_sends_no_pings(server):
-    """O998."""
     reset = ("durables", "reset", "mail", "d", "--to", "first", "--close-clients")
     warning = 'stan-admin: client "old" sends no pings, so it cannot notice the close: restart it afterwards\n'
     identity = ClientIdentity("old", conn_id=b"", protocol=0, ping_interval_s=0, ping_max_out=0)
@@ -127,8 +127,8 @@ async def test_reset_warns_of_each_client_that_sends_no_pings(server):
         assert {one["client"]: one["sends_pings"] for one in done.document["closed"]} == {"old": False, "new": True}
 
 
+@pytest.mark.spec("O998")
 async def test_replay_from_a_time_does_not_discard_the_backlog_of_a_service_that_is_behind(server):
-    """O998."""
     reset = ("durables", "reset", "behind", "d", "--close-clients", "--yes", "--to")
     async with await RawClient.connect(server.url, "slow") as client:
         await client.subscribe("behind", durable_name="d", auto_ack=False)

@@ -88,9 +88,10 @@ async def test_backup_under_load_contains_every_message_acked_before_it_started(
             assert min(live.sequences) > 1, "the durable began anew"
 
 
+@pytest.mark.spec("O416", "O426")
 @pytest.mark.parametrize("index", [1, 2])
 def test_node_that_joins_a_cluster_restored_from_a_backup_gets_the_restored_data(index: int, tmp_path: Path) -> None:
-    """O416, O426: the backup is at Raft index 1 or 2, which an empty node's log also reaches without that data."""
+    """The backup is at Raft index 1 or 2, which an empty node's log also reaches without that data."""
     backup = make_backup(tmp_path, index=index)
     restore(backup, tmp_path / "a", Clustered(node_id="a", log_path=str(tmp_path / "log-a")))
     with NatsProcess() as nats_server:

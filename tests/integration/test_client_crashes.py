@@ -71,10 +71,11 @@ def dead_letters(client: ClientWorker, channel: str) -> list[object]:
     return [data for data in data_of(client.messages("dead")) if data != "marker"]
 
 
+@pytest.mark.spec("B451", "B452")
 def test_surviving_queue_member_receives_a_killed_members_messages(
     program: ClientProgram, server: ServerProcess, client: ClientWorker, names: str
 ) -> None:
-    """B451, B452: the killed member's messages are redelivered, and later ones go only to the survivor."""
+    """The killed member's messages are redelivered, and later ones go only to the survivor."""
     channel = f"limited.{names}"
     client.subscribe("member", channel, group=GROUP, ack_wait_s=LONG_S)
     connz = f"{server.monitoring_url}/connz"
@@ -94,10 +95,11 @@ def test_surviving_queue_member_receives_a_killed_members_messages(
     assert [(event["data"], event["redelivered"]) for event in later] == [(data, False) for data in payloads[10:]]
 
 
+@pytest.mark.spec("B451", "B453")
 def test_messages_wait_for_the_next_worker_if_the_only_queue_member_was_killed(
     program: ClientProgram, server: ServerProcess, client: ClientWorker, names: str
 ) -> None:
-    """B451, B453: deliveries to the killed worker must not turn the messages into dead letters.
+    """Deliveries to the killed worker must not turn the messages into dead letters.
 
     The next worker joins only after an unacked message on a control channel has reached the delivery limit.
     """
@@ -119,6 +121,7 @@ def test_messages_wait_for_the_next_worker_if_the_only_queue_member_was_killed(
 
 # Every case restarts a program several times. The C program starts fastest, so it runs all cases, and the other
 # programs run one case each.
+@pytest.mark.spec("B276", "B454", "B455")
 @pytest.mark.parametrize(
     ("program", "kind", "place"),
     [
@@ -132,7 +135,7 @@ def test_messages_wait_for_the_next_worker_if_the_only_queue_member_was_killed(
 def test_only_poison_messages_become_dead_letters(
     program: ClientProgram, server: ServerProcess, client: ClientWorker, names: str, kind: str, place: str
 ) -> None:
-    """B276, B454, B455: a worker that crashes on poison messages and restarts still processes all the others."""
+    """A worker that crashes on poison messages and restarts still processes all the others."""
     channel, group, positions = f"limited.{names}", GROUPS[kind], POISON_INDEXES[place]
     payloads = [f"poison{index}" if index in positions else data for index, data in enumerate(numbered(10))]
     poison = [payloads[index] for index in positions]
@@ -159,10 +162,11 @@ def test_only_poison_messages_become_dead_letters(
     assert all(handled.count(data) >= DELIVERIES for data in poison), handled
 
 
+@pytest.mark.spec("B268", "B450")
 def test_messages_lost_in_transit_are_redelivered_after_a_reconnect(
     program: ClientProgram, server: ServerProcess, client: ClientWorker, names: str
 ) -> None:
-    """B268, B450: the subscriber's connection drops `MaxInflight` messages and then breaks."""
+    """The subscriber's connection drops `MaxInflight` messages and then breaks."""
     payloads = numbered(10)
     with TcpLine(server.port) as line, ClientWorker(program, "subscriber") as subscriber:
         subscriber.connect(f"nats://{HOST}:{line.entrance}", f"{names}-subscriber")

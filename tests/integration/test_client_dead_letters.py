@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.client_worker import ClientWorker, data_of, every_library, publish_all
 from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
 
@@ -17,8 +19,9 @@ def wait_for(client: ClientWorker, name: str, data: str, count: int = 1) -> None
     client.wait_until(lambda: data_of(client.messages(name)).count(data) >= count, f"{count} times {data} in {name}")
 
 
+@pytest.mark.spec("B276", "B277", "B279")
 def test_unacked_message_becomes_a_dead_letter_once(tmp_path: Path) -> None:
-    """B276, B277, B279: the message is dead-lettered at the delivery limit, even if the leader is killed first."""
+    """The message is dead-lettered at the delivery limit, even if the leader is killed first."""
     (tmp_path / "stan.conf").write_text(CONFIGURATION)
     with (
         ThreeNodes(options=("-sc", str(tmp_path / "stan.conf"))) as nodes,

@@ -25,20 +25,21 @@ def nodes() -> Iterator[ThreeNodes]:
         assert bad_lines(running.nodes.values()) == []
 
 
+@pytest.mark.spec("B390", "B394", "B403")
 @pytest.mark.may_log(NO_QUORUM)
 def test_client_under_load_continues_after_leader_kills(program: ClientProgram, nodes: ThreeNodes, names: str) -> None:
-    """B390, B394, B403: every acknowledged publish is delivered, and duplicates are flagged as redelivered."""
+    """Every acknowledged publish is delivered, and duplicates are flagged as redelivered."""
     with loaded(program, nodes, names) as client:
         for _ in range(KILLS):
             kill_leader(nodes)
             client.wait_acked(len(client.acked) + ACKS_BETWEEN_KILLS)
 
 
+@pytest.mark.spec("B390", "B392", "B394")
 @pytest.mark.may_log(NO_QUORUM)
 def test_new_leader_redelivers_only_the_unacked_messages_of_a_durable(
     program: ClientProgram, nodes: ThreeNodes, names: str
 ) -> None:
-    """B390, B392, B394."""
     with ClientWorker(program, f"{names}-0") as one, ClientWorker(program, f"{names}-1") as other:
         for number, worker in enumerate((one, other)):
             worker.connect(nodes.url, f"{names}-{number}", CLUSTER_ID)

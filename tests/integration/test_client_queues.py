@@ -27,10 +27,11 @@ def others(program: ClientProgram, server: ServerProcess, names: str) -> Iterato
                 worker.call("closed", "close")
 
 
+@pytest.mark.spec("B300", "B305")
 def test_queue_members_receive_equal_shares_of_the_messages(
     client: ClientWorker, others: list[ClientWorker], names: str
 ) -> None:
-    """B300, B305: each message goes to one queue member, and a plain subscription receives all of them.
+    """Each message goes to one queue member, and a plain subscription receives all of them.
 
     No member acknowledges, because one that acked late would get fewer messages.
     """
@@ -47,10 +48,10 @@ def test_queue_members_receive_equal_shares_of_the_messages(
     assert [len(data) for data in received] == [4, 4, 4]
 
 
+@pytest.mark.spec("B312")
 def test_unacked_messages_of_a_leaving_member_are_redelivered_to_the_others(
     client: ClientWorker, others: list[ClientWorker], names: str
 ) -> None:
-    """B312."""
     stays, leaves = others
     leaves.subscribe("member", names, "first", group=GROUP, manual=True)
     publish_all(client, names, "m1", "m2", "m3")
@@ -64,10 +65,10 @@ def test_unacked_messages_of_a_leaving_member_are_redelivered_to_the_others(
     assert marks(stays.wait_messages("member", 3))[2:] == [("m4", False)]
 
 
+@pytest.mark.spec("B309", "B310")
 def test_unacked_message_is_redelivered_to_the_queue_group_until_acked(
     client: ClientWorker, others: list[ClientWorker], names: str
 ) -> None:
-    """B309, B310."""
     for worker in others:
         worker.subscribe("member", names, "first", group=GROUP, ack_wait_s=1, manual=True)
     publish_all(client, names, "m1")
@@ -80,10 +81,11 @@ def test_unacked_message_is_redelivered_to_the_queue_group_until_acked(
     assert set(marks(received())) == {("m1", False), ("m1", True)}
 
 
+@pytest.mark.spec("B301", "B315", "B316")
 def test_durable_queue_group_is_resumed_by_another_client(
     client: ClientWorker, others: list[ClientWorker], names: str
 ) -> None:
-    """B301, B315, B316: the new member receives the unacked messages first, whatever start position it requests."""
+    """The new member receives the unacked messages first, whatever start position it requests."""
     first, second = others
     first.subscribe("member", names, "first", durable="d", group=GROUP, manual=True)
     publish_all(client, names, "m1", "m2", "m3")
@@ -98,9 +100,10 @@ def test_durable_queue_group_is_resumed_by_another_client(
     assert data_of(second.wait_messages("again", 4)) == ["m1", "m2", "m3", "m4"]
 
 
+@pytest.mark.spec("B360", "B361", "B363", "B366", "B368")
 @ends(killed=("c", "stan-client"))
 def test_unacked_messages_are_redelivered_after_a_server_restart(program: ClientProgram, names: str, end: str) -> None:
-    """B360, B361, B363, B366, B368: plain subscriptions and queue groups continue without subscribing again.
+    """Plain subscriptions and queue groups continue without subscribing again.
 
     Acked messages are not redelivered. A durable queue group that was offline receives its messages when it resumes.
     """

@@ -5,6 +5,8 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
+import pytest
+
 from tests.support.client_builds import ClientProgram
 from tests.support.client_worker import ClientWorker, Event, data_of, publish_all
 from tests.support.processes import wait_until
@@ -38,11 +40,12 @@ def of_all(workers: list[ClientWorker], name: str) -> list[Event]:
     return [event for worker in workers for event in worker.messages(name)]
 
 
+@pytest.mark.spec("B291", "B360", "B363", "B368", "B284")
 @ends(killed=("c", "python"))
 def test_durables_receive_only_unacked_messages_after_a_server_restart(
     program: ClientProgram, names: str, end: str
 ) -> None:
-    """B291, B360, B363, B368, B284: an open durable continues by itself, and a closed one can be resumed."""
+    """An open durable continues by itself, and a closed one can be resumed."""
     with ServerProcess(store="FILE") as server, ClientWorker(program, names) as client:
         client.connect(server.url, names)
         client.subscribe("open", names, "first", durable="open", ack_wait_s=1, manual=True)
@@ -75,9 +78,10 @@ def test_durables_receive_only_unacked_messages_after_a_server_restart(
         client.call("closed", "close")
 
 
+@pytest.mark.spec("B300", "B360", "B361", "B363")
 @ends(killed=("node", "stan-client"))
 def test_queue_group_continues_after_a_server_restart(program: ClientProgram, names: str, end: str) -> None:
-    """B300, B360, B361, B363: unacked messages are redelivered, and each new message goes to one queue member."""
+    """Unacked messages are redelivered, and each new message goes to one queue member."""
     with ServerProcess(store="FILE") as server, processes(program, server.url, names, 3) as workers:
         for worker in workers:
             worker.subscribe("member", names, "first", group=GROUP, ack_wait_s=1, manual=True)
@@ -109,8 +113,9 @@ def test_queue_group_continues_after_a_server_restart(program: ClientProgram, na
             worker.call("closed", "close")
 
 
+@pytest.mark.spec("B312", "B341", "B345")
 def test_other_queue_members_receive_the_unacked_messages_of_a_crashed_one(program: ClientProgram, names: str) -> None:
-    """B312, B341, B345: the server detects the crash through missed heartbeats, long before the ack wait expires."""
+    """The server detects the crash through missed heartbeats, long before the ack wait expires."""
     options = ("-hbi", "500ms", "-hbt", "20s", "-hbf", "1")  # NATS reports a dead client without a timeout
     with (
         ServerProcess(store="FILE", options=options) as server,
@@ -131,10 +136,10 @@ def test_other_queue_members_receive_the_unacked_messages_of_a_crashed_one(progr
             worker.call("closed", "close")
 
 
+@pytest.mark.spec("B50", "B51", "B283", "B284")
 def test_restarted_client_takes_over_its_id_and_resumes_its_durable(
     program: ClientProgram, names: str, server: ServerProcess
 ) -> None:
-    """B50, B51, B283, B284."""
     with ClientWorker(program, f"{names} before") as before:
         before.connect(server.url, names)
         before.subscribe("work", names, "first", durable="d", ack_wait_s=600, manual=True)

@@ -2,6 +2,8 @@
 
 import time
 
+import pytest
+
 from tests.support.client_builds import ClientProgram
 from tests.support.client_worker import ClientWorker, data_of, publish_all
 from tests.support.history import History, Outcome, check
@@ -13,8 +15,9 @@ LOAD_MAX = 200_000
 LOAD_WINDOW = 64
 
 
+@pytest.mark.spec("B98", "B230")
 def test_what_is_published_is_received_in_order(client: ClientWorker, names: str) -> None:
-    """B98, B230: a subscriber receives each published message once, with sequence numbers that start at 1."""
+    """A subscriber receives each published message once, with sequence numbers that start at 1."""
     client.subscribe("all", names, "first")
     payloads = [f"payload-{number}" for number in range(20)]
     publish_all(client, names, *payloads)
@@ -24,8 +27,9 @@ def test_what_is_published_is_received_in_order(client: ClientWorker, names: str
     assert not any(event["redelivered"] for event in received)
 
 
+@pytest.mark.spec("B239", "R15")
 def test_unsubscribed_subscription_receives_no_more_messages(client: ClientWorker, names: str) -> None:
-    """B239, R15: another subscription of the same client continues to receive messages."""
+    """Another subscription of the same client continues to receive messages."""
     client.subscribe("ends", names, "first")
     client.subscribe("stays", names, "first")
     publish_all(client, names, "before")
@@ -36,8 +40,8 @@ def test_unsubscribed_subscription_receives_no_more_messages(client: ClientWorke
     assert data_of(client.messages("ends")) == ["before"]
 
 
+@pytest.mark.spec("B220")
 def test_each_start_position_begins_with_the_right_message(client: ClientWorker, names: str) -> None:
-    """B220."""
     expected = {
         "ago:0": ["later"],
         "new": ["later"],
@@ -54,10 +58,11 @@ def test_each_start_position_begins_with_the_right_message(client: ClientWorker,
     assert {start: data_of(client.wait_messages(start, len(data))) for start, data in expected.items()} == expected
 
 
+@pytest.mark.spec("B260")
 def test_redeliveries_stop_at_the_ack_and_a_start_time_excludes_older_messages(
     client: ClientWorker, names: str
 ) -> None:
-    """B260: the two checks share a test because the redeliveries age the first message by several seconds.
+    """The two checks share a test because the redeliveries age the first message by several seconds.
 
     A subscription that starts two seconds ago then receives only the second message.
     """
@@ -76,8 +81,9 @@ def test_redeliveries_stop_at_the_ack_and_a_start_time_excludes_older_messages(
     assert data_of(client.wait_messages("recent", 1)) == ["young"]
 
 
+@pytest.mark.spec("B283", "B284")
 def test_resumed_durable_continues_at_its_first_unacked_message(client: ClientWorker, names: str) -> None:
-    """B283, B284: unacked messages are redelivered first, then those published while the durable was offline."""
+    """Unacked messages are redelivered first, then those published while the durable was offline."""
     client.subscribe("first", names, "first", durable="work", manual=True)
     publish_all(client, names, "m1", "m2", "m3")
     client.wait_messages("first", 3)
@@ -97,8 +103,9 @@ def test_resumed_durable_continues_at_its_first_unacked_message(client: ClientWo
     assert data_of(client.wait_messages("third", 5)) == ["m1", "m2", "m3", "m4", "m5"]
 
 
+@pytest.mark.spec("B211", "B360", "R1")
 def test_no_acked_message_is_lost_when_the_server_is_killed_under_load(program: ClientProgram, names: str) -> None:
-    """B211, B360, R1: after the restart, the client continues to publish and receive without subscribing again."""
+    """After the restart, the client continues to publish and receive without subscribing again."""
     with ServerProcess(store="FILE") as server, ClientWorker(program, names) as client:
         client.connect(server.url, names)
         client.subscribe("survivor", names, "first")

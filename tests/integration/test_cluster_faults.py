@@ -12,12 +12,13 @@ from tests.support.cluster.rounds import GROUPS, RoundSettings, run_round, unava
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.spec("F1", "F4", "F9", "R1-R7", "R9-R20", "O476")
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("name", "groups"), [("F4", {}), ("F9", {}), ("F1", GROUPS)])
 def test_guarantees_hold_under_kills_partitions_and_power_cuts(
     name: str, groups: dict[str, tuple[str, ...]], tmp_path: Path
 ) -> None:
-    """F1, F4, F9, R1 to R7, R9 to R20: a real cluster under load violates no delivery guarantee during these faults.
+    """A real cluster under load violates no delivery guarantee during these faults.
 
     O476: in some cases, channels also move between cluster groups during the faults.
     """

@@ -21,8 +21,8 @@ from tests.support.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
 GROUPS = {"eu": ("orders.eu", "bills.*"), "us": ("orders.us", "stock")}
 
 
+@pytest.mark.spec("O474")
 def test_status_shows_leaders_and_lag_per_cluster_group(tmp_path: Path) -> None:
-    """O474."""
     with ExitStack() as running:
         nats = running.enter_context(NatsProcess())
         nodes = {}
@@ -58,8 +58,9 @@ def test_status_shows_leaders_and_lag_per_cluster_group(tmp_path: Path) -> None:
         ]  # fmt: skip
 
 
+@pytest.mark.spec("O474")
 def test_cluster_keeps_its_messages_when_restarted_as_a_cluster_group(tmp_path: Path) -> None:
-    """O474: a cluster group is one of several Raft clusters that divide the channels among them."""
+    """A cluster group is one of several Raft clusters that divide the channels among them."""
     options = (*configuration(tmp_path, "old"), "-cluster_group", "old")
     with ThreeNodes(cluster_id="alone") as nodes, ClientWorker(c_client(), "app") as client:
         client.connect(nodes.url, "app", "alone")
@@ -96,11 +97,12 @@ def groups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Three
             assert bad_lines(group.nodes.values()) == []
 
 
+@pytest.mark.spec("O474")
 @pytest.mark.may_log(NO_QUORUM)
 def test_clients_use_channels_of_two_cluster_groups_over_one_connection(
     groups: dict[str, ThreeNodes], names: str
 ) -> None:
-    """O474: each cluster group is a Raft cluster with its own channels.
+    """Each cluster group is a Raft cluster with its own channels.
 
     When one of them loses its leader, no message is lost, and the other keeps serving without an election.
     """
@@ -128,9 +130,10 @@ def test_clients_use_channels_of_two_cluster_groups_over_one_connection(
         assert us.wait_leader().leads_in == term
 
 
+@pytest.mark.spec("O475")
 @pytest.mark.may_log(NO_QUORUM)
 def test_client_can_connect_while_one_cluster_group_has_no_leader(groups: dict[str, ThreeNodes], names: str) -> None:
-    """O475: the other cluster group accepts the client, which can use the channels of both after the election."""
+    """The other cluster group accepts the client, which can use the channels of both after the election."""
     eu = groups["eu"]
     leader = eu.wait_leader()
     paused = eu.followers()[0]
@@ -149,10 +152,10 @@ def test_client_can_connect_while_one_cluster_group_has_no_leader(groups: dict[s
     leader.spawn()
 
 
+@pytest.mark.spec("O466", "O474")
 def test_standalone_server_shares_a_cluster_id_with_cluster_groups(
     groups: dict[str, ThreeNodes], tmp_path: Path, names: str
 ) -> None:
-    """O466, O474."""
     url = groups["eu"].url
     options = configuration(tmp_path, "single.>")
     with (
@@ -166,11 +169,11 @@ def test_standalone_server_shares_a_cluster_id_with_cluster_groups(
             assert data_of(client.wait_messages(channel, 1)) == [names]
 
 
+@pytest.mark.spec("O467", "O474")
 @pytest.mark.may_log("must exit: its channel")
 def test_server_refuses_to_start_with_a_channel_of_another_cluster_group(
     groups: dict[str, ThreeNodes], tmp_path: Path
 ) -> None:
-    """O467, O474."""
     url = groups["eu"].url
     options = configuration(tmp_path, "orders.*")
     third = (*options, "-clustered", "-cluster_group", "third", "-cluster_log_path", str(tmp_path / "log"))

@@ -110,9 +110,10 @@ def child_command_lines(server: ServerProcess) -> list[str]:
     return [Path(f"/proc/{pid}/cmdline").read_text().replace("\0", " ") for pid in pids]
 
 
+@pytest.mark.spec("O102", "O103", "O414")
 @pytest.mark.asyncio
 async def test_cluster_with_embedded_nats_servers_survives_a_leader_kill(nodes: ThreeNodes) -> None:
-    """O102, O103, O414: a publisher and a subscriber at different nodes continue when the leader and its NATS die."""
+    """A publisher and a subscriber at different nodes continue when the leader and its NATS die."""
     leader = await asyncio.to_thread(nodes.wait_leader)
     here, there = (node for node in nodes.nodes.values() if node is not leader)
     before, after = ([b"%b %d" % (word, number) for number in range(20)] for word in (b"before", b"after"))
@@ -138,9 +139,10 @@ async def test_cluster_with_embedded_nats_servers_survives_a_leader_kill(nodes: 
         await received(everything, before + after)
 
 
+@pytest.mark.spec("O274", "O414")
 @pytest.mark.asyncio
 async def test_cluster_survives_the_loss_of_an_external_nats_server_and_of_the_leader() -> None:
-    """O274, O414: each node has the URLs of all NATS servers and fails over to another. No acked message is lost."""
+    """Each node has the URLs of all NATS servers and fails over to another. No acked message is lost."""
     ports = [free_port() for _ in NODES]
     routes = ",".join(f"nats://{HOST}:{port}" for port in ports)
     with ExitStack() as stack:
@@ -165,9 +167,10 @@ async def test_cluster_survives_the_loss_of_an_external_nats_server_and_of_the_l
         assert nodes.wait_leader() is not leader
 
 
+@pytest.mark.spec("O115", "O103")
 @pytest.mark.parametrize("nodes", ["-DV"], indirect=True)
 def test_route_credentials_are_required_and_never_logged(nodes: ThreeNodes) -> None:
-    """O115, O103: the password for NATS routes appears in no log and not on the embedded NATS server's command line.
+    """The password for NATS routes appears in no log and not on the embedded NATS server's command line.
 
     A NATS server that opens a route without it is refused.
     """
@@ -206,10 +209,10 @@ async def test_commands_of_the_compose_file_start_a_working_cluster() -> None:
         assert [await asyncio.to_thread(node.stop) for node in nodes.running] == [SIGTERM_STATUS] * 3
 
 
+@pytest.mark.spec("O583")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("nodes", ["-allow_data_requests"], indirect=True)
 async def test_channel_delete_succeeds_if_the_leader_and_its_nats_server_die_before_replying(nodes: ThreeNodes) -> None:
-    """O583."""
     other, third = nodes.followers()
     dying = nodes.wait_leader()
     async with await connect(other, "me") as client:

@@ -125,8 +125,8 @@ async def test_a_start_after_expiry_reads_little_and_delivers_no_expired_message
     assert read / (contents.channels * expired * len(PAYLOAD)) < READ_SHARE
 
 
+@pytest.mark.spec("B328")
 async def test_expired_messages_are_neither_mirrored_nor_copied_during_their_removal(host, tmp_path):
-    """B328."""
     contents, expired = Contents(channels=1, count=8000), 7997
     (channel,), kept = contents.names, list(range(expired + 1, contents.count + 1))
     age_ns = fill(host.directory / "data", contents).age_ns(expired / contents.count)

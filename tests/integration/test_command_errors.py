@@ -183,8 +183,8 @@ def check(rows: list[Row]) -> None:
         assert (words, done.stderr, done.stdout, done.returncode) == (words, f"{text}\n", "", 1)
 
 
+@pytest.mark.spec("O1-O4", "O9")
 def test_syntax_errors_print_a_message_and_the_usage_text() -> None:
-    """O1-O4, O9."""
     shown = run(["-h"])
     usage = shown.stdout
     assert shown.returncode == 0
@@ -194,18 +194,18 @@ def test_syntax_errors_print_a_message_and_the_usage_text() -> None:
         assert (words, done.stderr, done.stdout == usage, done.returncode) == (words, f"{text}\n", True, 1)
 
 
+@pytest.mark.spec("O5", "O8", "O10", "O17", "O20-O33", "O90", "O229-O230", "O240")
 def test_invalid_streaming_options_print_one_line_before_any_logging() -> None:
-    """O5, O8, O10, O17, O20-O33, O90, O229-O230, O240."""
     check(STREAMING)
 
 
+@pytest.mark.spec("O52-O55", "O57", "O59-O61", "O63", "O64", "O66")
 def test_invalid_file_store_options_print_the_errors_of_the_original() -> None:
-    """O52-O55, O57, O59-O61, O63, O64, O66."""
     check(FILE_STORE)
 
 
+@pytest.mark.spec("O51-O67")
 def test_file_store_options_cause_one_warning_with_another_store() -> None:
-    """O51-O67."""
     words = " ".join(words.removeprefix(FILE) for words, _ in FILE_STORE)
     done = run([*words.split(), "-t"])
     warning, last = done.stderr.splitlines()
@@ -213,18 +213,19 @@ def test_file_store_options_cause_one_warning_with_another_store() -> None:
     assert (last, done.returncode) == ("nats-streaming-server: configuration is valid", 0)
 
 
+@pytest.mark.spec("O36-O38", "O571")
 def test_invalid_encryption_options_print_the_errors_of_the_original() -> None:
-    """O36-O38, O571."""
     check(ENCRYPTION)
 
 
+@pytest.mark.spec("O34", "O68", "O69", "O400")
 def test_invalid_sql_and_ft_options_print_one_line() -> None:
-    """O34, O68, O69, O400."""
     check(DATABASES_AND_GROUPS)
 
 
+@pytest.mark.spec("O37", "O69-O72", "O571", "O578")
 def test_sql_and_encryption_options_only_cause_warnings_if_the_feature_is_off() -> None:
-    """O37, O69-O72, O571, O578: the configuration check (`-t`) still passes.
+    """The configuration check (`-t`) still passes.
 
     The test gives SQL options with the memory store, and encryption options with `--encrypt=false`.
     """
@@ -243,18 +244,20 @@ def test_sql_and_encryption_options_only_cause_warnings_if_the_feature_is_off() 
     assert run(["--encrypt", "-t"], NATS_STREAMING_ENCRYPTION_KEY="k").returncode == 0
 
 
+@pytest.mark.spec("O40-O50", "O65")
 def test_invalid_cluster_options_print_a_one_line_error() -> None:
-    """O40-O50, O65."""
     check(CLUSTER)
 
 
+@pytest.mark.spec("O73-O76", "O83", "O86", "O88", "O91", "O94-O103", "O194", "O195")
 def test_invalid_nats_options_print_a_one_line_error() -> None:
-    """O73-O76, O83, O86, O88, O91, O94-O103, O194, O195."""
     check(NATS)
 
 
+@pytest.mark.spec(
+    "O130-O132", "O134", "O139", "O141", "O142", "O144", "O145", "O150", "O153", "O156", "O173", "O176", "O471", "O472"
+)
 def test_configuration_file_errors_print_one_line_that_starts_with_the_path(tmp_path: Path) -> None:
-    """O130-O132, O134, O139, O141, O142, O144, O145, O150, O153, O156, O173, O176, O471, O472."""
     path = tmp_path / "stan.conf"
     for text, expected in IN_FILE:
         path.write_text(text)
@@ -264,8 +267,9 @@ def test_configuration_file_errors_print_one_line_that_starts_with_the_path(tmp_
         assert (text, done.stderr.count("\n"), done.stdout, done.returncode) == (text, 1, "", 1)
 
 
+@pytest.mark.spec("O144")
 def test_empty_configuration_file_is_fatal_only_without_the_c_option(tmp_path: Path) -> None:
-    """O144: an empty `-sc` file is an error, as in the original.
+    """An empty `-sc` file is an error, as in the original.
 
     With `-c`, either file may be empty, with a warning.
     """
@@ -296,6 +300,7 @@ def test_errors_never_show_the_value_of_a_secret_key(tmp_path: Path) -> None:
         assert "123454321" not in done.stderr
 
 
+@pytest.mark.spec("O116")
 @pytest.mark.parametrize(
     "text",
     [
@@ -305,7 +310,7 @@ def test_errors_never_show_the_value_of_a_secret_key(tmp_path: Path) -> None:
     ],
 )
 def test_nats_configuration_errors_do_not_reveal_credentials(tmp_path: Path, text: str) -> None:
-    """O116: the embedded NATS server quotes whole URLs in its errors, so this server redacts them."""
+    """The embedded NATS server quotes whole URLs in its errors, so this server redacts them."""
     path = tmp_path / "c"
     path.write_text(f'listen: "{HOST}:-1"\n{text}')
     for words in (["-t"], []):
@@ -327,8 +332,9 @@ NO_EFFECT = {
 }
 
 
+@pytest.mark.spec("O544", "O546", "O547", "O550", "O554", "O555")
 def test_options_without_effect_are_warned_about_once(tmp_path: Path) -> None:
-    """O544, O546, O547, O550, O554, O555: each ignored file store option that is set causes one warning."""
+    """Each ignored file store option that is set causes one warning."""
     given = [f"--{name}{value}" for name, value in NO_EFFECT.items()]
     done = run([*FILE.split(), *given, "-t"])
     lines = done.stderr.splitlines()
@@ -344,6 +350,7 @@ def test_options_without_effect_are_warned_about_once(tmp_path: Path) -> None:
     assert last == "nats-streaming-server: configuration is valid"
 
 
+@pytest.mark.spec("O418", "O548")
 @pytest.mark.parametrize(
     ("options", "warnings"),
     [
@@ -353,13 +360,12 @@ def test_options_without_effect_are_warned_about_once(tmp_path: Path) -> None:
     ],
 )
 def test_sync_warning_in_a_cluster_names_the_option_that_takes_effect(options: str, warnings: list[str]) -> None:
-    """O418, O548."""
     *found, _ = run([*FILE.split(), "--clustered", "--cluster_bootstrap", *options.split(), "-t"]).stderr.splitlines()
     assert found == [f"nats-streaming-server: warning: Option {text}" for text in warnings]
 
 
+@pytest.mark.spec("O80", "O108", "O152", "O168", "O237", "O439", "O440")
 def test_other_options_without_effect_are_accepted_with_one_warning(tmp_path: Path) -> None:
-    """O80, O108, O152, O168, O237, O439, O440."""
     path = tmp_path / "c"
     path.write_text(
         "streaming { foo: 1, syslog_name: x, store: file, dir: d,\n"
@@ -377,8 +383,8 @@ def test_other_options_without_effect_are_accepted_with_one_warning(tmp_path: Pa
     ]
 
 
+@pytest.mark.spec("O15", "O16")
 def test_command_line_overrides_configuration_files(tmp_path: Path) -> None:
-    """O15, O16."""
     path = tmp_path / "c"
     path.write_text("streaming { store: memory, limits { mm: -1 }, encryption_key: k, cluster { peers: [join] } }")
     done = run(["-c", str(path), *FILE.split(), "-mm", "5", "--encrypt=false", "--cluster_peers", "a,b", "-t"])
@@ -391,8 +397,9 @@ def test_command_line_overrides_configuration_files(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.spec("O17")
 def test_one_configuration_file_configures_both_servers_and_two_files_configure_one_each(tmp_path: Path) -> None:
-    """O17: a file given with only `-c` or only `-sc` configures both NATS and the streaming server.
+    """A file given with only `-c` or only `-sc` configures both NATS and the streaming server.
 
     If both options are given, NATS reads only the `-c` file, and the streaming server reads only the `-sc` file.
     """
@@ -406,8 +413,9 @@ def test_one_configuration_file_configures_both_servers_and_two_files_configure_
         assert 'parameter "port" value is expected to be int64, got string' in run([*words, "-t"]).stderr
 
 
+@pytest.mark.spec("O11-O14", "O104-O106")
 def test_version_and_tls_help_are_printed_despite_other_errors() -> None:
-    """O11-O14, O104-O106: `--version` prints the version even if other options are invalid.
+    """`--version` prints the version even if other options are invalid.
 
     Both `--version` and `--help_tls` print their output even if the nats-server executable is missing.
     """
@@ -425,8 +433,9 @@ def test_version_and_tls_help_are_printed_despite_other_errors() -> None:
     )
 
 
+@pytest.mark.spec("O116")
 def test_nats_configuration_error_names_the_offending_key(tmp_path: Path) -> None:
-    """O116: a value that the embedded NATS server rejects is reported both by `-t` and at startup."""
+    """A value that the embedded NATS server rejects is reported both by `-t` and at startup."""
     path = tmp_path / "c"
     path.write_text(f'listen: "{HOST}:-1"\nmax_payload: "abc"\n')
     done = run(["-c", str(path), "-t"])
@@ -440,8 +449,8 @@ def test_nats_configuration_error_names_the_offending_key(tmp_path: Path) -> Non
     )
 
 
+@pytest.mark.spec("O84")
 def test_unwritable_pid_file_is_a_fatal_error(tmp_path: Path) -> None:
-    """O84."""
     done = run(["-P", str(tmp_path / "no" / "pid")])
     assert done.returncode == 1
     assert done.stderr.endswith(f"Could not write pidfile: open {tmp_path}/no/pid: no such file or directory\n")
@@ -457,9 +466,9 @@ def test_server_refuses_to_run_with_assertions_disabled() -> None:
     )
 
 
+@pytest.mark.spec("O107", "O109")
 @pytest.mark.parametrize("option", ["-D -V -VV -DVV", "-n x --client_advertise h:1 --no_advertise --connect_retries 3"])
 def test_embedded_nats_options_cause_one_warning_with_an_external_server(option: str) -> None:
-    """O107, O109."""
     done = run(["-ns", "nats://h:1", *option.split(), "-t"])
     assert done.returncode == 0
     line = done.stderr.splitlines()[0]
@@ -468,8 +477,8 @@ def test_embedded_nats_options_cause_one_warning_with_an_external_server(option:
         assert not word.startswith("-") or word in line
 
 
+@pytest.mark.spec("O107")
 def test_nats_server_accepts_the_configuration_generated_from_the_options() -> None:
-    """O107."""
     words = (
         "-n x --client_advertise h:1 --cluster nats://0.0.0.0:6222 --cluster_name c"
         " --cluster_advertise h:2 --no_advertise"

@@ -36,9 +36,10 @@ async def read_all(client, channel: str, count: int) -> list[bytes]:
     return payloads([await subscription.next() for _ in range(count)])
 
 
+@pytest.mark.spec("O540")
 @pytest.mark.asyncio
 async def test_every_node_of_an_encrypted_cluster_compacts() -> None:
-    """O540: after a large channel is deleted, each store file shrinks, stays encrypted and loses no other message."""
+    """After a large channel is deleted, each store file shrinks, stays encrypted and loses no other message."""
     with ThreeNodes(options=("-allow_data_requests", "-encryption_key", "secret")) as nodes:
         async with Clients(nodes.url) as clients:
             client = await clients.connect(cluster_id=nodes.cluster_id)
@@ -64,9 +65,9 @@ async def test_every_node_of_an_encrypted_cluster_compacts() -> None:
             assert await read_all(client, "meanwhile", count) == [b"%d" % number for number in range(count)]
 
 
+@pytest.mark.spec("O540")
 @pytest.mark.asyncio
 async def test_store_is_compacted_only_if_its_data_has_shrunk_and_compaction_is_enabled() -> None:
-    """O540."""
     options = ("-allow_data_requests", "-mm", "100", "--file_compact_interval", "1")
     with (
         ServerProcess(options=options) as steady,

@@ -108,8 +108,9 @@ async def search(page: Page, text: str) -> None:
     await page.type(text)
 
 
+@pytest.mark.spec("O342")
 async def test_console_shows_channels_durables_and_clients(chromium: Browser) -> None:
-    """O342: the web console shows a durable's lag and lost messages, and displays HTML in its name as text.
+    """The web console shows a durable's lag and lost messages, and displays HTML in its name as text.
 
     The page shows no payload and contacts no other host.
     """
@@ -155,10 +156,11 @@ def troubled(tmp_path: Path) -> Iterator[ThreeNodes]:
             yield nodes
 
 
+@pytest.mark.spec("O350")
 async def test_console_and_status_command_list_the_same_cluster_problems(
     chromium: Browser, troubled: ThreeNodes
 ) -> None:
-    """O350: the test provokes lost messages, dead letters, a stopped mirror, an unreachable node and quorum loss."""
+    """The test provokes lost messages, dead letters, a stopped mirror, an unreachable node and quorum loss."""
     leader, (first, second) = troubled.wait_leader(), troubled.followers()
     page = await chromium.open(leader.monitoring_url + PATH)
     await page.until(ROWS.format("nodes"), lambda found: len(found) == 3 and all("\u2013" not in row for row in found))
@@ -206,8 +208,9 @@ async def test_console_and_status_command_list_the_same_cluster_problems(
     await page.until(ROWS.format("nodes"), lambda found: [row[2] for row in found].count("unreachable") == 2)
 
 
+@pytest.mark.spec("O850", "O853-O856")
 async def test_console_shows_a_stuck_consumers_message_and_a_command_that_skips_it(chromium: Browser) -> None:
-    """O850, O853 to O856: the test follows the link in the warning banner, and runs the suggested command."""
+    """The test follows the link in the warning banner, and runs the suggested command."""
     channel, shown = "-it's&#$x", "document.getElementById('page').innerText"
     options = ("-console_payloads", "-allow_data_requests", "-encrypt", "-encryption_key", "k" * 32)
     with ServerProcess(monitoring=True, options=options) as server:
@@ -246,10 +249,11 @@ async def test_console_shows_a_stuck_consumers_message_and_a_command_that_skips_
             assert page.complaints == []
 
 
+@pytest.mark.spec("O353")
 async def test_console_charts_the_last_hour_of_throughput_as_soon_as_it_is_opened(
     chromium: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O353: the server supplies the history.
+    """The server supplies the history.
 
     The chart's time axis ends at "now", even if the server's clock differs from the browser's.
     """
@@ -279,8 +283,9 @@ async def test_console_truncates_only_long_names_and_escapes_invisible_character
         await rows(page, "consumers", 1)
 
 
+@pytest.mark.spec("O944")
 async def test_console_sorts_all_clients_by_their_publish_rates(chromium: Browser) -> None:
-    """O944: the busiest clients are on the last page of the list, or have closed. A former leader shows no rates."""
+    """The busiest clients are on the last page of the list, or have closed. A former leader shows no rates."""
     node, table = MeasuredClients(), ROWS.format("clients")
     for number in range(2500):
         node.add(f"c{number:04}", 1, 100)
@@ -300,8 +305,8 @@ async def test_console_sorts_all_clients_by_their_publish_rates(chromium: Browse
         assert page.complaints == []
 
 
+@pytest.mark.spec("O474")
 async def test_cluster_groups_with_one_cluster_id_are_distinguished(chromium: Browser) -> None:
-    """O474."""
     async with serving(State(), shown=GROUPED) as url:
         page = await chromium.open(url)
         await page.until("cluster.innerText", lambda text: text == "orders, group eu")

@@ -30,15 +30,15 @@ async def step(server: ServerProcess, headers: dict[str, str]) -> dict:
         return await response.json()
 
 
+@pytest.mark.spec("O994")
 async def test_console_does_not_search_hidden_payloads() -> None:
-    """O994."""
     with ServerProcess(monitoring=True) as server:
         assert "console_payloads" in (await step(server, {"Stan-Search": "78"}))["error"]
 
 
+@pytest.mark.spec("O994")
 @pytest.mark.skipif(browser.PROGRAM is None, reason="Chromium is not installed")
 async def test_console_search_can_be_cancelled_and_continued() -> None:
-    """O994."""
     options = ("-console_payloads", "-encrypt", "-encryption_key", "secret")
     with ServerProcess(monitoring=True, options=options) as server:
         async with await RawClient.connect(server.url, "me") as client:

@@ -28,8 +28,8 @@ async def work(subscription) -> None:
         subscription.ack(subscription.sequences[handled])
 
 
+@pytest.mark.spec("O901", "O985-O987")
 async def test_busy_hung_and_late_workers_are_told_apart() -> None:
-    """O901, O985 to O987."""
     expected = {"shipping": "busy", "billing": "stuck", "mail": "late acks", "audit": "unresponsive"}
     with ServerProcess(store="MEMORY", monitoring=True) as server:
         async with Browser() as chromium, await RawClient.connect(server.url, "shop") as client:

@@ -32,10 +32,11 @@ def cluster() -> Iterator[ThreeNodes]:
         yield nodes
 
 
+@pytest.mark.spec("O895-O897")
 async def test_console_names_the_durable_that_keeps_a_channel_full_and_a_command_to_remove_it(
     cluster: ThreeNodes,
 ) -> None:
-    """O895 to O897: after the suggested command has run, the work queue is empty and accepts publishes again."""
+    """After the suggested command has run, the work queue is empty and accepts publishes again."""
     leader, follower = cluster.wait_leader(), cluster.followers()[0]
     channel, abandoned = "-it's$x", "-old* `one`"
     async with (
@@ -75,8 +76,8 @@ async def test_console_names_the_durable_that_keeps_a_channel_full_and_a_command
         assert page.complaints == []
 
 
+@pytest.mark.spec("O356")
 async def test_console_charts_a_draining_backlog_and_links_the_running_nodes(cluster: ThreeNodes) -> None:
-    """O356."""
     leader = cluster.wait_leader()
     follower, other = cluster.followers()
     async with Browser() as chromium:

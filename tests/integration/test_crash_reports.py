@@ -25,6 +25,7 @@ def crash(server: ServerProcess, number: int = signal.SIGSEGV) -> None:
     server.kill()
 
 
+@pytest.mark.spec("O199")
 @pytest.mark.parametrize(
     ("store", "number", "name"),
     [
@@ -34,16 +35,15 @@ def crash(server: ServerProcess, number: int = signal.SIGSEGV) -> None:
     ],
 )
 def test_crash_is_reported_on_stderr(store, number, name):
-    """O199."""
     with ServerProcess(store=store) as server:
         crash(server, number)
         assert server.log.count(f"Fatal Python error: {name}") == (store == "MEMORY" or IS_COMPILED)
         assert store == "MEMORY" or name in (server.directory / CRASH_FILE).read_text()
 
 
+@pytest.mark.spec("O199")
 @pytest.mark.parametrize("store", ["MEMORY", "FILE"])
 def test_crash_is_reported_in_the_new_log_file_after_a_rotation(tmp_path: Path, store):
-    """O199."""
     log = tmp_path / "stan.log"
     log.touch()
     server = ServerProcess(store=store, directory=tmp_path / "data", options=("-l", str(log)))
@@ -59,8 +59,8 @@ def test_crash_is_reported_in_the_new_log_file_after_a_rotation(tmp_path: Path, 
     assert (SEGFAULT in log.read_text()) == (store == "MEMORY" or IS_COMPILED)
 
 
+@pytest.mark.spec("O199")
 def test_crash_goes_to_stderr_at_once_and_to_syslog_at_the_next_start(tmp_path: Path):
-    """O199."""
     with socket.socket(type=socket.SOCK_DGRAM) as syslog:
         syslog.bind((HOST, 0))
         syslog.settimeout(60)

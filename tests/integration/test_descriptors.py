@@ -5,13 +5,16 @@ import socket
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from tests.support.pages import fetch, page
 from tests.support.ports import HOST
 from tests.support.server_process import ServerProcess
 
 
+@pytest.mark.spec("O317")
 def test_monitoring_reports_that_embedded_nats_is_low_on_file_descriptors():
-    """O317: monitoring shows the descriptors of the server or of NATS, whichever is closer to its open file limit."""
+    """Monitoring shows the descriptors of the server or of NATS, whichever is closer to its open file limit."""
     with ServerProcess(store="MEMORY", monitoring=True) as server, ExitStack() as stack:
         (child,) = Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text().split()
         resource.prlimit(int(child), resource.RLIMIT_NOFILE, (200, 200))

@@ -45,8 +45,9 @@ def agrees_with_du(document: dict) -> bool:
     )
 
 
+@pytest.mark.spec("O992")
 async def test_publishes_are_refused_after_the_forecast_amount(tmp_path: Path) -> None:
-    """O992: the forecast time, at the measured rate, amounts to the bytes that an encrypted store then accepts."""
+    """The forecast time, at the measured rate, amounts to the bytes that an encrypted store then accepts."""
     with (
         volume(tmp_path / "disk", 96) as disk,
         ServerProcess(directory=disk, monitoring=True, options=("--encrypt",), environment=keys("k" * 32)) as server,
@@ -70,8 +71,9 @@ async def test_publishes_are_refused_after_the_forecast_amount(tmp_path: Path) -
         assert accepted == pytest.approx(expected, rel=0.15)
 
 
+@pytest.mark.spec("O990", "O991")
 async def test_every_node_explains_its_volumes(tmp_path: Path) -> None:
-    """O990, O991: one node has its journal on another volume, a follower knows the growth, and one node is down."""
+    """One node has its journal on another volume, a follower knows the growth, and one node is down."""
     nodes = ThreeNodes(is_patient=True)
     nodes["a"].options += ("-cluster_log_path", str(tmp_path / "log"))
     for node in nodes.nodes.values():
@@ -92,9 +94,9 @@ async def test_every_node_explains_its_volumes(tmp_path: Path) -> None:
         assert f"{nodes['c'].monitoring_url}: connection refused" in done.err
 
 
+@pytest.mark.spec("O990", "O992")
 @pytest.mark.parametrize(("store", "place"), [("MEMORY", "memory store"), ("SQL", "SQL database")])
 async def test_store_without_files_has_no_forecast(store: str, place: str) -> None:
-    """O990, O992."""
     options = sql_options("postgres", created("postgres")) if store == "SQL" else ()
     with ServerProcess(store=store, monitoring=True, options=options) as server:
         done = in_process("disk", "-m", server.monitoring_url)
@@ -102,9 +104,9 @@ async def test_store_without_files_has_no_forecast(store: str, place: str) -> No
         assert (done.status, "Full" in done.out) == (0, False)
 
 
+@pytest.mark.spec("O990", "O991")
 @pytest.mark.skipif(browser.PROGRAM is None, reason="Chromium is not installed")
 async def test_console_shows_disk_use_and_growth() -> None:
-    """O990, O991."""
     with ServerProcess(monitoring=True, options=("-mb", "1MB")) as server:
         async with browser.Browser() as chromium:
             page = await chromium.open(server.monitoring_url + PATH)

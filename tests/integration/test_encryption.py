@@ -25,9 +25,10 @@ def server(tmp_path: Path) -> Iterator[ServerProcess]:
     made.kill()
 
 
+@pytest.mark.spec("O570-O572", "O576", "O577")
 @pytest.mark.asyncio
 async def test_nothing_on_disk_is_readable_without_the_key(server: ServerProcess) -> None:
-    """O570-O572, O576, O577: no file contains a plaintext payload while the server runs, or after a kill or a stop.
+    """No file contains a plaintext payload while the server runs, or after a kill or a stop.
 
     The server refuses to start with a wrong or missing key, and the messages stay readable with the right one.
     """
@@ -66,9 +67,10 @@ async def test_memory_store_encrypts_its_temporary_file() -> None:
         assert not any(SECRET in path.read_bytes() for path in files)
 
 
+@pytest.mark.spec("O574", "O575", "O577", "O578")
 @pytest.mark.asyncio
 async def test_encryption_can_be_enabled_rekeyed_and_disabled_later(server: ServerProcess) -> None:
-    """O574, O575, O577, O578: `--encrypt` affects only new messages, and `stan-admin encrypt` converts stored ones."""
+    """`--encrypt` affects only new messages, and `stan-admin encrypt` converts stored ones."""
     server.options = ()
     server.start()
     await publish(server.url, 1, 20)
@@ -129,9 +131,10 @@ async def test_backup_is_encrypted_and_needs_the_key_only_for_verify_and_restore
     assert files_with(tmp_path) == []
 
 
+@pytest.mark.spec("O422", "O579")
 @pytest.mark.asyncio
 async def test_snapshots_are_readable_between_nodes_with_different_encryption_keys(tmp_path: Path) -> None:
-    """O422, O579: each node encrypts its store with its own key and cipher, or not at all.
+    """Each node encrypts its store with its own key and cipher, or not at all.
 
     A node whose data was erased must still be able to catch up from the leader's Raft snapshot.
     """

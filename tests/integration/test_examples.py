@@ -217,8 +217,9 @@ def test_examples_start_and_continue_while_a_machine_drops_all_packets(languages
                 workers[name].wait_for(job, timeout_s=TIMEOUT_S)
 
 
+@pytest.mark.spec("B461", "B463")
 def test_long_job_example_processes_a_job_once_although_it_takes_ten_ack_waits() -> None:
-    """B461, B463: the example worker keeps extending the ack wait, so the job is not redelivered."""
+    """The example worker keeps extending the ack wait, so the job is not redelivered."""
     with ServerProcess(options=("--max_deliveries", "5")) as server, ExitStack() as stack:
         workers = {one: stack.enter_context(Examples(one, server.url).running("long_job", one)) for one in LANGUAGES}
         for channel in workers:

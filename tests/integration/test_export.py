@@ -24,10 +24,10 @@ from tests.support.three_nodes import ThreeNodes
 from tests.unit.store.progress_reports import pending
 
 
+@pytest.mark.spec("O806", "O893")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_encrypted", [False, True])
 async def test_round_trip_keeps_messages_clients_and_pending_messages(tmp_path, is_encrypted):
-    """O806, O893."""
     (tmp_path / "key").write_text("secret")
     key = ("--key-file", str(tmp_path / "key")) * is_encrypted
     options = ("-allow_data_requests", *("-encryption_key", "secret") * is_encrypted)
@@ -75,8 +75,9 @@ async def test_round_trip_keeps_messages_clients_and_pending_messages(tmp_path, 
                 assert (await following.next()).sequence == 3
 
 
+@pytest.mark.spec("O806")
 def test_export_of_a_killed_cluster_uses_the_node_with_the_newest_log(tmp_path):
-    """O806: the export to the original's format has every acked message.
+    """The export to the original's format has every acked message.
 
     With only one node's data, it prints a warning.
     """
@@ -97,8 +98,8 @@ def test_export_of_a_killed_cluster_uses_the_node_with_the_newest_log(tmp_path):
     assert [(channels["a"].first_seq, channels["a"].last_seq) for channels in snapshots] == [(1, 3)] * 3
 
 
+@pytest.mark.spec("O806")
 def test_damage_is_never_dropped_silently(tmp_path):
-    """O806."""
     with ServerProcess() as server:
         Application(server.url).publish("a", "first", "vulnerable", "last")
         server.stop()
@@ -109,9 +110,9 @@ def test_damage_is_never_dropped_silently(tmp_path):
         assert "\nlost: " in export(server.directory, "--dir", tmp_path / "old", "--drop-damaged").stdout
 
 
+@pytest.mark.spec("O806")
 @pytest.mark.asyncio
 async def test_unrecorded_deliveries_and_stale_copies_are_reported(tmp_path, monkeypatch):
-    """O806."""
     open_copy = exporting.open_copy
 
     def with_a_stale_copy(*arguments):
@@ -153,11 +154,12 @@ def test_delays_are_reported_as_left_out(group):
     assert "left out: the redelivery delays of its pending messages" in notes
 
 
+@pytest.mark.spec("O893")
 @pytest.mark.parametrize(
     ("options", "is_reported"), [((), False), (("-mb", "9000"), True), (("-refuse_when_full",), True)]
 )
 def test_encrypted_export_reports_the_size_of_a_channel_that_may_exceed_max_bytes(tmp_path, options, is_reported):
-    """O893: the export is for the original, which unlike this server counts encryption overhead towards `max_bytes`."""
+    """The export is for the original, which unlike this server counts encryption overhead towards `max_bytes`."""
     (tmp_path / "key").write_text("secret")
     with ServerProcess(options=("-encryption_key", "secret", *options)) as server:
         Application(server.url).publish("jobs", *["x" * 100] * 50)

@@ -116,10 +116,11 @@ async def connects_once(server: ServerProcess, fifo: Path) -> None:
     assert "[ERR]" not in server.log
 
 
+@pytest.mark.spec("O610", "O611")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("store", ["MEMORY", "FILE"])
 async def test_ports_open_before_the_options_are_validated(store: StoreType, tmp_path: Path) -> None:
-    """O610, O611: validation needs pydantic, which is slow to import.
+    """Validation needs pydantic, which is slow to import.
 
     The test pauses the server at that import, and checks that the client and monitoring ports are already open.
     """
@@ -131,18 +132,19 @@ async def test_ports_open_before_the_options_are_validated(store: StoreType, tmp
         await connects_once(server, fifo)
 
 
+@pytest.mark.spec("O610", "O611")
 @pytest.mark.asyncio
 async def test_early_connect_requests_are_held_with_a_local_external_nats_server(tmp_path: Path) -> None:
-    """O610, O611."""
     with NatsProcess() as nats, paused("pydantic", tmp_path, nats_url=nats.url) as (server, _, fifo):
         wait_served(server.monitoring_port, served=True, timeout_s=START_TIMEOUT_S)
         await connects_once(server, fifo)
 
 
+@pytest.mark.spec("O610", "O611")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("kind", ["file", "no headers", "external"])
 async def test_client_can_connect_before_the_server_modules_are_imported(kind: str, tmp_path: Path) -> None:
-    """O610, O611: a connect request that arrives this early is answered when startup has finished."""
+    """A connect request that arrives this early is answered when startup has finished."""
     (tmp_path / "stan.conf").write_text("no_header_support: true" if kind == "no headers" else "max_payload: 65536")
     with ExitStack() as stack:
         url = (
@@ -157,17 +159,18 @@ async def test_client_can_connect_before_the_server_modules_are_imported(kind: s
         await connects_once(server, fifo)
 
 
+@pytest.mark.spec("O611")
 @pytest.mark.asyncio
 async def test_partitioned_server_holds_connect_requests_during_recovery(tmp_path: Path) -> None:
-    """O611."""
     (tmp_path / "stan.conf").write_text("partitioning: true, store_limits { channels { orders: {} } }")
     with paused("recovery", tmp_path, options=("-sc", str(tmp_path / "stan.conf"))) as (server, _, fifo):
         await connects_once(server, fifo)
 
 
+@pytest.mark.spec("O611", "O612", "O310")
 @pytest.mark.asyncio
 async def test_health_checks_are_answered_and_connects_wait_during_a_long_recovery(tmp_path: Path) -> None:
-    """O611, O612, O310: while the server reads its SQL store, it is live but not ready."""
+    """While the server reads its SQL store, it is live but not ready."""
     options = ("--sql_driver", "postgres", "--sql_source", created("postgres"))
     with paused("recovery", tmp_path, store="SQL", options=options) as (server, _, fifo):
         assert fetch(f"{server.monitoring_url}/healthz?kind=live").status == 200
@@ -175,8 +178,8 @@ async def test_health_checks_are_answered_and_connects_wait_during_a_long_recove
         await connects_once(server, fifo)
 
 
+@pytest.mark.spec("O612")
 def test_early_http_requests_are_answered_when_the_server_is_ready(tmp_path: Path) -> None:
-    """O612."""
     with paused("recovery", tmp_path, hold_s=3600) as (server, _, fifo), ExitStack() as stack:
         answers = []
         for path in ("/healthz?kind=ready", "/streaming/serverz", "/varz"):
@@ -188,9 +191,9 @@ def test_early_http_requests_are_answered_when_the_server_is_ready(tmp_path: Pat
         server.wait_for_log(READY_TEXT)
 
 
+@pytest.mark.spec("O611")
 @pytest.mark.asyncio
 async def test_client_that_retries_its_connect_during_startup_is_not_refused_as_a_duplicate(tmp_path: Path) -> None:
-    """O611."""
     with paused("pydantic", tmp_path) as (server, _, fifo):
         first, abandoned = await begin_connect(server.url, "early")
         abandoned.cancel()
@@ -199,9 +202,10 @@ async def test_client_that_retries_its_connect_during_startup_is_not_refused_as_
         assert page(f"{server.monitoring_url}/streaming/clientsz")["total"] == 0
 
 
+@pytest.mark.spec("O613")
 @pytest.mark.asyncio
 async def test_publishes_that_arrive_during_a_restart_are_acked_and_stored_once_in_order(tmp_path: Path) -> None:
-    """O613: the client reconnects and publishes as soon as the port is open, before the server is ready."""
+    """The client reconnects and publishes as soon as the port is open, before the server is ready."""
     data, identity = tmp_path / "data", ClientIdentity("known")
     with ServerProcess(directory=data) as before:
         old = await RawClient.connect(before.url, "known", identity=identity)
@@ -221,9 +225,10 @@ async def test_publishes_that_arrive_during_a_restart_are_acked_and_stored_once_
             assert [message.data for message in await subscription.take(len(payloads))] == payloads
 
 
+@pytest.mark.spec("O613", "R2")
 @pytest.mark.asyncio
 async def test_starting_server_does_not_store_a_publish_that_its_predecessor_stored(tmp_path: Path) -> None:
-    """O613, R2: a starting server buffers publishes until it is ready.
+    """A starting server buffers publishes until it is ready.
 
     Here the server that it replaces is still running, and receives and stores the same publish. The channel must
     contain the message only once.
@@ -251,9 +256,10 @@ async def test_starting_server_does_not_store_a_publish_that_its_predecessor_sto
             assert [message.data for message in await subscription.take(2)] == [b"first", b"second"]
 
 
+@pytest.mark.spec("O611")
 @pytest.mark.parametrize("is_external", [False, True])
 def test_server_starts_if_nats_allows_only_one_connection(is_external: bool, tmp_path: Path) -> None:
-    """O611: the temporary connection that buffers requests during startup must not block the permanent one."""
+    """The temporary connection that buffers requests during startup must not block the permanent one."""
     (tmp_path / "stan.conf").write_text("max_connections: 1")
     with ExitStack() as stack:
         url = stack.enter_context(NatsProcess(configuration="max_connections: 1")).url if is_external else None
@@ -262,16 +268,17 @@ def test_server_starts_if_nats_allows_only_one_connection(is_external: bool, tmp
         server.wait_for_log(READY_TEXT)
 
 
+@pytest.mark.spec("O610", "O225")
 def test_sigterm_during_startup_imports_closes_the_client_port(tmp_path: Path) -> None:
-    """O610, O225: the port must be free for the next server without waiting for the imports to finish."""
+    """The port must be free for the next server without waiting for the imports to finish."""
     with paused("server.node.app", tmp_path) as (server, _, fifo):
         os.kill(server.pid, signal.SIGTERM)
         wait_served(server.port, served=False, timeout_s=START_TIMEOUT_S)
         fifo.write_text("")
 
 
+@pytest.mark.spec("O610", "O255")
 def test_failure_after_the_ports_opened_is_reported_and_cleaned_up(tmp_path: Path) -> None:
-    """O610, O255."""
     server = ServerProcess(store="MEMORY", directory=tmp_path, options=("-log", str(tmp_path / "absent" / "log")))
     done = subprocess.run(
         [sys.executable, "-m", "server", *server.arguments(), *server.options],

@@ -46,10 +46,11 @@ async def keep_asking(server, client):
                 assert response.status == 200
 
 
+@pytest.mark.spec("O885")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_publishing", [False, True])
 async def test_server_answers_requests_and_delivers_stored_messages_while_disk_writes_block(disk, is_publishing):
-    """O885: the file system with the store and the log file is frozen. Publishes are acked only after it is thawed."""
+    """The file system with the store and the log file is frozen. Publishes are acked only after it is thawed."""
     with ServerProcess(directory=disk.path / "data") as server:
         async with await RawClient.connect(server.port, "filler") as client:
             for _ in range(20):
@@ -76,9 +77,10 @@ async def test_server_answers_requests_and_delivers_stored_messages_while_disk_w
             assert [answer.error for answer in await asyncio.gather(*waiting)] == [""] * len(waiting)
 
 
+@pytest.mark.spec("O885", "F18")
 @pytest.mark.asyncio
 async def test_cluster_keeps_acknowledging_while_the_fast_volume_of_a_follower_is_frozen():
-    """O885, F18: each follower is frozen in turn, so the second pause needs the first follower for the quorum."""
+    """Each follower is frozen in turn, so the second pause needs the first follower for the quorum."""
     with ExitStack() as stack:
         cluster = ThreeNodes(is_patient=True)
         disks = {name: stack.enter_context(closing(ImageDisk(run_directory()))) for name in cluster.nodes}

@@ -43,13 +43,14 @@ def pair(lasting_pair: FtPair, request: pytest.FixtureRequest) -> Iterator[FtPai
         lasting_pair.renew()
 
 
+@pytest.mark.spec("B135", "B410", "O450", "O454", "O455")
 def test_standby_takes_over_under_load_after_each_kill(pair: FtPair) -> None:
-    """B135, B410, O450, O454, O455: no acked message is lost or reordered, and duplicates are flagged."""
+    """No acked message is lost or reordered, and duplicates are flagged."""
     take_over_under_load(pair)
 
 
+@pytest.mark.spec("O205", "O316", "O318", "O304")
 def test_monitoring_shows_the_active_server_and_the_standby(pair: FtPair) -> None:
-    """O205, O316, O318, O304."""
     active, standby = (page(f"{one.monitoring_url}/streaming/serverz") for one in (pair.active, pair.standby))
     assert (active["state"], active["cluster_id"]) == ("FT_ACTIVE", "pair")
     assert (standby["state"], standby["cluster_id"], standby["channels"]) == ("FT_STANDBY", "", 0)
@@ -66,16 +67,17 @@ def test_monitoring_shows_the_active_server_and_the_standby(pair: FtPair) -> Non
         )
 
 
+@pytest.mark.spec("O454", "O458")
 def test_standby_takes_over_when_the_active_server_shuts_down_but_not_during_its_own_shutdown(pair: FtPair) -> None:
-    """O454, O458."""
     pair.take_over(is_killed=False)
     assert pair.standby.stop() == SIGTERM_STATUS
     assert "Server is active" not in pair.standby.log.rpartition("Starting in standby mode")[2]
     stand_by(pair.standby)
 
 
+@pytest.mark.spec("O452", "O455")
 def test_standby_does_not_take_over_from_a_hung_server_until_it_is_killed(pair: FtPair) -> None:
-    """O452, O455: the hung server still holds the store lock, and stays active if it resumes."""
+    """The hung server still holds the store lock, and stays active if it resumes."""
     hanging, standby = pair.active, pair.standby
     for is_killed in (False, True):
         mark = standby.mark()
@@ -97,8 +99,9 @@ def wait_written(server: ServerProcess) -> None:
         time.sleep(0.01)
 
 
+@pytest.mark.spec("O455", "O456")
 def test_hung_server_that_lost_the_store_lock_exits_when_it_resumes(pair: FtPair) -> None:
-    """O455, O456: the standby has taken over meanwhile, and none of the messages that it stored is lost."""
+    """The standby has taken over meanwhile, and none of the messages that it stored is lost."""
     url = pair.active.url
     expected = asyncio.run(published(url, b"before", "pair"))
     wait_written(pair.active)  # on one machine, an open transaction would block the other server
@@ -120,8 +123,8 @@ def test_hung_server_that_lost_the_store_lock_exits_when_it_resumes(pair: FtPair
     assert asyncio.run(published(url, expected[-1], "pair")) == expected
 
 
+@pytest.mark.spec("O451")
 def test_server_exits_when_it_opens_an_unusable_store(pair: FtPair) -> None:
-    """O451."""
     ServerProcess.kill(pair.standby)
     stranger = ServerProcess(
         directory=pair.active.directory,
@@ -137,8 +140,9 @@ def test_server_exits_when_it_opens_an_unusable_store(pair: FtPair) -> None:
     stand_by(pair.standby)
 
 
+@pytest.mark.spec("O460")
 def test_takeover_on_a_shared_directory_keeps_all_messages(tmp_path: Path) -> None:
-    """O460: two FUSE mounts of one directory stand in for two machines with separate caches."""
+    """Two FUSE mounts of one directory stand in for two machines with separate caches."""
     (tmp_path / "disk").mkdir()
     with (
         mounted(tmp_path / "disk", tmp_path / "one") as one,
@@ -154,8 +158,9 @@ def test_takeover_on_a_shared_directory_keeps_all_messages(tmp_path: Path) -> No
         assert f'"{pair.active.directory}" is on a network file system (fuse)' in pair.active.log
 
 
+@pytest.mark.spec("O450", "O467")
 def test_both_partitions_accept_publishes_after_a_failover_in_one(tmp_path: Path) -> None:
-    """O450, O467: with partitioning, each set of channels has its own active and standby server."""
+    """With partitioning, each set of channels has its own active and standby server."""
     with NatsProcess() as nats, ExitStack() as pairs:
         groups = [
             pairs.enter_context(
@@ -174,8 +179,9 @@ async def acked(url: str, *channels: str) -> list[str]:
         return [(await client.publish(channel, b"x")).error for channel in channels]
 
 
+@pytest.mark.spec("O275", "O461")
 def test_standby_with_its_own_embedded_nats_server_takes_over_with_all_messages(tmp_path: Path) -> None:
-    """O275, O461: the embedded NATS servers of the active server and the standby are connected by routes."""
+    """The embedded NATS servers of the active server and the standby are connected by routes."""
     ports = [free_port() for _ in range(2)]
     servers = [
         ServerProcess(
@@ -199,11 +205,12 @@ def test_standby_with_its_own_embedded_nats_server_takes_over_with_all_messages(
             server.kill()
 
 
+@pytest.mark.spec("O456")
 @pytest.mark.parametrize("is_later_cut_off", [True, False])
 def test_later_of_two_active_servers_exits_when_a_network_partition_heals(
     tmp_path: Path, *, is_later_cut_off: bool
 ) -> None:
-    """O456: the servers use separate directories, so the store lock does not prevent both from becoming active."""
+    """The servers use separate directories, so the store lock does not prevent both from becoming active."""
     route = free_port()
     with (
         NatsProcess(options=("--cluster", f"nats://127.0.0.1:{route}", "--cluster_name", "n")) as main,

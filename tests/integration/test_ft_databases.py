@@ -13,9 +13,10 @@ from tests.support.ft_takeovers import CHANNEL, partitioned, published, take_ove
 from tests.support.nats_process import NatsProcess
 
 
+@pytest.mark.spec("O450", "O454", "O467", "O566")
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_standby_on_a_shared_database_takes_over_with_all_messages(driver: str, tmp_path: Path) -> None:
-    """O450, O454, O467, O566: the active server is killed, stopped or paused. A paused one exits when it resumes."""
+    """The active server is killed, stopped or paused. A paused one exits when it resumes."""
     options = ("--sql_driver", driver, "--sql_source", created(driver), *partitioned(tmp_path, CHANNEL))
     with NatsProcess() as nats, FtPair(nats.url, options=options) as pair:
         take_over_under_load(pair)

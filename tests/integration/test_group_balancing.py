@@ -20,10 +20,11 @@ from tests.support.three_nodes import PATIENT, ThreeNodes
 CHANNELS = ("eu.x", "eu.y", "eu.z")
 
 
+@pytest.mark.spec("O800", "O801", "O802")
 def test_groups_balance_moves_leadership_and_channels_off_an_overloaded_machine(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O800, O801, O802: `stan-admin groups balance` reports each step, and `groups ls` shows the result.
+    """`stan-admin groups balance` reports each step, and `groups ls` shows the result.
 
     The test replaces the measured load with fixed values, because real load is not repeatable.
     """

@@ -4,6 +4,8 @@ import shutil
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from server.protocol import responses
 from tests.support.admin_process import in_process, stan_admin
 from tests.support.client_builds import c_client
@@ -31,8 +33,9 @@ def restore(node: ServerProcess) -> None:
     node.start()
 
 
+@pytest.mark.spec("O781-O784")
 def test_cluster_groups_can_be_restored_from_backups_that_predate_a_channel_move(tmp_path: Path) -> None:
-    """O781-O784: a channel moves from cluster group A to B after both were backed up.
+    """A channel moves from cluster group A to B after both were backed up.
 
     Restoring A leaves the channel working in B. After B is restored too, neither owns the channel, so publishes are
     refused until an operator runs `channels assign`.

@@ -218,9 +218,9 @@ def is_combined(request: Request) -> bool:
     return sum(value != getattr(Request, part) for part, value in vars(request).items()) > 1
 
 
+@pytest.mark.spec("O305", "O312", "O313")
 @pytest.mark.parametrize("nats", ["embedded", "external"])
 def test_responses_equal_those_of_the_original(nats: str) -> None:
-    """O305, O312, O313."""
     with ExitStack() as stack:
         ports = []
         for command in ([os.environ[VARIABLE]], []):

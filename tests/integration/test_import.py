@@ -20,9 +20,10 @@ ACK_WAIT_S = 4
 """A pending message is redelivered this long after it was sent, even across a restart."""
 
 
+@pytest.mark.spec("B12", "B16", "B284", "O530")
 @pytest.mark.asyncio
 async def test_connected_client_of_the_original_continues_after_an_import(tmp_path: Path) -> None:
-    """B12, B16, B284, O530: the client keeps using the subjects that the original server gave it."""
+    """The client keeps using the subjects that the original server gave it."""
     identity = ClientIdentity("me")
     store = OriginalStore(tmp_path / "old", subject_id="Xy12")
     store.client("me", identity.heartbeat_inbox, identity.conn_id)
@@ -60,8 +61,9 @@ async def test_connected_client_of_the_original_continues_after_an_import(tmp_pa
         await nats.close()
 
 
+@pytest.mark.spec("B284", "B390", "O530")
 def test_client_libraries_continue_after_an_import(program: ClientProgram, tmp_path: Path) -> None:
-    """B284, B390, O530: durables imported from the original server receive their unacked messages, then new ones."""
+    """Durables imported from the original server receive their unacked messages, then new ones."""
     with (
         NatsProcess() as nats_server,
         ServerProcess(directory=tmp_path / "first", nats_url=nats_server.url) as server,
@@ -92,8 +94,8 @@ def test_client_libraries_continue_after_an_import(program: ClientProgram, tmp_p
         worker.wait_until(lambda: "new" in {one["data"] for one in worker.messages("open")}, "the new one")
 
 
+@pytest.mark.spec("O416", "O426")
 def test_empty_node_that_joins_an_imported_node_receives_all_data(tmp_path: Path) -> None:
-    """O416, O426."""
     OriginalStore(tmp_path / "old", subject_id="Xy12").channel("foo").slice(1, seqs=range(5, 50))
     log_path = str(tmp_path / "log-a")
     import_folder(tmp_path / "old", tmp_path / "a", "--clustered", "--node-id", "a", "--log-path", log_path)

@@ -42,8 +42,8 @@ async def leave_durable(url):
         await client.close()
 
 
+@pytest.mark.spec("O751")
 def test_commands_at_the_default_consumer_limit_give_advice_that_works(tmp_path):
-    """O751."""
     conf, mirror = tmp_path / "stan.conf", 'mirror: [">"]'
     with (
         jetstream_in(tmp_path) as nats,
@@ -70,8 +70,9 @@ def test_commands_at_the_default_consumer_limit_give_advice_that_works(tmp_path)
             assert done.status == 0, done
 
 
+@pytest.mark.spec("O751")
 def test_source_and_mirror_resume_once_the_consumer_limit_is_raised(tmp_path):
-    """O751: a mirror needs a consumer to find its place after a large message."""
+    """A mirror needs a consumer to find its place after a large message."""
     options = configure(tmp_path / "stan.conf", ["in"], jetstream='mirror: ["out"]')
     with jetstream_in(tmp_path) as nats:
         app = Application(nats.url)

@@ -158,8 +158,9 @@ async def scene(servers: tuple[NatsProcess, ServerProcess], request: pytest.Fixt
         await link.close()
 
 
+@pytest.mark.spec("O742", "O744", "O933")
 async def test_plain_durable_becomes_a_consumer(scene: Scene, servers: tuple[NatsProcess, ServerProcess]) -> None:
-    """O742, O744, O933: `move-durable` replaces the durable with a JetStream consumer of only its unacked messages."""
+    """`move-durable` replaces the durable with a JetStream consumer of only its unacked messages."""
     await scene.publish(7)
     await scene.use("d", 4, (1, 3), max_in_flight=4)
     plan = await scene.moved("d", "--dry-run")
@@ -183,8 +184,9 @@ async def test_plain_durable_becomes_a_consumer(scene: Scene, servers: tuple[Nat
     assert (await scene.request(id=plan["id"]))["result"] == expected | {"next": 8, "existed": True}
 
 
+@pytest.mark.spec("O743")
 async def test_queue_group_becomes_a_consumer(scene: Scene) -> None:
-    """O743: `move-durable` turns a durable queue group into a JetStream push consumer, once its members are offline.
+    """`move-durable` turns a durable queue group into a JetStream push consumer, once its members are offline.
 
     The consumer gets the channel's delivery limit and backoff, and delivers only the unacked messages.
     """
@@ -212,8 +214,9 @@ async def test_queue_group_becomes_a_consumer(scene: Scene) -> None:
     assert await scene.drain("d-g") == [1, 2, 4]
 
 
+@pytest.mark.spec("O743")
 async def test_unacked_messages_survive_the_move(scene: Scene) -> None:
-    """O743: `move-durable` replaces a durable with a JetStream consumer.
+    """`move-durable` replaces a durable with a JetStream consumer.
 
     The consumer delivers the durable's unacked messages, although they have already had the one delivery that
     `max_deliveries` allows.
@@ -224,8 +227,9 @@ async def test_unacked_messages_survive_the_move(scene: Scene) -> None:
     assert await scene.drain("d") == [1, 3]
 
 
+@pytest.mark.spec("O740")
 async def test_move_with_keep_can_be_repeated_until_the_durable_advances(scene: Scene) -> None:
-    """O740: `move-durable --keep` creates a JetStream consumer and keeps the durable.
+    """`move-durable --keep` creates a JetStream consumer and keeps the durable.
 
     Repeating it reuses that consumer, and is refused if the settings or the durable's position have changed.
     """
@@ -243,8 +247,9 @@ async def test_move_with_keep_can_be_repeated_until_the_durable_advances(scene: 
     assert (await scene.drain("d"), await scene.drain("again")) == ([], [4])
 
 
+@pytest.mark.spec("O741", "O744")
 async def test_move_all_creates_one_consumer_per_durable(scene: Scene) -> None:
-    """O741, O744: `move-durable --all` gives durables with similar or unusual names distinct JetStream consumers.
+    """`move-durable --all` gives durables with similar or unusual names distinct JetStream consumers.
 
     It reports an error for a durable that is online, or whose name an unrelated consumer already has.
     """
@@ -282,9 +287,10 @@ async def test_move_all_creates_one_consumer_per_durable(scene: Scene) -> None:
     assert (await scene.move("--all", "--yes")).out.endswith("moved 2 of 2 durables\n")
 
 
+@pytest.mark.spec("O742")
 @pytest.mark.parametrize("kind", ["pull", "push"])
 async def test_move_skips_messages_that_the_stream_has_lost(scene: Scene, kind: str) -> None:
-    """O742: `move-durable` counts the unacked messages that the stream lacks, and the consumer gets the rest."""
+    """`move-durable` counts the unacked messages that the stream lacks, and the consumer gets the rest."""
     last = 2 * BATCH_MAX + 100
     await scene.publish(last)
     pending = (1, 2, 20, 21, 700, last - 5)
@@ -303,8 +309,9 @@ async def test_move_skips_messages_that_the_stream_has_lost(scene: Scene, kind: 
     assert "the durable was kept" in (await scene.move("d", "--yes")).out
 
 
+@pytest.mark.spec("O742")
 async def test_move_accounts_for_the_offset_of_a_recreated_channel(scene: Scene) -> None:
-    """O742: a channel was deleted and recreated, so its message 1 is message 4 of the stream that mirrors it.
+    """A channel was deleted and recreated, so its message 1 is message 4 of the stream that mirrors it.
 
     `move-durable` must add this offset when it converts a durable's position to a JetStream consumer's.
     """
@@ -318,9 +325,10 @@ async def test_move_accounts_for_the_offset_of_a_recreated_channel(scene: Scene)
     assert await scene.drain("d") == [5, 7]
 
 
+@pytest.mark.spec("O742")
 @pytest.mark.parametrize("group", ["", "g"], ids=["plain", "queue"])
 async def test_consumer_skips_messages_purged_from_the_channel(scene: Scene, group: str) -> None:
-    """O742: messages purged from a channel remain in the stream that mirrors it.
+    """Messages purged from a channel remain in the stream that mirrors it.
 
     When `move-durable` replaces a durable with a JetStream consumer, the consumer must not deliver those messages.
     """
@@ -338,8 +346,8 @@ async def test_consumer_skips_messages_purged_from_the_channel(scene: Scene, gro
     assert await scene.drain("new") == [4, 6, 7]
 
 
+@pytest.mark.spec("O744")
 async def test_durable_is_kept_if_the_stream_has_only_a_placeholder_for_its_message(scene: Scene) -> None:
-    """O744."""
     await scene.publish(1)
     await scene.api("STREAM.UPDATE", **(await scene.api("STREAM.INFO"))["config"] | {"max_msg_size": 300})
     await scene.nats.request("_STAN.data.test-cluster.read.jetstream", b"{}", timeout_s=DEADLINE_S)  # the mirror checks
@@ -374,9 +382,9 @@ class Crashing(JetStream):
         return result
 
 
+@pytest.mark.spec("O740")
 @pytest.mark.parametrize("kind", ["pull", "push"])
 async def test_move_that_is_interrupted_after_any_request_is_completed_by_the_next(scene: Scene, kind: str) -> None:
-    """O740."""
     await scene.publish(5)
     await scene.use("d", 5, (1, 3, 4))
     words = ("d", "--keep", *(("--deliver-subject", "push.interrupted") if kind == "push" else ()))
@@ -405,8 +413,8 @@ class Slow(JetStream):
         return result
 
 
+@pytest.mark.spec("O742")
 async def test_move_slower_than_the_ack_wait_repeats_no_message_and_uses_no_attempt(scene: Scene) -> None:
-    """O742."""
     await scene.publish(4)
     position = DurablePosition(1, ((2, 4),))
     config = start_settings("d", position) | {"ack_wait": S // 100, "max_deliver": 2, "metadata": {}}
@@ -425,9 +433,9 @@ async def skip_without_reset(scene: Scene) -> None:
         pytest.skip("needs NATS 2.15")
 
 
+@pytest.mark.spec("O747")
 @pytest.mark.parametrize("acked", [0, 2, 4])
 async def test_application_may_declare_its_consumer(scene: Scene, acked: int) -> None:
-    """O747."""
     await scene.publish(4)
     await skip_without_reset(scene)
     await scene.use("d", 4, range(1, acked + 1))
@@ -438,9 +446,9 @@ async def test_application_may_declare_its_consumer(scene: Scene, acked: int) ->
     assert all("or declare it" in note for note in notes)
 
 
+@pytest.mark.spec("O747")
 @pytest.mark.parametrize("reason", ["acks", "push", "missing"])
 async def test_move_says_when_the_application_must_bind(scene: Scene, reason: str) -> None:
-    """O747."""
     await scene.publish(4)
     await scene.use("d", 4, (1, 3) if reason == "acks" else (1,))
     if reason == "missing":
@@ -452,9 +460,10 @@ async def test_move_says_when_the_application_must_bind(scene: Scene, reason: st
         await declare(scene)
 
 
+@pytest.mark.spec("O740", "O747")
 @pytest.mark.parametrize("is_declared", [False, True])
 async def test_interrupted_reset_repeats_no_message(scene: Scene, is_declared: bool) -> None:
-    """O740, O747: the application may even declare the consumer before the move is repeated."""
+    """The application may even declare the consumer before the move is repeated."""
     await scene.publish(4)
     await skip_without_reset(scene)
     await scene.use("d", 4, (1, 2))
@@ -484,8 +493,9 @@ class WithoutReset(JetStream):
         return "nobody" if verb.startswith("CONSUMER.RESET") else super().subject(verb)
 
 
+@pytest.mark.spec("O747")
 async def test_failed_reset_leaves_no_consumer(scene: Scene) -> None:
-    """O747: the move can then create one with a start sequence."""
+    """The move can then create one with a start sequence."""
     await scene.publish(2)
     config = start_settings("d", DurablePosition(2)) | {"metadata": {}}
     assert not await create_declarable(WithoutReset(scene.jetstream.link), scene.stream, config)

@@ -14,9 +14,9 @@ def wait_for_problems(server, *channels):
     wait_page(f"{server.monitoring_url}/streaming/statusz", is_listed)
 
 
+@pytest.mark.spec("O727")
 @pytest.mark.parametrize("section", ["", 'jetstream { mirror: ["other"] }'])
 def test_deleting_a_channel_while_mirroring_is_off_reports_the_unmirrored_messages_as_lost(tmp_path, section):
-    """O727."""
     conf = tmp_path / "stan.conf"
     options = configure(conf, [], jetstream='mirror: [">"]')
     with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=options, monitoring=True) as server:
@@ -46,8 +46,9 @@ def test_deleting_a_channel_while_mirroring_is_off_reports_the_unmirrored_messag
         assert "may lack 2 messages of a deleted channel" in app.admin("jetstream", "verify", "behind").err
 
 
+@pytest.mark.spec("O732")
 def test_source_reports_a_loss_if_its_stream_was_recreated_while_the_server_was_down(tmp_path):
-    """O732: a source copies a JetStream stream to a channel, and a deleted stream may have had uncopied messages.
+    """A source copies a JetStream stream to a channel, and a deleted stream may have had uncopied messages.
 
     The loss is reported even if the new stream's sequences continue where the old stream's ended. A restart of the
     server does not count the loss twice.

@@ -135,9 +135,10 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
         yield server, nats
 
 
+@pytest.mark.spec("O720")
 @pytest.mark.asyncio
 async def test_mirror_appends_a_recreated_channels_messages_to_the_existing_stream(pair: Pair) -> None:
-    """O720: a recreated channel starts again at sequence 1, so the mirror adds an offset to get the stream's sequence.
+    """A recreated channel starts again at sequence 1, so the mirror adds an offset to get the stream's sequence.
 
     The offset stays correct if the stream is purged, or deleted and recreated.
     """
@@ -164,9 +165,9 @@ async def test_mirror_appends_a_recreated_channels_messages_to_the_existing_stre
         assert (await scene.status("again"))["offset"] == 6
 
 
+@pytest.mark.spec("O722")
 @pytest.mark.asyncio
 async def test_another_publisher_is_reported_until_its_message_is_removed(pair: Pair) -> None:
-    """O722."""
     async with scene_of(*pair) as scene:
         await scene.publish("shared", b"a")
         await scene.status("shared")
@@ -180,9 +181,10 @@ async def test_another_publisher_is_reported_until_its_message_is_removed(pair: 
         assert (status["offset"], status["lost"]) == (1, 0)
 
 
+@pytest.mark.spec("O722")
 @pytest.mark.asyncio
 async def test_mirror_reports_a_loss_or_an_error_if_another_client_writes_to_its_stream(pair: Pair) -> None:
-    """O722: the client's message takes the stream sequence that the channel's next message needs."""
+    """The client's message takes the stream sequence that the channel's next message needs."""
     async with scene_of(*pair) as scene:
         await scene.publish("raced", b"a")
         await scene.status("raced")
@@ -194,9 +196,9 @@ async def test_mirror_reports_a_loss_or_an_error_if_another_client_writes_to_its
             assert (status["lost_sequences"], await scene.payloads("raced", 4)) == ([[2, 2]], b"a foreign c d")
 
 
+@pytest.mark.spec("O724")
 @pytest.mark.asyncio
 async def test_every_channel_gets_its_own_stream(pair: Pair) -> None:
-    """O724."""
     names = ["n.a.b", "n.a-b", "n-a.b", "n\\b", "zürich.東京", "x" * 255, "$money", "_under", "error", '"%d"', "a=b"]
     names += ["Nats-Expected-Last-Sequence", "chosen.eu", "taken.name"]
     async with scene_of(*pair) as scene:
@@ -215,9 +217,9 @@ async def test_every_channel_gets_its_own_stream(pair: Pair) -> None:
             await scene.delete_channel(name)
 
 
+@pytest.mark.spec("O725", "O726")
 @pytest.mark.asyncio
 async def test_replies_and_large_messages_do_not_block(pair: Pair) -> None:
-    """O725, O726."""
     replies = ["x\r\nNats-Rollup: all", "Nats-Rollup: all", "Nats-Msg-Id: x", "Nats-Msg-Id: x", "plain.reply"]
     async with scene_of(*pair) as scene:
         await scene.api("STREAM.CREATE.odd", name="odd", subjects=["odd"], allow_rollup_hdrs=True)
@@ -238,11 +240,12 @@ async def test_replies_and_large_messages_do_not_block(pair: Pair) -> None:
         await scene.delete_channel("odd")
 
 
+@pytest.mark.spec("O723")
 @pytest.mark.asyncio
 async def test_mirror_sets_max_bytes_on_a_stream_only_when_the_stream_approaches_the_channels_limit(
     tmp_path: Path,
 ) -> None:
-    """O723: JetStream reserves disk space for a stream's `max_bytes`, so the mirror leaves it unset on small streams.
+    """JetStream reserves disk space for a stream's `max_bytes`, so the mirror leaves it unset on small streams.
 
     The same rule applies after a reload of the channel's limits, which must not overwrite a user's edits to the stream.
     """
@@ -275,9 +278,10 @@ async def test_mirror_sets_max_bytes_on_a_stream_only_when_the_stream_approaches
             await eventually(lambda: scene.config("small-a"), lambda one: one["max_age"] == 30_000_000_000)
 
 
+@pytest.mark.spec("O723")
 @pytest.mark.asyncio
 async def test_mirror_reports_insufficient_jetstream_storage_and_resumes_when_it_is_raised(tmp_path: Path) -> None:
-    """O723: the NATS account requires `max_bytes` on every stream, so JetStream reserves the channel's whole limit."""
+    """The NATS account requires `max_bytes` on every stream, so JetStream reserves the channel's whole limit."""
     accounts = "accounts { A { jetstream { max_bytes_required: true }, users: [{ user: a, password: a }] } }"
     with jetstream_in(tmp_path, f"{accounts}\nno_auth_user: a") as nats, server_in(tmp_path, nats.url) as server:
         async with scene_of(server, nats) as scene:
@@ -297,9 +301,10 @@ def replace_directory(live: Path, saved: Path) -> None:
     saved.rename(live)
 
 
+@pytest.mark.spec("O720", "O721")
 @pytest.mark.asyncio
 async def test_mirror_appends_new_messages_of_a_channel_restored_from_an_older_backup(tmp_path: Path) -> None:
-    """O720, O721: the restored channel reuses sequence numbers that the stream already has.
+    """The restored channel reuses sequence numbers that the stream already has.
 
     The mirror must append the new messages after the stream's last one, and must still report a loss that it recorded
     before the backup.
@@ -333,9 +338,10 @@ async def test_mirror_appends_new_messages_of_a_channel_restored_from_an_older_b
                 assert (await scene.status("few.a"))["lost_sequences"] == [[1, 2]]
 
 
+@pytest.mark.spec("O721")
 @pytest.mark.asyncio
 async def test_mirror_reports_messages_that_jetstream_lost_and_that_cannot_be_copied_again(tmp_path: Path) -> None:
-    """O721: the mirror can copy a lost message again only if the channel has it and its stream sequence is free.
+    """The mirror can copy a lost message again only if the channel has it and its stream sequence is free.
 
     Stream "torn" has a truncated file, but JetStream does not reuse the lost sequences. Stream "gone" is rolled back,
     and its channel is deleted and recreated.
@@ -366,9 +372,10 @@ async def test_mirror_reports_messages_that_jetstream_lost_and_that_cannot_be_co
                     assert (await scene.status(name))["lost_sequences"] == [[2, 3]]
 
 
+@pytest.mark.spec("O721")
 @pytest.mark.asyncio
 async def test_mirror_copies_messages_again_after_jetstream_behind_a_leaf_node_is_rolled_back(tmp_path: Path) -> None:
-    """O721: JetStream restarts with an older copy of its data.
+    """JetStream restarts with an older copy of its data.
 
     The server is connected to a leaf node, so its own connection stays up, and the mirror must notice the missing
     messages unprompted.
@@ -403,11 +410,12 @@ async def test_mirror_copies_messages_again_after_jetstream_behind_a_leaf_node_i
         assert "maximum payload" not in leaf.log.lower()
 
 
+@pytest.mark.spec("O720")
 @pytest.mark.asyncio
 async def test_mirror_continues_at_the_streams_next_sequence_after_its_channel_moves_to_another_cluster_group(
     tmp_path: Path,
 ) -> None:
-    """O720: the channel was once recreated, so its sequences are lower than the stream's by a fixed offset.
+    """The channel was once recreated, so its sequences are lower than the stream's by a fixed offset.
 
     The move must pass this offset to the receiving cluster group.
     """

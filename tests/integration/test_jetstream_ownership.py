@@ -2,6 +2,8 @@
 
 from contextlib import ExitStack
 
+import pytest
+
 from tests.support.jetstream import TIMEOUT_S, Application, configure, jetstream_in, payloads, trouble
 from tests.support.processes import wait_until
 from tests.support.server_process import ServerProcess
@@ -14,8 +16,9 @@ def set_owner(app, stream, owner):
     app.api(f"STREAM.UPDATE.{stream}", **config)
 
 
+@pytest.mark.spec("O727")
 def test_unmirrored_messages_are_kept_or_reported_as_lost_during_a_jetstream_outage(tmp_path):
-    """O727: `max_inactivity` does not delete a channel until its messages are mirrored.
+    """`max_inactivity` does not delete a channel until its messages are mirrored.
 
     If an operator purges or deletes a channel during the outage, its unmirrored messages are reported as lost.
     """
@@ -45,8 +48,8 @@ def test_unmirrored_messages_are_kept_or_reported_as_lost_during_a_jetstream_out
         assert {name: row["lost"] for name, row in app.statuses().items()} == {"deleted": 2, "purged": 2}
 
 
+@pytest.mark.spec("O728", "O729")
 def test_mirror_respects_the_owner_of_a_stream_and_its_limits(tmp_path):
-    """O728, O729."""
     hub = jetstream_in(tmp_path)
 
     def settings(*sources, max_msgs=0):
@@ -82,8 +85,9 @@ def test_mirror_respects_the_owner_of_a_stream_and_its_limits(tmp_path):
         assert [payloads(streams, name) for name in ("taken", "released", "reversed")] == ["1 2", "2", "1 2 3 4"]
 
 
+@pytest.mark.spec("O729")
 def test_mirror_does_not_apply_channel_limits_to_a_stream_that_the_server_once_copied_from(tmp_path):
-    """O729: the server copies a JetStream stream to a channel, and is later reconfigured to copy the other way.
+    """The server copies a JetStream stream to a channel, and is later reconfigured to copy the other way.
 
     The stream holds other publishers' messages, which the channel's `max_msgs` must not remove.
     """
@@ -115,8 +119,9 @@ def test_mirror_does_not_apply_channel_limits_to_a_stream_that_the_server_once_c
         assert payloads(app, "a") == "1 2 3 4 4"
 
 
+@pytest.mark.spec("O798")
 def test_a_channel_does_not_move_to_another_jetstream(tmp_path):
-    """O798: a channel with a mirror or source cannot move to a cluster group that uses a different JetStream."""
+    """A channel with a mirror or source cannot move to a cluster group that uses a different JetStream."""
     with ExitStack() as stack:
         hubs = {name: stack.enter_context(jetstream_in(tmp_path / name)) for name in ("eu", "us")}
         for (name, hub), channels in zip(hubs.items(), ('">": {}', ""), strict=True):
@@ -134,8 +139,9 @@ def test_a_channel_does_not_move_to_another_jetstream(tmp_path):
             assert (done.status, f'uses another JetStream, which lacks the stream "{name}"' in done.err) == (1, True)
 
 
+@pytest.mark.spec("O733")
 def test_source_that_lost_its_stored_position_finds_it_by_comparing_messages(tmp_path):
-    """O733: a source copies a JetStream stream to a channel, and its position is the last stream sequence copied.
+    """A source copies a JetStream stream to a channel, and its position is the last stream sequence copied.
 
     If comparing the channel with the stream gives no unique position, the source asks the operator to set one.
     """

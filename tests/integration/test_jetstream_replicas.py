@@ -52,10 +52,11 @@ async def settle(url: str, replicas: Replicas, count: int) -> None:
             await asyncio.sleep(0.2)
 
 
+@pytest.mark.spec("O765", "O764")
 def test_stream_gains_replicas_as_the_nats_cluster_grows_unless_a_count_is_configured(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """O765, O764: a stream has one replica per NATS server, up to three, until the test configures a count of 1.
+    """A stream has one replica per NATS server, up to three, until the test configures a count of 1.
 
     The test also checks that a replica's directory is refused to a renamed or standalone NATS server.
     """

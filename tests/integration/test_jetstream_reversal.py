@@ -5,6 +5,8 @@ import shutil
 import signal
 from pathlib import Path
 
+import pytest
+
 from tests.support.jetstream import Application, configure, payloads, trouble
 from tests.support.nats_process import NatsProcess
 from tests.support.server_process import ServerProcess
@@ -12,8 +14,8 @@ from tests.support.server_process import ServerProcess
 MIRRORED = ("late", "raced", "again", "back", "restored", "few", "a.b", "a-b")
 
 
+@pytest.mark.spec("O723", "O734", "O737", "O738", "O739")
 def test_channel_switches_between_mirror_and_source_while_one_side_is_behind(tmp_path: Path) -> None:
-    """O723, O734, O737, O738, O739."""
     hub = NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/jetstream" }}')
     data, backup = tmp_path / "data", tmp_path / "backup"
 

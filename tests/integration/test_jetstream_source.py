@@ -3,6 +3,8 @@
 import shutil
 from pathlib import Path
 
+import pytest
+
 from tests.support.jetstream import TIMEOUT_S, Application, configure
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
@@ -11,8 +13,9 @@ from tests.support.server_process import ServerProcess
 from tests.support.tcp_line import TcpLine
 
 
+@pytest.mark.spec("O730", "O731", "O732")
 def test_source_behind_a_leaf_node_survives_link_and_hub_failures(tmp_path: Path) -> None:
-    """O730, O731, O732: streams are still copied to channels after the leaf link breaks or JetStream loses data."""
+    """Streams are still copied to channels after the leaf link breaks or JetStream loses data."""
     port, data, saved = free_port(), tmp_path / "hub", tmp_path / "saved"
     hub = NatsProcess(
         configuration=f"""
@@ -72,8 +75,9 @@ def test_source_behind_a_leaf_node_survives_link_and_hub_failures(tmp_path: Path
             server.wait_for_log('of stream "holes" that were removed before they could be copied: 6 to 6')
 
 
+@pytest.mark.spec("O730")
 def test_source_copies_a_stream_from_another_nats_account_once_and_in_order(tmp_path: Path) -> None:
-    """O730: the JetStream API is imported from that account.
+    """The JetStream API is imported from that account.
 
     The connection breaks and the server is killed meanwhile.
     """
@@ -111,8 +115,9 @@ def test_source_copies_a_stream_from_another_nats_account_once_and_in_order(tmp_
             assert app.copied("load", len(texts)) == (texts, [])
 
 
+@pytest.mark.spec("O730", "O733", "O734", "O735")
 def test_source_keeps_its_position_across_restarts(tmp_path: Path) -> None:
-    """O730, O733, O734, O735: copying from a stream to a channel resumes after the last copied message.
+    """Copying from a stream to a channel resumes after the last copied message.
 
     This holds if the channel's messages have expired, if an earlier release stored the position, and if the channel was
     mirrored to the stream before.
@@ -175,8 +180,9 @@ def test_source_keeps_its_position_across_restarts(tmp_path: Path) -> None:
             assert app.copied("blocked", 4) == (["1", "2", "3", "4"], [])
 
 
+@pytest.mark.spec("O733")
 def test_source_resumes_from_a_position_stored_by_an_earlier_release(tmp_path: Path) -> None:
-    """O733: earlier releases stored the last copied stream sequence as a message in the channel `_STAN.source.NAME`.
+    """Earlier releases stored the last copied stream sequence as a message in the channel `_STAN.source.NAME`.
 
     Copying must resume correctly even if that message was purged or has a skewed timestamp.
     """

@@ -8,6 +8,8 @@ from base64 import b64decode
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
 from tests.support.admin_process import in_process
 from tests.support.jetstream import ask
@@ -72,8 +74,9 @@ def configured(directory: Path, text: str, *options: str, store: Any = "FILE", *
     )
 
 
+@pytest.mark.spec("O757", "O758", "O761")
 def test_streams_are_encrypted_and_stay_readable(tmp_path: Path) -> None:
-    """O757, O758, O761: the embedded JetStream's streams stay readable when encryption is enabled or keys are rotated.
+    """The embedded JetStream's streams stay readable when encryption is enabled or keys are rotated.
 
     A separate NATS server can read them with the key that `stan-admin` prints, or after they are decrypted.
     """
@@ -122,8 +125,9 @@ def test_streams_are_encrypted_and_stay_readable(tmp_path: Path) -> None:
         assert [line for line in nats.log.splitlines() if "[WRN]" in line and not STALL.search(line)] == []
 
 
+@pytest.mark.spec("O762")
 def test_backup_reports_that_it_omits_the_streams(tmp_path: Path) -> None:
-    """O762: `backup` and `restore` warn how many streams and consumers of the embedded JetStream are left out."""
+    """`backup` and `restore` warn how many streams and consumers of the embedded JetStream are left out."""
     data, file = str(tmp_path / "data"), str(tmp_path / "backup")
     with configured(tmp_path, MIRROR, "-sd", str(tmp_path / "kept" / "jetstream")) as server:
         assert in_process("backup", file, "--dir", data).err == ""
@@ -137,8 +141,8 @@ def test_backup_reports_that_it_omits_the_streams(tmp_path: Path) -> None:
     assert "pass --store-dir" in in_process("encrypt", "--dir", data, "--dry-run", **{KEY_VARIABLE: "one"}).err
 
 
+@pytest.mark.spec("O759")
 def test_jetstream_files_of_a_memory_store_are_private_encrypted_and_removed_on_exit(tmp_path: Path) -> None:
-    """O759."""
     with configured(tmp_path, MIRROR, "--encrypt", store="MEMORY", **{KEY_VARIABLE: "one"}) as server:
         fill(server.url)
         (private,) = (tmp_path / "tmp").glob("*/streams")

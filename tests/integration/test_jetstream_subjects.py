@@ -2,12 +2,15 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.jetstream import Application, configure, jetstream_in, trouble
 from tests.support.server_process import ServerProcess
 
 
+@pytest.mark.spec("O745", "O746")
 def test_sources_select_their_subjects_from_one_stream(tmp_path: Path) -> None:
-    """O745, O746: a restart adds, corrects, changes and removes subjects, and every source keeps its position."""
+    """A restart adds, corrects, changes and removes subjects, and every source keeps its position."""
     conf = tmp_path / "stan.conf"
     sources = ["o.a=O", "o.b=O/o.b", "all=O/>", "typo=O/p.a", "changed=O/*.a", "removed=O/o.a", "one=js"]
     options = (*configure(conf, sources), "-st", "FILE", "--dir", str(tmp_path / "data"))
@@ -47,8 +50,9 @@ def test_sources_select_their_subjects_from_one_stream(tmp_path: Path) -> None:
             assert (done.status, "from O/o.b" in done.out, "other subjects" in done.err) == (0, True, True), done
 
 
+@pytest.mark.spec("O724")
 def test_mirror_is_not_advised_to_use_a_stream_with_other_subjects(tmp_path: Path) -> None:
-    """O724: the server does not start if `streams` names one stream for two channels."""
+    """The server does not start if `streams` names one stream for two channels."""
     options = configure(tmp_path / "stan.conf", [], jetstream='mirror: ["o.*", "bills"]')
     with jetstream_in(tmp_path) as nats, ServerProcess(nats_url=nats.url, options=options):
         app = Application(nats.url)

@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from server.admin.connection import ClusterAddress
 from server.admin.data_requests import send_request
 from server.protocol.data_requests import BeginComparison, CompareMessages, ReadJetStream
@@ -111,8 +113,9 @@ def check_verify(admin: Callable[..., Done], stan_url: str, url: str) -> None:
         assert (done.status, error in done.err) == (1, True), done
 
 
+@pytest.mark.spec("O750", "O751")
 def test_status_and_verify_commands_need_no_direct_connection_to_jetstream(tmp_path: Path) -> None:
-    """O750, O751: `stan-admin jetstream` queries the streaming server, through a NATS server without JetStream.
+    """`stan-admin jetstream` queries the streaming server, through a NATS server without JetStream.
 
     That NATS server's `max_payload` is so small that the list of mirrors needs several replies.
     """
@@ -149,8 +152,9 @@ def test_status_and_verify_commands_need_no_direct_connection_to_jetstream(tmp_p
             assert admin("jetstream", "verify", "m.1").status == 1
 
 
+@pytest.mark.spec("O750", "O751")
 def test_status_and_verify_cover_all_cluster_groups(tmp_path: Path) -> None:
-    """O750, O751: `stan-admin jetstream status` and `verify` reach the mirrors of every cluster group.
+    """`stan-admin jetstream status` and `verify` reach the mirrors of every cluster group.
 
     A comparison of a channel with its stream continues after the leader restarts.
     """

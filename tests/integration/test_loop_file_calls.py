@@ -57,14 +57,14 @@ async def use(url: str, servers: list[ServerProcess]) -> None:
             await asyncio.sleep(1)
 
 
+@pytest.mark.spec("B75")
 async def test_event_loop_of_a_standalone_server_does_not_use_its_files(tmp_path: Path) -> None:
-    """B75."""
     with ServerProcess(monitoring=True) as server, forbidding_calls(server, server.directory, tmp_path / "trace"):
         await use(server.url, [server])
 
 
+@pytest.mark.spec("B75")
 async def test_event_loops_of_a_cluster_do_not_use_their_files(tmp_path: Path) -> None:
-    """B75."""
     nodes = ThreeNodes()
     for name in "abc":
         nodes[name].monitoring_port = free_port()

@@ -48,9 +48,9 @@ async def fill(server: ServerProcess) -> None:
             assert not any(ack.error for ack in acks)
 
 
+@pytest.mark.spec("O883")
 @pytest.mark.parametrize("host", [LIMIT_MIN_BYTES], indirect=True)
 async def test_server_that_was_killed_without_a_limit_recovers_under_the_minimum(host):
-    """O883."""
     with ServerProcess(directory=host.directory / "data") as unlimited:
         await fill(unlimited)
         unlimited.kill()
@@ -80,9 +80,10 @@ async def read_beside_stalled_clients(url: str, leader: ServerProcess) -> None:
             await subscription.wait_until(lambda one=subscription: COUNT in one.sequences[-1:], timeout_s=DEADLINE_S)
 
 
+@pytest.mark.spec("B485")
 @pytest.mark.parametrize("host", [128 * MIB], indirect=True)
 async def test_clients_that_stop_reading_neither_exhaust_the_memory_nor_delay_the_others(host):
-    """B485: the backlogs of the four clients are twice the limit."""
+    """The backlogs of the four clients are twice the limit."""
     with ServerProcess(directory=host.directory / "data") as unlimited:
         await fill(unlimited)
     with limited(host) as server:
@@ -90,9 +91,10 @@ async def test_clients_that_stop_reading_neither_exhaust_the_memory_nor_delay_th
     assert not was_killed(host)
 
 
+@pytest.mark.spec("B486")
 @pytest.mark.parametrize("host", [128 * MIB], indirect=True)
 async def test_clients_that_stop_reading_do_not_exhaust_the_memory_of_a_follower(host, tmp_path):
-    """B486: only the follower has a limit."""
+    """Only the follower has a limit."""
     leader_route, follower_route = (f"nats://{HOST}:{free_port()}" for _ in range(2))
     leader, follower = ServerProcess(directory=tmp_path / "data"), limited(host)
     leader.options = (*clustered(leader, "a", leader_route, follower_route), "-cluster_bootstrap")

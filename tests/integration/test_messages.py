@@ -75,8 +75,9 @@ async def test_json_output_has_text_or_base64_payloads(server, client):
     assert json.loads((await run(server, "ls", "orders", "--from", "0s", "--json")).out) == []
 
 
+@pytest.mark.spec("O590")
 async def test_messages_ls_lists_20_messages_by_default_and_all_remaining_ones_with_from(server, client):
-    """O590: the channel has more messages than fit in one reply, so `--from 1` needs several requests."""
+    """The channel has more messages than fit in one reply, so `--from 1` needs several requests."""
     found = (await run(server, "ls", "many", "--from", "1", "--json")).document
     assert [one["sequence"] for one in found] == list(range(1, COUNT + 1))
     assert len((await run(server, "ls", "many")).out.splitlines()) == 21
@@ -111,8 +112,8 @@ async def sequences(server, *arguments):
     return [one["sequence"] for one in done.document], done.err.removeprefix("stan-admin: ").strip()
 
 
+@pytest.mark.spec("O993")
 async def test_search_covers_the_whole_channel_and_returns_whole_messages(server, client):
-    """O993."""
     expected = [number + 1 for number in range(COUNT) if "1" in str(number)]
     assert await sequences(server, "many", "--contains", "1") == (expected, "")
     assert await sequences(server, "orders", "--contains", "\u00f6lf\n") == ([2], "")
@@ -124,8 +125,8 @@ async def test_search_covers_the_whole_channel_and_returns_whole_messages(server
         assert (done.status, f"{option} cannot be " in done.err, done.err.strip().isprintable()) == (1, True, True)
 
 
+@pytest.mark.spec("O996")
 async def test_listing_that_is_cut_short_says_so(server, client):
-    """O996."""
     older = "1 older message not listed; to start at the oldest, use --from 1"
     later = "3 later messages not searched because of --count; continue with --from 2 --to 4"
     assert (await sequences(server, "many"))[1].startswith("29,980 older messages not listed")
@@ -134,8 +135,8 @@ async def test_listing_that_is_cut_short_says_so(server, client):
     assert await sequences(server, "orders", "--count", "4") == ([1, 2, 3, 4], "")
 
 
+@pytest.mark.spec("O995")
 async def test_commands_select_the_same_range_by_sequence_and_by_time(server, client):
-    """O995."""
     second, third = (one["time"] for one in (await run(server, "ls", "orders", "--to", "3", "--json")).document[1:])
     for begin, end, expected in (("2", "3", [2, 3]), (second, third, [2, 3]), ("2", "24h", [])):
         assert await sequences(server, "orders", "--from", begin, "--to", end) == (expected, "")
@@ -145,8 +146,8 @@ async def test_commands_select_the_same_range_by_sequence_and_by_time(server, cl
         assert [one["last"] for one in (await asyncio.to_thread(in_process, *words)).document] == expected[-1:]
 
 
+@pytest.mark.spec("O995")
 async def test_purge_does_not_take_a_date_without_dashes_for_the_whole_channel(server, client):
-    """O995."""
     words = ("channels", "purge", "orders", "--to", "20260131", "--dry-run", "--server", server.url)
     done = await asyncio.to_thread(in_process, *words)
     assert (done.status, done.out) == (1, "")

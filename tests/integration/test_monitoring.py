@@ -29,9 +29,10 @@ def server():
         yield running
 
 
+@pytest.mark.spec("O317-O341")
 @pytest.mark.asyncio
 async def test_endpoints_report_client_activity(server: ServerProcess) -> None:
-    """O317-O341: `serverz`, `channelsz` and `clientsz` report a client's publishes, deliveries and subscriptions.
+    """`serverz`, `channelsz` and `clientsz` report a client's publishes, deliveries and subscriptions.
 
     The traffic counters include refused publishes and redeliveries.
     """
@@ -64,9 +65,10 @@ async def test_endpoints_report_client_activity(server: ServerProcess) -> None:
         assert page(f"{server.monitoring_url}/streaming/clientsz?client=me")["subs_count"] == 3
 
 
+@pytest.mark.spec("O301", "O303")
 @pytest.mark.parametrize("path", ["/", "/varz", "/connz", "/routez", "/subsz", "/jsz", "/healthz", "/accountz"])
 def test_nats_endpoints_are_served_on_the_same_port(server: ServerProcess, path: str) -> None:
-    """O301, O303: the responses keep the NATS server's content type and CORS header."""
+    """The responses keep the NATS server's content type and CORS header."""
     reply = fetch(server.monitoring_url + path)
     assert reply.status == 200
     if path != "/":
@@ -74,15 +76,15 @@ def test_nats_endpoints_are_served_on_the_same_port(server: ServerProcess, path:
         assert reply.headers["Access-Control-Allow-Origin"] == "*"
 
 
+@pytest.mark.spec("O204")
 def test_log_shows_the_public_monitoring_port_and_never_the_private_one(server: ServerProcess) -> None:
-    """O204."""
     lines = [line for line in server.log.splitlines() if "http monitor" in line]
     assert len(lines) == 1
     assert lines[0].endswith(f"[INF] Starting http monitor on {HOST}:{server.monitoring_port}")
 
 
+@pytest.mark.spec("O305", "O308")
 def test_unknown_endpoints_channels_and_clients_return_404(server: ServerProcess) -> None:
-    """O305, O308."""
     for path, text in (
         ("/streaming/", "404 page not found\n"),
         ("/streaming/other", "404 page not found\n"),
@@ -95,8 +97,9 @@ def test_unknown_endpoints_channels_and_clients_return_404(server: ServerProcess
     assert fetch(f"{server.monitoring_url}/streaming/serverz", method="POST").status == 200
 
 
+@pytest.mark.spec("O303")
 def test_varz_covers_the_memory_of_both_processes(server: ServerProcess) -> None:
-    """O303: monitoring agents read the size of the whole server from `mem`."""
+    """Monitoring agents read the size of the whole server from `mem`."""
     text = fetch(f"{server.monitoring_url}/metrics").text
     both, exported = (
         float(re.search(rf"^{name}\S* (\S+)", text, re.MULTILINE)[1])
@@ -116,15 +119,15 @@ def test_metrics_include_the_embedded_nats_server(server: ServerProcess) -> None
     assert "\nstan_nats_server_starts_total 1\n" in text
 
 
+@pytest.mark.spec("O300")
 def test_port_minus_1_selects_a_free_port_and_logs_it() -> None:
-    """O300."""
     with ServerProcess(store="MEMORY", options=("-m", "-1")) as running:
         line = running.wait_for_log("Starting http monitor on ")
         assert page(f"http://{line.rpartition(' ')[2]}/streaming/serverz")["state"] == "STANDALONE"
 
 
+@pytest.mark.spec("O302")
 def test_monitoring_port_in_use_is_a_fatal_error(server: ServerProcess) -> None:
-    """O302."""
     second = ServerProcess(store="MEMORY", options=("-m", str(server.monitoring_port)))
     second.spawn()
     line = second.wait_for_log("[FTL]")
@@ -134,9 +137,10 @@ def test_monitoring_port_in_use_is_a_fatal_error(server: ServerProcess) -> None:
     second.remove()
 
 
+@pytest.mark.spec("O303", "O305")
 @pytest.mark.parametrize("base", ["/nats", "nats"])
 def test_http_base_path_applies_to_nats_endpoints_but_not_to_streaming_endpoints(base: str, tmp_path: Path) -> None:
-    """O303, O305: with `http_base_path: /nats`, `/varz` moves to `/nats/varz`.
+    """With `http_base_path: /nats`, `/varz` moves to `/nats/varz`.
 
     `/streaming/serverz` and `/metrics` keep their paths.
     """
@@ -152,8 +156,9 @@ def test_http_base_path_applies_to_nats_endpoints_but_not_to_streaming_endpoints
         assert fetch(f"{running.monitoring_url}/varz").status == 404
 
 
+@pytest.mark.spec("O301", "O304")
 def test_monitoring_port_is_served_with_an_external_nats_server() -> None:
-    """O301, O304: while that NATS server is down, `/healthz` reports the server as live but not ready."""
+    """While that NATS server is down, `/healthz` reports the server as live but not ready."""
     with NatsProcess() as nats, ServerProcess(store="MEMORY", nats_url=nats.url, monitoring=True) as running:
         assert page(f"{running.monitoring_url}/streaming/serverz")["state"] == "STANDALONE"
         assert fetch(f"{running.monitoring_url}/").status == 200
@@ -168,8 +173,9 @@ def test_monitoring_port_is_served_with_an_external_nats_server() -> None:
         assert fetch(f"{running.monitoring_url}/healthz?kind=live").status == 200
 
 
+@pytest.mark.spec("O86", "O302")
 def test_https_uses_the_nats_certificate_and_needs_no_client_certificate(tmp_path: Path) -> None:
-    """O86, O302: --tlsverify does not apply to the monitoring port."""
+    """--tlsverify does not apply to the monitoring port."""
     authority = trustme.CA()
     files = write_certificate(authority, tmp_path, "server", HOST, "localhost")
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
@@ -191,9 +197,10 @@ def test_https_uses_the_nats_certificate_and_needs_no_client_certificate(tmp_pat
         assert (reply.status, '"state": "STANDALONE"' in reply.text) == (200, True)
 
 
+@pytest.mark.spec("O310", "O322", "O340")
 @pytest.mark.asyncio
 async def test_restart_resets_traffic_counters_but_keeps_channel_and_subscription_details(tmp_path: Path) -> None:
-    """O310, O322, O340: until the channel is recovered, `channelsz` must return 503 for it, not 404."""
+    """Until the channel is recovered, `channelsz` must return 503 for it, not 404."""
     with ServerProcess(directory=tmp_path / "d", monitoring=True) as running:
         async with await RawClient.connect(running.url, "me") as client:
             assert (await client.publish("foo", b"x")).error == ""
@@ -246,9 +253,10 @@ def monitor(node: ClusterNode) -> str:
     return f"http://{node.wait_for_log('Starting http monitor on ').rpartition(' ')[2]}"
 
 
+@pytest.mark.spec("O335", "O322")
 @pytest.mark.asyncio
 async def test_every_node_reports_the_same_channel_and_subscription_state(nodes: ThreeNodes) -> None:
-    """O335, O322: `channelsz` shows replicated state, so it is identical on all nodes.
+    """`channelsz` shows replicated state, so it is identical on all nodes.
 
     In contrast, `in_msgs` in `serverz` is a local counter, which increases only on the leader.
     """
@@ -276,8 +284,8 @@ async def test_every_node_reports_the_same_channel_and_subscription_state(nodes:
         assert traffic == {node.node_id: 9 if node is leader else 0 for node in nodes.running}
 
 
+@pytest.mark.spec("O350", "O352", "O353")
 def test_every_node_reports_the_status_version_and_free_space_of_all_nodes(nodes: ThreeNodes) -> None:
-    """O350, O352, O353."""
     for node in nodes.running:
         status = wait_page(f"{monitor(node)}/streaming/statusz", lambda found: not found["problems"], timeout_s=60)
         assert [one["is_up"] for one in status["nodes"]] == [True] * 3
@@ -286,8 +294,8 @@ def test_every_node_reports_the_status_version_and_free_space_of_all_nodes(nodes
         assert page(f"{monitor(node)}/streaming/historyz")["interval_s"] == 10
 
 
+@pytest.mark.spec("O318", "O319", "O401")
 def test_serverz_reports_each_nodes_raft_role_and_all_nodes_are_ready(nodes: ThreeNodes) -> None:
-    """O318, O319, O401."""
     leader = nodes.wait_leader()
     for node in nodes.running:
         probe = f"{monitor(node)}/healthz?kind=ready&leader=1"
@@ -331,8 +339,9 @@ sys.exit(main())
 """A server whose shutdown waits for the file `continue`. Otherwise its port could close before the first request."""
 
 
+@pytest.mark.spec("O318")
 def test_stopping_server_is_not_live(tmp_path: Path) -> None:
-    """O318: the liveness check returns 503 from the start of the shutdown until the monitoring port closes."""
+    """The liveness check returns 503 from the start of the shutdown until the monitoring port closes."""
     (tmp_path / "held.py").write_text(HELD_SHUTDOWN)
     with ServerProcess(store="MEMORY", monitoring=True, command=(str(tmp_path / "held.py"),)) as running:
         live = f"{running.monitoring_url}/healthz?kind=live"

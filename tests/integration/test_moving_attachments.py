@@ -84,8 +84,9 @@ def move_there_and_back(app: Application, channel: str, sent: list[str]) -> None
         assert moved.status == 0, moved.err
 
 
+@pytest.mark.spec("O796", "O799")
 def test_dead_letters_replay_and_copy_work_across_cluster_groups(app: Application) -> None:
-    """O796, O799: a channel moves to another cluster group, and its dead-letter channel stays in the first one.
+    """A channel moves to another cluster group, and its dead-letter channel stays in the first one.
 
     Dead letters still arrive there, and `stan-admin` can replay them and copy messages between the cluster groups.
     """
@@ -113,8 +114,9 @@ def test_dead_letters_replay_and_copy_work_across_cluster_groups(app: Applicatio
     assert app.publish("_STAN.outbox.eu.orders", "forged") == responses.OUTBOX_IS_READ_ONLY
 
 
+@pytest.mark.spec("O736")
 def test_source_copies_each_message_once_while_its_channel_moves_between_cluster_groups(app: Application) -> None:
-    """O736: a source copies a JetStream stream to a channel.
+    """A source copies a JetStream stream to a channel.
 
     The receiving cluster group continues the copy, so it must have the same source configured, or the move is refused.
     """
@@ -127,8 +129,9 @@ def test_source_copies_each_message_once_while_its_channel_moves_between_cluster
     assert app.copied("moves", 1 + len(sent)) == (["first", *sent], [])
 
 
+@pytest.mark.spec("O798")
 def test_mirror_loses_no_message_while_its_channel_moves_between_cluster_groups(app: Application) -> None:
-    """O798: the receiving cluster group continues to mirror the channel.
+    """The receiving cluster group continues to mirror the channel.
 
     It must therefore be configured with the same JetStream stream, or the move is refused.
     """

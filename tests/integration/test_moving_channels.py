@@ -36,8 +36,8 @@ def groups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Three
             assert bad_lines(group.nodes.values()) == []
 
 
+@pytest.mark.spec("O476")
 def test_moving_a_channel_there_and_back_is_invisible_to_clients(groups: dict[str, ThreeNodes], names: str) -> None:
-    """O476."""
     url = groups["eu"].url
     with every_library(url, CLUSTER_ID, names) as clients:
         channels = {f"orders.{client.label}": client for client in clients}
@@ -53,9 +53,9 @@ def test_moving_a_channel_there_and_back_is_invisible_to_clients(groups: dict[st
             assert data_of(client.messages("all")) == ["one", "two", "three"], client.label
 
 
+@pytest.mark.spec("O660")
 @pytest.mark.asyncio
 async def test_dry_run_moves_nothing_and_refuses_an_invalid_cluster_group(groups: dict[str, ThreeNodes]) -> None:
-    """O660."""
     url, channel = groups["eu"].url, "orders.dry"
     async with await RawClient.connect(url, "dry", cluster_id=CLUSTER_ID) as client:
         await client.publish(channel, b"x")
@@ -78,9 +78,10 @@ def seen_once(subscriptions: Sequence[RawSubscription]) -> list[str]:
     return [unique_id for _, unique_id in sorted(unflagged)]
 
 
+@pytest.mark.spec("O476", "R1-R5")
 @pytest.mark.asyncio
 async def test_publishers_and_subscribers_continue_during_a_move(groups: dict[str, ThreeNodes]) -> None:
-    """O476, R1 to R5: while a channel moves between cluster groups, all publishes succeed and are delivered once."""
+    """While a channel moves between cluster groups, all publishes succeed and are delivered once."""
     url, channel, history = groups["eu"].url, "orders.load", History()
     async with (
         await RawClient.connect(url, "publisher", cluster_id=CLUSTER_ID) as publisher,
@@ -146,8 +147,8 @@ async def test_channel_move_is_not_blocked_by_a_pending_move_to_a_nonexistent_cl
         await asyncio.to_thread(move, url, channel, to="us")
 
 
+@pytest.mark.spec("O476")
 def test_move_to_a_wrong_cluster_group_can_be_cancelled(groups: dict[str, ThreeNodes], names: str) -> None:
-    """O476."""
     eu, channel = groups["eu"], f"orders.{names}"
     with ClientWorker(c_client(), names) as client, ThreadPoolExecutor(1) as pool:
         client.connect(eu.url, names, CLUSTER_ID)
@@ -159,9 +160,10 @@ def test_move_to_a_wrong_cluster_group_can_be_cancelled(groups: dict[str, ThreeN
         move(eu.url, channel, to="us")
 
 
+@pytest.mark.spec("O476")
 @pytest.mark.may_log(NO_QUORUM)
 def test_node_that_missed_a_move_can_start(groups: dict[str, ThreeNodes], names: str) -> None:
-    """O476: a node that was down while a channel moved to another cluster group restarts, and no message is lost."""
+    """A node that was down while a channel moved to another cluster group restarts, and no message is lost."""
     eu, channel = groups["eu"], f"orders.{names}"
     with ClientWorker(c_client(), names) as client:
         client.connect(eu.url, names, CLUSTER_ID)

@@ -43,8 +43,8 @@ def single_nodes(running: ExitStack, folder: Path, **channels: str) -> list[Serv
     return nodes
 
 
+@pytest.mark.spec("O476")
 def test_channels_move_to_a_new_and_empty_cluster_group(tmp_path: Path, names: str) -> None:
-    """O476."""
     with ExitStack() as running:
         url = single_nodes(running, tmp_path, one='">": {}', two="")[0].url
         client = running.enter_context(ClientWorker(c_client(), names))
@@ -57,9 +57,9 @@ def test_channels_move_to_a_new_and_empty_cluster_group(tmp_path: Path, names: s
         assert data_of(client.wait_messages("all", 2)) == ["one", "two"]
 
 
+@pytest.mark.spec("O616")
 @pytest.mark.asyncio
 async def test_move_is_refused_until_the_recipient_has_room(tmp_path: Path) -> None:
-    """O616."""
     with ExitStack() as running:
         disk = running.enter_context(volume(tmp_path / "two", 32))
         one, two = single_nodes(running, tmp_path, one='">": {}', two="")
@@ -77,9 +77,10 @@ async def test_move_is_refused_until_the_recipient_has_room(tmp_path: Path) -> N
             assert [message.sequence for message in await last.take(1)] == [101]
 
 
+@pytest.mark.spec("O476")
 @pytest.mark.asyncio
 async def test_channel_moves_even_if_limits_remove_messages_before_they_are_copied(tmp_path: Path) -> None:
-    """O476: the channels are at `max_msgs` during a move between cluster groups, and every publish succeeds."""
+    """The channels are at `max_msgs` during a move between cluster groups, and every publish succeeds."""
     limits, history = {"last": 1, "full": 1000}, History()
     with ExitStack() as running:
         entries = ", ".join(f"{channel}: {{ max_msgs: {count} }}" for channel, count in limits.items())

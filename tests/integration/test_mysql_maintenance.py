@@ -37,8 +37,9 @@ def dumping(source: str) -> Iterator[None]:
         yield
 
 
+@pytest.mark.spec("O566")
 async def test_active_server_waits_for_a_dump_that_locks_the_tables() -> None:
-    """O566: the dump outlasts the read timeout, and a publish waits for it."""
+    """The dump outlasts the read timeout, and a publish waits for it."""
     source = created("mysql")
     with NatsProcess() as nats, FtPair(nats.url, options=sql_options("mysql", f"{source}?readTimeout=3s")) as pair:
         async with await RawClient.connect(nats.url, "app", cluster_id="pair") as client:
@@ -53,8 +54,8 @@ async def test_active_server_waits_for_a_dump_that_locks_the_tables() -> None:
         assert "Server is active" not in pair.standby.log
 
 
+@pytest.mark.spec("O561")
 async def test_message_that_exceeds_the_column_is_logged_with_a_remedy_that_works() -> None:
-    """O561."""
     source, widen, data = created("mysql"), "ALTER TABLE Messages MODIFY data LONGBLOB", bytes(100_000)
     execute(source, "ALTER TABLE Messages MODIFY data BLOB")
     with ServerProcess(store="SQL", options=sql_options("mysql", source)) as server:

@@ -78,9 +78,9 @@ async def round_trip(recorder: Recorder) -> None:
     await recorder.until(lambda: (b"MSG round.trip %d 2" % sid, b"hi") in recorder.messages)
 
 
+@pytest.mark.spec("O242")
 @pytest.mark.asyncio
 async def test_connection_name_appears_in_connz() -> None:
-    """O242."""
     http_port = free_port()
     with NatsProcess(options=("-m", str(http_port))) as process:
         recorder = Recorder(process.url)
@@ -104,11 +104,12 @@ async def test_payloads_from_empty_to_max_payload_pass_through_nats_unchanged(
     assert recorder.messages[0][1] == payload
 
 
+@pytest.mark.spec("B236")
 @pytest.mark.asyncio
 async def test_reconnect_restores_subscriptions_before_on_connected_and_drops_offline_publishes(
     nats_server: NatsProcess,
 ) -> None:
-    """B236: of the messages published during the outage and in the `on_connected` callback, only the latter arrive."""
+    """Of the messages published during the outage and in the `on_connected` callback, only the latter arrive."""
     recorder = Recorder(nats_server.url, on_connected=lambda connection: connection.write((b"PUB up 0\r\n\r\n",)))
     recorder.connection.subscribe("up")
     recorder.connection.subscribe("stale")
@@ -142,9 +143,9 @@ async def test_subscription_is_in_effect_once_barrier_returns(nats_server: NatsP
             await recorder.until(lambda number=number: len(recorder.messages) == number + 1)
 
 
+@pytest.mark.spec("B51")
 @pytest.mark.asyncio
 async def test_no_responders_status_arrives_as_a_raw_hmsg(nats_server: NatsProcess) -> None:
-    """B51."""
     recorder = Recorder(nats_server.url)
     async with recorder as connection:
         connection.subscribe("_INBOX.me")
@@ -166,11 +167,11 @@ async def test_connection_recovers_after_nats_closes_it_for_an_oversized_message
         await round_trip(recorder)
 
 
+@pytest.mark.spec("O244")
 @pytest.mark.asyncio
 async def test_permission_violation_is_logged_and_keeps_the_connection(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """O244."""
     config = tmp_path / "nats.conf"
     permissions = 'permissions { publish { deny: "no.pub" }, subscribe { deny: "no.sub" } }'
     config.write_text(f"authorization {{ users: [ {{ user: u, password: p, {permissions} }} ] }}\n")
@@ -186,11 +187,11 @@ async def test_permission_violation_is_logged_and_keeps_the_connection(
         assert f"Asynchronous error on connection _NSS-test-general, subject {subject}: " in caplog.text
 
 
+@pytest.mark.spec("O244")
 @pytest.mark.asyncio
 async def test_revoked_subscription_is_restored_once_it_is_permitted_again(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O244."""
     monkeypatch.setattr(connection_module, "PING_INTERVAL_S", 1.0)
     config = tmp_path / "nats.conf"
 
@@ -218,6 +219,7 @@ async def test_revoked_subscription_is_restored_once_it_is_permitted_again(
             assert recorder.events == ["connected"]
 
 
+@pytest.mark.spec("O245")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("options", "login", "url_login"),
@@ -231,7 +233,7 @@ async def test_revoked_subscription_is_restored_once_it_is_permitted_again(
 async def test_connection_authenticates_again_after_a_nats_restart(
     options: tuple[str, ...], login: Login, url_login: str
 ) -> None:
-    """O245: a user and password, or a token, may come from the options or from the URL."""
+    """A user and password, or a token, may come from the options or from the URL."""
     with NatsProcess(options=options) as process:
         recorder = Recorder(f"nats://{url_login}{HOST}:{process.port}", security=Security(login=login))
         async with recorder:
@@ -242,10 +244,10 @@ async def test_connection_authenticates_again_after_a_nats_restart(
             await round_trip(recorder)
 
 
+@pytest.mark.spec("O241")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("login", [Login(), Login(user="u", password="wrong"), Login(token="u")])
 async def test_wrong_credentials_fail_the_first_connection_with_the_reason_from_nats(login: Login) -> None:
-    """O241."""
     with NatsProcess(options=("--user", "u", "--pass", "p")) as process:
         recorder = Recorder(process.url, security=Security(login=login))
         with pytest.raises(NatsUnavailableError, match=r"^nats: Authorization Violation$"):
@@ -269,12 +271,13 @@ async def test_reconnect_is_retried_after_nats_rejects_the_credentials() -> None
         await recorder.connection.close()
 
 
+@pytest.mark.spec("O246")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("scheme", ["nats", "tls"])
 async def test_tls_is_used_whenever_the_nats_server_requires_it(
     authority: trustme.CA, tls_options: tuple[str, ...], scheme: str
 ) -> None:
-    """O246: the URL's scheme does not matter. Large messages and reconnects work over TLS."""
+    """The URL's scheme does not matter. Large messages and reconnects work over TLS."""
     with NatsProcess(options=tls_options) as process:
         recorder = Recorder(f"{scheme}://{HOST}:{process.port}", security=trusting(authority))
         async with recorder as connection:
@@ -293,9 +296,9 @@ async def test_tls_is_used_whenever_the_nats_server_requires_it(
             await connection.barrier()
 
 
+@pytest.mark.spec("O246")
 @pytest.mark.asyncio
 async def test_untrusted_certificate_prevents_the_start(tls_options: tuple[str, ...]) -> None:
-    """O246."""
     with NatsProcess(options=tls_options) as process:
         for security in (Security(), trusting(trustme.CA())):
             recorder = Recorder(process.url, security=security)
@@ -319,9 +322,9 @@ async def test_certificate_of_a_server_dialled_by_ip_address_is_verified_against
             await dial(Address(HOST, process.port), "n", security)
 
 
+@pytest.mark.spec("O73")
 @pytest.mark.asyncio
 async def test_required_tls_refuses_a_plaintext_server_with_the_error_of_the_original(nats_server: NatsProcess) -> None:
-    """O73."""
     recorder = Recorder(nats_server.url, security=Security(tls_required=True))
     with pytest.raises(NatsUnavailableError) as caught:
         await recorder.connection.connect()
@@ -344,9 +347,10 @@ async def test_close_flushes_a_large_last_write(nats_server: NatsProcess) -> Non
     assert all(message.data == payload for message in received)
 
 
+@pytest.mark.spec("B457", "O766")
 @pytest.mark.asyncio
 async def test_only_new_subscription_skips_messages_still_in_transit_between_nats_servers() -> None:
-    """B457, O766: a message that is delayed on a NATS route can reach a subscription created after it was published.
+    """A message that is delayed on a NATS route can reach a subscription created after it was published.
 
     A subscription made with `only_new=True` must not receive such a message.
     """
@@ -384,11 +388,12 @@ async def test_only_new_subscription_skips_messages_still_in_transit_between_nat
     assert received == [(b"x.ordinary", b"old"), (b"x.new", b"new")]
 
 
+@pytest.mark.spec("B457")
 @pytest.mark.asyncio
 async def test_only_new_subscription_falls_back_to_an_ordinary_one_if_nats_denies_queue_groups(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """B457: `only_new` uses a NATS queue group to exclude older messages. Each message must still arrive once."""
+    """`only_new` uses a NATS queue group to exclude older messages. Each message must still arrive once."""
     permissions = 'subscribe { allow: [">", "listed workers"], deny: ["denied *"] }'
     users = f"authorization {{ users: [ {{ user: u, password: p, permissions {{ {permissions} }} }} ] }}"
     subjects = [b"listed", b"denied", b"free"]
@@ -405,11 +410,12 @@ async def test_only_new_subscription_falls_back_to_an_ordinary_one_if_nats_denie
     assert 'may not use a queue group on "listed"' in warning.getMessage()
 
 
+@pytest.mark.spec("B457")
 @pytest.mark.asyncio
 async def test_queue_subscription_revoked_by_a_nats_reload_is_replaced_by_an_ordinary_one(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """B457: an `only_new` subscription is a NATS queue subscription, which a reload of NATS permissions can forbid.
+    """An `only_new` subscription is a NATS queue subscription, which a reload of NATS permissions can forbid.
 
     The connection then subscribes without a queue group, and reports a permission violation if that is forbidden too.
     """

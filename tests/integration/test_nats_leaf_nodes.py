@@ -46,12 +46,12 @@ async def client_on_hub(hub: str, leaf: str) -> RawClient:
                 return await RawClient.connect(hub, "app")
 
 
+@pytest.mark.spec("O766")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("settings", ["", f'{PARTITIONED}, nats_queue_groups: "never"'], ids=["standalone", "never"])
 async def test_server_without_queue_subscriptions_works_over_a_leaf_link_that_blocks_queue_groups(
     urls: tuple[str, str], tmp_path: Path, settings: str
 ) -> None:
-    """O766."""
     with server_with(settings, urls[1], tmp_path):
         async with await client_on_hub(*urls) as client, asyncio.timeout(20):
             subscription = await client.subscribe("orders")
@@ -62,11 +62,12 @@ async def test_server_without_queue_subscriptions_works_over_a_leaf_link_that_bl
             assert subscription.sequences == [1]
 
 
+@pytest.mark.spec("O766", "O767")
 @pytest.mark.asyncio
 async def test_partitioned_server_reports_a_leaf_link_that_blocks_queue_groups(
     urls: tuple[str, str], tmp_path: Path
 ) -> None:
-    """O766, O767: a partitioned server needs NATS queue subscriptions, which the hub forbids for this leaf node.
+    """A partitioned server needs NATS queue subscriptions, which the hub forbids for this leaf node.
 
     The server logs one warning and shows the problem in `statusz`, even while clients on its own side of the link can
     reach it.

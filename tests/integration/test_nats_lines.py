@@ -17,8 +17,9 @@ from tests.support.server_process import REPOSITORY
 INVALID = ("a b", "a\tb", "a\rb", "a\nb", "a 0\r\n\r\nPUB b", "a" * ARGUMENTS_MAX_BYTES)
 
 
+@pytest.mark.spec("O763")
 def test_invalid_subjects_are_rejected_before_nats_sees_them(caplog: pytest.LogCaptureFixture) -> None:
-    """O763: NATS would close the connection for a malformed or overlong subject. The longest valid one is delivered."""
+    """NATS would close the connection for a malformed or overlong subject. The longest valid one is delivered."""
 
     async def run(url: str) -> None:
         lost: list[str] = []
@@ -52,8 +53,9 @@ def test_invalid_subjects_are_rejected_before_nats_sees_them(caplog: pytest.LogC
     assert "A message was not sent: invalid NATS subject" in caplog.text
 
 
+@pytest.mark.spec("O763")
 def test_only_one_module_builds_nats_pub_and_sub_lines() -> None:
-    """O763: a NATS protocol line that is built anywhere else would bypass the validation of subjects."""
+    """A NATS protocol line that is built anywhere else would bypass the validation of subjects."""
     literal = re.compile(r"""["'](?:H?PUB|SUB) """)
     files = [file for package in ("server", "raft") for file in (REPOSITORY / package).rglob("*.py")]
     assert [file.name for file in files if literal.search(file.read_text())] == ["lines.py"]

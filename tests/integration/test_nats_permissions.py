@@ -60,9 +60,9 @@ def server_with(nats, file, settings):
     return ServerProcess(nats_url=nats.url, cluster_id="C", options=(*OPTIONS, "-c", str(file)))
 
 
+@pytest.mark.spec("O247")
 @pytest.mark.parametrize("settings", ["", "partitioning: true, store_limits { channels { foo: {} } }"])
 async def test_listed_permissions_are_enough_for_a_standalone_server(tmp_path, settings):
-    """O247."""
     unused = ("_STAN.raft.", "_STAN.ft.")
     publish = [subject for subject in LISTED["publish"] if not subject.startswith(unused)]
     with without_violations(publish=publish) as nats, server_with(nats, tmp_path / "conf", settings):
@@ -70,15 +70,15 @@ async def test_listed_permissions_are_enough_for_a_standalone_server(tmp_path, s
         await admin(nats, "channels", "purge", "foo", "--yes")
 
 
+@pytest.mark.spec("O247")
 async def test_listed_permissions_are_enough_for_an_ft_group(tmp_path):
-    """O247."""
     with without_violations() as nats, FtPair(nats.url, tmp_path, cluster_id="C", options=OPTIONS) as pair:
         pair.take_over(is_killed=False)
         await use_everything(nats.url, "C")
 
 
+@pytest.mark.spec("O247")
 async def test_listed_permissions_are_enough_for_a_cluster():
-    """O247."""
     with without_violations() as nats, ThreeNodes(nats=nats, cluster_id="C", options=OPTIONS, is_patient=True) as nodes:
         await use_everything(nats.url, "C")
         leader = nodes.wait_leader()
@@ -90,8 +90,8 @@ async def test_listed_permissions_are_enough_for_a_cluster():
         await use_everything(nats.url, "C")
 
 
+@pytest.mark.spec("O247")
 async def test_listed_permissions_are_enough_for_cluster_groups(tmp_path):
-    """O247."""
     with without_violations() as nats, ExitStack() as running:
         for group, channel in (("one", "foo"), ("two", "bar")):
             cluster = f'cluster {{ group: {group}, node_id: a, bootstrap: true, log_path: "{tmp_path / group}" }}'
@@ -104,8 +104,9 @@ async def test_listed_permissions_are_enough_for_cluster_groups(tmp_path):
         await use_everything(nats.url, "C")
 
 
+@pytest.mark.spec("O247", "O249")
 async def test_listed_permissions_are_enough_for_mirrors_and_sources(tmp_path):
-    """O247, O249: a channel's name does not lead a mirror to a reserved subject."""
+    """A channel's name does not lead a mirror to a reserved subject."""
     publish = [*LISTED["publish"], *JETSTREAM, "foo", "$KV.jobs"]
     settings = 'jetstream { mirror: [">"], source: ["copy=foo"] }'
     with (
@@ -126,8 +127,8 @@ async def test_listed_permissions_are_enough_for_mirrors_and_sources(tmp_path):
         await admin(nats, "jetstream", "move-durable", "foo", "d", "--yes")
 
 
+@pytest.mark.spec("O247")
 async def test_cluster_that_may_not_search_for_the_original_warns_once():
-    """O247."""
     publish = [subject for subject in LISTED["publish"] if subject != PINGS]
     with restricted_nats(publish) as nats, ThreeNodes(("a",), nats=nats, cluster_id="C", options=OPTIONS) as nodes:
         await use_everything(nats.url, "C")
@@ -139,8 +140,8 @@ async def test_cluster_that_may_not_search_for_the_original_warns_once():
         assert "cannot detect an original server" in line
 
 
+@pytest.mark.spec("O249")
 async def test_custom_discover_prefix_reserves_only_its_two_subjects(tmp_path):
-    """O249."""
     with NatsProcess() as process, server_with(process, tmp_path / "conf", "discover_prefix: team"):
         async with await RawNats.connect(process.url) as nats:
             for inbox, is_refused in (("team.C", True), ("team.C.pings", True), ("team.C.inbox", False)):
@@ -149,9 +150,9 @@ async def test_custom_discover_prefix_reserves_only_its_two_subjects(tmp_path):
                 assert bool(pb.ConnectResponse.FromString(response.data).error) == is_refused
 
 
+@pytest.mark.spec("O249")
 @pytest.mark.parametrize("subject", [PINGS, "_STAN.raft.C.node.peers", "_STAN.data.C.read.nothing"])
 async def test_reply_subject_cannot_reach_the_cluster(subject):
-    """O249."""
     transfer = "_STAN.raft.C.node.transfer"
     ping = pb.Ping(connID=b"unknown").SerializeToString()
     with ThreeNodes(("a",), cluster_id="C", options=("-allow_data_requests",)) as nodes:
@@ -187,9 +188,9 @@ def across_gateways():
         yield near.url, far.url
 
 
+@pytest.mark.spec("O249")
 @pytest.mark.parametrize("topology", [across_accounts, across_gateways])
 async def test_replies_reach_a_custom_inbox_prefix_through_accounts_and_gateways(topology):
-    """O249."""
     with topology() as (near, far), ServerProcess(nats_url=near, cluster_id="C", options=OPTIONS):
         async with await RawNats.connect(far) as nats, asyncio.timeout(30):
             replies = listen(nats, "team.inbox")

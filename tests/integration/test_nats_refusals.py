@@ -31,6 +31,7 @@ async def publish(server: ServerProcess) -> None:
         assert (await client.publish("foo", b"x")).error == ""
 
 
+@pytest.mark.spec("O244", "O304")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("denied", "reason"),
@@ -42,7 +43,6 @@ async def publish(server: ServerProcess) -> None:
 async def test_server_becomes_ready_when_a_reload_permits_a_denied_subject(
     tmp_path: Path, denied: str, reason: str
 ) -> None:
-    """O244, O304."""
     path = tmp_path / "c"
     users = (
         "authorization {{ users: [ {{ user: stan, password: p{} }}, {{ user: app, password: p }} ] }}\n"
@@ -64,9 +64,9 @@ async def test_server_becomes_ready_when_a_reload_permits_a_denied_subject(
         await publish(server)
 
 
+@pytest.mark.spec("O244", "O304")
 @pytest.mark.asyncio
 async def test_server_is_not_ready_while_embedded_nats_allows_too_few_subscriptions(tmp_path: Path) -> None:
-    """O244, O304."""
     (tmp_path / "c").write_text("max_subs: 8")
     with ServerProcess(store="MEMORY", monitoring=True, options=("-c", str(tmp_path / "c"))).spawned() as server:
         server.wait_for_log(f"nats: {FULL}")
@@ -74,9 +74,9 @@ async def test_server_is_not_ready_while_embedded_nats_allows_too_few_subscripti
         assert READY_TEXT not in server.log
 
 
+@pytest.mark.spec("O243", "O244", "O304")
 @pytest.mark.asyncio
 async def test_server_is_not_ready_while_external_nats_allows_too_few_subscriptions() -> None:
-    """O243, O244, O304."""
     with (
         NatsProcess(configuration="max_subs: 8") as nats,
         ServerProcess(store="MEMORY", monitoring=True, nats_url=nats.url).spawned() as server,
@@ -105,6 +105,7 @@ def restart(nats: NatsProcess, configuration: str) -> None:
     nats.start()
 
 
+@pytest.mark.spec("O623")
 @pytest.mark.parametrize(
     "configuration",
     [
@@ -116,7 +117,6 @@ def restart(nats: NatsProcess, configuration: str) -> None:
 def test_cluster_node_fails_to_start_if_the_max_payload_of_external_nats_is_too_small(
     tmp_path: Path, configuration: str
 ) -> None:
-    """O623."""
     options = ("-clustered", "-cluster_bootstrap", "-cluster_node_id", "a", "-cluster_log_path", str(tmp_path / "log"))
     with NatsProcess(configuration=configuration) as nats:
         server = ServerProcess(directory=tmp_path / "data", nats_url=nats.url, options=options)

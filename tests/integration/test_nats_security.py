@@ -123,6 +123,7 @@ async def accounts(port: int) -> list[object]:
 # Authentication.
 
 
+@pytest.mark.spec("O94-O96", "O161")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("options", "right", "wrong"),
@@ -132,13 +133,13 @@ async def accounts(port: int) -> list[object]:
     ],
 )
 async def test_only_the_right_user_or_token_is_accepted(options: tuple[str, ...], right: Login, wrong: Login) -> None:
-    """O94-O96, O161."""
     with NatsProcess(options=options) as process:
         await works(process, security(login=right))
         assert await refused(process, security(login=wrong)) == REFUSED
         assert await refused(process, security()) == REFUSED
 
 
+@pytest.mark.spec("O162")
 @pytest.mark.asyncio
 async def test_nkey_authentication_succeeds_only_with_the_seed_of_a_known_key(tmp_path: Path) -> None:
     """O162 (TestServerAuthNKey): the known key's seed file ends with a newline, which must be ignored."""
@@ -150,9 +151,9 @@ async def test_nkey_authentication_succeeds_only_with_the_seed_of_a_known_key(tm
         assert await refused(process, security(seed=tmp_path / "unknown")) == REFUSED
 
 
+@pytest.mark.spec("O160")
 @pytest.mark.asyncio
 async def test_jwt_credentials_are_accepted_only_from_the_configured_operator(tmp_path: Path) -> None:
-    """O160."""
     operator = Operator()
     (tmp_path / "bob").write_text(operator.credentials("bob"))
     (tmp_path / "mallory").write_text(Operator().credentials("mallory"))
@@ -162,9 +163,10 @@ async def test_jwt_credentials_are_accepted_only_from_the_configured_operator(tm
         assert await refused(process, security()) == REFUSED
 
 
+@pytest.mark.spec("O245")
 @pytest.mark.asyncio
 async def test_nkey_and_password_can_be_configured_together(tmp_path: Path) -> None:
-    """O245: the server sends both credentials, and NATS uses the one that it recognises."""
+    """The server sends both credentials, and NATS uses the one that it recognises."""
     key = user_key()
     seed = tmp_path / "seed"
     seed.write_text(key.seed)
@@ -174,10 +176,11 @@ async def test_nkey_and_password_can_be_configured_together(tmp_path: Path) -> N
             await works(process, both)
 
 
+@pytest.mark.spec("O245")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("default_user", ["", "no_auth_user: a\n"])
 async def test_credentials_select_the_nats_account(default_user: str) -> None:
-    """O245: the credentials must be sent even if the NATS server has a default user and does not request them."""
+    """The credentials must be sent even if the NATS server has a default user and does not request them."""
     http_port = free_port()
     users = "accounts { A { users: [ { user: a, password: p } ] }, B { users: [ { user: b, password: p } ] } }\n"
     with NatsProcess(configuration=users + default_user, options=("-m", str(http_port))) as process:
@@ -187,9 +190,10 @@ async def test_credentials_select_the_nats_account(default_user: str) -> None:
             assert await accounts(http_port) == ["B"]
 
 
+@pytest.mark.spec("O243")
 @pytest.mark.asyncio
 async def test_renewed_credentials_are_used_without_a_restart(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """O243: the credentials file is read at each connection attempt.
+    """The credentials file is read at each connection attempt.
 
     A missing file is logged, and the attempt is retried.
     """
@@ -217,6 +221,7 @@ async def test_renewed_credentials_are_used_without_a_restart(tmp_path: Path, ca
 # TLS verification.
 
 
+@pytest.mark.spec("O73", "O76", "O171", "O246")
 @pytest.mark.asyncio
 async def test_ca_and_host_name_of_the_nats_certificate_are_verified(pki: Pki) -> None:
     """O73, O76, O171, O246 (TestTLSServerNameAndSkipVerify): an error gives the reason.
@@ -241,9 +246,10 @@ async def test_ca_and_host_name_of_the_nats_certificate_are_verified(pki: Pki) -
             assert await refused(process, security(options)) == UNVERIFIED + reason
 
 
+@pytest.mark.spec("O74", "O75")
 @pytest.mark.asyncio
 async def test_mutual_tls_connects_only_with_a_trusted_client_certificate(pki: Pki) -> None:
-    """O74, O75: if the certificate is missing or untrusted, the error says that NATS requires one."""
+    """If the certificate is missing or untrusted, the error says that NATS requires one."""
     demanding = tls_section(pki.loopback, f'ca_file: "{pki.ca}", verify: true')
     with NatsProcess(configuration=demanding) as process:
         ours = ClientTls(ca=pki.ca, cert=pki.client.cert, key=pki.client.key)
@@ -267,10 +273,11 @@ async def test_user_is_authenticated_by_certificate(pki: Pki, tmp_path: Path) ->
         assert await refused(process, security(stranger)) == REFUSED
 
 
+@pytest.mark.spec("O73", "O74")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("field", ["secure", "ca"])
 async def test_tls_is_used_when_the_client_requires_it(pki: Pki, field: str) -> None:
-    """O73, O74: a plaintext NATS server is refused, and one on which TLS is optional gets TLS."""
+    """A plaintext NATS server is refused, and one on which TLS is optional gets TLS."""
     options = ClientTls(secure=True, skip_verify=True) if field == "secure" else ClientTls(ca=pki.ca)
     with NatsProcess() as process:
         assert await refused(process, security(options)) == NO_TLS
@@ -299,9 +306,10 @@ async def test_nkey_login_over_mutual_tls_survives_a_nats_restart(pki: Pki, tmp_
             await round_trip(recorder)
 
 
+@pytest.mark.spec("O120")
 @pytest.mark.asyncio
 async def test_embedded_nats_server_is_verified_by_its_own_certificate(pki: Pki) -> None:
-    """O120: the streaming server trusts the configured NATS certificate without a CA, and reuses it for mutual TLS."""
+    """The streaming server trusts the configured NATS certificate without a CA, and reuses it for mutual TLS."""
     for more in ("", f'ca_file: "{pki.ca}", verify: true'):
         settings = {"tls": {"cert_file": pki.server.cert, "key_file": pki.server.key, "verify": bool(more)}}
         with NatsProcess(configuration=tls_section(pki.server, more)) as process:
@@ -318,9 +326,10 @@ async def test_embedded_nats_server_may_present_any_of_its_certificates(pki: Pki
         await works(process, security(own=own_server({"tls": {"certs": certs}})))
 
 
+@pytest.mark.spec("O75", "O120")
 @pytest.mark.asyncio
 async def test_certificates_with_short_keys_and_sha1_signatures_are_accepted(tmp_path: Path) -> None:
-    """O75, O120: the original accepts them too, as both server and client certificates."""
+    """The original accepts them too, as both server and client certificates."""
     weak = write_weak_certificate(tmp_path, NAME)
     settings = {"tls": {"cert_file": weak.cert, "key_file": weak.key, "ca_file": weak.cert, "verify": True}}
     with NatsProcess(configuration=tls_section(weak, f'ca_file: "{weak.cert}", verify: true')) as process:
@@ -328,9 +337,10 @@ async def test_certificates_with_short_keys_and_sha1_signatures_are_accepted(tmp
         await works(process, security(ClientTls(ca=weak.cert, cert=weak.cert, key=weak.key, server_name=NAME)))
 
 
+@pytest.mark.spec("B51")
 @pytest.mark.asyncio
 async def test_connects_to_a_nats_server_without_header_support() -> None:
-    """B51: the connection must not request "no responders", which such a server would refuse."""
+    """The connection must not request "no responders", which such a server would refuse."""
     with NatsProcess(configuration="no_header_support: true\n") as process:
         await works(process, security())
 
@@ -361,9 +371,9 @@ def permitting(cluster_id: str, *, without: str = "") -> str:
     return f"authorization {{ users: [ {users} ] }}\nno_auth_user: anybody\n"
 
 
+@pytest.mark.spec("O247")
 @pytest.mark.asyncio
 async def test_standalone_server_works_with_the_originals_nats_permissions() -> None:
-    """O247."""
     with (
         NatsProcess(configuration=permitting("one")) as nats,
         ServerProcess(nats_url=nats.url, cluster_id="one", options=(*LOGIN, "-hbi", "1s")) as server,
@@ -380,9 +390,10 @@ async def test_standalone_server_works_with_the_originals_nats_permissions() -> 
         assert FAULT.search(nats.log) is None
 
 
+@pytest.mark.spec("O247")
 @pytest.mark.asyncio
 async def test_cluster_works_with_the_originals_nats_permissions() -> None:
-    """O247: a leader change and a snapshot transfer to an empty node cause no permission violation."""
+    """A leader change and a snapshot transfer to an empty node cause no permission violation."""
     with (
         NatsProcess(configuration=permitting("three")) as nats,
         ThreeNodes(nats=nats, options=(*LOGIN, "-cluster_trailing_logs", "0")) as nodes,
@@ -400,9 +411,10 @@ async def test_cluster_works_with_the_originals_nats_permissions() -> None:
         assert FAULT.search(nats.log) is None
 
 
+@pytest.mark.spec("O244")
 @pytest.mark.asyncio
 async def test_missing_permission_is_logged_and_the_server_continues() -> None:
-    """O244: if NATS denies one subscription, the log names the connection, the subject and the reason.
+    """If NATS denies one subscription, the log names the connection, the subject and the reason.
 
     The server still accepts clients and publishes, but does not log that it is ready.
     """
@@ -421,6 +433,7 @@ async def test_missing_permission_is_logged_and_the_server_continues() -> None:
         assert READY_TEXT not in server.log
 
 
+@pytest.mark.spec("O240", "O243")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("login", ["stan:p%40ss@", "stan:x@"])
 async def test_credentials_in_the_nats_url_are_never_logged(login: str) -> None:
@@ -451,12 +464,13 @@ async def test_credentials_in_the_nats_url_are_never_logged(login: str) -> None:
         assert "p@ss" not in server.log
 
 
+@pytest.mark.spec("O246")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_trusted", [True, False])
 async def test_connect_is_retried_if_nats_disconnects_while_the_system_cas_are_loading(
     pki: Pki, monkeypatch, is_trusted: bool
 ) -> None:
-    """O246: the system's CAs are loaded in the first TLS handshake, which may take so long that NATS disconnects.
+    """The system's CAs are loaded in the first TLS handshake, which may take so long that NATS disconnects.
 
     The retry must not load them again, and must still verify the certificate.
     """
@@ -480,6 +494,7 @@ async def test_connect_is_retried_if_nats_disconnects_while_the_system_cas_are_l
     assert len(loads) == 1
 
 
+@pytest.mark.spec("O246")
 @pytest.mark.asyncio
 async def test_server_uses_tls_without_options_if_nats_requires_it(pki: Pki) -> None:
     """O246 (TestTLSSwitchAutomatically): the start fails unless the system's CAs trust the NATS certificate."""

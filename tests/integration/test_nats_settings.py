@@ -43,12 +43,13 @@ async def info_of(port: int, context: ssl.SSLContext) -> dict:
     return dict(dialled.info)
 
 
+@pytest.mark.spec("O246")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("verify", [False, True])
 async def test_tls_section_makes_clients_and_the_server_use_tls(
     files: tuple[Path, CertificateFiles], tmp_path: Path, verify: bool
 ) -> None:
-    """O246: the server reaches its embedded NATS server without further options, even with `verify: true`."""
+    """The server reaches its embedded NATS server without further options, even with `verify: true`."""
     folder, (cert, key) = files
     text = (
         f'tls {{ timeout: 60, cert_file: "{cert}", key_file: "{key}", '
@@ -64,9 +65,10 @@ async def test_tls_section_makes_clients_and_the_server_use_tls(
             await RawClient.connect(server.url, "plain", timeout_s=2)
 
 
+@pytest.mark.spec("O97-O101")
 @pytest.mark.asyncio
 async def test_tls_can_be_configured_on_the_command_line(files: tuple[Path, CertificateFiles], tmp_path: Path) -> None:
-    """O97-O101: the --tls options enable TLS, and --tls=false overrides the configuration file's `tls` section."""
+    """The --tls options enable TLS, and --tls=false overrides the configuration file's `tls` section."""
     folder, (cert, key) = files
     context = ssl.create_default_context(cafile=folder / "ca.pem")
     words = ("--tls", "--tlscert", cert, "--tlskey", key, "--tlscacert", str(folder / "ca.pem"))
@@ -78,8 +80,9 @@ async def test_tls_can_be_configured_on_the_command_line(files: tuple[Path, Cert
             assert (await client.publish("foo", b"x")).error == ""
 
 
+@pytest.mark.spec("O73-O76", "O81")
 def test_server_connects_to_an_external_nats_server_over_tls(files: tuple[Path, CertificateFiles]) -> None:
-    """O73-O76, O81: the `-tls_client_*` options supply the client certificate, its key and the CA.
+    """The `-tls_client_*` options supply the client certificate, its key and the CA.
 
     The start fails if the NATS server's certificate has another name, or if `-secure` is given and NATS offers no TLS.
     """
@@ -107,9 +110,10 @@ def test_server_connects_to_an_external_nats_server_over_tls(files: tuple[Path, 
         server.remove()
 
 
+@pytest.mark.spec("O115", "O161", "O245")
 @pytest.mark.asyncio
 async def test_embedded_nats_server_authenticates_the_configured_users(tmp_path: Path) -> None:
-    """O115, O161, O245: the streaming server connects as the user that `--user` or its `username` key selects.
+    """The streaming server connects as the user that `--user` or its `username` key selects.
 
     It fails to start if several users are configured and none is selected. No password appears in the log.
     """
@@ -144,12 +148,13 @@ async def test_larger_max_payload_applies_to_publishers_store_and_subscribers(tm
             assert (await subscription.next()).data == data
 
 
+@pytest.mark.spec("O246")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("value", ["true", '"auto"', '"1h"', "false"])
 async def test_tls_first_connection_succeeds_with_any_handshake_first_setting(
     files: tuple[Path, CertificateFiles], tmp_path: Path, value: str
 ) -> None:
-    """O246: the client begins with the TLS handshake, whether or not NATS sends a plaintext INFO first."""
+    """The client begins with the TLS handshake, whether or not NATS sends a plaintext INFO first."""
     folder, (cert, key) = files
     text = f'tls {{ timeout: 60, cert_file: "{cert}", key_file: "{key}", handshake_first: {value} }}'
     context = ssl.create_default_context(cafile=folder / "ca.pem")
@@ -161,9 +166,10 @@ async def test_tls_first_connection_succeeds_with_any_handshake_first_setting(
     assert is_encrypted
 
 
+@pytest.mark.spec("O246")
 @pytest.mark.asyncio
 async def test_tls_first_connection_is_retried_after_a_plaintext_info(files: tuple[Path, CertificateFiles]) -> None:
-    """O246: a plaintext INFO from NATS breaks the TLS handshake, so the second attempt reads the INFO first."""
+    """A plaintext INFO from NATS breaks the TLS handshake, so the second attempt reads the INFO first."""
     folder, (cert, key) = files
     context = ssl.create_default_context(cafile=folder / "ca.pem")
     attempts = []
@@ -223,9 +229,10 @@ no_auth_user: us
 """
 
 
+@pytest.mark.spec("O112")
 @pytest.mark.asyncio
 async def test_configuration_that_the_original_accepted_still_works(tmp_path: Path) -> None:
-    """O112: the file has settings that newer NATS servers treat differently, such as a space in `server_name`."""
+    """The file has settings that newer NATS servers treat differently, such as a space in `server_name`."""
     with configured(tmp_path / "c", FORMER) as server:
         assert page(f"{server.monitoring_url}/varz")["server_name"] == "my_server"
         async with await RawClient.connect(server.url, "me") as client:
@@ -234,15 +241,16 @@ async def test_configuration_that_the_original_accepted_still_works(tmp_path: Pa
         server.wait_for_log("Subscription Violation")
 
 
+@pytest.mark.spec("O112")
 def test_nats_only_sections_are_passed_through_unchanged(tmp_path: Path) -> None:
-    """O112."""
     with configured(tmp_path / "c", f'jetstream {{ store_dir: "{tmp_path}/js", max_file: 10MB }}') as server:
         config = page(f"{server.monitoring_url}/jsz")["config"]
         assert (config["max_storage"], config["store_dir"]) == (10 * 1024 * 1024, f"{tmp_path}/js/jetstream")
 
 
+@pytest.mark.spec("O112")
 def test_unknown_configuration_key_is_ignored_with_a_warning(tmp_path: Path) -> None:
-    """O112: nats-server itself would refuse the key. The definition of a variable causes no warning."""
+    """nats-server itself would refuse the key. The definition of a variable causes no warning."""
     text = 'size = 2MB\nmax_payload: $size\nserver_name: $NAME\nwhat { is: this }\ninclude "more.conf"\n'
     (tmp_path / "more.conf").write_text("max_connections: 77\n")
     environment = {**os.environ, "NAME": "named"}
@@ -253,8 +261,9 @@ def test_unknown_configuration_key_is_ignored_with_a_warning(tmp_path: Path) -> 
         assert line.endswith(f'{tmp_path}/c:4:1: unknown key "what" is ignored')
 
 
+@pytest.mark.spec("O150", "O151")
 def test_cluster_section_without_raft_keys_configures_only_nats(tmp_path: Path) -> None:
-    """O150, O151: in a file without a `streaming` section, `cluster` could configure either NATS routes or Raft.
+    """In a file without a `streaming` section, `cluster` could configure either NATS routes or Raft.
 
     Here it contains only `listen`, so NATS opens a route port and the streaming server stays standalone.
     """
@@ -265,8 +274,9 @@ def test_cluster_section_without_raft_keys_configures_only_nats(tmp_path: Path) 
         assert page(f"{server.monitoring_url}/varz")["cluster"]["cluster_port"] > 0
 
 
+@pytest.mark.spec("O823", "O824")
 def test_standalone_server_joins_a_named_nats_cluster(tmp_path: Path) -> None:
-    """O823, O824: the embedded NATS server connects its route although the file omits the NATS cluster's name.
+    """The embedded NATS server connects its route although the file omits the NATS cluster's name.
 
     An unknown key in the `cluster` section only causes a warning.
     """
@@ -277,16 +287,16 @@ def test_standalone_server_joins_a_named_nats_cluster(tmp_path: Path) -> None:
         assert 'unknown key "cluster.what" is ignored' in server.log
 
 
+@pytest.mark.spec("O130")
 def test_braces_may_enclose_the_whole_file(tmp_path: Path) -> None:
-    """O130."""
     text = json.dumps({"max_payload": 2_000_000, "streaming": {"store_limits": {"max_msgs": 9}}}, indent=2)
     with configured(tmp_path / "c", text) as server:
         assert page(f"{server.monitoring_url}/streaming/storez")["limits"]["max_msgs"] == 9
 
 
+@pytest.mark.spec("O505")
 @pytest.mark.asyncio
 async def test_channel_limits_are_inherited_as_in_the_example_of_the_specification(tmp_path: Path) -> None:
-    """O505."""
     text = (
         'streaming { limits { max_msgs: 12, channels { "a.>": { max_msgs: 10 }, "a.*": { max_subs: 1 },'
         ' "a.b": { max_msgs: 0 }, c: {} } } }'
@@ -300,8 +310,8 @@ async def test_channel_limits_are_inherited_as_in_the_example_of_the_specificati
                 assert (channel, found["msgs"]) == (channel, left)
 
 
+@pytest.mark.spec("O117", "O121", "O180", "O191", "O194")
 def test_nats_settings_for_log_rotation_pid_and_ports_files_apply(tmp_path: Path) -> None:
-    """O117, O121, O180, O191, O194."""
     text = (
         f'logfile: "{tmp_path}/log"\nlogfile_size_limit: 600\nlogfile_max_num: 3\nlogtime_utc: true\n'
         f'pid_file: "{tmp_path}/pid"\nports_file_dir: "{tmp_path}"\n'
@@ -338,8 +348,9 @@ def is_ready(port: int) -> bool:
         return False
 
 
+@pytest.mark.spec("O172", "O425", "O435-O437")
 def test_cluster_settings_are_read_from_the_configuration_file(tmp_path: Path) -> None:
-    """O172, O425, O435-O437: a node with Raft timeouts, a secret file and itself as its only peer becomes leader."""
+    """A node with Raft timeouts, a secret file and itself as its only peer becomes leader."""
     secret = tmp_path / "secret"
     secret.write_text("s3cret")
     secret.chmod(0o600)

@@ -63,10 +63,11 @@ def servers(nats: NatsProcess, tmp_path_factory: pytest.TempPathFactory) -> Iter
             process.kill()
 
 
+@pytest.mark.spec("O466", "B140", "B141", "B411")
 def test_clients_use_channels_of_all_servers(
     nats: NatsProcess, servers: tuple[ServerProcess, ...], program: ClientProgram, names: str
 ) -> None:
-    """O466, B140, B141, B411: unmodified clients see partitioned servers as one, even across a server's restart."""
+    """Unmodified clients see partitioned servers as one, even across a server's restart."""
     with ClientWorker(program, names) as client:
         client.connect(nats.url, names)
         for channel in USED:
@@ -87,11 +88,11 @@ def test_clients_use_channels_of_all_servers(
         client.call("closed", "close")
 
 
+@pytest.mark.spec("O466", "B140")
 @pytest.mark.asyncio
 async def test_request_for_an_unassigned_channel_gets_no_response_and_logs_nothing(
     nats: NatsProcess, servers: tuple[ServerProcess, ...]
 ) -> None:
-    """O466, B140."""
     marks = [process.mark() for process in servers]
     async with await RawClient.connect(nats.url, "stranger") as client:
         with pytest.raises(TimeoutError):
@@ -101,11 +102,12 @@ async def test_request_for_an_unassigned_channel_gets_no_response_and_logs_nothi
         assert "nobody" not in "\n".join(process.log.splitlines()[mark:])
 
 
+@pytest.mark.spec("O473", "B143")
 @pytest.mark.asyncio
 async def test_publish_that_overtakes_its_connect_request_is_accepted(
     nats: NatsProcess, servers: tuple[ServerProcess, ...]
 ) -> None:
-    """O473, B143: with partitioning, a server can receive a client's publish before that client's connect request.
+    """With partitioning, a server can receive a client's publish before that client's connect request.
 
     The server holds the publish briefly, and refuses it only if no connect request follows.
     """
@@ -124,11 +126,12 @@ async def test_publish_that_overtakes_its_connect_request_is_accepted(
         await connection.close()
 
 
+@pytest.mark.spec("O467", "B142", "B412")
 @pytest.mark.parametrize("channel", ["stock", "*.2"])
 def test_server_does_not_start_if_another_partition_serves_its_channel(
     nats: NatsProcess, servers: tuple[ServerProcess, ...], tmp_path: Path, channel: str
 ) -> None:
-    """O467, B142, B412: the servers that were already running continue."""
+    """The servers that were already running continue."""
     late = partition(nats, tmp_path / "late", "unrelated", channel)
     late.spawn()
     assert late.wait_end() == 1
@@ -138,9 +141,9 @@ def test_server_does_not_start_if_another_partition_serves_its_channel(
     assert all(process.is_running for process in servers)
 
 
+@pytest.mark.spec("O470")
 @pytest.mark.asyncio
 async def test_malformed_messages_are_ignored(nats: NatsProcess, servers: tuple[ServerProcess, ...]) -> None:
-    """O470."""
     connection = await RawNats.connect(nats.url)
     for payload in (b"", b"junk", b"\x08\x04\x1a\x02\x09\x00", lists.answer("x" * 22, "stock")):
         connection.publish(LISTS, payload)
@@ -155,8 +158,8 @@ async def test_malformed_messages_are_ignored(nats: NatsProcess, servers: tuple[
         assert process.is_running
 
 
+@pytest.mark.spec("O468")
 def test_channel_name_too_long_for_a_nats_message_is_refused_at_startup(tmp_path: Path) -> None:
-    """O468."""
     with NatsProcess(configuration="max_payload: 200") as nats:
         server = partition(nats, tmp_path / "one", "short", "n" * 200)
         server.spawn()
@@ -164,8 +167,9 @@ def test_channel_name_too_long_for_a_nats_message_is_refused_at_startup(tmp_path
         assert "[FTL] STREAM: Failed to start: message payload too small to send channels list" in server.log
 
 
+@pytest.mark.spec("O469")
 def test_server_exits_when_a_new_route_reveals_a_channel_conflict(tmp_path: Path) -> None:
-    """O469: two partitioned servers with overlapping channels start in separate NATS networks.
+    """Two partitioned servers with overlapping channels start in separate NATS networks.
 
     Once a NATS route joins the networks, at least one of the servers exits.
     """

@@ -12,9 +12,10 @@ from tests.support.three_nodes import ThreeNodes, bad_lines
 WINDOW = 20
 
 
+@pytest.mark.spec("B467")
 @pytest.mark.asyncio
 async def test_planned_leader_changes_cause_no_failed_request_or_redelivery():
-    """B467: a client publishes, acks, connects and closes during two leadership transfers and a leader's shutdown."""
+    """A client publishes, acks, connects and closes during two leadership transfers and a leader's shutdown."""
     with ThreeNodes(options=("-cluster_allow_add_remove_node",), is_patient=True) as nodes:
         address = ("--server", nodes.url, "--cluster", nodes.cluster_id)
 

@@ -51,8 +51,8 @@ def served(issued: Issued) -> Iterator[Served]:
         yield Served(server.url, f"https://{HOST}:{port}")
 
 
+@pytest.mark.spec("O631")
 def test_stan_admin_trusts_the_ca_in_ssl_cert_file(issued: Issued, served: Served) -> None:
-    """O631."""
     command = ("status", "--monitor", served.monitoring_url)
     refused = stan_admin(*command)
     assert REFUSED in " ".join((refused.out + refused.err).split())
@@ -60,16 +60,18 @@ def test_stan_admin_trusts_the_ca_in_ssl_cert_file(issued: Issued, served: Serve
     assert (done.status, done.err) == (0, ""), done
 
 
+@pytest.mark.spec("O631")
 def test_backup_trusts_the_private_ca_over_https(issued: Issued, served: Served, monkeypatch) -> None:
-    """O631: a backup reads the commit index from the HTTPS monitoring port, and needs the CA in SSL_CERT_FILE."""
+    """A backup reads the commit index from the HTTPS monitoring port, and needs the CA in SSL_CERT_FILE."""
     with pytest.raises(UnavailableError, match=REFUSED):
         committed_index([served.monitoring_url])
     monkeypatch.setenv("SSL_CERT_FILE", issued.ca)
     assert committed_index([served.monitoring_url]) > 0
 
 
+@pytest.mark.spec("O631")
 def test_nats_connections_accept_the_private_ca(issued: Issued, served: Served) -> None:
-    """O631: `stan-pub` can verify the NATS server's certificate only if SSL_CERT_FILE names the CA."""
+    """`stan-pub` can verify the NATS server's certificate only if SSL_CERT_FILE names the CA."""
     arguments = ("-s", served.nats_url, "orders", "tea")
     refused = run("server.commands.pub", arguments, environment=dict(os.environ), timeout_s=60)
     assert "cannot be verified" in refused.stderr
@@ -77,9 +79,10 @@ def test_nats_connections_accept_the_private_ca(issued: Issued, served: Served) 
     assert (done.returncode, "Published" in done.stdout + done.stderr) == (0, True), done
 
 
+@pytest.mark.spec("O631")
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_database_connections_accept_the_private_ca(driver: str, tmp_path: Path, monkeypatch) -> None:
-    """O631: the MySQL and PostgreSQL drivers can verify the certificate only if SSL_CERT_FILE names the CA."""
+    """The MySQL and PostgreSQL drivers can verify the certificate only if SSL_CERT_FILE names the CA."""
     ca, files = write_openssl_certificate(tmp_path, HOST)
     server = shared_server(driver)
     cert, key = (shutil.copy(file, server.folder) for file in files)

@@ -59,8 +59,9 @@ def documented() -> set[str]:
     return names | {f"{name}{ending}" for name in names for ending in ("_sum", "_count")}
 
 
+@pytest.mark.spec("O645")
 def test_promtool_accepts_the_alert_rules_and_the_example_configuration() -> None:
-    """O645: the alert rules also pass their own promtool tests."""
+    """The alert rules also pass their own promtool tests."""
     for words in (
         ("check", "rules", str(RULES)),
         ("check", "config", str(FOLDER / "prometheus.yml")),
@@ -121,9 +122,10 @@ def bound(expression: str) -> str:
     return re.sub(r"\$\w+", ".*", expression)
 
 
+@pytest.mark.spec("O341", "O335")
 @pytest.mark.asyncio
 async def test_queries_and_alerts_work_in_a_real_prometheus(nodes: ThreeNodes, tmp_path: Path) -> None:
-    """O341, O335: Prometheus scrapes a cluster of three nodes.
+    """Prometheus scrapes a cluster of three nodes.
 
     The queries of this project and of dashboards for nats-streaming-server return results, and a killed node matches
     the StanNodeDown alert.

@@ -119,8 +119,9 @@ def test_command_of_the_manual_builds_wheels_in_a_new_environment_of_the_system(
     assert built >= {"nats_streaming_server", "asyncio_nats_client", "nkeys"}
 
 
+@pytest.mark.spec("O888")
 def test_server_and_client_work_if_the_client_is_installed_last(environment: Environment) -> None:
-    """O888: the NATS libraries of the server and the Python client both install a package named `nats`.
+    """The NATS libraries of the server and the Python client both install a package named `nats`.
 
     The server's commands still work after the client and nats-py are uninstalled.
     """
@@ -133,8 +134,9 @@ def test_server_and_client_work_if_the_client_is_installed_last(environment: Env
         environment.run("stan-pub", "-s", server.url, "orders", "tea")
 
 
+@pytest.mark.spec("O888")
 def test_client_prints_a_repair_command_if_the_server_is_installed_last(environment: Environment) -> None:
-    """O888: installing the server into the client's environment overwrites nats-py.
+    """Installing the server into the client's environment overwrites nats-py.
 
     After the printed command has run, the client and the server both work.
     """
@@ -148,10 +150,10 @@ def test_client_prints_a_repair_command_if_the_server_is_installed_last(environm
         environment.run("stan-pub", "-s", server.url, "orders", "tea")
 
 
+@pytest.mark.spec("O887")
 def test_pythonpath_of_the_caller_cannot_shadow_any_module_of_the_server(
     environment: Environment, tmp_path: Path
 ) -> None:
-    """O887."""
     environment.pip("install", SERVER)
     for name in ("server.py", "store/__init__.py", "raft.py", "nats.py", "typer.py", "secrets.py"):
         (tmp_path / "project" / name).parent.mkdir(exist_ok=True)

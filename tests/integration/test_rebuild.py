@@ -32,9 +32,10 @@ def zero_page(node: ClusterNode, pattern: str, text: bytes = b"") -> None:
         opened.write(bytes(4096))
 
 
+@pytest.mark.spec("O930")
 @pytest.mark.asyncio
 async def test_damaged_node_gives_no_vote_to_a_node_that_lacks_messages(tmp_path: Path) -> None:
-    """O930: only two nodes have the messages, and the intact one returns last. The damaged one has no --encrypt."""
+    """Only two nodes have the messages, and the intact one returns last. The damaged one has no --encrypt."""
     nodes = ThreeNodes(options=("--encrypt",))
     for node in nodes.nodes.values():
         node.environment = os.environ | {"NATS_STREAMING_ENCRYPTION_KEY": "key"}
@@ -69,9 +70,10 @@ async def test_damaged_node_gives_no_vote_to_a_node_that_lacks_messages(tmp_path
         await end_alike(nodes, tmp_path)
 
 
+@pytest.mark.spec("O931")
 @pytest.mark.asyncio
 async def test_store_is_verified_after_a_crash_and_replaced_only_if_it_is_damaged(tmp_path: Path) -> None:
-    """O931: a damaged page can crash LMDB at every start, although opening the store does not notice it."""
+    """A damaged page can crash LMDB at every start, although opening the store does not notice it."""
     with ThreeNodes(is_patient=True) as nodes:
         node = nodes.followers()[0]
         async with await RawClient.connect(nodes.url, "app", cluster_id=nodes.cluster_id) as client:
@@ -93,8 +95,9 @@ async def test_store_is_verified_after_a_crash_and_replaced_only_if_it_is_damage
         await end_alike(nodes, tmp_path)
 
 
+@pytest.mark.spec("F11")
 def test_cluster_under_traffic_heals_damage_on_every_node(tmp_path: Path) -> None:
-    """F11: tools/soak damage runs more rounds."""
+    """tools/soak damage runs more rounds."""
     with ExitStack() as stack:
         rounds = Rounds("all", 2, stack)
         assert rounds.run()["repaired"] >= 3

@@ -63,9 +63,10 @@ def configured(tmp_path: Path):
         yield made
 
 
+@pytest.mark.spec("O227", "O508")
 @pytest.mark.asyncio
 async def test_reloaded_limits_apply_at_once_to_existing_channels(configured: Configured) -> None:
-    """O227, O508: count and age limits remove stored messages, and a running subscription continues."""
+    """Count and age limits remove stored messages, and a running subscription continues."""
     async with await RawClient.connect(configured.server.url, "me") as client:
         for _ in range(20):
             assert (await client.publish("foo", b"x")).error == ""
@@ -81,9 +82,10 @@ async def test_reloaded_limits_apply_at_once_to_existing_channels(configured: Co
         wait_page(configured.channel("foo"), lambda found: found["msgs"] == 7)
 
 
+@pytest.mark.spec("O227", "O144")
 @pytest.mark.asyncio
 async def test_reload_of_an_empty_file_keeps_the_current_limits(tmp_path: Path) -> None:
-    """O227, O144: an editor may truncate the file before writing it, and the default limits could remove messages."""
+    """An editor may truncate the file before writing it, and the default limits could remove messages."""
     made = Configured(tmp_path / "stan.conf")
     made.write("streaming { limits { max_bytes: 0 } }")
     with made.server as server:
@@ -92,9 +94,9 @@ async def test_reload_of_an_empty_file_keeps_the_current_limits(tmp_path: Path) 
         assert page(f"{server.monitoring_url}/streaming/storez")["limits"]["max_bytes"] == 0
 
 
+@pytest.mark.spec("O227", "O507")
 @pytest.mark.asyncio
 async def test_reloaded_limits_refuse_and_readmit_new_channels_and_subscriptions(configured: Configured) -> None:
-    """O227, O507."""
     async with await RawClient.connect(configured.server.url, "me") as client:
         assert (await client.publish("a", b"x")).error == ""
         configured.reload("streaming { limits { max_channels: 1, channels { a { max_subs: 1 } } } }")
@@ -106,18 +108,19 @@ async def test_reloaded_limits_refuse_and_readmit_new_channels_and_subscriptions
         assert (await client.subscribe("a")).error == ""
 
 
+@pytest.mark.spec("O227", "O509")
 @pytest.mark.asyncio
 async def test_reloaded_max_inactivity_deletes_channels_that_were_already_idle(configured: Configured) -> None:
-    """O227, O509."""
     async with await RawClient.connect(configured.server.url, "me") as client:
         assert (await client.publish("idle", b"x")).error == ""
     configured.reload('streaming { limits { max_inactivity: "100ms" } }')
     configured.server.wait_for_log('Channel "idle" has been deleted')
 
 
+@pytest.mark.spec("O197", "O227")
 @pytest.mark.asyncio
 async def test_reload_switches_trace_logging_on_and_off(configured: Configured) -> None:
-    """O197, O227: the streaming server and the embedded NATS server have separate trace settings."""
+    """The streaming server and the embedded NATS server have separate trace settings."""
     async with await RawClient.connect(configured.server.url, "me") as client:
         await client.publish("foo", b"quiet")
         configured.reload("streaming { sd: true, sv: true }")
@@ -132,9 +135,9 @@ async def test_reload_switches_trace_logging_on_and_off(configured: Configured) 
         assert configured.server.log.count("Received message from publisher") == 1
 
 
+@pytest.mark.spec("O227")
 @pytest.mark.asyncio
 async def test_reload_applies_max_payload_and_users_to_the_nats_server(configured: Configured) -> None:
-    """O227."""
     pid = page(f"{configured.server.monitoring_url}/varz")["start"]
     line = configured.reload(
         "max_payload: 2MB\nauthorization { users: [ { user: us, password: x }, { user: other, password: y } ] }\n"
@@ -150,6 +153,7 @@ async def test_reload_applies_max_payload_and_users_to_the_nats_server(configure
     wait_page(f"{configured.server.monitoring_url}/connz?auth=1", lambda found: has_user(found, "us"))
 
 
+@pytest.mark.spec("O227")
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -163,7 +167,7 @@ async def test_reload_applies_max_payload_and_users_to_the_nats_server(configure
     ],
 )
 def test_reload_of_an_invalid_file_changes_nothing(configured: Configured, text: str, expected: str) -> None:
-    """O227: the error is logged, and even the valid settings in the file are not applied."""
+    """The error is logged, and even the valid settings in the file are not applied."""
     configured.reload("streaming { limits { max_msgs: 7 } }")
     line = configured.reload(f"{text}\nmax_connections: 5\n", "[ERR] STREAM: Reload: ")
     assert re.search(expected, line), line
@@ -172,8 +176,9 @@ def test_reload_of_an_invalid_file_changes_nothing(configured: Configured, text:
     assert page(f"{configured.server.monitoring_url}/varz")["max_connections"] == 65536
 
 
+@pytest.mark.spec("O227")
 def test_reload_changes_nothing_while_the_nkey_seed_file_is_missing(tmp_path: Path) -> None:
-    """O227: once the file is restored, the next reload applies both the streaming and the NATS settings."""
+    """Once the file is restored, the next reload applies both the streaming and the NATS settings."""
     seed, away = tmp_path / "seed", tmp_path / "away"
     seed.write_text(user_key().seed)
     login = f'streaming {{ nkey_seed_file: "{seed}", '
@@ -190,8 +195,9 @@ def test_reload_changes_nothing_while_the_nkey_seed_file_is_missing(tmp_path: Pa
         assert page(f"{server.monitoring_url}/varz")["max_payload"] == 2 * 1024 * 1024
 
 
+@pytest.mark.spec("O227")
 def test_refused_reload_logs_no_password(configured: Configured) -> None:
-    """O227: nats-server's error quotes the section that it cannot reload, so the passwords must be filtered out."""
+    """nats-server's error quotes the section that it cannot reload, so the passwords must be filtered out."""
     text = "websocket { listen: '127.0.0.1:-1', no_tls: true, authorization { username: u, password: 5hidden5 } }"
     line = configured.reload(text, "[ERR] STREAM: Reload: ")
     assert line.endswith("Reload: config reload not supported for Websocket")
@@ -214,8 +220,9 @@ def test_burst_of_reloads_applies_the_last_version_of_the_file(configured: Confi
     assert configured.server.is_running
 
 
+@pytest.mark.spec("O227")
 def test_reload_with_external_nats_applies_only_streaming_settings(tmp_path: Path) -> None:
-    """O227: as in the original, a warning reports that the NATS settings are not applied."""
+    """As in the original, a warning reports that the NATS settings are not applied."""
     with NatsProcess() as nats:
         made = Configured(tmp_path / "stan.conf", nats_url=nats.url)
         made.write("streaming {}")
@@ -231,9 +238,9 @@ def test_reload_without_a_configuration_file_changes_nothing(tmp_path: Path) -> 
         server.wait_for_log("STREAM: Reloaded: nothing has changed")
 
 
+@pytest.mark.spec("O227")
 @pytest.mark.asyncio
 async def test_reloaded_limits_still_apply_after_a_leader_change(tmp_path: Path) -> None:
-    """O227."""
     path = tmp_path / "stan.conf"
     path.write_text("streaming { limits { max_msgs: 10 } }")
     with ThreeNodes(options=("-sc", str(path))) as nodes:
@@ -252,8 +259,8 @@ async def test_reloaded_limits_still_apply_after_a_leader_change(tmp_path: Path)
             assert [message.sequence for message in await subscription.take(3)] == [8, 9, 10]
 
 
+@pytest.mark.spec("O227")
 def test_new_leader_logs_an_age_limit_that_differs_from_another_node(tmp_path: Path) -> None:
-    """O227."""
     path = tmp_path / "stan.conf"
     path.write_text("streaming { limits { max_age: '1h' } }")
     with ThreeNodes(options=("-sc", str(path))) as nodes:
@@ -271,9 +278,10 @@ def test_new_leader_logs_an_age_limit_that_differs_from_another_node(tmp_path: P
         assert f'"{other.node_id}"' in line  # and perhaps the former leader, whose death is not noticed yet
 
 
+@pytest.mark.spec("O227")
 @pytest.mark.asyncio
 async def test_new_leader_logs_that_its_max_age_differs_from_the_previous_leaders(tmp_path: Path) -> None:
-    """O227: the followers reload a changed `max_age`, but the leader does not, and is then killed.
+    """The followers reload a changed `max_age`, but the leader does not, and is then killed.
 
     Its successor can learn the old value only from the Raft log.
     """
@@ -348,8 +356,9 @@ def presented(port: int, *, has_greeting: bool) -> bytes:
             return secure.getpeercert(binary_form=True)
 
 
+@pytest.mark.spec("O227", "O144")
 def test_reload_makes_every_port_present_a_renewed_certificate(tmp_path: Path) -> None:
-    """O227, O144: the certificate is reloaded even if the streaming configuration file is empty.
+    """The certificate is reloaded even if the streaming configuration file is empty.
 
     A second reload with an empty key file fails, and the ports keep the renewed certificate.
     """
@@ -372,8 +381,9 @@ def test_reload_makes_every_port_present_a_renewed_certificate(tmp_path: Path) -
             Path(files.key).write_text("")
 
 
+@pytest.mark.spec("O227")
 def test_reload_changes_limits_although_the_tls_key_file_is_missing(tmp_path: Path) -> None:
-    """O227: the NATS settings are unchanged, so the embedded NATS server keeps the key that it has loaded."""
+    """The NATS settings are unchanged, so the embedded NATS server keeps the key that it has loaded."""
     files, made = write_certificate(trustme.CA(), tmp_path, "server", HOST), Configured(tmp_path / "stan.conf")
     tls = f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 30 }}\n'
     made.write(tls)
@@ -383,8 +393,8 @@ def test_reload_changes_limits_although_the_tls_key_file_is_missing(tmp_path: Pa
         assert "the NATS server keeps its certificates and keys" in server.log
 
 
+@pytest.mark.spec("O890", "O891")
 def test_work_queue_settings_are_reloaded_unless_contradictory(configured: Configured) -> None:
-    """O890, O891."""
     text = 'streaming { limits { max_age: "1h", channels { jobs { refuse_when_full: true, %s } } } }'
     storez = f"{configured.server.monitoring_url}/streaming/storez"
     line = configured.reload(text % "single_active: true", "[ERR] STREAM: Reload: ")
@@ -394,8 +404,9 @@ def test_work_queue_settings_are_reloaded_unless_contradictory(configured: Confi
     assert page(storez)["limits"]["channels"]["jobs"]["refuse_when_full"] is True
 
 
+@pytest.mark.spec("O227")
 def test_reload_is_refused_if_a_misspelled_key_would_unprotect_a_work_queue(tmp_path: Path) -> None:
-    """O227: the same key does no harm on a channel that never had the setting."""
+    """The same key does no harm on a channel that never had the setting."""
     made = Configured(tmp_path / "stan.conf")
     text = "streaming { limits { channels { jobs { %s: true }, other { %s: true } } } }"
     made.write(text % ("refuse_when_full", "remove_acked"))

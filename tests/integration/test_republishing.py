@@ -30,8 +30,9 @@ def server(tmp_path_factory):
         yield running
 
 
+@pytest.mark.spec("O591")
 def test_copies_are_received_like_new_messages(client: ClientWorker, server: ServerProcess, names: str) -> None:
-    """O591: `stan-admin messages copy` appends messages to another channel.
+    """`stan-admin messages copy` appends messages to another channel.
 
     Subscribers of that channel receive them in order, with new sequence numbers and without the redelivered flag.
     """
@@ -46,8 +47,9 @@ def test_copies_are_received_like_new_messages(client: ClientWorker, server: Ser
     assert not any(event["redelivered"] for event in received)
 
 
+@pytest.mark.spec("O592", "O873")
 def test_dead_letters_are_listed_and_replayed(client: ClientWorker, server: ServerProcess, names: str) -> None:
-    """O592, O873: `dead-letters replay` republishes a dead letter to its source channel, and then removes it."""
+    """`dead-letters replay` republishes a dead letter to its source channel, and then removes it."""
     client.subscribe("billing", names, "first", durable="billing", ack_wait_s=1, manual=True)
     publish_all(client, names, "poison")
     client.subscribe("grave", f"dead.{names}", "first")
@@ -79,8 +81,9 @@ async def bury(url: str, cluster_id: str, count: int) -> None:
             assert {ack.error for ack in await asyncio.gather(*acks)} == {""}
 
 
+@pytest.mark.spec("O592")
 def test_replay_of_dead_letters_continues_after_the_leader_is_killed() -> None:
-    """O592: every dead letter is republished once, in order."""
+    """Every dead letter is republished once, in order."""
     with ThreeNodes(options=("-allow_data_requests",)) as nodes, ThreadPoolExecutor(1) as pool:
         place = ("--server", nodes.url, "--cluster", nodes.cluster_id)
         asyncio.run(bury(nodes.url, nodes.cluster_id, COUNT))
@@ -94,8 +97,8 @@ def test_replay_of_dead_letters_continues_after_the_leader_is_killed() -> None:
         assert in_process("dead-letters", "ls", "dead", "--json", *place).document == []
 
 
+@pytest.mark.spec("O591", "O592")
 def test_republished_messages_in_an_sql_store_survive_a_kill() -> None:
-    """O591, O592."""
     options = ("-allow_data_requests", "--sql_driver", "postgres", "--sql_source", created("postgres"))
     with ServerProcess(store="SQL", options=options) as server:
         asyncio.run(bury(server.url, server.cluster_id, WINDOW))

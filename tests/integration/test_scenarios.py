@@ -52,8 +52,9 @@ def lines(server: ServerProcess) -> list[str]:
     return [re.sub(r"^\[\d+\] \S+ \S+ ", "", line) for line in server.log.splitlines()]
 
 
+@pytest.mark.spec("O200-O204", "O206", "O208", "O210-O212", "O270")
 def test_server_serves_monitoring_and_logs_its_startup_in_order() -> None:
-    """O200-O204, O206, O208, O210-O212, O270: one HTTP port serves both the NATS and the streaming endpoints."""
+    """One HTTP port serves both the NATS and the streaming endpoints."""
     port, http = free_port(), free_port()
     with Command(f"-a {HOST} -p {port} -m {http}", port=port) as server:
         assert fetch(f"http://{HOST}:{http}/streaming/serverz").status == 200
@@ -83,8 +84,8 @@ def test_server_serves_monitoring_and_logs_its_startup_in_order() -> None:
         )
 
 
+@pytest.mark.spec("O260", "O271")
 def test_server_listens_on_the_given_ports_and_monitoring_is_off_by_default() -> None:
-    """O260, O271."""
     port, other = free_port(), free_port()
     with Command(f"-a {HOST} -p {port}", port=port) as server:
         assert is_served(port)
@@ -94,8 +95,9 @@ def test_server_listens_on_the_given_ports_and_monitoring_is_off_by_default() ->
         assert is_served(port)
 
 
+@pytest.mark.spec("O209", "O272", "O273")
 def test_startup_log_shows_the_file_store_with_embedded_or_external_nats(tmp_path: Path) -> None:
-    """O209, O272, O273: the log includes the NATS server's own lines only if that server is embedded."""
+    """The log includes the NATS server's own lines only if that server is embedded."""
     port = free_port()
     with Command(f"-a {HOST} -p {port} -store file -dir {tmp_path}/datastore", port=port) as server:
         found = lines(server)
@@ -111,9 +113,10 @@ def test_startup_log_shows_the_file_store_with_embedded_or_external_nats(tmp_pat
         assert all("STREAM: " in line for line in found)
 
 
+@pytest.mark.spec("O166", "O213", "O276", "O277")
 @pytest.mark.asyncio
 async def test_sample_configuration_starts_a_server_with_its_limits(tmp_path: Path) -> None:
-    """O166, O213, O276, O277: the limits in the specification's sample file appear in the log and in `storez`."""
+    """The limits in the specification's sample file appear in the log and in `storez`."""
     path, port, http, route = tmp_path / "stan.conf", free_port(), free_port(), free_port()
     path.write_text(SAMPLE.format(http=http, port=port, route=route, other=free_port(), folder=tmp_path))
     with Command(f"-sc {path}", port=port, ADVERTISE=f"127.0.0.1:{route}") as server:
@@ -169,8 +172,9 @@ streaming {{
 """
 
 
+@pytest.mark.spec("O172", "O207")
 def test_server_starts_with_the_configuration_of_the_old_helm_chart(tmp_path: Path) -> None:
-    """O172, O207: the file has a node ID from the environment, single quotes, a trailing comma and a PID file."""
+    """The file has a node ID from the environment, single quotes, a trailing comma and a PID file."""
     path, port, http = tmp_path / "stan.conf", free_port(), free_port()
     path.write_text(CHART.format(port=port, http=http, route=free_port(), folder=tmp_path))
     environ = {"POD_NAME": "stan-0", "POD_HOST": "127.0.0.1:1", "CLUSTER_ADVERTISE": "127.0.0.1:6222"}
@@ -182,9 +186,9 @@ def test_server_starts_with_the_configuration_of_the_old_helm_chart(tmp_path: Pa
         assert page(f"http://{HOST}:{http}/streaming/serverz")["role"] == "Leader"
 
 
+@pytest.mark.spec("O216", "O217", "O219")
 @pytest.mark.asyncio
 async def test_debug_log_shows_subscription_events_start_positions_and_subjects() -> None:
-    """O216, O217, O219."""
     with ServerProcess(store="MEMORY", options=("-SD",)) as server:
         async with await RawClient.connect(server.url, "me") as client:
             for _ in range(3):

@@ -109,19 +109,21 @@ def test_closed_standard_streams_are_reopened_on_dev_null(tmp_path: Path) -> Non
         server.remove()
 
 
+@pytest.mark.spec("O225", "O233", "O234")
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 0), (signal.SIGTERM, SIGTERM_STATUS)])
 def test_stop_signals_shut_down_gracefully(number: signal.Signals, status: int, server: ServerProcess) -> None:
-    """O225, O233, O234: the server stops its embedded NATS server, and exits with 0 on SIGINT or 143 on SIGTERM."""
+    """The server stops its embedded NATS server, and exits with 0 on SIGINT or 143 on SIGTERM."""
     os.kill(server.pid, number)
     assert server.wait_end(STOP_TIMEOUT_S) == status
     assert messages(server.log)[-1] == "INF] STREAM: Shutting down."
     assert not is_served(server.port)
 
 
+@pytest.mark.spec("O225", "O234")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_own", [True, False])
 async def test_hung_nats_server_does_not_block_shutdown(is_own: bool) -> None:
-    """O225, O234: NATS is paused with SIGSTOP. The server still stops cleanly on SIGTERM, and loses no message."""
+    """NATS is paused with SIGSTOP. The server still stops cleanly on SIGTERM, and loses no message."""
     with NatsProcess() as external, ServerProcess(nats_url=None if is_own else external.url) as server:
         nats = external.pid
         if is_own:
@@ -149,8 +151,8 @@ async def test_hung_nats_server_does_not_block_shutdown(is_own: bool) -> None:
             assert reader.sequences == list(range(1, 101))
 
 
+@pytest.mark.spec("O225")
 def test_stop_while_waiting_for_a_hung_external_nats_server_is_a_normal_exit() -> None:
-    """O225."""
     with NatsProcess() as external:
         os.kill(external.pid, signal.SIGSTOP)
         try:
@@ -162,6 +164,7 @@ def test_stop_while_waiting_for_a_hung_external_nats_server_is_a_normal_exit() -
         assert "Failed to start" not in server.log
 
 
+@pytest.mark.spec("O228", "O234")
 @pytest.mark.parametrize("second", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2])
 def test_signals_while_stopping_change_nothing(second: signal.Signals, server: ServerProcess) -> None:
     """The first stop signal determines the exit status, and later signals do not kill the server (O228, O234)."""
@@ -173,8 +176,9 @@ def test_signals_while_stopping_change_nothing(second: signal.Signals, server: S
     assert messages(server.log).count("INF] STREAM: Shutting down.") == 1
 
 
+@pytest.mark.spec("O227", "O228", "O229")
 def test_sighup_sigusr1_and_sigusr2_do_not_stop_the_server(server: ServerProcess) -> None:
-    """O227, O228, O229: SIGUSR2 is logged and ignored, and so is SIGUSR1 if there is no log file to reopen."""
+    """SIGUSR2 is logged and ignored, and so is SIGUSR1 if there is no log file to reopen."""
     os.kill(server.pid, signal.SIGHUP)
     os.kill(server.pid, signal.SIGUSR2)
     server.wait_for_log("SIGUSR2 ignored")
@@ -185,9 +189,10 @@ def test_sighup_sigusr1_and_sigusr2_do_not_stop_the_server(server: ServerProcess
     assert is_served(server.port)
 
 
+@pytest.mark.spec("O226")
 @pytest.mark.parametrize("by_name", [False, True])
 def test_log_file_is_rotated_by_rename(by_name: bool, logging_server: ServerProcess, tmp_path: Path) -> None:
-    """O226: after each rename and SIGUSR1, the server writes to a new file, whose first line reports the reopening."""
+    """After each rename and SIGUSR1, the server writes to a new file, whose first line reports the reopening."""
     log, pid_file = tmp_path / "server.log", tmp_path / "server.pid"
     for number in range(3):
         old = log.rename(tmp_path / f"server.log.{number}")
@@ -203,10 +208,11 @@ def test_log_file_is_rotated_by_rename(by_name: bool, logging_server: ServerProc
     assert logging_server.log == ""
 
 
+@pytest.mark.spec("O84", "O236")
 def test_pid_file_holds_the_pid_of_the_server_and_survives_its_exit(
     logging_server: ServerProcess, tmp_path: Path
 ) -> None:
-    """O84, O236: the server creates the file with mode 0660 less the umask, and does not remove it when it exits.
+    """The server creates the file with mode 0660 less the umask, and does not remove it when it exits.
 
     A second `--signal quit` with that file therefore reports "no such process".
     """
@@ -221,8 +227,9 @@ def test_pid_file_holds_the_pid_of_the_server_and_survives_its_exit(
     assert send(f"quit={pid_file}") == (1, "no such process\n")
 
 
+@pytest.mark.spec("O84", "O255")
 def test_failed_start_leaves_no_pid_file_and_keeps_that_of_a_running_server(tmp_path: Path) -> None:
-    """O84, O255: a script that reads the PID file must not signal the wrong process."""
+    """A script that reads the PID file must not signal the wrong process."""
     pid_file = tmp_path / "pid"
     options = ("-P", str(pid_file))
     with ServerProcess(store="MEMORY", options=options) as first:
@@ -244,16 +251,17 @@ def test_failed_start_leaves_no_pid_file_and_keeps_that_of_a_running_server(tmp_
         assert not pid_file.exists()
 
 
+@pytest.mark.spec("O35", "O119", "O225", "O229", "O230", "O233")
 @pytest.mark.parametrize(("name", "status"), [("quit", 0), ("term", SIGTERM_STATUS), ("stop", -signal.SIGKILL)])
 def test_signal_option_stops_the_server_with_the_given_pid(name: str, status: int, server: ServerProcess) -> None:
-    """O35, O119, O225, O229, O230, O233: `--signal` prints nothing and exits with 0, and the NATS server stops too."""
+    """`--signal` prints nothing and exits with 0, and the NATS server stops too."""
     assert send(f"{name}={server.pid}") == (0, "")
     assert server.wait_end(STOP_TIMEOUT_S) == status
     wait_served(server.port, served=False, timeout_s=STOP_TIMEOUT_S)
 
 
+@pytest.mark.spec("O229", "O230")
 def test_invalid_signal_argument_is_an_error_and_signals_nothing(server: ServerProcess) -> None:
-    """O229, O230."""
     assert send("foo") == (1, 'unknown signal "foo"\n')
     assert send("quit=abc") == (1, "invalid pid: abc\n")
     assert send("quit=1=2") == (1, "invalid signal parameters: [2]\n")
@@ -261,8 +269,9 @@ def test_invalid_signal_argument_is_an_error_and_signals_nothing(server: ServerP
     assert server.is_running
 
 
+@pytest.mark.spec("O231", "O232")
 def test_signal_option_without_a_pid_needs_exactly_one_running_server(tmp_path: Path) -> None:
-    """O231, O232: `--signal` reports an error if no server or several are running, and ignores helper processes.
+    """`--signal` reports an error if no server or several are running, and ignores helper processes.
 
     The test uses its own PID namespace, so that it cannot signal an unrelated server.
     """
@@ -287,9 +296,10 @@ def test_signal_option_without_a_pid_needs_exactly_one_running_server(tmp_path: 
     assert report["running"] == [True, True]
 
 
+@pytest.mark.spec("O193", "O225")
 @pytest.mark.asyncio
 async def test_blocked_stderr_does_not_block_the_server(tmp_path: Path) -> None:
-    """O193, O225: stderr is a full pipe from the start. Clients are still served, and the server stops gracefully."""
+    """Stderr is a full pipe from the start. Clients are still served, and the server stops gracefully."""
     port = free_port()
     reader, writer = os.pipe()
     os.set_blocking(writer, False)
@@ -331,15 +341,16 @@ def test_temporary_files_of_killed_servers_do_not_accumulate(tmp_path: Path) -> 
         assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.spec("O261")
 def test_low_descriptor_limit_causes_a_warning() -> None:
-    """O261: the warning names the open file limit, and the server still starts."""
+    """The warning names the open file limit, and the server still starts."""
     limited = ("sh", "-c", 'ulimit -n 512; exec "$@"', "sh", sys.executable, "-m", "server")
     with ServerProcess(store="MEMORY", command=limited) as server:
         assert "WRN] STREAM: the open file limit is only 512 files" in server.log
 
 
+@pytest.mark.spec("O121")
 def test_ports_file_has_the_format_of_nats(tmp_path: Path) -> None:
-    """O121."""
     theirs, ours = tmp_path / "theirs", tmp_path / "ours"
     theirs.mkdir()
     ours.mkdir()
@@ -357,8 +368,9 @@ def test_ports_file_has_the_format_of_nats(tmp_path: Path) -> None:
     assert list(ours.iterdir()) == []
 
 
+@pytest.mark.spec("O111", "O225", "O304")
 def test_server_is_live_but_not_ready_while_embedded_nats_is_starting(tmp_path: Path) -> None:
-    """O111, O225, O304: `/healthz` reports both states, and SIGTERM stops the server meanwhile.
+    """`/healthz` reports both states, and SIGTERM stops the server meanwhile.
 
     A script delays the start of nats-server, as a large amount of JetStream data would.
     """

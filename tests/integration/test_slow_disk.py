@@ -3,6 +3,8 @@
 import asyncio
 import sys
 
+import pytest
+
 from tests.support.admin_process import in_process
 from tests.support.pages import wait_page
 from tests.support.raw_client import RawClient
@@ -24,8 +26,9 @@ def is_listed(status):
     return any(one["kind"] == "disk_slow" for one in status["problems"])
 
 
+@pytest.mark.spec("O357")
 def test_status_warns_of_a_slow_disk_and_succeeds():
-    """O357: the warning also ends without any further write."""
+    """The warning also ends without any further write."""
 
     async def publish_until_listed(server):
         async with asyncio.timeout(60), await RawClient.connect(server.url, "me") as client:

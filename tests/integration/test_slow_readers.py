@@ -27,8 +27,8 @@ def wait_for_all(reader, count):
     reader.wait_until(lambda: len({one["sequence"] for one in reader.messages("in")}) == count, f"{count} messages")
 
 
+@pytest.mark.spec("B465")
 def test_limits_remove_nothing_that_fits_the_window(clients):
-    """B465."""
     app, reader = clients
     with ServerProcess(options=("--max_bytes", "1MB")) as server:
         subscribed(server, app, reader)
@@ -38,8 +38,9 @@ def test_limits_remove_nothing_that_fits_the_window(clients):
         assert "Pacing deliveries" not in server.log
 
 
+@pytest.mark.spec("B465")
 def test_slow_consumer_that_nats_disconnects_still_gets_every_message(clients):
-    """B465: NATS disconnects a client that has not read from its socket for 10 s, and drops the messages in transit.
+    """NATS disconnects a client that has not read from its socket for 10 s, and drops the messages in transit.
 
     The streaming server must throttle deliveries to that client, and redeliver the dropped messages.
     """

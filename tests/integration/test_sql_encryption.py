@@ -20,9 +20,10 @@ from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
 from tests.support.warm_python import WarmProcess
 
 
+@pytest.mark.spec("O570", "O574", "O576", "O577")
 @pytest.mark.asyncio
 async def test_nothing_in_the_database_is_readable_without_the_key() -> None:
-    """O570, O574, O576, O577: no PostgreSQL file contains a plaintext payload, even after a key rotation.
+    """No PostgreSQL file contains a plaintext payload, even after a key rotation.
 
     The server refuses to start with a wrong or missing key.
     """
@@ -65,9 +66,10 @@ PATIENT = "?idle_write_transaction_timeout=0"
 """A suffix for a data source, which lets a test hold locks indefinitely."""
 
 
+@pytest.mark.spec("O566", "O574-O577")
 @pytest.mark.asyncio
 async def test_admin_command_encrypts_rekeys_and_decrypts_a_database() -> None:
-    """O566, O574 to O577: `stan-admin encrypt` converts a database in place, so no server may be using it.
+    """`stan-admin encrypt` converts a database in place, so no server may be using it.
 
     The test kills one run midway. After that, after the key change and after decryption, a server must still read all
     messages.
@@ -132,9 +134,10 @@ async def lead(nodes: ThreeNodes, client: RawClient, node_id: str) -> None:
         await make_lead(nodes, client, nodes[node_id], node_id.encode())
 
 
+@pytest.mark.spec("O422", "O569", "O579")
 @pytest.mark.asyncio
 async def test_encrypted_sql_and_file_nodes_restore_each_others_snapshots() -> None:
-    """O422, O569, O579: each node has its own encryption key.
+    """Each node has its own encryption key.
 
     A wiped node must therefore restore the snapshot of a node with a different key, and must not leave plaintext
     payloads in its directory.

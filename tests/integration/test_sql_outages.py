@@ -32,9 +32,10 @@ def database(request: pytest.FixtureRequest) -> Iterator[DatabaseServer]:
         server.start()
 
 
+@pytest.mark.spec("O565")
 @pytest.mark.parametrize("database", ["postgres"], indirect=True)
 def test_publish_during_an_outage_is_delivered_once_the_database_is_back(database: DatabaseServer, names: str) -> None:
-    """O565: the server retries the write until the database has restarted, and logs each distinct error only once."""
+    """The server retries the write until the database has restarted, and logs each distinct error only once."""
     options = sql_options("postgres", database.created())
     with ServerProcess(store="SQL", options=options) as server, ClientWorker(python_client(), names) as client:
         client.connect(server.url, names)
@@ -56,10 +57,11 @@ def test_publish_during_an_outage_is_delivered_once_the_database_is_back(databas
         assert server.stop() == 1  # a graceful stop would wait for the database
 
 
+@pytest.mark.spec("O565", "B326")
 @pytest.mark.parametrize("database", DRIVERS, indirect=True)
 @pytest.mark.asyncio
 async def test_full_channel_does_not_block_the_server_during_an_outage(database: DatabaseServer, names: str) -> None:
-    """O565, B326: monitoring responds while the database is paused, and publishes are acknowledged afterwards.
+    """Monitoring responds while the database is paused, and publishes are acknowledged afterwards.
 
     The channel is at `max_msgs`, so each publish removes an old message that is only in the database.
     """
@@ -90,10 +92,11 @@ async def test_full_channel_does_not_block_the_server_during_an_outage(database:
             assert [message.data for message in kept] == payloads
 
 
+@pytest.mark.spec("O630")
 @drivers
 @pytest.mark.asyncio
 async def test_transaction_that_a_deadlock_aborts_is_retried(driver: str, names: str) -> None:
-    """O630: each message is acknowledged, stored and delivered once."""
+    """Each message is acknowledged, stored and delivered once."""
     source = created(driver)
     payloads = [str(number).encode() for number in range(200)]
     with ServerProcess(store="SQL", options=sql_options(driver, source + QUICK_DETECTION[driver])) as server:
@@ -114,8 +117,9 @@ async def test_transaction_that_a_deadlock_aborts_is_retried(driver: str, names:
             assert [one.data for one in await stored.take(len(payloads) + 1)] == [*payloads, b"end"]
 
 
+@pytest.mark.spec("O522", "O523")
 def test_kills_under_load_lose_no_acknowledged_message(capsys: pytest.CaptureFixture[str]) -> None:
-    """O522, O523: the test repeatedly kills the server and its MySQL database."""
+    """The test repeatedly kills the server and its MySQL database."""
     kills.main(["--store", "mysql", "--rounds", str(ROUNDS), "--seed", str(ROUNDS_SEED)])
     output = capsys.readouterr().out
     assert output.endswith(f"{ROUNDS + 1} passed, 0 failed\n"), output

@@ -31,9 +31,10 @@ ACK_WAIT_S = 4
 """A pending message is redelivered this long after it was sent, even across a restart."""
 
 
+@pytest.mark.spec("O520")
 @pytest.mark.parametrize("place", [*DRIVERS, "pooler"])
 def test_durable_resumes_after_restarts(place: str, names: str) -> None:
-    """O520: after a kill and after a graceful stop, the SQL store redelivers only the unacknowledged message."""
+    """After a kill and after a graceful stop, the SQL store redelivers only the unacknowledged message."""
     options = (
         sql_options("postgres", new_pooler().created()) if place == "pooler" else sql_options(place, created(place))
     )
@@ -70,9 +71,10 @@ def source_of_the_original(driver: str, key: str = "") -> str:
     return source
 
 
+@pytest.mark.spec("O562", "B284", "B390")
 @drivers
 def test_connected_clients_continue_on_the_database_of_the_original(driver: str, tmp_path: Path) -> None:
-    """O562, B284, B390: a plain subscription, a durable and a queue group resume without a reconnect.
+    """A plain subscription, a durable and a queue group resume without a reconnect.
 
     They receive exactly their pending messages, then new ones. The test fills the database as nats-streaming-server
     would have.
@@ -113,9 +115,10 @@ def test_connected_clients_continue_on_the_database_of_the_original(driver: str,
         client.call("closed", "close")
 
 
+@pytest.mark.spec("O508", "O511")
 @drivers
 def test_channel_that_the_original_filled_to_max_bytes_loses_no_message_at_startup(driver: str) -> None:
-    """O508, O511: this server must count the sizes of the messages in the database as nats-streaming-server did."""
+    """This server must count the sizes of the messages in the database as nats-streaming-server did."""
     source = created(driver)
     database = Database.connect(parse_source(driver, source))
     messages = [original_message(seq, "foo", b"x" * 100) for seq in range(200, 200 + FULL_COUNT)]
@@ -136,10 +139,11 @@ def test_channel_that_the_original_filled_to_max_bytes_loses_no_message_at_start
         client.call("closed", "close")
 
 
+@pytest.mark.spec("O562", "B12")
 @drivers
 @pytest.mark.asyncio
 async def test_subjects_of_the_original_are_served(driver: str) -> None:
-    """O562, B12: clients still publish on the NATS subjects that nats-streaming-server stored in its database."""
+    """Clients still publish on the NATS subjects that nats-streaming-server stored in its database."""
     with ServerProcess(store="SQL", options=sql_options(driver, source_of_the_original(driver))) as server:
         async with await RawNats.connect(server.url) as nats:
             received: asyncio.Queue[pb.MsgProto] = asyncio.Queue()
@@ -154,9 +158,10 @@ async def test_subjects_of_the_original_are_served(driver: str) -> None:
                 nats.publish("_INBOX.acks1", pb.Ack(subject="foo", sequence=message.sequence).SerializeToString())
 
 
+@pytest.mark.spec("O562", "O580")
 @pytest.mark.parametrize("key", ["", "original"])
 def test_durable_resumes_from_the_database_of_the_original(names: str, key: str) -> None:
-    """O562, O580: a durable from the original's database receives its pending messages, then the unsent ones.
+    """A durable from the original's database receives its pending messages, then the unsent ones.
 
     Acked messages are not redelivered. This holds with and without encryption.
     """
@@ -182,8 +187,9 @@ def test_durable_resumes_from_the_database_of_the_original(names: str, key: str)
         client.call("closed", "close")
 
 
+@pytest.mark.spec("O534", "O632")
 def test_deleted_rows_are_skipped_but_damaged_ones_are_reported(names: str) -> None:
-    """O534, O632: the advice for repairing a file store does not apply to a database."""
+    """The advice for repairing a file store does not apply to a database."""
     source = created("postgres")
     with ServerProcess(store="SQL", options=(*sql_options("postgres", source), "--encryption_key", "key")) as server:
         with ClientWorker(python_client(), names) as client:
@@ -213,8 +219,9 @@ def has_become_member(nodes: ThreeNodes, node_id: str) -> bool:
     return any(text in line for node in nodes.nodes.values() for line in node.lines)
 
 
+@pytest.mark.spec("O521", "O569")
 def test_wiped_sql_nodes_recover_from_a_snapshot_in_a_mixed_cluster(names: str) -> None:
-    """O521, O569: the three nodes use PostgreSQL, MySQL and a file store."""
+    """The three nodes use PostgreSQL, MySQL and a file store."""
     with ExitStack() as stack:
         nodes = ThreeNodes(options=("-cluster_trailing_logs", "5"))
         for node_id, driver in (("a", "postgres"), ("b", "mysql")):
@@ -244,9 +251,10 @@ def test_wiped_sql_nodes_recover_from_a_snapshot_in_a_mixed_cluster(names: str) 
         client.call("closed", "close")
 
 
+@pytest.mark.spec("O860")
 @pytest.mark.asyncio
 async def test_cluster_node_resumes_the_deletion_of_rows_without_a_new_entry() -> None:
-    """O860: a lock on the last row keeps the deletion from finishing before the node is killed."""
+    """A lock on the last row keeps the deletion from finishing before the node is killed."""
     source, nodes = created("postgres"), ThreeNodes(options=("-allow_data_requests",))
     nodes["a"].options += sql_options("postgres", source)
 

@@ -54,10 +54,11 @@ async def check_under_load(source: str, change: Callable[[], None]) -> None:
             assert sorted(message.data for message in stored) == sorted(acked)
 
 
+@pytest.mark.spec("O564", "O565")
 @pytest.mark.parametrize("is_killed", [True, False])
 @pytest.mark.asyncio
 async def test_server_continues_when_the_standby_database_is_promoted(is_killed: bool) -> None:
-    """O564, O565: no acknowledged message is lost, whether the primary database is killed or stopped gracefully."""
+    """No acknowledged message is lost, whether the primary database is killed or stopped gracefully."""
     primary = new_server("postgres")
     assert isinstance(primary, PostgresServer)
     source = primary.created()
@@ -78,9 +79,10 @@ async def test_server_continues_when_the_standby_database_is_promoted(is_killed:
     primary.remove()
 
 
+@pytest.mark.spec("O564", "O565")
 @pytest.mark.asyncio
 async def test_server_continues_when_the_connection_pooler_dies() -> None:
-    """O564, O565: every acknowledged message is stored exactly once."""
+    """Every acknowledged message is stored exactly once."""
     pooler = new_pooler()
 
     def restart() -> None:

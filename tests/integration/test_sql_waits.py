@@ -33,9 +33,10 @@ def sessions(source: str, condition: str) -> list[int]:
         return [pid for (pid,) in connection.execute(query)]
 
 
+@pytest.mark.spec("O565")
 @pytest.mark.asyncio
 async def test_locked_table_delays_only_reads_of_old_messages(names: str) -> None:
-    """O565: pings, monitoring, requests and recent messages are served while old messages cannot be read."""
+    """Pings, monitoring, requests and recent messages are served while old messages cannot be read."""
     source = created("postgres")
     old = [b"%d" % number + bytes(100_000) for number in range(8)]  # several blocks
     options = (*sql_options("postgres", source), "--allow_data_requests")
@@ -66,8 +67,9 @@ async def test_locked_table_delays_only_reads_of_old_messages(names: str) -> Non
         assert "[ERR]" not in server.log
 
 
+@pytest.mark.spec("O565")
 def test_server_that_is_paused_during_start_up_starts() -> None:
-    """O565: PostgreSQL ends the idle transaction of a server that SIGSTOP has paused, and the server retries it."""
+    """PostgreSQL ends the idle transaction of a server that SIGSTOP has paused, and the server retries it."""
     source = created("postgres")
     server = ServerProcess(store="SQL", options=sql_options("postgres", source + shared_server("postgres").impatience))
     with ExitStack() as lock:

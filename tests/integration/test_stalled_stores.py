@@ -115,12 +115,12 @@ def killed(database: DatabaseServer) -> Iterator[None]:
         database.start()
 
 
+@pytest.mark.spec("B93", "B122", "O565")
 @pytest.mark.parametrize(("driver", "stall"), [("postgres", DatabaseServer.paused), ("mysql", killed)])
 @pytest.mark.asyncio
 async def test_every_publish_is_answered_while_the_database_is_down(
     driver: str, stall: Callable[[DatabaseServer], AbstractContextManager[None]], names: str
 ) -> None:
-    """B93, B122, O565."""
     options = ("--sql_driver", driver, "--sql_source", created(driver))
     with (
         NatsProcess(configuration=CONFIGURATION) as nats,
@@ -140,17 +140,18 @@ def hanging_disk(pid: int) -> Iterator[None]:
         faults.detach()
 
 
+@pytest.mark.spec("B93", "B122")
 @pytest.mark.skipif(shutil.which("strace") is None, reason="strace is not installed")
 @pytest.mark.asyncio
 async def test_every_publish_is_answered_while_the_disk_hangs(names: str) -> None:
-    """B93, B122."""
     with NatsProcess(configuration=CONFIGURATION) as nats, ServerProcess(nats_url=nats.url) as server:
         await check_stall(server, hanging_disk(server.pid), names)
 
 
+@pytest.mark.spec("B400", "B401")
 @pytest.mark.asyncio
 async def test_no_acknowledged_message_is_lost_while_a_quorum_hangs(names: str) -> None:
-    """B400, B401: both followers are paused until the leader steps down, while a client continues to publish.
+    """Both followers are paused until the leader steps down, while a client continues to publish.
 
     After they resume, every acknowledged message must be stored, and no publish may have been answered twice.
     """

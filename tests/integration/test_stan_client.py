@@ -57,9 +57,9 @@ async def publish(client: StanClient, channel: str, *payloads: bytes, max_in_fli
     await publisher.wait_acked()
 
 
+@pytest.mark.spec("B220")
 @pytest.mark.asyncio
 async def test_each_start_position_begins_with_the_right_message(server: ServerProcess, names: str) -> None:
-    """B220."""
     async with connected(server.url, names) as client:
         await publish(client, names, b"1", b"2", b"3")
         inboxes = []
@@ -77,9 +77,9 @@ async def test_each_start_position_begins_with_the_right_message(server: ServerP
             assert await inbox.wait(len(expected)) == expected
 
 
+@pytest.mark.spec("B260")
 @pytest.mark.asyncio
 async def test_only_unacked_messages_are_redelivered_and_fill_max_in_flight(server: ServerProcess, names: str) -> None:
-    """B260."""
     async with connected(server.url, names) as client:
         await publish(client, names, b"1", b"2", b"3")
         inbox = Inbox()
@@ -164,9 +164,10 @@ async def test_publishes_during_an_outage_are_stored_later_once_and_in_order() -
             assert [message.data for message in inbox.messages] == [b"1", b"2", b"3", b"4", b"5"]
 
 
+@pytest.mark.spec("B76")
 @pytest.mark.asyncio
 async def test_ping_error_disconnects_the_client_even_after_a_success(server: ServerProcess, names: str) -> None:
-    """B76: when channels are partitioned among several servers, all of them reply to the same ping.
+    """When channels are partitioned among several servers, all of them reply to the same ping.
 
     A server that has dropped the client replies with an error, which may arrive after another server's success.
     """

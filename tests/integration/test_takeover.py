@@ -40,8 +40,8 @@ async def stored_before(url, marker):
         return list(found.values())
 
 
+@pytest.mark.spec("O531", "O806")
 async def test_encrypted_import_export_and_reimport_keep_the_messages(tmp_path):
-    """O531, O806."""
     (tmp_path / "key").write_text("secret")
     key, options = ("--key-file", str(tmp_path / "key")), ("-encryption_key", "secret")
     OriginalStore(tmp_path / "old").channel("journal").slice(1, seqs=range(1, 3), data=b"plaintext")
@@ -56,9 +56,10 @@ async def test_encrypted_import_export_and_reimport_keep_the_messages(tmp_path):
     assert not any(b"plaintext" in path.read_bytes() for path in (tmp_path / "back").rglob("*") if path.is_file())
 
 
+@pytest.mark.spec("O894")
 @pytest.mark.parametrize("is_imported", [False, True])
 async def test_migration_keeps_messages_above_the_limits_with_refuse_when_full(tmp_path, is_imported):
-    """O894: the store of nats-streaming-server has more messages than `max_msgs` allows.
+    """The store of nats-streaming-server has more messages than `max_msgs` allows.
 
     With `refuse_when_full`, this server enforces the limit by refusing publishes, so it must not remove any of the
     imported messages.
@@ -75,8 +76,8 @@ async def test_migration_keeps_messages_above_the_limits_with_refuse_when_full(t
     assert "1 channel, 5 messages" in export(directory, "--dir", tmp_path / "back").stdout
 
 
+@pytest.mark.spec("O531")
 async def test_a_standby_waits_for_the_lock_of_the_original(tmp_path):
-    """O531."""
     channel = OriginalStore(tmp_path).channel("journal")
     with (tmp_path / ".rootdir.lck").open("wb") as lock:
         fcntl.lockf(lock, fcntl.LOCK_EX)
@@ -107,8 +108,9 @@ def original_node(cluster, name, last_seq, *options):
     return node
 
 
+@pytest.mark.spec("O807")
 async def test_cluster_of_the_original_is_replaced_node_by_node(cluster):
-    """O807: the committed messages of a nats-streaming-server cluster survive a rolling migration.
+    """The committed messages of a nats-streaming-server cluster survive a rolling migration.
 
     The first replaced node lags behind the others, and the last has an entry that was never committed.
     """
@@ -135,8 +137,9 @@ async def test_cluster_of_the_original_is_replaced_node_by_node(cluster):
     assert await stored_before(cluster.url, b"y") == [b"data"] * 3 + [b"x"]
 
 
+@pytest.mark.spec("O810")
 async def test_nodes_keep_what_they_have_imported_ahead(cluster):
-    """O810: the data of node "b" is imported. The others differ in the middle, and "a" has found fewer channels.
+    """The data of node "b" is imported. The others differ in the middle, and "a" has found fewer channels.
 
     Node "c" has a longer log, and is replaced while the new cluster has no leader. That is no reason to undo anything.
     """
@@ -173,9 +176,9 @@ async def test_nodes_keep_what_they_have_imported_ahead(cluster):
         assert all(message.data == payload for message in await subscription.take(300))
 
 
+@pytest.mark.spec("O811")
 @pytest.mark.parametrize("mode", [(), ("-ft_group", "g"), ("-clustered",)])
 async def test_node_without_room_never_passes_the_former_charts_probe(cluster, mode):
-    """O811."""
     node, port = original_node(cluster, "a", 1), free_port()
     sparse = node.directory / "journal/msgs.1.dat"
     os.truncate(sparse, shutil.disk_usage(sparse).total)
@@ -198,8 +201,8 @@ async def test_node_without_room_never_passes_the_former_charts_probe(cluster, m
     assert not (node.directory / "stan..data").exists()
 
 
+@pytest.mark.spec("O807")
 async def test_node_with_damaged_data_yields_to_a_node_with_an_equal_log(cluster):
-    """O807."""
     damaged, intact = original_node(cluster, "c", 3), original_node(cluster, "b", 3)
     OriginalStore(damaged.directory, node_id="c").channel("journal").slice(2, seqs=range(3, 4))
     damaged.spawn()
@@ -222,8 +225,9 @@ def imported_node(cluster, last_seq):
     return new
 
 
+@pytest.mark.spec("O807")
 async def test_nodes_with_old_files_join_the_cluster_that_has_their_data(cluster):
-    """O807: nodes that still have nats-streaming-server files join an already migrated cluster, and import nothing.
+    """Nodes that still have nats-streaming-server files join an already migrated cluster, and import nothing.
 
     The cluster imported 3 Raft entries, but node "c" has a fourth. It joins only after node "b" has, because a quorum
     without that entry proves that it was never committed.
@@ -239,8 +243,8 @@ async def test_nodes_with_old_files_join_the_cluster_that_has_their_data(cluster
     assert not any("Imported" in node.log for node in (ahead, covered))
 
 
+@pytest.mark.spec("O808")
 async def test_finish_and_undo_in_a_cluster(cluster, tmp_path):
-    """O808."""
     first, second = original_node(cluster, "a", 3), original_node(cluster, "b", 3)
     first.spawn()
     second.spawn()
@@ -268,8 +272,8 @@ async def test_finish_and_undo_in_a_cluster(cluster, tmp_path):
     assert "5 messages" in export(tmp_path / "ours/store", second.directory, "--dir", tmp_path / "back").stdout
 
 
+@pytest.mark.spec("O808", "O930")
 async def test_undo_accepts_a_node_that_was_rebuilt(cluster, tmp_path):
-    """O808, O930."""
     nodes = [original_node(cluster, name, 3) for name in "abc"]
     for node in nodes:
         node.spawn()
@@ -286,8 +290,9 @@ async def test_undo_accepts_a_node_that_was_rebuilt(cluster, tmp_path):
     assert f"-dir {tmp_path}/ours/store" in migrate("undo", node, "--to", tmp_path / "ours", "--yes").stdout
 
 
+@pytest.mark.spec("O809")
 async def test_leader_of_a_second_cluster_exits(cluster):
-    """O809: two nodes import their nats-streaming-server files and form a second cluster with the same ID.
+    """Two nodes import their nats-streaming-server files and form a second cluster with the same ID.
 
     The first cluster is paused meanwhile, and continues to serve when it resumes.
     """
@@ -314,8 +319,8 @@ async def answer_pings_like_the_original(cluster):
     return link
 
 
+@pytest.mark.spec("O809")
 async def test_leader_reports_an_original_that_starts_later(cluster):
-    """O809."""
     node = cluster.make("a", extra=["-cluster_bootstrap"])
     node.spawn()
     cluster.wait_leader()
@@ -325,8 +330,8 @@ async def test_leader_reports_an_original_that_starts_later(cluster):
     assert await stored_before(cluster.url, b"x") == []
 
 
+@pytest.mark.spec("O809")
 async def test_leader_exits_if_the_original_serves(cluster):
-    """O809."""
     node = cluster.make("a", extra=["-cluster_bootstrap"])
     link = await answer_pings_like_the_original(cluster)
     node.spawn()

@@ -257,8 +257,9 @@ def check_deliveries(run: Run) -> None:
     assert run.publish_errors[FULL]
 
 
+@pytest.mark.spec("B470", "B473", "B474")
 def test_bounded_work_queue_loses_no_job_across_kills(tmp_path: Path) -> None:
-    """B470, B473, B474: acks remove jobs from the channel, so far more than its limit of 10 MB can pass through it.
+    """Acks remove jobs from the channel, so far more than its limit of 10 MB can pass through it.
 
     In a long run (TEST_QUEUE_JOBS of about 840,000 or more), disk use must also stop growing.
     """
@@ -271,8 +272,9 @@ def test_bounded_work_queue_loses_no_job_across_kills(tmp_path: Path) -> None:
             assert sum(run.peak(name, 0.5, 1)) <= 1.1 * sum(run.peak(name, 0, 0.5)), name
 
 
+@pytest.mark.spec("B481", "B482", "B484")
 def test_single_active_queue_keeps_the_job_order_across_kills(tmp_path: Path) -> None:
-    """B481, B482, B484: with MaxInflight 1, jobs are first delivered in sequence although the worker changes."""
+    """With MaxInflight 1, jobs are first delivered in sequence although the worker changes."""
     jobs = JOBS // 20
     plan = Plan(jobs, max_bytes=MB // 2, batch=100, max_in_flight=1, kills=max(4, jobs // 1000), single_active=True)
     run = Run(plan, tmp_path)

@@ -53,9 +53,9 @@ async def check_return(client):
         assert [(job.sequence, job.redelivered) for job in await jobs.take(len(expected))] == expected
 
 
+@pytest.mark.spec("B476", "B477")
 @pytest.mark.parametrize("store", ["encrypted", "postgres", "mysql"])
 async def test_a_service_returns_under_a_new_client_id_after_a_kill(store, tmp_path):
-    """B476, B477."""
     with served(tmp_path, f'"*" {{ {QUEUE} }}', store) as server:
         async with Clients(server.url) as clients:
             old = await clients.connect()
@@ -66,8 +66,8 @@ async def test_a_service_returns_under_a_new_client_id_after_a_kill(store, tmp_p
             await check_position(clients)
 
 
+@pytest.mark.spec("B476", "B477")
 async def test_a_service_returns_under_a_new_client_id_after_a_restore(tmp_path):
-    """B476, B477."""
     backup = str(tmp_path / "backup")
     with served(tmp_path, f'"*" {{ {QUEUE} }}') as server:
         async with Clients(server.url) as clients:
@@ -82,8 +82,8 @@ async def test_a_service_returns_under_a_new_client_id_after_a_restore(tmp_path)
             await check_position(clients)
 
 
+@pytest.mark.spec("B476", "B477")
 async def test_a_service_returns_under_a_new_client_id_after_a_channel_move(tmp_path):
-    """B476, B477."""
     with two_groups(tmp_path, QUEUE) as (one, _):
         async with Clients(one.url) as clients:
             await leave(await clients.connect(cluster_id=CLUSTER_ID))

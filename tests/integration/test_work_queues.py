@@ -50,9 +50,10 @@ async def publish_when_free(client: RawClient, channel: str, data: bytes) -> Non
             await asyncio.sleep(0.02)
 
 
+@pytest.mark.spec("B470", "B473", "B474", "B481")
 @pytest.mark.parametrize("store", ["memory", *DRIVERS, "encrypted"])
 async def test_full_queue_refuses_publishes_until_an_ack_and_fails_over_in_order(store: str, tmp_path: Path) -> None:
-    """B470, B473, B474, B481: an ack removes a job, which makes room for one publish.
+    """An ack removes a job, which makes room for one publish.
 
     Only one worker is active at a time. When it leaves, the standby worker receives the unacknowledged jobs in order.
     """
@@ -118,9 +119,10 @@ class Standbys:
         assert self.oldest.received[before:] == []
 
 
+@pytest.mark.spec("B480", "B482")
 @pytest.mark.parametrize("store", ["file", *DRIVERS])
 async def test_active_member_stays_active_after_restarts(store: str, tmp_path: Path) -> None:
-    """B480, B482: a `single_active` queue group delivers to only one member, initially the oldest.
+    """A `single_active` queue group delivers to only one member, initially the oldest.
 
     Here the second member took over when the oldest hung, and a server restart must not undo that change.
     """
@@ -132,8 +134,9 @@ async def test_active_member_stays_active_after_restarts(store: str, tmp_path: P
                 await group.check_role(end.encode())
 
 
+@pytest.mark.spec("B480")
 async def test_active_member_stays_active_after_leader_changes(tmp_path: Path) -> None:
-    """B480: a `single_active` queue group keeps its active member after a leadership transfer and a leader kill."""
+    """A `single_active` queue group keeps its active member after a leadership transfer and a leader kill."""
     options = configure(tmp_path / "stan.conf", ORDERED, PATIENT)
     with ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node")) as nodes:
         async with Clients(nodes.url) as clients:
@@ -145,8 +148,9 @@ async def test_active_member_stays_active_after_leader_changes(tmp_path: Path) -
             await group.check_role(b"kill")
 
 
+@pytest.mark.spec("B480", "B482")
 async def test_active_member_stays_active_after_a_channel_move(tmp_path: Path) -> None:
-    """B480, B482: a `single_active` queue group keeps its active member when its channel changes cluster groups."""
+    """A `single_active` queue group keeps its active member when its channel changes cluster groups."""
     with two_groups(tmp_path, "single_active: true") as (one, _):
         async with Clients(one.url) as clients:
             group = await Standbys.create(clients, CLUSTER_ID)
@@ -155,8 +159,9 @@ async def test_active_member_stays_active_after_a_channel_move(tmp_path: Path) -
                 await group.check_role(to.encode())
 
 
+@pytest.mark.spec("B471", "B474")
 async def test_busy_work_queue_moves_between_cluster_groups_without_loss(tmp_path: Path) -> None:
-    """B471, B474: every job is delivered once, and the new cluster group also refuses publishes when it is full."""
+    """Every job is delivered once, and the new cluster group also refuses publishes when it is full."""
     with two_groups(tmp_path, f"max_msgs: 20, {BOUNDED}") as (one, two):
         async with Clients(one.url) as clients:
             client = await clients.connect(cluster_id=CLUSTER_ID)
@@ -177,8 +182,8 @@ async def test_busy_work_queue_moves_between_cluster_groups_without_loss(tmp_pat
             assert (await client.publish("jobs", b"x")).error == FULL
 
 
+@pytest.mark.spec("B471")
 async def test_acked_jobs_are_kept_until_they_are_mirrored_to_jetstream(tmp_path: Path) -> None:
-    """B471."""
     with NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/hub" }}') as hub:
         channels = f"jobs {{ max_msgs: 5, {BOUNDED} }}, other {{ remove_acked: true }}"
         with served(tmp_path, channels, more=f'jetstream {{ mirror: ["jobs"], url: "{hub.url}" }}') as server:
@@ -201,8 +206,9 @@ async def test_acked_jobs_are_kept_until_they_are_mirrored_to_jetstream(tmp_path
                     assert await read_stream(nats, "jobs", b"6") == numbered(6)[1:]  # it has max_msgs too
 
 
+@pytest.mark.spec("B474")
 async def test_copying_from_jetstream_pauses_while_the_channel_is_full(tmp_path: Path) -> None:
-    """B474: once a worker frees space, every message of the stream is copied once, even after a server restart."""
+    """Once a worker frees space, every message of the stream is copied once, even after a server restart."""
     more = 'jetstream { source: ["jobs=events"] }'
     with served(tmp_path, f"jobs {{ max_msgs: 5, {BOUNDED} }}", more=more) as server:
         async with Clients(server.url) as clients:
@@ -220,8 +226,8 @@ async def test_copying_from_jetstream_pauses_while_the_channel_is_full(tmp_path:
             assert [(one.sequence, one.data) for one in worker.received] == numbered(12)
 
 
+@pytest.mark.spec("B474")
 async def test_job_stays_until_the_dead_letter_channel_has_room(tmp_path: Path) -> None:
-    """B474."""
     channels = (
         f'jobs {{ remove_acked: true, max_deliveries: 1, dead_letters: "dead" }}, dead {{ max_msgs: 2, {BOUNDED} }}'
     )
@@ -239,8 +245,9 @@ async def test_job_stays_until_the_dead_letter_channel_has_room(tmp_path: Path) 
             assert [(one.sequence, one.data) for one in letters.received] == numbered(4)
 
 
+@pytest.mark.spec("B471")
 async def test_archive_script_receives_the_jobs_that_acks_remove(tmp_path: Path) -> None:
-    """B471: the server passes removed messages to the operator's archive script, here in files of 10 messages.
+    """The server passes removed messages to the operator's archive script, here in files of 10 messages.
 
     Of 45 acknowledged jobs, the script therefore receives the first 40.
     """
@@ -261,8 +268,9 @@ async def test_archive_script_receives_the_jobs_that_acks_remove(tmp_path: Path)
         assert archived(target / "jobs") == numbered(40)
 
 
+@pytest.mark.spec("B470", "B471")
 async def test_work_queue_fills_up_after_its_last_durable_moves_to_jetstream(tmp_path: Path) -> None:
-    """B470, B471: a work queue removes a job only when a durable subscription has acknowledged it.
+    """A work queue removes a job only when a durable subscription has acknowledged it.
 
     Once `move-durable` has replaced the only durable with a JetStream consumer, nothing removes jobs from the channel.
     """
@@ -281,9 +289,10 @@ async def test_work_queue_fills_up_after_its_last_durable_moves_to_jetstream(tmp
             assert (await client.publish("jobs", b"5")).error == FULL
 
 
+@pytest.mark.spec("B475")
 @pytest.mark.parametrize("store", ["file", *DRIVERS, "encrypted"])
 async def test_a_publish_displaces_just_enough_bytes_after_a_restart(store: str, tmp_path: Path) -> None:
-    """B475: the sizes of the acknowledged messages have to be read from the store."""
+    """The sizes of the acknowledged messages have to be read from the store."""
     with served(tmp_path, "jobs { max_bytes: 10500, refuse_when_full: true }", store) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -300,8 +309,8 @@ async def test_a_publish_displaces_just_enough_bytes_after_a_restart(store: str,
             await wait_stored(server, "jobs", 3, last=6)
 
 
+@pytest.mark.spec("B478")
 async def test_an_outdated_leader_keeps_a_queue_until_all_nodes_have_its_limits(tmp_path: Path) -> None:
-    """B478."""
     path = tmp_path / "stan.conf"
     options = configure(path, f"jobs {{ max_msgs: 3, {BOUNDED} }}", PATIENT)
     nodes = ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node"))
@@ -326,8 +335,9 @@ async def test_an_outdated_leader_keeps_a_queue_until_all_nodes_have_its_limits(
             await wait_problem(outdated, "settings_inherited", is_listed=False)
 
 
+@pytest.mark.spec("B478", "O984")
 async def test_a_queue_that_is_restored_to_an_outdated_node_keeps_its_settings(tmp_path: Path) -> None:
-    """B478, O984: so does a plain channel. The restored node is the only member at first, but has peers."""
+    """So does a plain channel. The restored node is the only member at first, but has peers."""
     path, backup = tmp_path / "stan.conf", tmp_path / "backup"
     options = configure(path, f"jobs {{ max_msgs: 3, {BOUNDED} }}", PATIENT)
     with ThreeNodes(cluster_id="test-cluster", options=options) as nodes:
@@ -355,8 +365,9 @@ async def test_a_queue_that_is_restored_to_an_outdated_node_keeps_its_settings(t
         await wait_stored(node, "plain", 1, last=3)
 
 
+@pytest.mark.spec("B478")
 async def test_limits_change_while_a_node_is_down(tmp_path: Path) -> None:
-    """B478: a plain channel follows the running nodes, and a queue follows a reload, whatever `cluster_peers` lists."""
+    """A plain channel follows the running nodes, and a queue follows a reload, whatever `cluster_peers` lists."""
     path = tmp_path / "stan.conf"
     options = configure(path, f"jobs {{ max_msgs: 3, {BOUNDED} }}", PATIENT, "max_msgs: 0, max_bytes: 0")
     nodes = ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node"))
@@ -380,9 +391,10 @@ async def test_limits_change_while_a_node_is_down(tmp_path: Path) -> None:
             await wait_stored(second, "jobs", 1, last=3)
 
 
+@pytest.mark.spec("B478", "O984")
 @pytest.mark.parametrize("is_queue", [True, False])
 async def test_a_channel_stays_unlimited_until_the_running_members_agree(tmp_path: Path, is_queue: bool) -> None:
-    """B478, O984: the queue cannot be recorded, because a node has been down since before it was configured."""
+    """The queue cannot be recorded, because a node has been down since before it was configured."""
     path = tmp_path / "stan.conf"
     options = configure(path, "", PATIENT, "max_msgs: 1")
     nodes = ThreeNodes(cluster_id="test-cluster", options=(*options, "-cluster_allow_add_remove_node"))
@@ -408,9 +420,10 @@ async def test_a_channel_stays_unlimited_until_the_running_members_agree(tmp_pat
             await wait_stored(outdated, "jobs", 1, last=3)
 
 
+@pytest.mark.spec("B478")
 @pytest.mark.parametrize(("before", "after"), [(BOUNDED, ""), (f'{BOUNDED}, min_age: "1h"', f"jobs {{ {BOUNDED} }}, ")])
 async def test_an_ft_takeover_keeps_the_history_that_either_server_keeps(tmp_path, before, after) -> None:
-    """B478: `other` remains a queue, and shows when the server has looked for acknowledged messages."""
+    """`other` remains a queue, and shows when the server has looked for acknowledged messages."""
     path = tmp_path / "stan.conf"
     options = configure(path, f"jobs {{ {before} }}, other {{ {BOUNDED} }}")
     with NatsProcess() as nats, FtPair(nats.url, tmp_path / "data", cluster_id="test-cluster", options=options) as pair:
@@ -428,8 +441,8 @@ async def test_an_ft_takeover_keeps_the_history_that_either_server_keeps(tmp_pat
             await wait_stored(pair.active, "jobs", 3, last=3)
 
 
+@pytest.mark.spec("B478")
 async def test_an_outdated_ft_server_keeps_a_queue_until_it_is_reloaded_while_active(tmp_path: Path) -> None:
-    """B478."""
     options = configure(tmp_path / "stan.conf", f"jobs {{ max_msgs: 3, {BOUNDED} }}")
     with NatsProcess() as nats, FtPair(nats.url, tmp_path / "data", cluster_id="test-cluster", options=options) as pair:
         async with Clients(nats.url) as clients:
@@ -445,8 +458,8 @@ async def test_an_outdated_ft_server_keeps_a_queue_until_it_is_reloaded_while_ac
             await wait_stored(pair.active, "jobs", 1, last=3)
 
 
+@pytest.mark.spec("B478")
 async def test_a_standalone_server_starts_with_its_own_settings(tmp_path: Path) -> None:
-    """B478."""
     with served(tmp_path, f"jobs {{ {BOUNDED} }}") as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -457,8 +470,8 @@ async def test_a_standalone_server_starts_with_its_own_settings(tmp_path: Path) 
             assert "keeping the earlier settings" not in server.log
 
 
+@pytest.mark.spec("B477")
 async def test_removing_an_unsubscribed_durable_announces_and_discards_its_jobs(tmp_path: Path) -> None:
-    """B477."""
     with served(tmp_path, f"jobs {{ {BOUNDED} }}", "memory") as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -473,8 +486,8 @@ async def test_removing_an_unsubscribed_durable_announces_and_discards_its_jobs(
                 await wait_stored(server, "jobs", count, last=5)
 
 
+@pytest.mark.spec("B474", "B479")
 async def test_lost_dead_letters_are_reported_and_a_replay_of_the_rest_waits_for_room(tmp_path: Path) -> None:
-    """B474, B479."""
     channels = f'jobs {{ max_msgs: 2, {BOUNDED}, max_deliveries: 2, dead_letters: "dead" }}, dead {{ max_msgs: 5 }}'
     with served(tmp_path, channels, "memory") as server:
         async with Clients(server.url) as clients:

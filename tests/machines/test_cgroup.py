@@ -27,8 +27,9 @@ async def publish_bursts(url: str) -> set[str]:
     return errors
 
 
+@pytest.mark.spec("O880")
 def test_server_stores_more_than_its_memory_limit(site: Site) -> None:
-    """O880: the server detects its cgroup's memory limit and sizes its buffers for it, so it is not OOM-killed."""
+    """The server detects its cgroup's memory limit and sizes its buffers for it, so it is not OOM-killed."""
     (guest,) = site.add(1)
     guest.run(f"""
         echo +memory >/sys/fs/cgroup/cgroup.subtree_control

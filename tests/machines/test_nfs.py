@@ -9,8 +9,9 @@ from tests.support.machines.site import Site
 pytestmark = pytest.mark.timeout(600)
 
 
+@pytest.mark.spec("O462")
 def test_former_active_server_cannot_damage_the_store(site: Site) -> None:
-    """O462: the active server of a fault-tolerant pair is disconnected from NFS until the standby has taken over.
+    """The active server of a fault-tolerant pair is disconnected from NFS until the standby has taken over.
 
     When the network returns, its kernel sends the writes that it had buffered.
     """

@@ -27,8 +27,8 @@ def start_cluster(site: Site, guests: list[Guest]) -> list[GuestProcess]:
     return nodes
 
 
+@pytest.mark.spec("R1")
 def test_power_cut_on_all_machines_loses_no_acknowledged_message(site: Site) -> None:
-    """R1."""
     guests = site.add(3)
     nodes = start_cluster(site, guests)
     traffic = Traffic(site, [CHANNEL])

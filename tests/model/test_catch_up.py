@@ -7,9 +7,9 @@ from tests.model.catch_up import RULES, BrokenPromiseError, Promise, explore
 NEEDED_FOR = {"flag": Promise.EXACT, "make room": Promise.ROOM, "compare": Promise.EXACT, "both ends": Promise.EXACT}
 
 
+@pytest.mark.spec("O980")
 @pytest.mark.slow
 def test_promises_hold_in_every_order_of_events():
-    """O980."""
     assert explore() > 10_000
 
 

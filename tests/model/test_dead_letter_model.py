@@ -26,9 +26,10 @@ UNTIL_FOUND = settings(
 )
 
 
+@pytest.mark.spec("B454", "B455", "B456", "B458", "B279")
 @counts(quick=6, slow=20)
 def test_exactly_the_poison_messages_become_dead_letters(count):
-    """B454, B455, B456, B458, B279: a poison message is one that subscribers always fail to process.
+    """A poison message is one that subscribers always fail to process.
 
     In random scenarios with restarts, all other messages must be acknowledged, unless a subscriber's handler hangs.
     """
@@ -72,8 +73,8 @@ def closing_workers():
     check_scenario(Scenario(3, ("foo",), "g", 1, 1, frozenset({("foo", 1)}), "close", 1, (40,) * 6, {}))
 
 
+@pytest.mark.spec("B455")
 def test_pool_of_workers_that_close_on_a_poison_message_gives_it_up():
-    """B455."""
     closing_workers()
 
 

@@ -196,9 +196,9 @@ def test_a_promise_is_broken_without_each_rule_about_positions(rule, replacement
     assert [text.partition(".")[0] for text in broken] == [promise]
 
 
+@pytest.mark.spec("B473", "B476", "B477")
 @seeds(quick=4, slow=80)
 def test_the_broker_follows_the_work_queue_model(seed, monkeypatch):
-    """B473, B476, B477."""
     monkeypatch.setattr(model, "LIMIT", (2, 5)[seed % 2])
     check_walk(seed)
 

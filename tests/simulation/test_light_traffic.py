@@ -63,8 +63,8 @@ def test_work_per_message(world, client, rate, limits):
     assert excess(work(world) - before, MESSAGES, limits) == {}
 
 
+@pytest.mark.spec("B253")
 def test_every_ack_is_logged_in_time_whether_or_not_a_publish_follows(world, client):
-    """B253."""
     (subscription,) = world.serving().store.state.subscriptions.values()
     late = []
 

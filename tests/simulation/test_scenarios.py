@@ -42,14 +42,55 @@ def run_until_it_fails(scenario: str) -> None:
         SCENARIOS[scenario](seed)
 
 
+@pytest.mark.spec(
+    "R1",
+    "R6",
+    "R7",
+    "R8",
+    "R19",
+    "R20",
+    "B126",
+    "B277",
+    "B457",
+    "O476",
+    "O770",
+    "O785",
+    "O786",
+    "O787",
+    "O788",
+    "O794",
+    "O795",
+    "O796",
+    "O797",
+    "B203",
+    "B284",
+    "B455",
+    "B467",
+    "B470",
+    "B471",
+    "B472",
+    "B473",
+    "B474",
+    "B475",
+    "B476",
+    "B477",
+    "B478",
+    "B480",
+    "B481",
+    "B482",
+    "B483",
+    "B484",
+    "O648",
+    "O649",
+    "O656",
+    "O889",
+    "O980",
+    "O981",
+    "R21",
+)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_scenario_violates_no_invariant(name: str) -> None:
-    """R1, R6, R7, R8, R19, R20, B126, B277, B457, O476, O770, O785, O786, O787, O788, O794, O795, O796, O797.
-
-    B203, B284, B455, B467, B470, B471, B472, B473, B474, B475, B476, B477, B478, B480, B481, B482, B483, B484.
-    O648, O649, O656, O889, O980, O981, R21.
-    """
     try:
         SCENARIOS[name](SEED)
     except ViolationError as violation:

@@ -31,12 +31,10 @@ def totals(seeds: range, nodes: str, weather: str = "rough") -> Counter[str]:
     return counts
 
 
+@pytest.mark.spec("R1-R7", "R9-R17", "R19", "R20", "O428", "O540")
 @pytest.mark.slow
 def test_cluster_keeps_every_guarantee_under_random_faults() -> None:
-    """R1 to R7, R9 to R17, R19, R20, O428, O540.
-
-    The faults include partitions, lost disks, membership changes, and crashes while the store is being compacted.
-    """
+    """The faults include partitions, lost disks, membership changes, and crashes while the store is being compacted."""
     counts = totals(range(8), "3")
     assert all(counts[name] for name in ("crashes", "snapshots", "compactions", "dead letters")), counts
     assert all(counts[f"{action} ok"] for action in ("in_progress", "nak", "term")), counts
@@ -62,19 +60,20 @@ def test_each_forced_speed_changes_the_course_of_a_seed() -> None:
         assert fast[0].time.digest != slow[0].time.digest, path
 
 
+@pytest.mark.spec("R1-R5", "R9-R11", "R16", "O476")
 @pytest.mark.slow
 def test_channels_move_between_cluster_groups_under_load() -> None:
-    """R1 to R5, R9 to R11, R16, O476: every move finishes, and exactly one cluster group then has all messages."""
+    """Every move finishes, and exactly one cluster group then has all messages."""
     counts = totals(range(2), "3,1") + totals(range(2, 4), "1,3") + totals(range(4, 6), "1,1", "calm")
     assert counts["moves"]
 
 
+@pytest.mark.spec(
+    "B470", "B472", "B473", "B474", "B475", "B476", "B477", "B478", "B480", "B481", "B482", "B483", "B484"
+)
 @pytest.mark.slow
 def test_work_queues_lose_no_job_and_keep_their_order() -> None:
-    """B470, B472, B473, B474, B475, B476, B477, B478, B480, B481, B482, B483, B484.
-
-    Nodes fail at random, and workers start late, unsubscribe, crash and hang.
-    """
+    """Nodes fail at random, and workers start late, unsubscribe, crash and hang."""
     counts: Counter[str] = Counter()
     for seed in islice((seed for seed in count() if len(draw(seed).settings) >= 3), 8):
         counts += totals(range(seed, seed + 1), "1,1" if seed % 2 else "3")
@@ -93,15 +92,17 @@ def test_services_lose_no_job_when_they_return_as_other_clients() -> None:
     assert returns
 
 
+@pytest.mark.spec("B467", "F2")
 @pytest.mark.slow
 def test_planned_leader_changes_fail_no_request() -> None:
-    """B467, F2: every request succeeds, and no message is redelivered early or after its ack."""
+    """Every request succeeds, and no message is redelivered early or after its ack."""
     assert (totals(range(6), "3", "planned") + totals(range(2), "3,3", "planned"))["planned changes"]
 
 
+@pytest.mark.spec("F16")
 @pytest.mark.slow
 def test_slow_processors_and_disks_cause_no_election() -> None:
-    """F16: the simulated nodes repeatedly stall for up to 300 ms."""
+    """The simulated nodes repeatedly stall for up to 300 ms."""
     assert totals(range(2), "3", "harmless")["faults"]
 
 
@@ -134,15 +135,15 @@ def test_reversal_repeats_nothing_after_restoring_a_backup_from_before_the_first
     assert run.main(["--bridge", "--seeds", "2024:2025"]) == 0
 
 
+@pytest.mark.spec("O656")
 @pytest.mark.parametrize("seeds", ["0:1", pytest.param("1:16", marks=pytest.mark.slow)])
 def test_divergence_after_reverted_disks_is_always_detected(seeds: str) -> None:
-    """O656."""
     assert run.main(["--reverts", "--seeds", seeds]) == 0
 
 
+@pytest.mark.spec("R21", "B328")
 @pytest.mark.slow
 def test_service_returns_while_traffic_and_expiry_continue() -> None:
-    """R21, B328."""
     assert run.main(["--steady", "--seeds", "0:4"]) == 0
 
 
@@ -157,9 +158,9 @@ def test_a_seed_with_bit_rot_is_deterministic() -> None:
     assert runs[0].time.digest == runs[1].time.digest
 
 
+@pytest.mark.spec("O980")
 @pytest.mark.slow
 def test_a_seed_with_interrupted_copies_is_deterministic() -> None:
-    """O980."""
     limits = {name: min(values) for name, values in COPY_LIMITS.items()}
     profile = replace(draw(0, (3,), "rough"), faults=(), snapshot_nodes=(), copy_limits=limits, padding_max_bytes=200)
     profile = with_many_copies(replace(profile, compaction_interval_s=3.0, write_s=0.05), 0)

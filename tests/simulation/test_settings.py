@@ -142,9 +142,9 @@ class Disagreement(Reconfiguration):
                 self.random.choice((self.reload, self.restart, lambda one: self.begin(one.node_id)))(host)
 
 
+@pytest.mark.spec("O984")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_only_a_quorum_or_a_reload_tightens_a_limit(seed: int) -> None:
-    """O984."""
     with Disagreement(seed, Profile()) as world:
         before = PLAIN[0].rules().global_limits
         for own, in_effect, may_tighten in world.steps(PLAIN):
@@ -160,9 +160,9 @@ def test_a_leader_that_tightens_limits_alone_is_detected(monkeypatch: pytest.Mon
         list(map(test_only_a_quorum_or_a_reload_tightens_a_limit, SEEDS))
 
 
+@pytest.mark.spec("B478")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_queue_keeps_a_limit_and_gets_the_settings_that_lose_no_job(seed: int) -> None:
-    """B478."""
     with Disagreement(seed, Profile()) as world:
         for own, in_effect, may_tighten in world.steps(LIMITED_QUEUES):
             assert in_effect.max_msgs or in_effect.max_bytes
@@ -177,9 +177,9 @@ def run(*seeds: int) -> None:
             world.run()
 
 
+@pytest.mark.spec("B478")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_configuration_of_the_running_nodes_takes_effect(seed: int) -> None:
-    """B478."""
     try:
         run(seed)
     except ViolationError as violation:
@@ -192,8 +192,8 @@ def test_a_leader_that_waits_for_a_failed_member_is_detected(monkeypatch: pytest
         run(*SEEDS)
 
 
+@pytest.mark.spec("B478")
 def test_an_empty_queue_gets_its_record_when_the_feature_level_comes_into_effect() -> None:
-    """B478."""
     with Reconfiguration(0, Profile()) as world:
         leader = world.begin("n1")
         world.process("n3").kill()

@@ -25,8 +25,8 @@ def service() -> configparser.SectionProxy:
     return parser["Service"]
 
 
+@pytest.mark.spec("O1", "O9")
 def test_server_accepts_the_command_line_of_the_unit(service: configparser.SectionProxy) -> None:
-    """O1, O9."""
     program, *arguments = service["ExecStart"].split()
     assert program == PROGRAM
     line = parse(arguments, FLAGS)
@@ -34,8 +34,9 @@ def test_server_accepts_the_command_line_of_the_unit(service: configparser.Secti
     assert line.words == ()
 
 
+@pytest.mark.spec("O225", "O227")
 def test_unit_uses_the_signals_and_exit_statuses_of_the_server(service: configparser.SectionProxy) -> None:
-    """O225, O227: SIGHUP reloads and SIGINT stops. Both exit statuses of a graceful stop count as success."""
+    """SIGHUP reloads and SIGINT stops. Both exit statuses of a graceful stop count as success."""
     assert service["ExecReload"].split() == ["/bin/kill", "-HUP", "$MAINPID"]
     assert (service["KillSignal"], service["SuccessExitStatus"]) == ("SIGINT", str(EXIT_TERMINATED))
 

@@ -27,9 +27,10 @@ def test_lacks_detects_entries_that_are_not_in_the_history(entry, is_lacking):
     assert lacks(HISTORY, EntryId(*entry)) is is_lacking
 
 
+@pytest.mark.spec("O656")
 @given(st.lists(st.sampled_from(["entry", "leader", "former leader", "former leader changes members"]), max_size=200))
 def test_divergence_check_accepts_every_entry_of_the_same_log(steps):
-    """O656: a node detects diverged logs by comparing entries with its list of recent leaders.
+    """A node detects diverged logs by comparing entries with its list of recent leaders.
 
     That list may be incomplete, because its length is limited and leaders that run an earlier release do not add to it.
     """

@@ -27,6 +27,7 @@ def levels(**named):
     return {member(name): level for name, level in named.items()}
 
 
+@pytest.mark.spec("O603")
 @pytest.mark.parametrize(
     ("members", "known", "blocking"),
     [
@@ -40,10 +41,11 @@ def levels(**named):
     ],
 )
 def test_members_low_on_disk_space_block_publishes_only_if_the_others_lack_a_quorum(members, known, blocking):
-    """O603: the result lists the members that are low on space. Unreachable members do not count towards a quorum."""
+    """The result lists the members that are low on space. Unreachable members do not count towards a quorum."""
     assert members_blocking_publishes(configuration(members), known) == blocking
 
 
+@pytest.mark.spec("O603")
 @pytest.mark.parametrize(
     ("members", "known", "may_pause"),
     [
@@ -54,19 +56,21 @@ def test_members_low_on_disk_space_block_publishes_only_if_the_others_lack_a_quo
     ],
 )
 def test_member_with_a_full_disk_stops_appending_only_if_a_quorum_remains(members, known, may_pause):
-    """O603: if the other members do not form a quorum, the full member must keep appending to its Raft log.
+    """If the other members do not form a quorum, the full member must keep appending to its Raft log.
 
     Otherwise the cluster could not even commit a deletion that frees space.
     """
     assert can_commit_without_full_members(configuration(members), known) is may_pause
 
 
+@pytest.mark.spec("O603")
 @pytest.mark.parametrize(("mib", "reported"), [(-5, 1), (0, 1), (15, 15), (17, 16), (1000, 960), (4096, 0)])
 def test_free_disk_space_is_reported_as_at_least_1_mib_or_as_0_if_it_is_ample(mib, reported):
-    """O603: nodes of earlier releases always report 0, so 0 cannot stand for a full disk."""
+    """Nodes of earlier releases always report 0, so 0 cannot stand for a full disk."""
     assert headroom_mib(mib << 20) == reported
 
 
+@pytest.mark.spec("O603")
 @pytest.mark.parametrize(
     ("known", "mib"),
     [
@@ -77,21 +81,21 @@ def test_free_disk_space_is_reported_as_at_least_1_mib_or_as_0_if_it_is_ample(mi
     ],
 )
 def test_cluster_headroom_is_that_of_the_best_reachable_quorum(known, mib):
-    """O603."""
     assert quorum_headroom_mib(configuration("abc"), known) == mib
 
 
+@pytest.mark.spec("O616")
 @pytest.mark.parametrize("mib", [0, 1, 127, 1001, 100_001])
 def test_reported_room_is_close_to_the_real_one_at_any_size(mib):
-    """O616."""
     assert 0.98 * (mib << 20) <= reported_room_bytes(room_mib(mib << 20), 0) <= mib << 20
 
 
+@pytest.mark.spec("O616")
 def test_member_of_an_earlier_release_lacks_room_only_when_its_headroom_runs_out():
-    """O616."""
     assert [reported_room_bytes(0, headroom) for headroom in (0, 100, 8)] == [None, None, 0]
 
 
+@pytest.mark.spec("O962")
 @pytest.mark.parametrize(
     ("members", "headrooms", "unsent_mib", "successors"),
     [
@@ -107,7 +111,6 @@ def test_member_of_an_earlier_release_lacks_room_only_when_its_headroom_runs_out
     ],
 )
 def test_leader_without_space_has_successors_only_if_they_form_a_quorum(members, headrooms, unsent_mib, successors):
-    """O962."""
     assert successors_with_room(configuration(members), headrooms, unsent_mib << 20) == successors
 
 
@@ -116,14 +119,14 @@ def checks_until_transfer(backoff, *, calm_checks):
     return next(count for count in range(1, TRANSFER_CHECKS_MAX + 1) if backoff.is_due(is_needed=True))
 
 
+@pytest.mark.spec("O962")
 def test_brief_shortages_cause_no_leadership_transfer():
-    """O962."""
     backoff = TransferBackoff()
     assert not any(backoff.is_due(is_needed=bool(check % TRANSFER_CHECKS_MIN)) for check in range(100))
 
 
+@pytest.mark.spec("O962")
 def test_transfers_become_rare_if_leadership_keeps_returning_and_prompt_again_after_one_has_lasted():
-    """O962."""
     backoff = TransferBackoff()
     waits = [checks_until_transfer(backoff, calm_checks=SETTLED_CHECKS - 1) for _ in range(10)]
     assert waits == [3, 6, 12, 24, 48, 96, 192, 384, 600, 600]

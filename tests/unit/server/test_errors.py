@@ -27,8 +27,8 @@ def test_tree_in_the_docstring_matches_the_class_hierarchy() -> None:
     assert parents == actual
 
 
+@pytest.mark.spec("B120")
 def test_request_error_keeps_details_out_of_the_wire_text() -> None:
-    """B120."""
     error = errors.RequestError("stan: invalid publish request", field="guid", value="x")
     assert error.wire_text == "stan: invalid publish request"
     assert str(error) == "stan: invalid publish request (guid='x')"

@@ -45,6 +45,7 @@ def test_version_is_newer_than_every_release_in_the_changelog() -> None:
     assert tuple(map(int, VERSION.split("."))) > newest
 
 
+@pytest.mark.spec("O203")
 @pytest.mark.parametrize(
     ("commit", "shown"),
     [
@@ -56,20 +57,19 @@ def test_version_is_newer_than_every_release_in_the_changelog() -> None:
     ],
 )
 def test_commit_hash_is_shortened_and_other_values_are_ignored(commit: str, shown: str) -> None:
-    """O203."""
     assert short_commit({COMMIT_VARIABLE: commit}, Path("/nowhere/server")) == shown
 
 
+@pytest.mark.spec("O203")
 def test_installed_package_reads_its_commit_from_a_file_unless_overridden(tmp_path: Path) -> None:
-    """O203."""
     (tmp_path / COMMIT_FILE).write_text("89abcdef" * 5 + "\n")
     assert short_commit({COMMIT_VARIABLE: ""}, tmp_path) == "89abcde"
     assert short_commit({COMMIT_VARIABLE: "0123456"}, tmp_path) == "0123456"
 
 
+@pytest.mark.spec("O203")
 @pytest.mark.skipif(shutil.which("git") is None, reason="git is not installed")
 def test_commit_of_a_git_checkout_is_found(tmp_path: Path) -> None:
-    """O203."""
 
     def git(*words: str) -> str:
         identity = ("-c", "user.name=n", "-c", "user.email=e")

@@ -11,6 +11,7 @@ NONE = 9223372036854771712
 STAT = "cache 1\nhierarchical_memory_limit {}\nhierarchical_memsw_limit 2\ntotal_cache 3"
 
 
+@pytest.mark.spec("O880")
 @pytest.mark.parametrize(
     ("kind", "cgroup", "root", "files", "limit"),
     [
@@ -30,7 +31,6 @@ STAT = "cache 1\nhierarchical_memory_limit {}\nhierarchical_memsw_limit 2\ntotal
     ],
 )
 def test_the_lowest_limit_of_the_cgroups_applies(tmp_path, kind, cgroup, root, files, limit):
-    """O880."""
     mounts = f"1 0 8:1 / / rw - ext4 /dev/a rw\n2 1 0:2 {root} {tmp_path} ro shared:1 - {kind}"
     for name, content in (files | {"cgroup": cgroup, "mountinfo": mounts}).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)

@@ -21,9 +21,9 @@ def test_only_a_queue_member_can_be_active():
     assert machine.apply(SetActiveMember(1), SetActiveMember(2)) == [refusals.INVALID_SUBSCRIPTION] * 2
 
 
+@pytest.mark.spec("B480")
 @pytest.mark.parametrize("driver", ["lmdb", *slow(DRIVERS)])
 def test_the_active_member_survives_a_restart(driver, tmp_path):
-    """B480."""
     place = tmp_path if driver == "lmdb" else Tables(driver, created(driver))
     with opened(place) as (store, _):
         store.apply([log_entry(1, [*SETUP, *MEMBERS])])
@@ -34,9 +34,9 @@ def test_the_active_member_survives_a_restart(driver, tmp_path):
             assert (active(store.state), store.state.used_level) == ([number], 6)
 
 
+@pytest.mark.spec("B480")
 @pytest.mark.parametrize("is_used", [False, True])
 def test_channel_move_keeps_the_active_member_only_if_its_feature_level_is_used(is_used):
-    """B480."""
     machine = Machine(*SETUP, *MEMBERS, SetActiveMember(2))
     _, content = channel_moves.encode(machine.state, machine.state.channels["foo"])
     assert channel_moves.needs_level_6(content)

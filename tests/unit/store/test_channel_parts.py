@@ -94,9 +94,9 @@ def test_sample_state_fills_every_field_and_table():
     assert set(re.findall(r"CREATE TABLE (\w+)", schema)) == {*TABLES, "Messages", "ServerInfo", "StoreLock"}
 
 
+@pytest.mark.spec("O700")
 @pytest.mark.parametrize("is_copied", [False, True], ids=["as applied", "as in a snapshot"])
 def test_both_backends_store_every_part_of_a_channel(tmp_path, is_copied):
-    """O700."""
     for_lmdb, for_sql = full().state, full().state
     for state in (for_lmdb, for_sql) if is_copied else ():
         blocks = state.changes.blocks
@@ -115,8 +115,8 @@ def test_both_backends_store_every_part_of_a_channel(tmp_path, is_copied):
             assert getattr(loaded, name).keys() == getattr(for_lmdb, name).keys()
 
 
+@pytest.mark.spec("B336", "O700")
 def test_deleted_channel_leaves_nothing_in_memory_or_either_backend():
-    """B336, O700."""
     machine, for_sql, (rows, tables) = full(), full(), begin()
     records = collect(machine.state, 3, 1).records
     written = {(name, key) for name, items in records.items() for key, record in items if record != REMOVED}
@@ -133,8 +133,8 @@ def test_deleted_channel_leaves_nothing_in_memory_or_either_backend():
     assert values(load_sql(rows.stored(), is_caching=True)[0].channels["foo"]) == values(Channel(2, "foo", UNLIMITED))
 
 
+@pytest.mark.spec("O700")
 def test_kept_extension_values_pass_to_a_recreated_channel(tmp_path):
-    """O700."""
     for_lmdb, for_sql, (rows, tables) = Machine(*SETUP), Machine(*SETUP), begin()
     environment = open_environment(tmp_path, StoreIdentity("c", "a", "i"), is_synced=False)
     deletion = [SetExtensionState(1, "kept.a", b"1"), SetExtensionState(1, "b", b"2"), DeleteChannel(1)]
@@ -149,8 +149,8 @@ def test_kept_extension_values_pass_to_a_recreated_channel(tmp_path):
     environment.close()
 
 
+@pytest.mark.spec("O476", "O700")
 def test_channel_move_transfers_every_part():
-    """O476, O700."""
     donor, recipient = full().state, Machine(SETUP[0], ReceiveChannel(1, "foo", UNLIMITED, 2, "here"))
     source, copy = donor.channels["foo"], recipient.state.channels["foo"]
     recipient.publish(1, messages(2, 4))

@@ -70,8 +70,8 @@ def pair(request, tmp_path, monkeypatch):
     assert not pair.host.fatal
 
 
+@pytest.mark.spec("O970")
 def test_replay_waits_only_until_it_is_read_ahead_of(pair):
-    """O970."""
     pair.store.set_space_tight(is_tight=True)  # keeps the blocks as they are published
     for _ in range(30):
         pair.publish(10, 6000)
@@ -146,8 +146,8 @@ def search(pair, text, first=1, meanwhile=lambda: None):
     return steps
 
 
+@pytest.mark.spec("O993")
 def test_payload_search_reads_each_block_once_and_displaces_no_subscriber(pair, monkeypatch):
-    """O993."""
     monkeypatch.setattr("store.lmdb.backend.LmdbBackend.read_ahead_bytes", 15_000)
     assert search(pair, bytes([77]) * 9) == [(1, 121, messages(77, 1, size=1007), False)]
     assert pair.cold.read_bytes < 1.2 * pair.expected.total_bytes
@@ -155,22 +155,22 @@ def test_payload_search_reads_each_block_once_and_displaces_no_subscriber(pair, 
     assert len(pair.store.reads._loader._memory._loads[LoadUse.CURRENT]) == 1
 
 
+@pytest.mark.spec("O993")
 def test_payload_search_reports_damage_in_a_step_of_its_own(pair, monkeypatch):
-    """O993."""
     monkeypatch.setattr(pair.store.reads._loader._memory, "max_bytes", 0)
     pair.damage(31, PAYLOAD)
     assert search(pair, b"none") == [(1, 31, [], False), (31, 41, [], True), (41, 121, [], False)]
     assert 1 in pair.store.unreadable
 
 
+@pytest.mark.spec("O993")
 def test_payload_search_skips_messages_that_are_removed_during_a_load(pair):
-    """O993."""
     assert search(pair, bytes([44]) * 9, meanwhile=lambda: pair.apply(Expire(1, 45))) == [(45, 121, [], False)]
     assert not pair.store.unreadable
 
 
+@pytest.mark.spec("O993")
 def test_payload_search_skips_lost_messages_and_deleted_rows_but_not_an_outage(pair, monkeypatch):
-    """O993."""
     operation, data = append(1, 121, [lost(START_NS + 121)])
     pair.apply(operation, blocks=[data])
     pair.publish(1, 9)
@@ -295,8 +295,8 @@ def test_small_publish_does_not_read_a_large_last_block(tmp_path, monkeypatch):
     pair.store.close()
 
 
+@pytest.mark.spec("O972")
 def test_dead_blocks_are_deleted_in_steps_and_after_a_restart(tmp_path, monkeypatch):
-    """O972."""
     monkeypatch.setattr(deletion, "STEP_BLOCKS", 1)
     pair = ColdPair(tmp_path, monkeypatch)
     pair.apply(Expire(1, 121))

@@ -74,9 +74,10 @@ def test_delivery_counts_survive_a_restart(driver, group, tmp_path):
             assert counts(store.state) == expected
 
 
+@pytest.mark.spec("O743")
 @pytest.mark.parametrize("driver", ["lmdb", *slow(DRIVERS)])
 def test_highest_total_max_inflight_of_a_queue_group_survives_a_restart(driver, tmp_path):
-    """O743: when a durable queue group is migrated to JetStream, this total becomes the consumer's `max_ack_pending`.
+    """When a durable queue group is migrated to JetStream, this total becomes the consumer's `max_ack_pending`.
 
     The queue members are stopped before the migration, and the server may restart in the meantime.
     """

@@ -46,6 +46,7 @@ def check_recovery(directory, lines):
         assert digest(store) == digest(model)
 
 
+@pytest.mark.spec("B360", "B366")
 @pytest.mark.parametrize(
     ("syscall", "number"),
     [("pwrite64", number) for number in (1, 3, 6, 9)]
@@ -53,7 +54,6 @@ def check_recovery(directory, lines):
     + [("fdatasync", number) for number in (1, 3, 4, 6)],
 )
 def test_durable_entries_survive_a_kill_at_any_write(tmp_path, syscall, number):
-    """B360, B366."""
     status, lines = run(tmp_path, f"signal=SIGKILL:when={number}", syscall)
     assert status != 0
     assert "closed" not in lines

@@ -61,10 +61,11 @@ def test_records_without_delays_are_unchanged(group):
     assert with_delay == encode(record) + (b"\x4a\x1c" if group else b"\x82\x01\x1c") + with_delay[-28:]
 
 
+@pytest.mark.spec("O698")
 @both_kinds
 @pytest.mark.parametrize("is_used", [False, True])
 def test_moved_channel_keeps_redelivery_delays_only_if_the_recipient_already_uses_delays(group, is_used):
-    """O698: older releases do not support redelivery delays.
+    """Older releases do not support redelivery delays.
 
     If the cluster group that receives the channel has never stored a delay, it may still have a node of such a release.
     """
@@ -80,10 +81,11 @@ def test_moved_channel_keeps_redelivery_delays_only_if_the_recipient_already_use
     assert (delays(recipient.state, 50), recipient.state.used_level) == (({2: 7}, 6) if is_used else ({}, 4))
 
 
+@pytest.mark.spec("O697")
 @both_kinds
 @pytest.mark.parametrize("driver", ["lmdb", *slow(DRIVERS)])
 def test_redelivery_delays_survive_a_restart(driver, group, tmp_path):
-    """O697: the delays in this test exceed the 64 KiB of one MySQL column."""
+    """The delays in this test exceed the 64 KiB of one MySQL column."""
     place, last = tmp_path if driver == "lmdb" else Tables(driver, created(driver)), 3 * DELAY_PAGE
     operation, block = append(1, 1, messages(1, last, size=0))
     with opened(place) as (store, _):

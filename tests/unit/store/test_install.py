@@ -149,11 +149,12 @@ def test_installed_snapshot_replaces_the_state_and_survives_a_restart(kind, tmp_
             pass
 
 
+@pytest.mark.spec("O570")
 @pytest.mark.parametrize("moves_open_files", [True, False])
 def test_snapshot_is_installed_in_an_encrypted_store_after_the_key_was_discarded(
     tmp_path, monkeypatch, moves_open_files
 ):
-    """O570: the operator's encryption key is erased from memory after startup.
+    """The operator's encryption key is erased from memory after startup.
 
     Installing a snapshot must not need it, even on Windows, where the snapshot's file is closed and reopened in order
     to rename it.

@@ -168,18 +168,18 @@ class Replays:
         assert not self.loader._queued
 
 
+@pytest.mark.spec("O970")
 @pytest.mark.parametrize("size", [8000, 64_000, 200_000])
 @pytest.mark.parametrize("readers", [10, 100, 300])
 def test_concurrent_replays_read_each_block_about_once(monkeypatch, readers, size):
-    """O970."""
     replays = Replays(monkeypatch, 16 * MIB, size, 40)
     replays.add(range(readers))
     replays.run()
     assert 40 * readers <= replays.read_count <= 1.2 * 40 * readers
 
 
+@pytest.mark.spec("O970")
 def test_ten_thousand_readers_use_every_read_within_the_smallest_budget(monkeypatch):
-    """O970."""
     replays = Replays(monkeypatch, 2 * MIB, 64_000, 2)
     replays.add(range(10_000))
     replays.run()

@@ -14,9 +14,10 @@ def apply(store, notes):
     store.apply([log_entry(1, SETUP), LogEntry(2, 1, memoryview(b"".join(data)))])
 
 
+@pytest.mark.spec("O934")
 @pytest.mark.parametrize("is_commit_point", [False, True])
 def test_only_notes_of_accepted_and_committed_operations_are_reported(tmp_path, is_commit_point):
-    """O934: without a journal, an entry is committed once the store has written it."""
+    """Without a journal, an entry is committed once the store has written it."""
     reported = []
     with opened(tmp_path, is_commit_point=is_commit_point) as (store, host):
         store.watch_notes(lambda *arguments: reported.append(arguments))
@@ -26,8 +27,8 @@ def test_only_notes_of_accepted_and_committed_operations_are_reported(tmp_path, 
         assert reported == [(["done"], 2, START_NS)]
 
 
+@pytest.mark.spec("O937")
 def test_notes_do_not_change_the_state():
-    """O937."""
     with opened(None) as (noted, _), opened(None) as (plain, _):
         apply(noted, [(2, "done")])
         apply(plain, [])

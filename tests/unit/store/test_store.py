@@ -238,8 +238,8 @@ def test_leader_keeps_its_message_objects_only_for_channels_with_subscribers(pla
         assert store.reads.read_messages(channel, 7, 1, 1000)[1][0] is content[1]
 
 
+@pytest.mark.spec("B235")
 def test_removed_messages_are_skipped(place):
-    """B235."""
     with opened(place) as (store, _):
         channel = setup(store)
         fill(store, 30)
@@ -250,8 +250,8 @@ def test_removed_messages_are_skipped(place):
         assert store.reads.read_messages(channel, 3, 2, 1000) == (31, [])
 
 
+@pytest.mark.spec("B360", "O510")
 def test_state_and_sequences_survive_a_restart(place):
-    """B360, O510."""
     with opened(place) as (store, _):
         setup(store, CreateChannel(2, "bar", Limits(5, 0, 40)), subscribe(1, durable="d"))
         fill(store, 30)
@@ -328,8 +328,8 @@ def test_newest_configuration_survives_a_restart(kind, tmp_path):
             assert (store.configuration(), digest(store)) == (b"", before)
 
 
+@pytest.mark.spec("B394")
 def test_possibly_sent_marks_survive_a_restart(place):
-    """B394."""
     with opened(place) as (store, _):
         setup(store, subscribe(1, last_sent=0))
         fill(store, 10)
@@ -505,14 +505,14 @@ def test_repeated_opening_leaks_no_threads_or_descriptors(tmp_path):
     assert (threading.active_count(), len(list(Path("/dev/fd").iterdir()))) == before
 
 
+@pytest.mark.spec("O524")
 def test_directory_cannot_be_opened_twice(tmp_path):
-    """O524."""
     with opened(tmp_path), pytest.raises(DirectoryInUseError), opened(tmp_path):
         pass
 
 
+@pytest.mark.spec("O534")
 def test_damaged_message_is_reported_and_the_rest_stays_readable(tmp_path):
-    """O534."""
     with opened(tmp_path) as (store, _):
         setup(store)
         fill(store, 20, size=5000)

@@ -207,8 +207,9 @@ class TestAdding:
         three.move(3)
         assert (leader.node.configuration.find("d"), told.answers) == (new.me, [None])
 
+    @pytest.mark.spec("O430")
     def test_node_that_is_added_before_it_runs_joins_once_it_starts(self, three):
-        """O430: until the node starts, the cluster's configuration holds a placeholder with its ID."""
+        """Until the node starts, the cluster's configuration holds a placeholder with its ID."""
         leader, told = three.leader(), Told()
         leader.node.add_node("d", told)
         three.move(APPEARANCE_TIMEOUT_S + 2)
@@ -266,30 +267,30 @@ class TestAdding:
         nodes.move(3)
         assert (told.answers, leader.names, new.data) == ([None], "ab", ["x"])
 
+    @pytest.mark.spec("O432")
     def test_adding_an_existing_member_succeeds_at_once(self, three):
-        """O432."""
         leader, told = three.leader(), Told()
         leader.node.add_node(three.followers(leader)[0].me.node_id, told)
         leader.node.add_node(leader.me.node_id, told)
         assert told.answers == [None, None]
         assert leader.names == "abc"
 
+    @pytest.mark.spec("O431")
     def test_node_id_must_not_be_empty(self, three):
-        """O431."""
         told = Told()
         three.leader().node.add_node("", told)
         assert told.answers == [INVALID_ID]
 
+    @pytest.mark.spec("O430")
     @pytest.mark.parametrize("call", ["add_node", "remove_node"])
     def test_follower_refuses_membership_changes(self, three, call):
-        """O430."""
         leader, told = three.leader(), Told()
         getattr(three.followers(leader)[0].node, call)("d", told)
         assert told.answers == [NOT_LEADER]
 
+    @pytest.mark.spec("O431")
     @pytest.mark.parametrize("call", ["add_node", "remove_node"])
     def test_pending_request_fails_once_when_leadership_is_lost(self, three, call):
-        """O431."""
         leader = three.leader()
         three.cut(leader.me.node_id)
         other = three.followers(leader)[0].me.node_id
@@ -298,8 +299,8 @@ class TestAdding:
         assert leader.told.index(LEADERSHIP_LOST) > leader.told.index("lost")
         assert leader.told.count(LEADERSHIP_LOST) == 1
 
+    @pytest.mark.spec("O434")
     def test_concurrent_requests_change_one_member_at_a_time(self, three):
-        """O434."""
         leader, told, seen = three.leader(), Told(), []
         for name in "de":
             newcomer(three, name)
@@ -341,15 +342,15 @@ class TestRemoving:
         assert told.answers == [None]
         assert len(leader.names) == 2
 
+    @pytest.mark.spec("O432")
     def test_removing_an_unknown_node_succeeds(self, three):
-        """O432."""
         leader, told = three.leader(), Told()
         leader.node.remove_node("x", told)
         assert told.answers == [None]
         assert leader.names == "abc"
 
+    @pytest.mark.spec("O433")
     def test_leader_that_removes_itself_replies_and_is_succeeded(self, three):
-        """O433."""
         leader = three.leader()
         rest = [machine.me.node_id for machine in three.followers(leader)]
         leader.node.remove_node(leader.me.node_id, leader.told.append)
@@ -360,8 +361,8 @@ class TestRemoving:
         assert three.leader(among=rest).names == "".join(rest)
         assert leader.told.count("removed") == 1
 
+    @pytest.mark.spec("O433")
     def test_removed_leader_can_be_added_back_with_its_journal(self, three):
-        """O433."""
         leader = three.leader()
         name = leader.me.node_id
         leader.node.remove_node(name, Told())
@@ -420,8 +421,8 @@ class TestRemoving:
         three.move(2)
         assert (told.answers[2:], leader.names) == ([None], "abcd")
 
+    @pytest.mark.spec("O432")
     def test_node_cannot_rejoin_while_its_removal_is_uncommitted(self, three):
-        """O432."""
         leader, told = three.leader(), Told()
         new = newcomer(three, "d")
         leader.node.admit(new.me, Told())
@@ -432,8 +433,8 @@ class TestRemoving:
         assert (told.answers, leader.names) == ([None], "abc")
         assert len(leader.node.statistics().peers) == 2
 
+    @pytest.mark.spec("O432")
     def test_node_that_starts_while_its_removal_is_queued_cannot_join(self, three):
-        """O432."""
         leader, told = three.leader(), Told()
         leader.node.add_node("d", Told())
         three.move(APPEARANCE_TIMEOUT_S + 1)
@@ -449,8 +450,8 @@ class TestRemoving:
         assert told.answers == [None, None, REMOVED]
         assert set(leader.names) == {leader.me.node_id, other.me.node_id}
 
+    @pytest.mark.spec("O434")
     def test_refused_removal_does_not_keep_the_node_out(self, three):
-        """O434."""
         leader, told = three.leader(), Told()
         down, needed = three.followers(leader)
         three.stop(down.me.node_id)
@@ -519,8 +520,9 @@ class TestRemovedNodeKnows:
         assert victim.node.statistics().is_member
 
 
+@pytest.mark.spec("O641")
 def test_follower_forgets_an_unreachable_leader(three):
-    """O641: without a quorum no new term begins, so the follower would otherwise report the old leader forever."""
+    """Without a quorum no new term begins, so the follower would otherwise report the old leader forever."""
     leader = three.leader()
     last, other = three.followers(leader)
     assert last.node.statistics().leader_id == leader.me.node_id

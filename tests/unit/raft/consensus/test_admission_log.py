@@ -1,10 +1,13 @@
 """Covers the log lines of raft/consensus/admission.py that operators act on."""
 
+import pytest
+
 from tests.unit.raft.nodes import Nodes
 
 
+@pytest.mark.spec("O403")
 def test_new_member_is_logged_only_once_the_change_is_committed(loop, caplog):
-    """O403: an operator may rely on the log line "becomes a member" to stop another node without losing the quorum."""
+    """An operator may rely on the log line "becomes a member" to stop another node without losing the quorum."""
     caplog.set_level("INFO")
     nodes = Nodes(loop, "abc")
     leader = nodes.leader()

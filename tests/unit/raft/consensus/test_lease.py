@@ -7,6 +7,7 @@ from raft.consensus.lease import confirmed_until
 LEASE_S = 0.5
 
 
+@pytest.mark.spec("B401")
 @pytest.mark.parametrize(
     ("members", "is_member", "confirmed", "until"),
     [
@@ -32,7 +33,6 @@ LEASE_S = 0.5
     ],
 )
 def test_lease_starts_at_the_latest_send_time_that_a_quorum_confirmed(members, is_member, confirmed, until):
-    """B401."""
     majority = members // 2 + 1
     assert confirmed_until(confirmed, majority=majority, is_member=is_member, lease_s=LEASE_S) == until
 

@@ -61,8 +61,8 @@ class TestWhenAConfigurationTakesEffect:
         assert four["a"].consensus.commit_index == 4
         assert four["a"].replica.is_configuration_committed
 
+    @pytest.mark.spec("O430")
     def test_member_without_a_journal_enlarges_the_quorum(self, four):
-        """O430."""
         wanted = configuration("abc").with_member(Member("d", ""))
         four.cut("c")
         four["a"].replica.propose_configuration(wanted)
@@ -268,8 +268,9 @@ def test_configurations_are_replicated_like_other_entries(four):
     assert [entry for message in sent for entry in message.entries][-1] == config_entry(4, "abcd", 1)
 
 
+@pytest.mark.spec("O640")
 def test_removal_notice_from_a_deposed_leader_is_ignored():
-    """O640: a leader notifies any node that is not in its configuration that it has been removed.
+    """A leader notifies any node that is not in its configuration that it has been removed.
 
     A deposed leader's configuration may be outdated, so a node ignores the notice if it has heard from the leader of a
     later term.

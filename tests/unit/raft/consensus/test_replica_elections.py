@@ -138,9 +138,10 @@ class TestLeaderStickiness:
         c.receive("b", PreVoteRequest(1, 9, 9))
         assert kinds(c.take()) == [("b", "PreVoteResponse")]
 
+    @pytest.mark.spec("B401")
     @pytest.mark.parametrize("message", [PreVoteRequest(1, 9, 9), vote_request(5), vote_request(1)])
     def test_no_vote_is_granted_soon_after_a_start(self, message):
-        """B401: before it restarted, the node may have renewed a leader's lease, which may still be running."""
+        """Before it restarted, the node may have renewed a leader's lease, which may still be running."""
         replicas = Replicas("abc")
         c = replicas.start("c", Log(founded("abc"), term=1))
         replicas.now += TIMING.election_min_s - 0.01
@@ -150,8 +151,9 @@ class TestLeaderStickiness:
         c.receive("b", message)
         assert len(c.take()) == 1
 
+    @pytest.mark.spec("B401")
     def test_no_vote_is_granted_soon_after_a_heartbeat_even_in_a_later_term(self, three):
-        """B401: the previous leader's lease may still be running."""
+        """The previous leader's lease may still be running."""
         c = three["c"]
         c.receive("a", append(1, after=(3, 1), number=90))
         c.take()

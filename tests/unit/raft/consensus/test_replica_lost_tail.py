@@ -1,11 +1,14 @@
 """Covers raft/consensus/sender.py and raft/consensus/replica.py when a follower has lost acknowledged entries."""
 
+import pytest
+
 from raft.journal.log import Log
 from tests.unit.raft.replicas import Replicas, Store, member
 
 
+@pytest.mark.spec("O418")
 def test_follower_that_lost_its_last_entries_catches_up():
-    """O418: without fsync, a power failure can lose entries that the follower has acknowledged to the same leader."""
+    """Without fsync, a power failure can lose entries that the follower has acknowledged to the same leader."""
     replicas = Replicas()
     a = replicas.elect("a")
     a.propose("x", "y", "z")

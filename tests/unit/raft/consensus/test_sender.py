@@ -277,8 +277,8 @@ def test_reply_before_fsync_does_not_open_the_flow_control_window():
     assert unanswered <= WINDOW_BYTES + APPEND_BYTES + 1
 
 
+@pytest.mark.spec("B401")
 def test_reply_confirms_the_time_at_which_its_request_was_sent():
-    """B401."""
     bench = Bench()
     for second in (101.0, 102.0, 103.0):
         bench.now = second
@@ -388,8 +388,8 @@ class TestMembers:
         assert [name for name, _ in bench.sent] == ["c"]
 
 
+@pytest.mark.spec("O437")
 def test_answered_append_postpones_the_heartbeat_and_an_unanswered_one_does_not():
-    """O437."""
     bench = Bench()
     bench.settled()
     bench.now = 101.0

@@ -48,10 +48,10 @@ def check_refused_and_repaired(directory, file, kept):
     assert last_index(directory) == kept + 9
 
 
+@pytest.mark.spec("O557")
 @pytest.mark.parametrize("is_stopped", [False, True])
 @pytest.mark.parametrize("older", [0, 12])
 def test_segment_that_was_cut_short_is_detected(tmp_path, older, is_stopped):
-    """O557."""
     file, end = filled(tmp_path, older + 6, is_stopped=is_stopped)
     for size in reversed([start + rest for start in range(0, end, 512) for rest in (0, 1, 31, 32, 33, 511)]):
         os.truncate(file, size)
@@ -61,14 +61,15 @@ def test_segment_that_was_cut_short_is_detected(tmp_path, older, is_stopped):
     check_refused_and_repaired(tmp_path, file, older)
 
 
+@pytest.mark.spec("O557")
 @pytest.mark.parametrize("older", [0, 12])
 def test_missing_newest_segment_is_detected(tmp_path, older):
-    """O557."""
     file, _ = filled(tmp_path, older + 1)
     file.unlink()
     check_refused_and_repaired(tmp_path, file, older)
 
 
+@pytest.mark.spec("O557")
 @pytest.mark.parametrize("is_synced", [False, True])
 @pytest.mark.parametrize(
     ("at", "damage", "kept"),
@@ -76,7 +77,6 @@ def test_missing_newest_segment_is_detected(tmp_path, older):
     ids=["page", "last bit", "early bit"],
 )
 def test_nothing_is_torn_after_an_orderly_stop(tmp_path, is_synced, at, damage, kept):
-    """O557."""
     file, _ = filled(tmp_path, 6, is_stopped=True, is_synced=is_synced)
     with file.open("r+b") as output:
         output.seek(at)
@@ -84,8 +84,8 @@ def test_nothing_is_torn_after_an_orderly_stop(tmp_path, is_synced, at, damage, 
     check_refused_and_repaired(tmp_path, file, kept)
 
 
+@pytest.mark.spec("O557")
 def test_lost_identity_file_is_restored(tmp_path):
-    """O557."""
     filled(tmp_path, 3)
     identity = read_identity(tmp_path)
     (tmp_path / "identity.json").unlink()

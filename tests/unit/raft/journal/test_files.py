@@ -173,9 +173,9 @@ def test_segments_made_obsolete_by_a_reset_are_freed_after_reopening(tmp_path):
     journal.files.close()
 
 
+@pytest.mark.spec("O418")
 @pytest.mark.parametrize("is_synced", [True, False])
 def test_writes_are_synchronous_unless_the_operator_disables_fsync(tmp_path, monkeypatch, is_synced):
-    """O418."""
     opened, open_ = [], os.open
 
     def recorded(path, flags, *args, **options):
@@ -339,9 +339,9 @@ class TestOpening:
         assert [file.stat().st_mode & 0o077 for file in private] == [0, 0, 0]
 
 
+@pytest.mark.spec("O549")
 @pytest.mark.linux
 def test_explicit_sync_flushes_every_segment_written_without_fsync(tmp_path, monkeypatch):
-    """O549."""
     journal = open_journal(
         tmp_path,
         cluster_id="c1",
@@ -438,9 +438,9 @@ class TestPowerFailure:
             open_small(tmp_path)
 
 
+@pytest.mark.spec("O418")
 @pytest.mark.linux
 def test_sync_does_nothing_if_writes_are_synchronous(tmp_path, monkeypatch):
-    """O418."""
     journal = open_small(tmp_path)
     append(journal, 1, 40)
     monkeypatch.setattr(os, "fdatasync", lambda _descriptor: pytest.fail("synced again"))

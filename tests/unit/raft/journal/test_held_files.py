@@ -46,11 +46,12 @@ def test_deleted_files_are_rewritten_and_receive_later_entries(tmp_path, pattern
     assert_recovers(journal, tmp_path)
 
 
+@pytest.mark.spec("O921")
 @pytest.mark.parametrize("is_synced", [True, False])
 @pytest.mark.parametrize("operation", ["roll", "recycle", "shrink", "prepare", "sync", "finish"])
 @pytest.mark.parametrize("keeps_directory", [True, False])
 def test_wiped_journal_neither_fails_nor_creates_files(tmp_path, operation, is_synced, keeps_directory):
-    """O921: a failure would end the process before an operator could save its open files."""
+    """A failure would end the process before an operator could save its open files."""
     directory = tmp_path / "log"
     journal = watched(directory, is_synced=is_synced)
     shutil.rmtree(directory)
@@ -112,8 +113,8 @@ def test_own_renames_and_a_deleted_spare_are_not_reported(tmp_path):
     assert_recovers(journal, tmp_path)
 
 
+@pytest.mark.spec("O924")
 def test_moved_directory_is_not_recreated(tmp_path):
-    """O924."""
     journal = watched(tmp_path / "parent" / "j")
     (tmp_path / "parent").rename(tmp_path / "moved")
     journal.files.rewrite_small_files()
@@ -124,8 +125,8 @@ def test_moved_directory_is_not_recreated(tmp_path):
     assert_recovers(journal, tmp_path / "moved" / "j")
 
 
+@pytest.mark.spec("O924")
 def test_file_that_has_taken_a_segments_place_is_never_overwritten(tmp_path, monkeypatch):
-    """O924."""
     journal = watched(tmp_path)
     file = segments(tmp_path)[-1]
     file.unlink()

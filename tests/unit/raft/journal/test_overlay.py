@@ -38,12 +38,12 @@ def copied(tmp_path, count=11):
     return tmp_path / "journal", shutil.copytree(tmp_path / "journal", tmp_path / "copy")
 
 
+@pytest.mark.spec("O557")
 @pytest.mark.parametrize("is_stopped", [False, True])
 @pytest.mark.parametrize("newer", [2, 8, 30])
 @pytest.mark.parametrize("has_extent_file", [False, True])
 @pytest.mark.parametrize("is_earlier_release", [False, True])
 def test_older_copy_is_restored_over_the_directory(tmp_path, is_earlier_release, has_extent_file, newer, is_stopped):
-    """O557."""
     directory, copy = copied(tmp_path)
     if is_earlier_release:
         write_identity(copy, read_identity(copy))

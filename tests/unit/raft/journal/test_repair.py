@@ -51,9 +51,9 @@ def repaired(directory, applied):
     return [index for _, index, _ in found]
 
 
+@pytest.mark.spec("O556")
 @pytest.mark.parametrize(("applied", "kept"), [(0, [1, 2, 3]), (2, [3]), (3, []), (4, [*range(5, 21)]), (20, [])])
 def test_damaged_frame_loses_later_entries_unless_the_store_has_applied_it(tmp_path, caplog, applied, kept):
-    """O556."""
     file, *_ = filled(tmp_path)
     flip(file, 3 * SECTOR + 100)  # entry 4
     assert repaired(tmp_path, applied) == kept
@@ -64,8 +64,8 @@ def test_damaged_frame_loses_later_entries_unless_the_store_has_applied_it(tmp_p
         assert "dropped entries 4 to 20 of the journal" in caplog.text
 
 
+@pytest.mark.spec("O556")
 def test_intact_entries_after_a_damaged_frame_are_offered_for_a_rescue(tmp_path):
-    """O556."""
     file, *_ = filled(tmp_path)
     flip(file, 3 * SECTOR + 100)  # entry 4
     offered = []
@@ -78,8 +78,8 @@ def test_intact_entries_after_a_damaged_frame_are_offered_for_a_rescue(tmp_path)
     assert offered == [3, *range(5, 21)]
 
 
+@pytest.mark.spec("O556")
 def test_entries_lost_at_the_end_are_logged(tmp_path, caplog):
-    """O556."""
     *_, file = filled(tmp_path)
     for number in (1, 2, 3):  # entries 18 to 20
         flip(file, number * SECTOR + 100)
@@ -88,8 +88,8 @@ def test_entries_lost_at_the_end_are_logged(tmp_path, caplog):
     assert f"dropped the end of the journal, which is unreadable {lost}" in caplog.text
 
 
+@pytest.mark.spec("O556")
 def test_lost_entry_is_logged_even_if_only_a_vote_follows(tmp_path, caplog):
-    """O556."""
     journal = open_small(tmp_path)
     append(journal, 1, 3)
     journal.log.setCurrentTerm(2, "n1")
@@ -101,8 +101,8 @@ def test_lost_entry_is_logged_even_if_only_a_vote_follows(tmp_path, caplog):
     assert f"from byte 1024 of {file}: any entries after 2 are lost" in caplog.text
 
 
+@pytest.mark.spec("O556")
 def test_repair_handles_a_damaged_first_frame_and_a_missing_segment(tmp_path, caplog):
-    """O556."""
     first, second, _ = filled(tmp_path)
     flip(first, 0)
     second.unlink()
@@ -119,9 +119,9 @@ def test_intact_journal_is_left_alone(tmp_path):
     assert not repair_journal(tmp_path / "none", 0, 0)
 
 
+@pytest.mark.spec("O556")
 @pytest.mark.parametrize("left", [1, 2, 3])
 def test_interrupted_repair_can_be_repeated(tmp_path, left):
-    """O556."""
     files = filled(tmp_path)
     flip(files[0], SECTOR)
     flip(files[2], SECTOR)
@@ -132,8 +132,8 @@ def test_interrupted_repair_can_be_repeated(tmp_path, left):
     assert repaired(tmp_path, 12) == [13, 14, 15, 16, 17]
 
 
+@pytest.mark.spec("O556")
 def test_failed_repair_keeps_the_old_segments(tmp_path, monkeypatch):
-    """O556."""
     files = filled(tmp_path)
     flip(files[0], SECTOR)
     with monkeypatch.context() as patch:
@@ -150,10 +150,10 @@ def test_journal_with_a_damaged_identity_cannot_be_repaired(tmp_path):
         repair_journal(tmp_path, 0, 0)
 
 
+@pytest.mark.spec("O556")
 @given(st.lists(st.integers(0, LAST * SECTOR - 1), min_size=1, max_size=4), st.integers(0, LAST))
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=30)
 def test_repaired_journal_keeps_all_entries_before_the_first_lost_one(tmp_path_factory, places, applied):
-    """O556."""
     directory = tmp_path_factory.mktemp("j")
     files = filled(directory)
     for at in places:

@@ -38,8 +38,9 @@ def is_readable(directory, index):
     return any(f"{index}.1.".encode() in file.read_bytes() for file in segments(directory))
 
 
+@pytest.mark.spec("O422")
 def test_journal_with_encrypted_and_plaintext_entries_is_recovered(tmp_path):
-    """O422: turning encryption on or off affects only new entries, so one journal can contain both kinds."""
+    """Turning encryption on or off affects only new entries, so one journal can contain both kinds."""
     cipher = Keyring.new(Cipher.AES)
     fill(tmp_path, None, 1, 3)
     fill(tmp_path, cipher, 4, 12)
@@ -76,8 +77,8 @@ def test_damage_is_detected_without_a_key(tmp_path):
             opened(tmp_path, key)
 
 
+@pytest.mark.spec("O556")
 def test_repaired_journal_stays_encrypted(tmp_path):
-    """O556."""
     cipher = Keyring.new(Cipher.AES)
     fill(tmp_path, cipher, 1, 12)
     file = segments(tmp_path)[0]

@@ -13,12 +13,12 @@ MIB = 1024 * 1024
 SEGMENT = 2 * MIB
 
 
+@pytest.mark.spec("O601")
 @pytest.mark.parametrize(
     ("total_mib", "segment_mib", "tail_mib", "hold_mib"),
     [(64, 1, 4, 8), (256, 2, 16, 32), (1024, 8, 64, 128), (8192, 64, 64, 256), (10**6, 64, 64, 256), (0, 64, 64, 256)],
 )
 def test_segment_and_tail_sizes_scale_with_the_volume(total_mib, segment_mib, tail_mib, hold_mib):
-    """O601."""
     volume = Volume(total_mib * MIB, 0)
     assert segment_bytes_for(volume) == segment_mib * MIB
     assert trailing_bounds_for(volume, TrailingBounds(7)) == TrailingBounds(7, tail_mib * MIB, hold_mib * MIB)
@@ -33,8 +33,8 @@ def spare_sizes(directory):
     return [file.stat().st_size for file in directory.glob("*.spare")]
 
 
+@pytest.mark.spec("O601")
 def test_journal_shrinks_without_a_further_entry(tmp_path):
-    """O601."""
     journal = open_small(tmp_path, segment_bytes=SEGMENT)
     append(journal, 1, 16, size=MIB // 2 - 1000)
     journal.log.trim(16)
@@ -54,11 +54,12 @@ def test_journal_shrinks_without_a_further_entry(tmp_path):
     again.files.close()
 
 
+@pytest.mark.spec("O601")
 @pytest.mark.parametrize(
     ("free_mib", "active", "spares"), [(128, SEGMENT, [SEGMENT]), (127, SEGMENT, [BALLAST_BYTES]), (31, 0, [])]
 )
 def test_preallocation_depends_on_the_free_space(tmp_path, monkeypatch, free_mib, active, spares):
-    """O601: the server reserves some free disk space, here 64 MiB, which preallocated journal files must not use."""
+    """The server reserves some free disk space, here 64 MiB, which preallocated journal files must not use."""
     monkeypatch.setattr(files_module, "read_volume", lambda _: Volume(1024 * MIB, free_mib * MIB))
     journal = open_small(tmp_path, segment_bytes=SEGMENT)
     prepare(journal)
@@ -66,8 +67,9 @@ def test_preallocation_depends_on_the_free_space(tmp_path, monkeypatch, free_mib
     assert (segments(tmp_path)[0].stat().st_size, spare_sizes(tmp_path)) == (active, spares)
 
 
+@pytest.mark.spec("O601")
 def test_oversized_preallocation_is_removed(tmp_path):
-    """O601: earlier releases preallocated 64 MiB on any volume."""
+    """Earlier releases preallocated 64 MiB on any volume."""
     journal = open_small(tmp_path, segment_bytes=SEGMENT)
     append(journal, 1, 20)
     prepare(journal)

@@ -1,3 +1,4 @@
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -29,8 +30,8 @@ def test_oldest_entries_are_trimmed_down_to_the_entry_limit():
     assert trailing.trim_index(40, bounds) == 20
 
 
+@pytest.mark.spec("O47", "O419")
 def test_default_limits_are_10240_entries_and_64_mib():
-    """O47, O419."""
     assert TrailingBounds() == TrailingBounds(10240, 64 * 1024 * 1024)
     for entries, size in ((TRAILING_ENTRIES_MAX, 1), (1, TRAILING_BYTES_MAX)):
         trailing = TrailingEntries()

@@ -16,9 +16,10 @@ from tests.unit.raft.nodes import Nodes
 from tests.unit.raft.replicas import founded
 
 
+@pytest.mark.spec("O883")
 @pytest.mark.parametrize("seed", range(10))
 def test_unloaded_entries_equal_those_that_were_written(tmp_path, seed):
-    """O883: the log has trims, truncations, resets, several entries in a frame, and encryption for odd seeds."""
+    """The log has trims, truncations, resets, several entries in a frame, and encryption for odd seeds."""
     chance, cipher = random.Random(seed), Keyring.new(Cipher.AES) if seed % 2 else None
     journal = open_journal(
         tmp_path, cluster_id="c", node_id="n", new_incarnation=INCARNATION, segment_bytes=8192, cipher=cipher
@@ -64,8 +65,8 @@ def test_command_that_has_changed_on_disk_is_reported(tmp_path):
         load(entry)
 
 
+@pytest.mark.spec("O883", "O920")
 def test_commands_can_be_loaded_after_another_program_has_deleted_their_segment(tmp_path):
-    """O883, O920."""
     journal = open_small(tmp_path)
     append(journal, 1, 2, size=999)
     journal.files.close()
@@ -75,8 +76,8 @@ def test_commands_can_be_loaded_after_another_program_has_deleted_their_segment(
     assert list(map(load, entries)) == journal.log[:]
 
 
+@pytest.mark.spec("O883")
 def test_leader_applies_and_replicates_unloaded_entries(tmp_path, loop):
-    """O883."""
     journal = open_small(tmp_path)
     for entry in founded("ab"):
         journal.log.add(*entry)

@@ -230,9 +230,9 @@ def group_of(index):
     return log.take()
 
 
+@pytest.mark.spec("O549")
 @pytest.mark.asyncio
 async def test_explicit_sync_runs_between_groups_and_is_not_counted_as_one(tmp_path):
-    """O549."""
     journal = open_small(tmp_path)
     loop = asyncio.get_running_loop()
     writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=pytest.fail, guard=lambda: None)
@@ -246,9 +246,10 @@ async def test_explicit_sync_runs_between_groups_and_is_not_counted_as_one(tmp_p
     writer.close()
 
 
+@pytest.mark.spec("O549")
 @pytest.mark.asyncio
 async def test_failed_sync_stops_the_writer(tmp_path, monkeypatch):
-    """O549: a later fsync could succeed although the data was lost."""
+    """A later fsync could succeed although the data was lost."""
     journal = open_small(tmp_path)
     loop = asyncio.get_running_loop()
     failed = loop.create_future()

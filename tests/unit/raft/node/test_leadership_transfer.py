@@ -75,8 +75,8 @@ class TestChoiceOfSuccessor:
         assert attempt.successor() is None
 
 
+@pytest.mark.spec("O235")
 def test_successor_leads_without_an_election_timeout(three):
-    """O235."""
     leader = three.leader()
     leader.propose("x")
     task = begun(three.loop, leader.node.transfer(LONG_S))
@@ -115,8 +115,9 @@ def test_proposals_are_refused_during_and_after_a_transfer_for_shutdown(three):
         leader.propose("y")
 
 
+@pytest.mark.spec("O235")
 def test_leadership_transfer_fails_without_a_reachable_successor(loop, three):
-    """O235: it fails at once on a single node, and after the timeout if the leader's peers are unreachable."""
+    """It fails at once on a single node, and after the timeout if the leader's peers are unreachable."""
     lone = Nodes(loop, "a", of="a").leader()
     leader = three.leader()
     three.cut(leader.me.node_id)
@@ -129,8 +130,9 @@ def test_transfer_on_a_follower_returns_at_once(three):
     assert result(begun(three.loop, three.followers(three.leader())[0].node.transfer(1000.0)))
 
 
+@pytest.mark.spec("B401")
 def test_leader_gives_up_its_lease_when_it_requests_the_transfer(three):
-    """B401: voters do not wait for the lease in a leadership transfer (Raft dissertation, section 6.4.1).
+    """Voters do not wait for the lease in a leadership transfer (Raft dissertation, section 6.4.1).
 
     Two leaders must never serve at once, even if the old one receives no further messages.
     """

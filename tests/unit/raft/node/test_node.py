@@ -227,8 +227,8 @@ def test_applying_pauses_without_blocking_while_the_store_is_full():
     assert reached == [10, 20, 26]
 
 
+@pytest.mark.spec("O971")
 def test_applying_pauses_without_polling_until_the_store_has_read_what_an_entry_needs():
-    """O971."""
     loop, store, waiters = MovedLoop(), Store(), []
     store.is_ready_for = lambda entry, resume: entry.index != 10 or len(waiters) == 2 or waiters.append(resume)
     node = Nodes(loop, "").start("a", [*founded("a"), *entries(3, 25, 1)], store).node

@@ -239,8 +239,8 @@ class TestJournalAndSnapshots:
             nodes.move(0.02)
         return nodes, leader, lagging
 
+    @pytest.mark.spec("O419")
     def test_short_absence_needs_no_snapshot(self, loop):
-        """O419."""
         nodes, leader, lagging = self.lagging(loop, tail=41)
         leader.node.trim(leader.node.last_applied)
         assert leader.log[0][1] == 3
@@ -275,9 +275,9 @@ class TestJournalAndSnapshots:
         leader.node.trim(leader.node.last_applied)
         assert leader.log[0][1] <= base
 
+    @pytest.mark.spec("O981")
     @pytest.mark.parametrize("is_connected", [True, False])
     def test_entries_are_kept_while_a_connected_member_loads_its_snapshot(self, loop, is_connected):
-        """O981."""
         nodes, leader, lagging = self.lagging(loop)
         leader.node.trim(base := leader.node.last_applied)
         loading, prepare = [], lagging.snapshots.prepare
@@ -297,9 +297,10 @@ class TestJournalAndSnapshots:
         assert leader.log.first_index > base
         assert (lagging.data == leader.data) == is_connected
 
+    @pytest.mark.spec("O980")
     @pytest.mark.parametrize("is_current", [True, False])
     def test_only_a_call_for_the_current_leadership_is_served(self, loop, is_current):
-        """O980: the member has not checked the history of any other."""
+        """The member has not checked the history of any other."""
         _, leader, lagging = self.lagging(loop)
         served = []
         leader.node._exchange.handle = lambda _member, message: served.append(message)
@@ -409,8 +410,8 @@ class TestJournalAndSnapshots:
 
 
 class TestDisk:
+    @pytest.mark.spec("O522")
     def test_nothing_is_committed_before_a_follower_has_fsynced(self, three):
-        """O522."""
         leader = three.leader()
         for follower in three.followers(leader):
             follower.disk.is_held = True

@@ -8,9 +8,9 @@ from tests.unit.raft.nodes import Nodes
 from tests.unit.raft.replicas import Store
 
 
+@pytest.mark.spec("R20")
 @pytest.mark.slow
 def test_in_memory_log_is_bounded_while_a_member_waits_for_a_snapshot(loop, monkeypatch):
-    """R20."""
     monkeypatch.setattr("raft.consensus.replica.UNAPPLIED_MAX_BYTES", 500_000)
     nodes = Nodes(loop, "abc", trailing=TrailingBounds(entries_max=3, bytes_max=10_000))
     leader = nodes.leader()

@@ -6,8 +6,8 @@ from raft.node.proposals import Applied
 from tests.unit.raft.nodes import Nodes
 
 
+@pytest.mark.spec("B401", "O433")
 def test_suspended_leader_serves_again_once_its_only_follower_is_removed(loop):
-    """B401, O433."""
     nodes = Nodes(loop, "ab")
     leader = nodes.leader()
     other = nodes.followers(leader)[0]
@@ -41,9 +41,10 @@ def slow(nodes, bytes_per_s):
         wire.send = send
 
 
+@pytest.mark.spec("R19", "F6")
 @pytest.mark.slow
 def test_large_entries_over_slow_links_cause_no_election(loop):
-    """R19, F6: a 4 MiB entry takes longer to arrive than the election timeout, but each part counts as contact."""
+    """A 4 MiB entry takes longer to arrive than the election timeout, but each part counts as contact."""
     nodes = Nodes(loop, "abc")
     leader = nodes.leader()
     nodes.move(1.0)

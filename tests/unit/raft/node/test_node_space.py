@@ -2,14 +2,16 @@
 
 import logging
 
+import pytest
+
 from raft.journal.trailing import TrailingBounds
 from raft.snapshot.exchange import MEMBER_IS_FULL
 from raft.space import SpaceLevel
 from tests.unit.raft.nodes import Nodes, begun, result
 
 
+@pytest.mark.spec("O603")
 def test_follower_without_disk_space_pauses_and_catches_up_later(loop):
-    """O603."""
     nodes = Nodes(loop, "abc")
     leader = nodes.leader()
     full = nodes.followers(leader)[0]
@@ -30,8 +32,8 @@ def test_follower_without_disk_space_pauses_and_catches_up_later(loop):
     assert (info.space, info.headroom_mib) == (SpaceLevel.OK, 48)
 
 
+@pytest.mark.spec("B486")
 def test_leader_learns_each_followers_memory_usage(loop):
-    """B486."""
     nodes = Nodes(loop, "abc")
     leader = nodes.leader()
     limited, unlimited = nodes.followers(leader)
@@ -41,8 +43,9 @@ def test_leader_learns_each_followers_memory_usage(loop):
     assert reports == {limited.me: (256, 200), unlimited.me: (0, 0)}
 
 
+@pytest.mark.spec("O603")
 def test_follower_with_a_full_disk_applies_its_entries_but_accepts_no_more(loop):
-    """O603: the follower must still apply the entries that it has, because one of them may free disk space."""
+    """The follower must still apply the entries that it has, because one of them may free disk space."""
     nodes = Nodes(loop, "abc")
     leader = nodes.leader()
     full = nodes.followers(leader)[0]
@@ -59,8 +62,8 @@ def test_follower_with_a_full_disk_applies_its_entries_but_accepts_no_more(loop)
     assert (leader.data, full.data) == (["one", "two"], ["one"])
 
 
+@pytest.mark.spec("O608")
 def test_no_snapshot_is_made_for_a_follower_until_it_has_disk_space(loop, caplog):
-    """O608."""
     caplog.set_level(logging.INFO, "raft.snapshot")
     nodes = Nodes(loop, "abc", trailing=TrailingBounds(5, 10**9, 10**9))
     leader = nodes.leader()
@@ -83,8 +86,8 @@ def test_no_snapshot_is_made_for_a_follower_until_it_has_disk_space(loop, caplog
         assert caplog.text.count("removing an unused snapshot") == removals
 
 
+@pytest.mark.spec("O609")
 def test_leadership_transfer_skips_a_follower_without_disk_space(loop):
-    """O609."""
     nodes = Nodes(loop, "abc")
     leader = nodes.leader()
     full, other = nodes.followers(leader)

@@ -7,9 +7,9 @@ import pytest
 from tests.unit.raft.nodes import Nodes
 
 
+@pytest.mark.spec("O921")
 @pytest.mark.parametrize("states", list(product(["intact", "withdrawn", "down"], repeat=2)))
 def test_only_intact_followers_count_towards_a_commit(loop, states):
-    """O921."""
     nodes = Nodes(loop, "abc")
     leader = nodes.leader()
     nodes.move(1)
@@ -22,8 +22,8 @@ def test_only_intact_followers_count_towards_a_commit(loop, states):
     assert (leader.data == ["one"]) == ("intact" in states)
 
 
+@pytest.mark.spec("O921")
 def test_withdrawn_members_are_not_elected_until_they_return(loop):
-    """O921."""
     nodes = Nodes(loop, "abc")
     leader = nodes.leader()
     nodes.move(1)
@@ -39,9 +39,9 @@ def test_withdrawn_members_are_not_elected_until_they_return(loop):
     assert any(follower.node.is_serving for follower in followers)
 
 
+@pytest.mark.spec("O921")
 @pytest.mark.parametrize("may_fetch", [False, True])
 def test_withdrawn_member_replaces_its_store_only_if_it_may(loop, may_fetch):
-    """O921."""
     nodes = Nodes(loop, "abc")
     leader = nodes.leader()
     damaged = nodes.followers(leader)[0]

@@ -221,8 +221,8 @@ def test_reconnect_of_the_transport_restarts_all_links(sides):
     assert first.take() == [("connected", "b")]
 
 
+@pytest.mark.spec("O415")
 def test_member_that_is_unreachable_for_10_s_is_logged_once(sides, caplog):
-    """O415."""
     first, second = pair(sides)
     del sides["b"]
     with caplog.at_level(logging.INFO, logger="raft.peers.peers"):
@@ -253,8 +253,8 @@ def test_next_deadline_is_within_the_silence_timeout(sides):
     assert first.now < first.peers.next_deadline() <= first.now + SILENCE_S
 
 
+@pytest.mark.spec("O690")
 def test_feature_levels_come_from_connected_members_and_joining_nodes(sides):
-    """O690."""
     first = Side(sides, member("a"), "abc")
     Side(sides, member("b"), "abc", level=3)
     Side(sides, member("d"), "a", level=4)
@@ -266,8 +266,8 @@ def test_feature_levels_come_from_connected_members_and_joining_nodes(sides):
     assert first.peers.feature_levels()[member("b")] == 0
 
 
+@pytest.mark.spec("O694")
 def test_node_below_the_used_feature_level_is_ignored_until_it_is_upgraded(sides, caplog):
-    """O694."""
     first = Side(sides, member("a"), level=3)
     first.level_min = 3
     for level, is_accepted in ((3, True), (0, False), (3, True)):

@@ -239,8 +239,8 @@ def test_sink_that_cannot_be_opened_leaves_no_files(tmp_path):
         FileSink(tmp_path / "2" / "3")
 
 
+@pytest.mark.spec("O924")
 def test_sink_does_not_recreate_a_wiped_directory(tmp_path):
-    """O924."""
     with pytest.raises(FileNotFoundError):
         FileSink(tmp_path / "deleted" / "1")
 

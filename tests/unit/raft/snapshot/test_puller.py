@@ -362,8 +362,9 @@ def test_disk_error_aborts_the_transfer_and_delays_the_retry(harness, snapshot, 
     assert harness.puller.next_deadline() is not None
 
 
+@pytest.mark.spec("O604")
 def test_retries_after_disk_errors_back_off(harness, snapshot):
-    """O604: each attempt to fetch a snapshot makes the leader copy its store."""
+    """Each attempt to fetch a snapshot makes the leader copy its store."""
     harness.open_error = OSError(28, "No space left on device")
     attempts_s = []
     for second in range(200):

@@ -61,8 +61,8 @@ def chunk(snapshot, offset, length):
     )
 
 
+@pytest.mark.spec("O419")
 def test_concurrent_requests_share_one_snapshot_created_on_demand(harness):
-    """O419."""
     harness.server.handle(FOLLOWER, ANY)
     harness.server.handle(OTHER, ANY)
     harness.server.handle(FOLLOWER, SnapshotRequest(b"", 0, 3))
@@ -153,8 +153,8 @@ def test_abandoned_transfer_does_not_keep_an_old_snapshot_in_use(harness):
     assert len(harness.creations) == 1
 
 
+@pytest.mark.spec("O419")
 def test_idle_snapshot_is_closed(harness):
-    """O419."""
     server, clock = harness.server, harness.clock
     assert server.next_deadline() is None
     server.tick()
@@ -280,8 +280,9 @@ def test_creation_may_complete_synchronously(harness):
     assert harness.sent == [(FOLLOWER, chunk(snapshot, 0, 4))]
 
 
+@pytest.mark.spec("O608")
 def test_freeing_disk_space_removes_an_abandoned_snapshot_but_keeps_the_entries_after_it(harness):
-    """O608: a follower sends no requests while it installs a snapshot, so the snapshot looks abandoned.
+    """A follower sends no requests while it installs a snapshot, so the snapshot looks abandoned.
 
     Its file may be deleted, but the follower will need the later log entries, which are kept for a while.
     """

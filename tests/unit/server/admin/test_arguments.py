@@ -58,9 +58,10 @@ def test_the_tree_is_enumerated():
     assert set(COMMANDS) > KEEPING_DATA
 
 
+@pytest.mark.spec("O670")
 @pytest.mark.parametrize("name", DESTROYING)
 def test_empty_values_are_refused(name, run, calls):
-    """O670: an unset shell variable in quotes must not select a default."""
+    """An unset shell variable in quotes must not select a default."""
     arguments = [one for one in COMMANDS[name].params if isinstance(one, TyperArgument)]
     lines = [(*["a"] * position, "") for position in range(len(arguments))]
     lines += [("--", *line) for line in lines]
@@ -74,9 +75,10 @@ def test_empty_values_are_refused(name, run, calls):
     assert calls == []
 
 
+@pytest.mark.spec("O670")
 @pytest.mark.parametrize("name", DESTROYING)
 def test_repeated_options_and_missing_values_are_refused(name, run, calls):
-    """O670: an unset shell variable without quotes must not make an option consume the next one."""
+    """An unset shell variable without quotes must not make an option consume the next one."""
     for option in options(name):
         word = option.opts[0]
         if not option.multiple and option.name not in MAY_BE_EMPTY:
@@ -88,8 +90,9 @@ def test_repeated_options_and_missing_values_are_refused(name, run, calls):
     assert calls == []
 
 
+@pytest.mark.spec("O670")
 def test_numbers_with_a_thousands_separator_are_refused(run, calls):
-    """O670: `--keep 1.000` may mean a thousand messages, but would be read as 1."""
+    """`--keep 1.000` may mean a thousand messages, but would be read as 1."""
     for word in ("--keep", "--to-seq"):
         for value in ("1.000", " 12.000"):
             status, error = run("channels purge", "a", word, value)
@@ -98,9 +101,10 @@ def test_numbers_with_a_thousands_separator_are_refused(run, calls):
     assert calls == []
 
 
+@pytest.mark.spec("O670")
 @pytest.mark.parametrize("variable", ["STAN_SERVER", "STAN_CLUSTER"])
 def test_empty_environment_variable_is_refused_unless_an_option_overrides_it(variable, run, calls, monkeypatch):
-    """O670: falling back to the default could direct a destructive command at the wrong cluster."""
+    """Falling back to the default could direct a destructive command at the wrong cluster."""
     monkeypatch.setenv(variable, "")
     for name in (name for name in DESTROYING if not name.startswith("migrate")):  # those connect to no server
         status, error = run(name)
@@ -112,6 +116,7 @@ def test_empty_environment_variable_is_refused_unless_an_option_overrides_it(var
     assert run("messages copy", "a", "b") == (0, "")
 
 
+@pytest.mark.spec("O670")
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
@@ -126,7 +131,7 @@ def test_empty_environment_variable_is_refused_unless_an_option_overrides_it(var
     ],
 )
 def test_unambiguous_command_lines_are_accepted(line, expected, run, calls, monkeypatch):
-    """O670: stan-admin refuses most empty or repeated options, because they suggest a mistake in a script.
+    """stan-admin refuses most empty or repeated options, because they suggest a mistake in a script.
 
     Harmless cases, such as an empty password or the same value given twice, must still work.
     """
@@ -136,6 +141,7 @@ def test_unambiguous_command_lines_are_accepted(line, expected, run, calls, monk
     assert {name: calls[0][name] for name in expected} == expected
 
 
+@pytest.mark.spec("O670")
 @pytest.mark.parametrize(
     ("name", "line"),
     [
@@ -149,7 +155,7 @@ def test_unambiguous_command_lines_are_accepted(line, expected, run, calls, monk
     ],
 )
 def test_command_lines_of_earlier_releases_are_accepted(name, line, run, calls):
-    """O670: stan-admin now refuses most empty or repeated options.
+    """stan-admin now refuses most empty or repeated options.
 
     Existing scripts may contain these command lines, which stay valid because they are unambiguous or destroy no data.
     """

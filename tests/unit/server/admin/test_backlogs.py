@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from server.admin.backlogs import CONCURRENT_READS_MAX, NAMED_MAX, RemovalBacklogs, read_backlogs
 from server.admin.retries import NoLeaderError
 from server.protocol.backlog_requests import Backlog, ConsumerBacklog
@@ -11,8 +13,8 @@ def consumer(messages, durable="", client="", group="", state="online"):
     return ConsumerBacklog(durable=durable, client=client, group=group, state=state, messages=messages)
 
 
+@pytest.mark.spec("O947")
 def test_consumers_of_all_channels_are_named_in_the_order_of_their_losses():
-    """O947."""
     first = [consumer(5, "d", "c", state="offline"), consumer(3, client="c"), consumer(1, "d", state="awaited")]
     second = [consumer(4, "d", group="g"), consumer(2, group="g")]
     backlogs = RemovalBacklogs({"a": Backlog(consumers=3, largest=first), "b": Backlog(consumers=2, largest=second)})
@@ -25,16 +27,16 @@ def test_consumers_of_all_channels_are_named_in_the_order_of_their_losses():
     ]
 
 
+@pytest.mark.spec("O947")
 def test_output_is_bounded_and_counts_the_rest():
-    """O947."""
     found = {str(number): Backlog(consumers=100, largest=[consumer(7, client="c")] * 50) for number in range(100)}
     assert list(RemovalBacklogs(found).notices())[NAMED_MAX:] == [
         "warning: 9,980 more consumers would lose up to 7 unprocessed messages each"
     ]
 
 
+@pytest.mark.spec("O948")
 def test_check_is_given_up_once_the_leader_does_not_respond():
-    """O948."""
     requests = []
 
     class Data:

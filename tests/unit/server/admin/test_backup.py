@@ -51,8 +51,8 @@ def test_verify_warns_of_entries_that_are_only_in_the_journal(folder):
     assert "only in the journal were not counted" in result.stderr
 
 
+@pytest.mark.spec("O660")
 def test_dry_runs_check_their_input_but_write_nothing(folder, tmp_path):
-    """O660."""
     file = tmp_path / "saved"
     run("backup", "--dir", folder, file)
 

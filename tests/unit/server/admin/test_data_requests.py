@@ -38,9 +38,9 @@ def server(monkeypatch):
     return server
 
 
+@pytest.mark.spec("O705")
 @pytest.mark.parametrize("newer", [{}, {"offline_since_ns": 0, "colour": ["red"]}])
 def test_durables_rm_prints_and_sends_only_fields_that_the_release_of_the_server_knows(server, newer):
-    """O705."""
     server.results = {"read.durables": [DURABLE | newer | {"refused": ""}], "change.durables.remove": {"removed": 1}}
     done = CliRunner().invoke(app, ["durables", "rm", "foo", "d", "--yes", "--json"])
     assert json.loads(done.stdout) == DURABLE | newer
@@ -48,6 +48,7 @@ def test_durables_rm_prints_and_sends_only_fields_that_the_release_of_the_server
     assert server.requests["change.durables.remove"] == {"channel": "foo", "id": 7} | known
 
 
+@pytest.mark.spec("O705")
 @pytest.mark.parametrize(
     ("words", "error"),
     [
@@ -57,12 +58,12 @@ def test_durables_rm_prints_and_sends_only_fields_that_the_release_of_the_server
     ],
 )
 def test_invalid_value_in_a_reply_or_argument_is_reported_on_one_line(server, words, error):
-    """O705."""
     server.results = {"read.durables": [DURABLE | {"id": "7", "refused": ""}], "read.jetstream": [{}]}
     done = CliRunner().invoke(app, words)
     assert (done.exit_code, done.stderr) == (1, f"stan-admin: {error}\n")
 
 
+@pytest.mark.spec("O870")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "works_locally"),
@@ -77,7 +78,6 @@ def test_invalid_value_in_a_reply_or_argument_is_reported_on_one_line(server, wo
 )
 @pytest.mark.usefixtures("server")
 def test_local_socket_is_suggested_only_for_commands_that_work_with_it(monkeypatch, command, works_locally):
-    """O870."""
     monkeypatch.setattr(data_requests, "request_once", AsyncMock(side_effect=NoRespondersError))
     monkeypatch.setattr(data_requests, "refuse_original", AsyncMock())
     monkeypatch.setattr(retries, "REQUEST_TIMEOUT_S", 0.01)
@@ -90,8 +90,9 @@ MIRROR = {"channel": "a", "stream": "A\x1b", "direction": "to", "last_sequence":
 SERVER = {"name": "n", "is_partitioned": False, "group": "", "known_groups": [], "has_jetstream": True}
 
 
+@pytest.mark.spec("O750", "O751")
 def test_jetstream_commands_fail_with_an_older_server(server):
-    """O750, O751: `jetstream status` still prints the reply, but exits with 1 because JetStream was not queried."""
+    """`jetstream status` still prints the reply, but exits with 1 because JetStream was not queried."""
     server.results = {"read.jetstream": [MIRROR]}
     done = CliRunner().invoke(app, ["jetstream", "status", "--json"])
     assert (done.exit_code, json.loads(done.stdout)) == (1, [MIRROR])
@@ -100,8 +101,8 @@ def test_jetstream_commands_fail_with_an_older_server(server):
     assert (done.exit_code, "older than release 0.4.0" in done.stderr) == (1, True)
 
 
+@pytest.mark.spec("O750")
 def test_past_losses_are_shown_but_do_not_fail_the_status(server):
-    """O750."""
     row = MIRROR | {"offset": 4, "lost": 5, "lost_sequences": [[2, 2], [5, 7]]}
     page = {"copies": [row], "unmatched": [], "is_cut": False, "is_stalled": False}
     server.results = {"read.server": SERVER, "read.jetstream.status": page}
@@ -117,8 +118,8 @@ def test_past_losses_are_shown_but_do_not_fail_the_status(server):
     )
 
 
+@pytest.mark.spec("O751")
 def test_verify_stops_after_100_differences_and_says_where_to_continue(server):
-    """O751."""
     ranges = [["missing" if seq % 2 else "equal", seq, seq] for seq in range(1, 201)]
     start = {"id": 1, "mirror": MIRROR, "first": 1, "last": 1000}
     server.results = {"read.jetstream.range": start, "read.jetstream.compare": ranges}
@@ -130,8 +131,8 @@ def test_verify_stops_after_100_differences_and_says_where_to_continue(server):
     ]
 
 
+@pytest.mark.spec("O751")
 def test_verify_fails_for_an_empty_channel_if_the_mirror_has_refused_its_stream(server):
-    """O751."""
     start = {"id": 1, "mirror": MIRROR | {"trouble": "foreign stream"}, "first": 1, "last": 0}
     server.results = {"read.jetstream.range": start}
     done = CliRunner().invoke(app, ["jetstream", "verify", "a"])
@@ -157,9 +158,9 @@ def test_removals_state_what_a_stream_has_not_confirmed(server, command, first_u
     assert json.loads(done.stdout)[0].items() >= {"stream": "A", "unconfirmed": count}.items()
 
 
+@pytest.mark.spec("O948")
 @pytest.mark.parametrize("command", ["purge a --yes", "delete a --yes", "discard a --in n --dry-run"])
 def test_removal_says_that_an_older_server_cannot_report_the_backlog(server, monkeypatch, command):
-    """O948."""
     monkeypatch.setattr("server.admin.channels.owners.require_group", lambda *_: None)
     channel = {"name": "a", "id": 1, "messages": 7, "bytes": 7, "first": 3, "last": 9, "first_kept": 10}
     server.results = {
@@ -173,8 +174,9 @@ def test_removal_says_that_an_older_server_cannot_report_the_backlog(server, mon
     assert '"error": "the server is too old' in done.stdout
 
 
+@pytest.mark.spec("O750", "O784", "O799")
 def test_refusal_by_an_older_cluster_group_does_not_hide_the_reply_of_the_addressed_group(server, monkeypatch):
-    """O750, O784, O799: every cluster group receives each admin request.
+    """Every cluster group receives each admin request.
 
     One that runs an older release refuses a request type that it does not know, even if the request is meant for
     another cluster group.
@@ -196,8 +198,9 @@ def test_refusal_by_an_older_cluster_group_does_not_hide_the_reply_of_the_addres
         assert (done.exit_code, done.stderr) == (0, "")
 
 
+@pytest.mark.spec("O476", "O876")
 def test_moving_several_channels_reports_which_ones_moved_before_a_failure(server, monkeypatch):
-    """O476, O876: all names are looked up first, so after a mistyped name the report is that nothing moved."""
+    """All names are looked up first, so after a mistyped name the report is that nothing moved."""
     moved = []
 
     async def find(_data, names):
@@ -220,6 +223,7 @@ def test_moving_several_channels_reports_which_ones_moved_before_a_failure(serve
     assert "nothing moved" in run("there")
 
 
+@pytest.mark.spec("O875")
 @pytest.mark.parametrize(
     ("group", "refusal", "status", "text"),
     [
@@ -230,7 +234,6 @@ def test_moving_several_channels_reports_which_ones_moved_before_a_failure(serve
     ],
 )
 def test_dry_run_of_a_move_asks_both_sides(server, monkeypatch, group, refusal, status, text):
-    """O875."""
 
     async def plan(*_):
         return "Moving", [{"name": "a", "from": "m"}]

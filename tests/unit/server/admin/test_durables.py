@@ -18,6 +18,7 @@ def durable(name, client="app", group="", *, since=1, refused=""):
 DURABLES = [durable("a"), durable("ab", "worker-1"), durable("a*"), durable("[a]?x"), durable("abc", "", "g")]
 
 
+@pytest.mark.spec("O653")
 @pytest.mark.parametrize(
     ("wanted", "names"),
     [
@@ -35,12 +36,11 @@ DURABLES = [durable("a"), durable("ab", "worker-1"), durable("a*"), durable("[a]
     ],
 )
 def test_only_star_is_a_wildcard_and_an_exact_name_selects_nothing_else(wanted, names):
-    """O653."""
     assert [one.durable for _, one in choose(DURABLES, wanted, NOW).removed] == names
 
 
+@pytest.mark.spec("O653")
 def test_offline_for_selects_only_durables_known_to_have_been_offline_that_long():
-    """O653."""
     durables = [
         durable("old", since=900),
         durable("recent", since=901),

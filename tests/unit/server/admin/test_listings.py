@@ -2,6 +2,7 @@
 
 import io
 
+import pytest
 from rich.console import Console
 
 from server.admin.listings import pending_of, state, subscriptions_of, subscriptions_table
@@ -38,13 +39,14 @@ def test_lagging_subscribers_are_listed_worst_first_with_one_row_per_queue_group
     assert (found[2]["members"], found[2]["is_stalled"]) == (2, False)
 
 
+@pytest.mark.spec("O853")
 def test_a_scheduled_retry_is_shown():
-    """O853."""
     assert state(subscription(last_sent=1, is_stalled=True, retry_in_s=600)) == "retry in 10m0s"
 
 
+@pytest.mark.spec("O342")
 def test_subscriptions_table_has_a_column_for_lost_messages():
-    """O342: the column shows a dash for a node of an earlier release, which does not count lost messages."""
+    """The column shows a dash for a node of an earlier release, which does not count lost messages."""
     shown = [subscription("a", last_sent=5, lost_count=123_456), subscription("b", last_sent=5)]
     channel = {"name": "orders", "first_seq": 1, "last_seq": 5, "subscriptions": shown}
     out = io.StringIO()
@@ -52,8 +54,8 @@ def test_subscriptions_table_has_a_column_for_lost_messages():
     assert [line.split()[-2:] for line in out.getvalue().splitlines()] == [["LOST", "STATE"], ["0", "123K"], ["0", "-"]]
 
 
+@pytest.mark.spec("O987")
 def test_pending_shows_rates_and_highlights_only_consumers_that_need_attention():
-    """O987."""
     reported = [
         {"state": "busy", "acks_per_s": 5.0, "drain_s": 600},
         {"state": "busy", "acks_per_s": 0.02, "no_progress_s": 45},
@@ -75,8 +77,8 @@ def test_pending_shows_rates_and_highlights_only_consumers_that_need_attention()
     assert list(table.row_styles) == [3, 4, 5]
 
 
+@pytest.mark.spec("O901")
 def test_unresponsive_client_is_shown_instead_of_the_state():
-    """O901."""
     common = {"channel": "foo", "lag": 9, "unresponsive_client": "dead"}
     rows = [
         subscription("dead", last_sent=1, state="stuck"),

@@ -14,8 +14,9 @@ from server.node.local_requests import has_access
 from server.protocol.data_requests import ReadLeader
 
 
+@pytest.mark.spec("O870")
 def test_local_url_is_refused_unless_it_matches_exactly_one_server(tmp_path, monkeypatch):
-    """O870: the kernel lists a Unix socket again for each connection, which must not count as several servers."""
+    """The kernel lists a Unix socket again for each connection, which must not count as several servers."""
     monkeypatch.setattr(local, "SOCKETS", tmp_path / "unix")
     with pytest.raises(ServerError, match="no server here accepts local://"):
         local.find_sockets("local://")
@@ -28,8 +29,9 @@ def test_local_url_is_refused_unless_it_matches_exactly_one_server(tmp_path, mon
             local.find_sockets(url)
 
 
+@pytest.mark.spec("O870")
 def test_local_url_may_match_several_nodes_of_the_same_cluster(tmp_path, monkeypatch):
-    """O870: `local://` finds servers by their Unix sockets, and any node of one cluster will do.
+    """`local://` finds servers by their Unix sockets, and any node of one cluster will do.
 
     The URL is ambiguous if it also matches a node of another cluster, a node whose socket names no cluster, or two
     nodes with the same ID.
@@ -49,6 +51,7 @@ def test_local_url_may_match_several_nodes_of_the_same_cluster(tmp_path, monkeyp
             find(url, f"stan-admin.{other}")
 
 
+@pytest.mark.spec("O870")
 @pytest.mark.parametrize(
     ("table", "url", "problem"),
     [
@@ -58,7 +61,7 @@ def test_local_url_may_match_several_nodes_of_the_same_cluster(tmp_path, monkeyp
     ],
 )
 def test_missing_socket_error_explains_which_servers_have_none(tmp_path, monkeypatch, table, url, problem):
-    """O870: an FT standby and a server of release 0.5.0 have no local socket."""
+    """An FT standby and a server of release 0.5.0 have no local socket."""
     monkeypatch.setattr(local, "SOCKETS", tmp_path / "unix")
     local.SOCKETS.write_text(table)
     with pytest.raises(ServerError) as caught:
@@ -68,14 +71,15 @@ def test_missing_socket_error_explains_which_servers_have_none(tmp_path, monkeyp
     assert caught.match(r"0\.5\.0.* NATS URL .*-allow_data_requests")
 
 
+@pytest.mark.spec("O870")
 @pytest.mark.parametrize(("pid", "uid", "expected"), [(5, 0, True), (5, 10, True), (5, 11, False), (0, 0, False)])
 def test_only_root_and_the_server_user_have_access(pid, uid, expected):
-    """O870."""
     assert has_access(pid, uid, 10) == expected
 
 
+@pytest.mark.spec("O871")
 def test_error_suggests_a_nats_url_if_no_leader_answers(monkeypatch):
-    """O871: `local://` requests are forwarded to the leader, which does not accept them if it runs release 0.5.0."""
+    """`local://` requests are forwarded to the leader, which does not accept them if it runs release 0.5.0."""
     monkeypatch.setattr(local, "find_sockets", lambda _url: ["stan-admin.7.A"])
     monkeypatch.setattr(local, "exchange", AsyncMock(side_effect=NoRespondersError))
     monkeypatch.setattr(retries, "REQUEST_TIMEOUT_S", 0.01)

@@ -46,8 +46,8 @@ def commands(command: click.Command, path: str = "") -> Iterator[tuple[str, set[
         yield from commands(child, f"{path} {name}".strip())
 
 
+@pytest.mark.spec("O660")
 def test_changing_commands_accept_yes_and_dry_run():
-    """O660."""
     options = dict(commands(typer.main.get_command(app)))
     assert {name for name, found in options.items() if not found >= {"--yes", "-y", "--dry-run"}} == READING
 
@@ -64,21 +64,22 @@ def test_only_the_named_command_is_imported(words, unused):
     assert unused not in done.stdout.split()
 
 
+@pytest.mark.spec("O872")
 def test_all_three_ways_to_request_help_print_the_same_text_for_every_command():
-    """O872: the three ways are `-h`, `--help` and the `help` command."""
+    """The three ways are `-h`, `--help` and the `help` command."""
     for words in map(str.split, ("", *SUMMARIES, *COMMANDS)):
         assert canonical(words) == words
         assert in_process(*words, "-h") == in_process("help", *words) == (0, in_process(*words, "--help").out, "")
 
 
+@pytest.mark.spec("O872")
 def test_synonyms_replace_command_words_but_not_arguments():
-    """O872."""
     assert canonical(["channel", "rm", "list"]) == ["channels", "delete", "list"]
     assert canonical(["pending", "list"]) == ["pending", "list"]
     assert "NAME cannot be ''" in in_process("channel", "rm", "", "--server", "http://").err
 
 
+@pytest.mark.spec("O872")
 def test_monitoring_option_has_the_same_names_everywhere():
-    """O872."""
     names = {"--monitor", "--monitoring", "-m"}
     assert {len(found & names) for _, found in commands(typer.main.get_command(app))} == {0, 3}

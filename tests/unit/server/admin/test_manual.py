@@ -9,8 +9,8 @@ from tests.architecture.checkout import PACKAGES, files
 from tests.support.admin_process import in_process
 
 
+@pytest.mark.spec("O874")
 def test_messages_refer_only_to_installed_manual_pages():
-    """O874."""
     paths = (*files(*PACKAGES, suffix=".py"), *files("deploy/monitoring", suffix=".yml"))
     source = "".join(path.read_text(encoding="utf-8") for path in paths)
     code = re.sub(r'(?s:""".*?""")|# .*', "", source)
@@ -20,6 +20,7 @@ def test_messages_refer_only_to_installed_manual_pages():
     assert [words for words in cited if in_process(*words.split()).status] == []
 
 
+@pytest.mark.spec("O874")
 @pytest.mark.parametrize(
     ("words", "heading"),
     [
@@ -52,7 +53,6 @@ def test_messages_refer_only_to_installed_manual_pages():
     ],
 )
 def test_names_that_earlier_releases_cite_keep_working(words: str, heading: str):
-    """O874."""
     result = in_process("manual", *words.split())
     assert result.status == 0, result.err
     assert result.out.lstrip("# ").startswith(heading)

@@ -18,9 +18,9 @@ def parsed(data, *after, step=1000):
         yield from lines.feed(data[start : start + step])
 
 
+@pytest.mark.spec("O997")
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 def test_listing_is_read_back_whatever_its_encoding_and_chunks(encoding, capsys):
-    """O997."""
     payloads = [b"", bytes(range(256)), "é\u2028\r\n\0😀\U000e0001".encode(), b"]"]
     show_each(document(MsgProto(sequence=9, data=data, reply="r")) for data in payloads)
     text = "\ufeff" + capsys.readouterr().out.replace("\n", "\r\n")
@@ -66,8 +66,8 @@ def test_empty_list_is_valid_but_empty_input_is_not():
         list(parsed(b""))
 
 
+@pytest.mark.spec("O997")
 def test_resuming_requires_the_same_message_on_the_line():
-    """O997."""
     data = b"bad\n" + GOOD + GOOD
     assert [one.place.line for one in parsed(data, 2, 7)] == [3]
     assert not list(parsed(data, 3, 7))
@@ -76,9 +76,10 @@ def test_resuming_requires_the_same_message_on_the_line():
             next(parsed(data, line, sequence))
 
 
+@pytest.mark.spec("O950")
 @pytest.mark.parametrize("is_list", [False, True])
 def test_indented_messages_are_read_and_resumed_after_any_of_them(is_list, capsys):
-    """O950: the layouts of `messages get --json`, `jq '.[]'` and `jq .`."""
+    """The layouts of `messages get --json`, `jq '.[]'` and `jq .`."""
     payloads = [bytes(range(256)), b'"}\n{\\', b"{", b""]
     source = {"source": {"channel": "}"}}
     documents = [document(MsgProto(sequence=seq, data=data)) | source for seq, data in enumerate(payloads, 1)]

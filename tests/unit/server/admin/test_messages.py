@@ -77,8 +77,8 @@ def test_dead_letter_replay_continues_with_the_next_leader_after_an_unknown_outc
     assert [type(one) for one in requests] == [ReadMessages, ReplayDeadLetters, ReplayDeadLetters]
 
 
+@pytest.mark.spec("O644")
 def test_message_copy_continues_with_the_next_leader_from_the_position_that_the_last_one_reported(asked):
-    """O644."""
     script, requests = asked
     script += [answer(4, 5, 9, stopped=responses.NOT_LEADER), answer(5, 10, 9)]
     assert run() == (9, True)

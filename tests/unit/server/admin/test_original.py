@@ -104,8 +104,9 @@ def rows(done):
     return [line.split() for line in done.out.splitlines()[1:]]
 
 
+@pytest.mark.spec("O804")
 def test_status_of_nats_streaming_server_nodes_shows_their_roles_and_what_was_not_checked(run):
-    """O804: values that nats-streaming-server does not report, such as the Raft term, are null."""
+    """Values that nats-streaming-server does not report, such as the Raft term, are null."""
     names = ("alone", "leader", "follower", "old", "active", "standby")
     found = run("status --json", *names).document
     assert [one["role"] for one in found] == [
@@ -124,8 +125,8 @@ def test_status_of_nats_streaming_server_nodes_shows_their_roles_and_what_was_no
     assert run("status", "leader", "follower").out.splitlines()[3].startswith('unknown: node "a": not checked')
 
 
+@pytest.mark.spec("O804")
 def test_unhealthy_nodes_and_ports_without_streaming_endpoints_fail_the_status(run):
-    """O804."""
     done = run("status --json", "candidate", "starting", "failed", "nats")
     found = json.loads(done.out)
     assert (done.status, [one["health"] for one in found]) == (
@@ -136,8 +137,9 @@ def test_unhealthy_nodes_and_ports_without_streaming_endpoints_fail_the_status(r
     assert found[3]["error"].endswith("is not the monitoring port of a streaming server")
 
 
+@pytest.mark.spec("O804")
 def test_queue_group_on_nats_streaming_server_is_listed_at_the_position_of_its_furthest_member(run):
-    """O804: a queue member that was sent nothing does not increase the lag that is shown for its queue group."""
+    """A queue member that was sent nothing does not increase the lag that is shown for its queue group."""
     assert rows(run("pending", "old", "candidate")) == [
         ["orders", "invoices", "billing", "500", "0", "499", "-", "-", "-", "offline"],
         ["orders", "slow", "2", "members", "900", "3", "99", "-", "-", "-"],
@@ -148,8 +150,8 @@ def test_queue_group_on_nats_streaming_server_is_listed_at_the_position_of_its_f
     assert [one["out_per_s"] for one in view["channels"]] == [0, 0]
 
 
+@pytest.mark.spec("O804")
 def test_listings_page_consistently_and_derive_missing_counts(run):
-    """O804."""
     pages = [one for at in (0, 2, 4) for one in run(f"subs ls --offset {at} --limit 2 --json", "alone").document]
     assert pages == run("channels info orders --json", "alone").document["subscriptions"]
     lags = {one["client_id"]: one["lag"] for one in pages}
@@ -158,14 +160,14 @@ def test_listings_page_consistently_and_derive_missing_counts(run):
     assert rows(run("clients ls", "standby", "active")) == [["worker", "-", "hb", "-", "-"]]
 
 
+@pytest.mark.spec("O944")
 def test_clients_cannot_be_sorted_by_rates_that_the_server_does_not_measure(run):
-    """O944."""
     done = run("clients ls --sort msgs", "alone")
     assert (done.status, done.out, "its release does not measure them" in done.err) == (1, "", True)
 
 
+@pytest.mark.spec("O804")
 @pytest.mark.parametrize("words", ["pending", "clients ls", "channels info orders"])
 def test_standby_is_not_listed_as_empty(run, words):
-    """O804."""
     done = run(words, "standby")
     assert (done.status, done.out, "is an FT standby" in done.err) == (1, "", True)

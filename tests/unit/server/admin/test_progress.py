@@ -3,6 +3,8 @@
 import io
 import threading
 
+import pytest
+
 from server.admin import progress
 from server.admin.progress import Phase, shown_phases
 
@@ -13,8 +15,8 @@ def test_line_has_what_is_known_of_the_phase():
     assert Phase("Reading", 8192, 0, 2048).line(70) == "Reading: 2.00 KB of 8.00 KB (25%) after 0:01:10"
 
 
+@pytest.mark.spec("O667")
 def test_stalled_phase_is_logged_repeatedly(monkeypatch):
-    """O667."""
     repeated = threading.Event()
 
     class Log(io.StringIO):

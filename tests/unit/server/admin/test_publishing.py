@@ -14,6 +14,7 @@ from tests.support.admin_process import in_process
 MESSAGE = ListedMessage(Place(3, 8), b"x", "")
 
 
+@pytest.mark.spec("O997")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("error", "is_uncertain"),
@@ -26,7 +27,6 @@ MESSAGE = ListedMessage(Place(3, 8), b"x", "")
     ],
 )
 async def test_failed_publish_is_reported_and_not_repeated(error, is_uncertain):
-    """O997."""
     copy = OrderedPublisher("foo", Place(2, 7))
     with pytest.raises(ServerError, match=rf"line 3 \(sequence 8\): {error}"):
         await copy.add(MESSAGE, AsyncMock(side_effect=[ClientError(error), None]))

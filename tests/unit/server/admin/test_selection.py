@@ -19,6 +19,7 @@ def page(first, last, *seqs, **more):
     return {"first": first, "next": last + 1, "end": 9, "messages": messages, "is_filtered": True} | more
 
 
+@pytest.mark.spec("O993", "O996")
 @pytest.mark.parametrize(
     ("replies", "status", "notice"),
     [
@@ -35,7 +36,6 @@ def page(first, last, *seqs, **more):
     ],
 )
 def test_search_reports_what_it_has_not_covered(monkeypatch, replies, status, notice):
-    """O993, O996."""
     script = iter(replies)
 
     async def request(_data, sent):
@@ -50,13 +50,14 @@ def test_search_reports_what_it_has_not_covered(monkeypatch, replies, status, no
     assert notice in done.err
 
 
+@pytest.mark.spec("O995")
 def test_sequences_keep_the_spellings_of_earlier_releases():
-    """O995."""
     for text in ("1000", "seq:1000", "+1000", " 1000\n", "1_000", "1000.0"):
         assert parse_range(ClusterAddress(), "foo", text, text) == (Bound(1000), Bound(1000))
     assert parse_range(ClusterAddress(), "foo", "20200131_0830", None)[0].time_ns
 
 
+@pytest.mark.spec("O995")
 @pytest.mark.parametrize(
     ("command", "status"),
     [
@@ -70,13 +71,12 @@ def test_sequences_keep_the_spellings_of_earlier_releases():
     ],
 )
 def test_invalid_range_keeps_the_exit_status_of_earlier_releases(monkeypatch, command, status):
-    """O995."""
     monkeypatch.setattr("server.admin.connection.connected", lambda *_: pytest.fail("the value was accepted"))
     for text in ("soon", "-1", "1.5", "2999-01-01", *(("0", "-0", "") if status == 2 else ())):
         done = in_process(*command.split(), text)
         assert (done.status, f"cannot be {text!r}" in done.err) == (status, True)
 
 
+@pytest.mark.spec("O995")
 def test_listing_may_start_at_sequence_0():
-    """O995."""
     assert MessageSelection(ClusterAddress(), "foo", ("0", None), None, None, b"").request.first == 0

@@ -66,8 +66,9 @@ def lines(*monitors):
     return out.getvalue().splitlines()
 
 
+@pytest.mark.spec("O474")
 def test_status_lists_nodes_by_cluster_group_and_computes_lag_within_each_group():
-    """O474: node IDs may repeat across cluster groups. The cluster group of an unreachable node is unknown."""
+    """Node IDs may repeat across cluster groups. The cluster group of an unreachable node is unknown."""
     us = Node("a", group="us", load=0.5, committed=900, applied=900)
     eu = Node("a", group="eu", load=0.042, committed=20, applied=20)
     follower = Node("b", "Follower", group="us", load=0.1, committed=890, applied=880)
@@ -82,8 +83,9 @@ def test_status_lists_nodes_by_cluster_group_and_computes_lag_within_each_group(
     ]
 
 
+@pytest.mark.spec("O800")
 def test_status_warns_about_a_channel_move_from_a_cluster_group_that_has_no_known_leader():
-    """O800: the leader counts as known if any follower of that cluster group knows it."""
+    """The leader counts as known if any follower of that cluster group knows it."""
     recipient, follower, candidate = (
         Node("a", group="eu"),
         Node("b", "Follower", group="us"),
@@ -125,8 +127,9 @@ def test_member_that_the_leader_cannot_reach_is_reported_even_if_it_is_not_monit
     assert read_nodes([node])[0].is_ready
 
 
+@pytest.mark.spec("O350")
 def test_status_lists_each_problem_once_and_escapes_control_characters():
-    """O350: followers repeat their leader's findings, which must not be listed twice."""
+    """Followers repeat their leader's findings, which must not be listed twice."""
     leader, follower, old = Node("a"), Node("b", "Follower"), Node("c", "Follower")
     lost = Problem("lost", "error", 'durable "x\u202e\x1b"', "2 lost", "Fix it")
     silent = Problem("version", "unknown", 'node "c"', "no report", "Upgrade")
@@ -142,8 +145,8 @@ def test_status_lists_each_problem_once_and_escapes_control_characters():
     assert all(node.is_ready for node in read_nodes([leader, follower, old]))
 
 
+@pytest.mark.spec("O695")
 def test_feature_level_is_shown_with_the_nodes_that_need_an_upgrade():
-    """O695."""
     node = Node("a")
     node.metrics |= {"stan_feature_level": 2, "stan_feature_level_used": 0}
     node.peers, node.awaited = {"b": 1, "c": 0}, {"b": 1, "c": 1}
@@ -165,9 +168,9 @@ def test_listings_use_the_leader_and_refuse_nodes_of_several_groups():
         best([us, follower, eu])
 
 
+@pytest.mark.spec("O647")
 @pytest.mark.parametrize(("label", "commit"), [("1a748bf", "1a748bf"), ("not set", None)])
 def test_version_and_commit_come_from_the_build_info_metric(label, commit):
-    """O647."""
     node = Node("a")
     node.metrics["stan_build_info"], node.labels = 1, {"commit": label}
     assert read_nodes([node])[0].commit == commit
@@ -175,8 +178,9 @@ def test_version_and_commit_come_from_the_build_info_metric(label, commit):
     assert (shown["VERSION"], shown["COMMIT"]) == ("1", commit or "-")
 
 
+@pytest.mark.spec("O641")
 def test_status_shows_a_node_without_a_leader_as_not_ready():
-    """O641: the server's own readiness check passes without a leader, so stan-admin must detect this case itself."""
+    """The server's own readiness check passes without a leader, so stan-admin must detect this case itself."""
     node = Node("a", "Follower")
     node.metrics["stan_leader_known"] = 0
     (found,) = read_nodes([node])
@@ -192,8 +196,8 @@ def errors(*monitors):
     return [line.split(". ")[0] for line in lines(*monitors) if line.startswith("error: ")]
 
 
+@pytest.mark.spec("O641")
 def test_status_that_lists_a_serving_leader_does_not_say_that_there_is_none():
-    """O641."""
     cut, alone = without_leader(Node("b", "Follower")), "it is not in contact with the leader"
     assert [line.partition(",")[0] for line in errors(Node("a"), cut)] == [f'error: node "b": {alone} "a"']
     assert not read_nodes([Node("a"), cut])[1].is_ready
@@ -203,8 +207,8 @@ def test_status_that_lists_a_serving_leader_does_not_say_that_there_is_none():
     assert [line.partition(",")[0] for line in errors(cut)] == [f'error: node "b": {alone} "a"']
 
 
+@pytest.mark.spec("O641")
 def test_status_that_lists_an_active_ft_server_does_not_say_that_there_is_none():
-    """O641."""
     active, standby = Node("a"), without_leader(Node("b"))
     active.document = PAGE | {"state": "FT_ACTIVE"}
     standby.document = PAGE | {"state": "FT_STANDBY", "cluster_id": ""}
@@ -214,23 +218,23 @@ def test_status_that_lists_an_active_ft_server_does_not_say_that_there_is_none()
     assert errors(standby) == ["error: FT group: no active server is known, so clients are not served"]
 
 
+@pytest.mark.spec("O809")
 def test_two_leaders_of_one_cluster_are_not_ready():
-    """O809."""
     nodes = Node("a"), Node("b"), Node("c", "Follower"), Node("d", group="other")
     assert [node.is_ready for node in read_nodes(nodes)] == [False, False, True, True]
     assert sum("several leaders serve this cluster ID" in line for line in lines(*nodes)) == 1
 
 
+@pytest.mark.spec("O656")
 def test_node_with_a_diverged_log_does_not_affect_the_lag_or_problems_shown_for_other_nodes():
-    """O656."""
     odd = Node("c", "Follower", committed=36, applied=36)
     odd.metrics["stan_leader_known"], odd.verdict = 0, ("not ready", DIVERGED)
     found = read_nodes([Node("a", committed=23, applied=23), odd])
     assert [(node.lag, [one.kind for one in node.problems]) for node in found] == [(0, []), (None, ["diverged"])]
 
 
+@pytest.mark.spec("O350", "O640")
 def test_removed_node_does_not_report_a_lost_quorum_while_a_leader_serves():
-    """O350, O640."""
     removed = Node("c", "Follower")
     removed.metrics |= {"stan_leader_known": 0, "stan_raft_is_member": 0}
     removed.verdict = ("not ready", "removed")
@@ -239,15 +243,15 @@ def test_removed_node_does_not_report_a_lost_quorum_while_a_leader_serves():
         assert "no_quorum" in [one.kind for one in read_nodes([removed, *others])[0].problems]
 
 
+@pytest.mark.spec("O640")
 def test_listings_are_read_from_a_ready_node_rather_than_one_that_was_removed_from_the_cluster():
-    """O640."""
     removed, follower = Node("a", "Follower"), Node("b", "Follower")
     removed.verdict = ("not ready", "removed")
     assert best([removed, follower]) is follower
 
 
+@pytest.mark.spec("O643")
 def test_listings_do_not_wait_for_a_node_that_hangs(monkeypatch):
-    """O643."""
     monkeypatch.setattr(listings, "STRAGGLER_S", 0.01)
     hung, follower, resumed = Node("a"), Node("b", "Follower"), threading.Event()
     hung.health = lambda: resumed.wait(30) and ("ready", "")
@@ -257,8 +261,8 @@ def test_listings_do_not_wait_for_a_node_that_hangs(monkeypatch):
         resumed.set()
 
 
+@pytest.mark.spec("O643")
 def test_failed_listing_is_retried_on_another_node_unless_the_channel_was_not_found():
-    """O643."""
     leader, follower = Node("a"), Node("b", "Follower")
 
     def read(monitor, error):
@@ -271,8 +275,8 @@ def test_failed_listing_is_retried_on_another_node_unless_the_channel_was_not_fo
         read_from_best([follower, leader], lambda one: read(one, UnknownNameError("no such channel")))
 
 
+@pytest.mark.spec("O913")
 def test_status_shows_the_last_scrub_and_never_implies_one(monkeypatch):
-    """O913."""
     monkeypatch.setattr("server.admin.status.now_ns", lambda: 20_000 * 10**9)
     cases = {"-": (None, None), "never": (0, None), "5m ago": (19_700, 0), "5h ago, 2 bad": (1, 2)}
     nodes = [NodeRow(url="", health="ready", scrubbed=at, scrub_findings=found) for at, found in cases.values()]

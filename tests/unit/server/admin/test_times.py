@@ -64,9 +64,10 @@ def central_europe(monkeypatch):
     time.tzset()
 
 
+@pytest.mark.spec("O651")
 @pytest.mark.usefixtures("central_europe")
 def test_printed_timestamps_parse_back_to_the_same_instant():
-    """O651: times from tables, JSON output and both log formats can be passed back as arguments."""
+    """Times from tables, JSON output and both log formats can be passed back as arguments."""
     for zone in (UTC, None):
         assert parse_time_ns(rfc3339(NOW + 999_999_999, zone), NOW) == NOW + 999_999_999
     record = logging.makeLogRecord({"created": NOW / 10**9 + 0.25, "levelno": logging.INFO, "msg": "text"})
@@ -75,6 +76,7 @@ def test_printed_timestamps_parse_back_to_the_same_instant():
     assert parse_time_ns(as_json, NOW) == parse_time_ns(as_text, NOW) == NOW + 250_000_000
 
 
+@pytest.mark.spec("O651")
 @pytest.mark.usefixtures("central_europe")
 @pytest.mark.parametrize(
     ("text", "reason"),
@@ -85,28 +87,28 @@ def test_printed_timestamps_parse_back_to_the_same_instant():
     ],
 )
 def test_a_time_in_a_daylight_saving_change_needs_an_offset(text, reason):
-    """O651."""
     with pytest.raises(AmbiguousError, match=reason):
         parse_time_ns(text, NOW)
     assert parse_time_ns(f"{text}+02:00", NOW) == parse_time_ns(f"{text}+01:00", NOW) - 3600 * 10**9
 
 
+@pytest.mark.spec("O651")
 @pytest.mark.usefixtures("central_europe")
 def test_read_only_commands_accept_ambiguous_times():
-    """O651: an example is a local time that occurs twice when daylight saving time ends."""
+    """An example is a local time that occurs twice when daylight saving time ends."""
     for text in ("2023-10-29T02:30", "2023-03-26T02:30", "2023-11-14+01:00"):
         assert parse_time_ns(text, NOW, is_strict=False) == int(datetime.fromisoformat(text).timestamp()) * 10**9
     assert parse_time_ns("+5m", NOW, is_strict=False) == NOW - 300 * 10**9
 
 
+@pytest.mark.spec("O650")
 def test_digits_are_a_sequence_even_if_they_look_like_a_date():
-    """O650."""
     assert [parse_sequence(text) for text in ("0", "007", "20260331", "seq:20260331")] == [0, 7, 20260331, 20260331]
     assert {parse_sequence(text) for text in ("", " 7", "+7", "1_000", "1,000", "1.000", "\u0667")} == {None}
 
 
+@pytest.mark.spec("O949")
 def test_advice_spells_a_number_as_the_time_that_it_resembles():
-    """O949."""
     for text in ("1700000000", "1700000000000", "1700000000000000", "1700000000000000000", "1700000000.0"):
         assert parse_time_ns(time_advice(text).split()[-1], 0) == NOW
     assert time_advice("20231114").endswith("write 2023-11-14")

@@ -40,8 +40,8 @@ def subscribe_error(leader, client, channel, **options):
     return leader.answer("r.sub.in", pb.SubscriptionResponse).error
 
 
+@pytest.mark.spec("B64")
 def test_concurrent_requests_create_a_channel_once(leader):
-    """B64."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     me.publish("foo")
@@ -52,8 +52,8 @@ def test_concurrent_requests_create_a_channel_once(leader):
     assert [(one.name, one.channel_id) for one in creations(leader)] == [("foo", 1), ("bar", 2)]
 
 
+@pytest.mark.spec("B63")
 def test_a_channel_name_that_differs_only_by_case_is_refused(leader):
-    """B63."""
     me = leader.client()
     text = responses.case_conflict("FOO", "foo")
     leader.feed(me.publish_bytes("foo") + me.publish_bytes("FOO"))
@@ -65,8 +65,8 @@ def test_a_channel_name_that_differs_only_by_case_is_refused(leader):
     assert list(leader.store.state.channels) == ["foo"]
 
 
+@pytest.mark.spec("O214")
 def test_refused_channel_creations_are_logged_once_per_second_with_a_count(caplog):
-    """O214."""
     with leading(limits=StoreLimits(max_channels=1)) as leader:
         me = leader.client()
         me.publish("a")
@@ -94,8 +94,8 @@ def test_channel_ids_are_never_reused():
         assert [one.channel_id for one in creations(leader)] == [1, 2]
 
 
+@pytest.mark.spec("B271", "B336")
 def test_redelivery_counts_are_deleted_with_their_channel():
-    """B271, B336."""
     with leading(limits=StoreLimits(max_inactivity_ns=10**9)) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", durable="d")
@@ -113,8 +113,8 @@ def test_redelivery_counts_are_deleted_with_their_channel():
 # ---- limits of channels
 
 
+@pytest.mark.spec("B333", "O505", "O506")
 def test_new_channel_takes_each_limit_from_the_most_specific_pattern_or_else_the_global_limits():
-    """B333, O505, O506."""
     channels = {
         "foo.*": ChannelLimits(max_msgs=3),
         "foo.big": ChannelLimits(max_msgs=0, max_bytes=2 * 10**9),
@@ -140,9 +140,9 @@ def test_new_channel_takes_each_limit_from_the_most_specific_pattern_or_else_the
         }
 
 
+@pytest.mark.spec("O511", "B327")
 @pytest.mark.parametrize(("store", "overhead"), [("FILE", 40), ("MEMORY", 0)])
 def test_a_file_store_counts_40_extra_bytes_per_message_towards_max_bytes(store, overhead):
-    """O511, B327."""
     with leading(
         store=store, dir="data", limits=StoreLimits(channels={"foo": ChannelLimits(max_bytes=1000)})
     ) as leader:
@@ -154,8 +154,8 @@ def test_a_file_store_counts_40_extra_bytes_per_message_towards_max_bytes(store,
         assert foo.count == 1000 // (size + overhead)
 
 
+@pytest.mark.spec("B330", "B333", "O502", "O506")
 def test_per_channel_max_subs_overrides_the_global_one():
-    """B330, B333, O502, O506."""
     channels = {
         "few": ChannelLimits(max_subs=1),
         "more.>": ChannelLimits(max_subs=3),
@@ -173,8 +173,8 @@ def test_per_channel_max_subs_overrides_the_global_one():
         assert subscribe_error(leader, me, "few", durable="d") == ""
 
 
+@pytest.mark.spec("B332")
 def test_per_channel_limits_apply_even_if_the_global_ones_are_unlimited():
-    """B332."""
     zeros = dict.fromkeys(("max_channels", "max_subs", "max_msgs", "max_bytes"), 0)
     with leading(limits=StoreLimits(**zeros, channels={"foo.>": ChannelLimits(max_msgs=2, max_subs=1)})) as leader:
         me = leader.client()
@@ -187,8 +187,8 @@ def test_per_channel_limits_apply_even_if_the_global_ones_are_unlimited():
         assert [subscribe_error(leader, me, "bar.0") for _ in range(5)] == [""] * 5
 
 
+@pytest.mark.spec("B334", "O508")
 def test_recovered_channels_get_the_new_limits_before_clients_are_served():
-    """B334, O508."""
     with leading(limits=StoreLimits(max_msgs=10)) as leader:
         me = leader.client()
         for name in ("foo.a", "foo.b", "bar"):
@@ -204,8 +204,9 @@ def test_recovered_channels_get_the_new_limits_before_clients_are_served():
         assert ranges == {"foo.a": (7, 10), "foo.b": (5, 10), "bar": (1, 10)}
 
 
+@pytest.mark.spec("O508")
 def test_a_new_leader_with_different_limits_warns(caplog):
-    """O508: an outdated configuration file on one node could otherwise remove messages unnoticed."""
+    """An outdated configuration file on one node could otherwise remove messages unnoticed."""
     with leading(limits=StoreLimits(max_msgs=10)) as leader:
         leader.client().publish("foo", 10)
         leader.is_clustered = True
@@ -219,9 +220,10 @@ def test_a_new_leader_with_different_limits_warns(caplog):
         assert ' channels=1, "foo" has max_age=1h0m0s instead of 0s' in caplog.text
 
 
+@pytest.mark.spec("O227")
 @pytest.mark.parametrize("is_beginning", [False, True], ids=["while serving", "while beginning"])
 def test_a_reload_that_reverts_uncommitted_channel_limits_takes_effect(leader, is_beginning):
-    """O227: the first change of the limits is still waiting for a quorum when the reload restores the old values."""
+    """The first change of the limits is still waiting for a quorum when the reload restores the old values."""
     leader.client().publish("foo", 3)
     leader.log.is_applying_at_once = False
     if is_beginning:  # like a node whose outdated file is corrected just as it becomes leader
@@ -238,8 +240,8 @@ def test_a_reload_that_reverts_uncommitted_channel_limits_takes_effect(leader, i
     assert leader.channel("foo").limits.max_msgs == StoreLimits().max_msgs
 
 
+@pytest.mark.spec("B334", "O507")
 def test_lowered_limits_refuse_new_channels_and_subscriptions_but_keep_existing_ones():
-    """B334, O507."""
     with leading() as leader:
         me = leader.client()
         for name in ("a", "b", "c"):
@@ -257,8 +259,9 @@ def test_lowered_limits_refuse_new_channels_and_subscriptions_but_keep_existing_
         assert [ack.error for ack in leader.pub_acks()] == ["", "", "", responses.TOO_MANY_CHANNELS]
 
 
+@pytest.mark.spec("O227", "O508")
 def test_much_lower_channel_limits_are_applied_in_steps_at_startup_and_on_reload(leader, monkeypatch):
-    """O227, O508: a single log entry that removed thousands of messages would stall all clients."""
+    """A single log entry that removed thousands of messages would stall all clients."""
     monkeypatch.setattr("server.broker.removal_steps.STEP_MESSAGES", 3)
     leader.client().publish("foo", 20)
     restart_with(leader, max_msgs=12)

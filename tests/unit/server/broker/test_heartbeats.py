@@ -12,8 +12,8 @@ def due(beats, now_ns):
     return [session.client_id for session in beats.take_due(now_ns)]
 
 
+@pytest.mark.spec("B74")
 def test_a_ping_triggers_an_immediate_heartbeat_only_for_a_failing_client():
-    """B74."""
     beats = Heartbeats(interval_ns=1000, fail_count=5)
     beats.start("a", 0)
     assert not beats.expedite("a", 10)
@@ -62,8 +62,8 @@ def beat(leader, seconds, *, answers=True, step_s=0.1):
     return count
 
 
+@pytest.mark.spec("B74")
 def test_many_pings_of_a_failing_client_trigger_one_heartbeat():
-    """B74."""
     with leading(hb_interval_ns=100 * S, hb_timeout_ns=S) as leader:
         me = leader.client()
         leader.loop.move(101.5)
@@ -81,8 +81,8 @@ def test_all_clients_share_one_heartbeat_timer(leader):
     assert timers(leader) == 1
 
 
+@pytest.mark.spec("B345")
 def test_a_heartbeat_result_that_arrives_after_the_close_is_ignored(leader):
-    """B345."""
     me = leader.client()
     leader.loop.move(1)
     (frame,) = heartbeats(leader)
@@ -94,8 +94,8 @@ def test_a_heartbeat_result_that_arrives_after_the_close_is_ignored(leader):
     assert heartbeats(leader) == []
 
 
+@pytest.mark.spec("B344", "B396")
 def test_a_new_leader_resets_heartbeat_intervals_and_failure_counts(leader):
-    """B344, B396."""
     leader.client()
     leader.loop.move(5.5)
     leader.crash()

@@ -71,9 +71,10 @@ def test_closed_subscription_is_not_woken():
         assert leader.seqs("in") == []
 
 
+@pytest.mark.spec("B81", "B221")
 @pytest.mark.parametrize("outcome", ["loaded", "timed out", "given up"])
 def test_subscribe_that_waits_for_the_store_can_time_out_or_be_cancelled(outcome):
-    """B81, B221: a subscription that starts at a point in time must wait until the store has found its first message.
+    """A subscription that starts at a point in time must wait until the store has found its first message.
 
     The request times out after 2 s, and the wait does not shift a relative start time.
     """
@@ -128,10 +129,11 @@ def test_waiting_for_a_read_is_not_a_delivery_attempt(deliveries, group):
         assert (len(leader.seqs("in")), leader.delivery().pending) == (3 - deliveries, 0)
 
 
+@pytest.mark.spec("B328")
 @pytest.mark.parametrize("read_s", [4, 8])
 @pytest.mark.parametrize("is_database", [False, True])
 def test_new_leader_waits_to_find_expired_messages(read_s, is_database):
-    """B328: expired messages are removed before clients are served, unless the database takes more than 5 s."""
+    """Expired messages are removed before clients are served, unless the database takes more than 5 s."""
     with leading(limits=StoreLimits(max_age_ns=SECOND_NS)) as leader:
         leader.client().publish("foo")
         leader.lose()
@@ -154,8 +156,9 @@ class SlowSizes(SlowReads):
         leader.store.reads.measure_for = lambda _operation: None if self.waiters is None else self
 
 
+@pytest.mark.spec("B328")
 def test_new_leader_serves_during_a_long_expiry_and_delivers_no_expired_message():
-    """B328: that includes the messages that expire during the removal."""
+    """That includes the messages that expire during the removal."""
     with leading(limits=StoreLimits(max_age_ns=20 * SECOND_NS)) as leader:
         me = leader.client()
         me.subscribe("foo", "old", ack_wait_s=1, max_in_flight=1)
@@ -179,9 +182,9 @@ def test_new_leader_serves_during_a_long_expiry_and_delivers_no_expired_message(
         assert leader.channel("foo").count == 0
 
 
+@pytest.mark.spec("O971")
 @pytest.mark.parametrize(("max_msgs", "count"), [(2, 2), (10, 6)])
 def test_lower_limit_waits_for_its_sizes_and_is_dropped_if_it_is_raised_meanwhile(max_msgs, count):
-    """O971."""
     with leading() as leader:
         me = leader.client()
         me.publish("foo", 5)

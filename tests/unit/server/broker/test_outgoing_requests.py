@@ -50,6 +50,7 @@ def test_a_timeout_yields_none_and_a_late_reply_is_ignored(asked):
     assert asked.answers == [None]
 
 
+@pytest.mark.spec("B51", "B24")
 @pytest.mark.parametrize(
     ("headers", "payload", "answer"),
     [
@@ -60,7 +61,6 @@ def test_a_timeout_yields_none_and_a_late_reply_is_ignored(asked):
     ],
 )
 def test_no_responders_status_is_not_a_reply_but_an_empty_payload_is(asked, headers, payload, answer):
-    """B51, B24."""
     asked.answer(asked.ask(), payload, headers)
     assert asked.answers == [answer]
 
@@ -89,8 +89,9 @@ def test_losing_leadership_cancels_requests_without_a_callback(asked):
     assert asked.loop.timers() == []
 
 
+@pytest.mark.spec("B401")
 def test_requests_that_the_leader_has_sent_do_not_time_out_while_its_lease_has_lapsed(asked):
-    """B401: the leader reads no replies during that time, so each timeout restarts when the lease is renewed."""
+    """The leader reads no replies during that time, so each timeout restarts when the lease is renewed."""
     frame = asked.ask(1.0)
     asked.ask(2.0)
     asked.loop.move(0.9)

@@ -18,8 +18,9 @@ def send(leader, message, subject=None):
     return [ack.error for ack in leader.pub_acks()]
 
 
+@pytest.mark.spec("B90", "B91", "B94")
 def test_publish_with_an_invalid_guid_channel_subject_or_client_is_refused(leader):
-    """B90, B91, B94: a publish identifies its client by the connection ID if it has one, or else by the client ID."""
+    """A publish identifies its client by the connection ID if it has one, or else by the client ID."""
     leader.client()
     good = pb.PubMsg(clientID="me", guid="g", subject="foo", data=b"x")
     assert send(leader, good) == [""]
@@ -35,9 +36,10 @@ def test_publish_with_an_invalid_guid_channel_subject_or_client_is_refused(leade
     assert leader.channel("foo").last_seq == 2
 
 
+@pytest.mark.spec("B90")
 @pytest.mark.parametrize(("excess", "is_answered"), [(-1, True), (0, True), (1, False)])
 def test_reply_to_a_huge_guid_stays_within_the_max_payload(leader, excess, is_answered):
-    """B90: a larger reply would make NATS close the server's connection, which affects all clients."""
+    """A larger reply would make NATS close the server's connection, which affects all clients."""
     overhead = pb.PubAck(guid="g" * MAX_PAYLOAD, error=responses.INVALID_PUBLISH).ByteSize() - MAX_PAYLOAD
     message = pb.PubMsg(clientID="nobody", guid="g" * (MAX_PAYLOAD - overhead + excess), subject="foo")
     assert message.ByteSize() <= MAX_PAYLOAD
@@ -46,8 +48,8 @@ def test_reply_to_a_huge_guid_stays_within_the_max_payload(leader, excess, is_an
     assert replies == ([(MAX_PAYLOAD + excess, True, responses.INVALID_PUBLISH)] if is_answered else [])
 
 
+@pytest.mark.spec("O220")
 def test_low_disk_space_refuses_publishes_but_not_acks_closes_or_connects(leader, caplog):
-    """O220."""
     me = leader.client()
     sub = me.subscribe("foo", "in")
     me.publish("foo", 3)

@@ -25,9 +25,10 @@ def session(leader: Leader, client_id: str, count: int = 1) -> None:
     client.close()
 
 
+@pytest.mark.spec("O940")
 @pytest.mark.parametrize("is_traced", [False, True])
 def test_interleaved_publishes_are_counted_for_their_clients_on_both_paths(is_traced: bool) -> None:
-    """O940: the clients' counts add up to the server's totals."""
+    """The clients' counts add up to the server's totals."""
     with leading() as leader:
         leader.parser.observe(leader.leadership.components.refusal_log, is_traced=is_traced)
         one, two, _ = map(leader.client, ("one", "two", "idl"))
@@ -42,8 +43,9 @@ def test_interleaved_publishes_are_counted_for_their_clients_on_both_paths(is_tr
         assert leader.parser.received_bytes == 15 * size + 500
 
 
+@pytest.mark.spec("O940", "B91")
 def test_publish_counts_for_the_client_that_the_server_has_checked() -> None:
-    """O940, B91: the connection ID decides, and without one the client ID."""
+    """The connection ID decides, and without one the client ID."""
     with leading() as leader:
         one, _ = leader.client("one"), leader.client("two")
         for client_id, conn_id in [("two", one.conn_id), ("", one.conn_id), ("two", b""), ("one", b"unknown")] * 2:
@@ -52,8 +54,8 @@ def test_publish_counts_for_the_client_that_the_server_has_checked() -> None:
         assert [counted(leader, name)[0] for name in ("one", "two")] == [4, 2]
 
 
+@pytest.mark.spec("O940")
 def test_refused_publishes_count_unless_the_client_is_unknown() -> None:
-    """O940."""
     with leading() as leader:
         client = leader.client()
         client.publish("a", 2)
@@ -65,8 +67,9 @@ def test_refused_publishes_count_unless_the_client_is_unknown() -> None:
         assert (counted(leader, "me")[0], counted(leader, "unknown")[0]) == (7, 0)
 
 
+@pytest.mark.spec("O940")
 def test_rates_cover_the_current_and_the_previous_period() -> None:
-    """O940: a client that has just connected is measured over the same time as the others."""
+    """A client that has just connected is measured over the same time as the others."""
     with leading() as leader:
         rates, steady = rates_of(leader), leader.client("steady")
         for _ in range(2 * PERIOD_S + 5):
@@ -80,8 +83,8 @@ def test_rates_cover_the_current_and_the_previous_period() -> None:
         assert counted(leader, "steady") == (0, 0)
 
 
+@pytest.mark.spec("O941")
 def test_closed_client_is_measured_across_its_connections_and_then_forgotten() -> None:
-    """O941."""
     with leading() as leader:
         for _ in range(3):
             session(leader, "cron", 2)
@@ -93,8 +96,9 @@ def test_closed_client_is_measured_across_its_connections_and_then_forgotten() -
         assert counted(leader, "cron")[0] == 2
 
 
+@pytest.mark.spec("O941")
 def test_closed_clients_beyond_the_memory_limit_lose_only_their_names(monkeypatch: pytest.MonkeyPatch) -> None:
-    """O941: a client that has connected again is not affected."""
+    """A client that has connected again is not affected."""
     monkeypatch.setattr(publish_rates, "CLOSED_MAX_BYTES", 2 * (METER_BYTES + 1))
     with leading() as leader:
         rates = rates_of(leader)
@@ -112,8 +116,8 @@ def test_closed_clients_beyond_the_memory_limit_lose_only_their_names(monkeypatc
         assert rates.unnamed.rate(rates.now_ns()) == (0, 0)
 
 
+@pytest.mark.spec("O940")
 def test_new_leadership_measures_from_its_own_start() -> None:
-    """O940."""
     with leading() as leader:
         client = leader.client()
         client.publish("a", 50)

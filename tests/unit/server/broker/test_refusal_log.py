@@ -32,6 +32,7 @@ def errors(caplog):
     return take
 
 
+@pytest.mark.spec("O221")
 @pytest.mark.parametrize(
     ("fields", "line"),
     [
@@ -49,13 +50,12 @@ def errors(caplog):
     ],
 )
 def test_invalid_subscribe_is_logged(leader, errors, fields, line):
-    """O221."""
     leader.feed(leader.client().subscribe_bytes("foo", "in", fields=fields))
     assert errors() == [line]
 
 
+@pytest.mark.spec("O214", "O221")
 def test_subscribe_refused_for_a_conflict_or_a_limit_is_logged(errors):
-    """O214, O221."""
     with leading(limits=StoreLimits(max_channels=1, max_subs=1)) as leader:
         me = leader.client()
         me.subscribe("foo", "in", durable="d")
@@ -72,9 +72,9 @@ def test_subscribe_refused_for_a_conflict_or_a_limit_is_logged(errors):
         assert errors()[0] == f'Creating channel "FOO" failed: {responses.case_conflict("FOO", "foo")}'
 
 
+@pytest.mark.spec("O221")
 @pytest.mark.parametrize(("verb", "name"), [("unsub", "unsub"), ("subclose", "sub close")])
 def test_refused_unsubscribe_and_close_requests_are_logged(leader, errors, verb, name):
-    """O221."""
     me, you = leader.client(), leader.client("you")
     me.subscribe("foo", "in")
     leader.feed(leader.message(f"_STAN.{verb}.{CLUSTER_ID}", b"\xff", "r"))
@@ -87,8 +87,8 @@ def test_refused_unsubscribe_and_close_requests_are_logged(leader, errors, verb,
     ]
 
 
+@pytest.mark.spec("O221")
 def test_refused_connect_and_close_requests_are_logged(leader, errors):
-    """O221."""
     leader.feed(leader.message(f"_STAN.discover.{CLUSTER_ID}", b"\xff", "r"))
     leader.loop.move(1)
     leader.feed(Client(leader, "me").connect_bytes(heartbeatInbox=""))
@@ -104,6 +104,7 @@ def test_refused_connect_and_close_requests_are_logged(leader, errors):
     ]
 
 
+@pytest.mark.spec("O221")
 @pytest.mark.parametrize(
     ("message", "shown"),
     [
@@ -114,7 +115,6 @@ def test_refused_connect_and_close_requests_are_logged(leader, errors):
     ],
 )
 def test_refused_publish_is_logged_with_client_and_channel_but_without_data(leader, errors, message, shown):
-    """O221."""
     leader.client()
     if isinstance(message, pb.PubMsg):
         message.data = b"secret"
@@ -122,8 +122,8 @@ def test_refused_publish_is_logged_with_client_and_channel_but_without_data(lead
     assert errors() == [f"Received invalid client publish message {shown}"]
 
 
+@pytest.mark.spec("O220")
 def test_publish_that_cannot_be_stored_is_logged_with_its_nats_subject(errors):
-    """O220."""
     with leading(limits=StoreLimits(max_channels=1)) as leader:
         me = leader.client()
         leader.feed(me.publish_bytes("foo") + me.publish_bytes("bar"))
@@ -136,9 +136,9 @@ def test_publish_that_cannot_be_stored_is_logged_with_its_nats_subject(errors):
         ]
 
 
+@pytest.mark.spec("O221", "B110")
 @pytest.mark.parametrize("is_traced", [False, True])
 def test_an_ack_is_logged_only_if_its_channel_is_unknown(leader, errors, caplog, is_traced):
-    """O221, B110."""
     if is_traced:
         caplog.set_level(5, logger="server")
         leader.leadership.adopt_trace()
@@ -155,8 +155,8 @@ def test_an_ack_is_logged_only_if_its_channel_is_unknown(leader, errors, caplog,
     assert leader.delivery().pending == 1
 
 
+@pytest.mark.spec("O221", "B143")
 def test_a_request_that_waits_for_its_connect_is_logged_only_when_it_times_out(errors):
-    """O221, B143."""
     with leading(limits=StoreLimits(channels={"foo": ChannelLimits()}), partitioning=True) as leader:
         late = Client(leader, "late")
         requests = late.publish_bytes("foo") + late.subscribe_bytes("foo", "in") + late.close_bytes()
@@ -171,8 +171,8 @@ def test_a_request_that_waits_for_its_connect_is_logged_only_when_it_times_out(e
         ]
 
 
+@pytest.mark.spec("O221")
 def test_each_kind_of_refusal_is_logged_once_per_second_with_a_count(leader, errors):
-    """O221."""
     me = leader.client()
     me.publish("foo")
     for _ in range(2):
@@ -191,16 +191,17 @@ def test_each_kind_of_refusal_is_logged_once_per_second_with_a_count(leader, err
     assert len(line) <= 1000
 
 
+@pytest.mark.spec("O214")
 def test_case_conflicts_of_different_channels_share_one_log_rate_limit(leader, errors):
-    """O214."""
     me = leader.client()
     leader.feed(b"".join(me.publish_bytes(f"foo{number}") for number in range(10)))
     leader.feed(b"".join(me.publish_bytes(f"FOO{number}") for number in range(10)))
     assert len(errors()) == 2
 
 
+@pytest.mark.spec("B400")
 def test_requests_that_fail_because_leadership_ended_are_not_logged_as_refused(leader, errors):
-    """B400: the state machine has not refused them, and the next leader may accept them."""
+    """The state machine has not refused them, and the next leader may accept them."""
     me = leader.client()
     me.publish("foo")
     leader.log.is_applying_at_once = False
@@ -210,8 +211,8 @@ def test_requests_that_fail_because_leadership_ended_are_not_logged_as_refused(l
     assert errors() == []
 
 
+@pytest.mark.spec("O221")
 def test_a_request_with_a_non_text_subject_is_logged_and_answered(leader, errors):
-    """O221."""
     roles = leader.leadership.components
     for handle in (
         roles.subscriptions.subscribe,

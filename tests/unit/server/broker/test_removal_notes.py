@@ -36,8 +36,8 @@ def work(leader, acked=6, **kind):
     return me, durable
 
 
+@pytest.mark.spec("O933")
 def test_deletions_name_their_cause():
-    """O933."""
     with noting(max_inactivity_ns=5 * S) as (leader, notes):
         me = leader.client()
         me.publish("foo", 3)
@@ -50,8 +50,8 @@ def test_deletions_name_their_cause():
         ]
 
 
+@pytest.mark.spec("O935")
 def test_purge_of_many_steps_and_requests_is_logged_once(monkeypatch):
-    """O935."""
     monkeypatch.setattr(removal_steps, "STEP_MESSAGES", 2)
     monkeypatch.setattr(channels, "PURGE_BUDGET_NS", 0)
     with noting() as (leader, notes):
@@ -62,9 +62,10 @@ def test_purge_of_many_steps_and_requests_is_logged_once(monkeypatch):
         assert notes == [f'channel="foo" action=purge first={a} last={b} {BY_ANN}' for a, b in ((1, 7), (8, 8))]
 
 
+@pytest.mark.spec("O935")
 @pytest.mark.parametrize(("is_interrupted", "chunk", "last"), [(False, 1, 3), (True, 10, 2)])
 def test_replay_of_dead_letters_is_logged_once(monkeypatch, is_interrupted, chunk, last):
-    """O935: a copy removes nothing."""
+    """A copy removes nothing."""
     monkeypatch.setattr(republishing, "CHUNK_MAX_COUNT", chunk)
     with noting() as (leader, notes):
         me = leader.client()
@@ -76,9 +77,9 @@ def test_replay_of_dead_letters_is_logged_once(monkeypatch, is_interrupted, chun
         assert notes == [f'channel="dead" action=replay first=1 last={last} {BY_ANN}']
 
 
+@pytest.mark.spec("O933")
 @pytest.mark.parametrize(("kind", "owner"), [({}, 'client="me"'), ({"group": "g"}, 'group="g"')])
 def test_changes_of_a_durable_name_it_and_its_position(kind, owner):
-    """O933."""
     with noting() as (leader, notes):
         work(leader, **kind)
 
@@ -97,8 +98,9 @@ def test_changes_of_a_durable_name_it_and_its_position(kind, owner):
         ]
 
 
+@pytest.mark.spec("O934")
 def test_refused_operation_is_not_logged():
-    """O934: the subscription ends in the same entry, just before the skip."""
+    """The subscription ends in the same entry, just before the skip."""
     with noting() as (leader, notes):
         me, durable = work(leader)
         leader.log.is_applying_at_once = False
@@ -109,8 +111,8 @@ def test_refused_operation_is_not_logged():
         assert (answers(leader), notes) == ([{"error": "stan: invalid subscription"}], [])
 
 
+@pytest.mark.spec("O933")
 def test_names_cannot_break_or_forge_a_line():
-    """O933."""
     with noting() as (leader, notes):
         leader.client().publish('a"b%s')
         ask(leader, "change.channels.purge", channel='a"b%s', id=1, first=2, **{"from": '" via=local\n\x1b[0m\ud800'})
@@ -118,11 +120,12 @@ def test_names_cannot_break_or_forge_a_line():
         assert notes == [rf'channel="a\"b%s" action=purge first=1 last=1 reason=operator {by}']
 
 
+@pytest.mark.spec("O933")
 @pytest.mark.parametrize(
     "limits", [{"max_msgs": 3}, {"max_bytes": 200}, {"max_age_ns": S}, {"remove_acked": True}], ids=str
 )
 def test_routine_removals_are_not_logged(limits):
-    """O933: nor are those of a new leader with the same settings."""
+    """Nor are those of a new leader with the same settings."""
     with noting(**limits) as (leader, notes):
         me, durable = work(leader)
         leader.crash()
@@ -146,6 +149,7 @@ QUEUE = {"remove_acked": True}
 FULL = {"refuse_when_full": True}
 
 
+@pytest.mark.spec("O936")
 @pytest.mark.parametrize("change", [reload, restart])
 @pytest.mark.parametrize(
     ("before", "after", "first_seq", "details"),
@@ -162,7 +166,6 @@ FULL = {"refuse_when_full": True}
     ],
 )
 def test_change_of_settings_logs_what_it_removes_once(monkeypatch, change, before, after, first_seq, details):
-    """O936."""
     monkeypatch.setattr(removal_steps, "STEP_MESSAGES", 2)
     with noting(**before) as (leader, notes):
         work(leader)
@@ -176,8 +179,8 @@ def test_change_of_settings_logs_what_it_removes_once(monkeypatch, change, befor
         assert notes == [f'channel="foo" action=trim first=1 {details}'] * bool(details)
 
 
+@pytest.mark.spec("O936")
 def test_history_is_logged_when_a_new_leader_stops_waiting_for_a_quorum():
-    """O936."""
     with noting() as (leader, notes):
         work(leader)
         leader.is_clustered, leader.may_tighten_limits, leader.are_limits_confirmed = True, False, False

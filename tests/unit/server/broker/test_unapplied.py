@@ -35,8 +35,8 @@ def applied(machine, subscription_id):
     return machine.state.subscriptions[subscription_id]
 
 
+@pytest.mark.spec("B345")
 def test_a_closing_client_is_unknown_unless_the_close_is_refused(unapplied):
-    """B345."""
     other = unapplied.client("other")
     assert unapplied.client_of_connection(b"conn") is other is not None
     unapplied.begin_client_close("other")
@@ -52,8 +52,8 @@ def test_subscription_ids_are_never_reused_even_across_leaders(machine, unapplie
     assert unapplied.new_subscription_id() == 10
 
 
+@pytest.mark.spec("B127")
 def test_subscription_changes_are_visible_before_they_are_applied(machine, unapplied):
-    """B127."""
     plain, first, second = (applied(machine, one) for one in (1, 3, 4))
     new = subscribe(5, client_id="other")
     unapplied.register(new)
@@ -70,8 +70,8 @@ def test_subscription_changes_are_visible_before_they_are_applied(machine, unapp
     assert unapplied.latest_with_inbox(1, new.inbox) is None
 
 
+@pytest.mark.spec("B337")
 def test_channel_with_a_subscription_under_way_is_in_use(machine, unapplied):
-    """B337."""
     machine.apply(*(CloseSubscription(one) for one in (1, 3, 4)))
     channel = machine.state.channels["foo"]
     assert not unapplied.has_online(channel)
@@ -82,8 +82,8 @@ def test_channel_with_a_subscription_under_way_is_in_use(machine, unapplied):
     assert not unapplied.has_online(channel)
 
 
+@pytest.mark.spec("B282", "B288")
 def test_durable_lookup_sees_unapplied_subscribes_and_unsubscribes(machine, unapplied):
-    """B282, B288."""
     key = ("me", 1, "d")
     assert unapplied.durable(key) is applied(machine, 2)
     again = subscribe(2, durable="d", inbox="again")
@@ -96,8 +96,8 @@ def test_durable_lookup_sees_unapplied_subscribes_and_unsubscribes(machine, unap
     assert unapplied.durable(key) is None
 
 
+@pytest.mark.spec("B315", "B316")
 def test_queue_group_is_offline_from_its_last_close_until_the_next_join(machine, unapplied):
-    """B315, B316."""
     first, second = applied(machine, 3), applied(machine, 4)
     key = group_key(first)
     unapplied.end(first.ack_inbox, is_removed=False)
@@ -108,6 +108,7 @@ def test_queue_group_is_offline_from_its_last_close_until_the_next_join(machine,
     assert not unapplied.is_offline(key)
 
 
+@pytest.mark.spec("B330", "B127")
 @pytest.mark.parametrize(
     ("ending", "is_removed", "count"),
     [((), False, 4), ((1,), True, 3), ((3,), False, 3), ((3, 4), False, 3), ((3, 4), True, 2)],
@@ -115,7 +116,6 @@ def test_queue_group_is_offline_from_its_last_close_until_the_next_join(machine,
 def test_max_subs_counts_offline_durables_but_not_unsubscribes_that_are_still_unapplied(
     machine, unapplied, ending, is_removed, count
 ):
-    """B330, B127."""
     for one in ending:
         unapplied.end(applied(machine, one).ack_inbox, is_removed=is_removed)
     assert [unapplied.can_add_subscription(1, maximum) for maximum in (count, count + 1)] == [False, True]

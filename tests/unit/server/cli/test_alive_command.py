@@ -78,12 +78,12 @@ def tls_block(directory: Path, extra: str = "") -> str:
     return f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}"\n{extra} }}\n'
 
 
+@pytest.mark.spec("O945")
 @pytest.mark.slow
 @pytest.mark.parametrize(("scheme", "limit_mib"), [("http", 15), ("https", 20)])
 def test_check_of_a_server_with_a_configuration_file_needs_little_memory(
     tmp_path: Path, scheme: str, limit_mib: int
 ) -> None:
-    """O945."""
     port = free_port()
     config = tmp_path / "stan.conf"
     config.write_text(f"{tls_block(tmp_path)}{scheme}_port: {port}")
@@ -100,11 +100,11 @@ def test_check_of_a_server_with_a_configuration_file_needs_little_memory(
     assert int(peak_kib) < limit_mib * 1024
 
 
+@pytest.mark.spec("O945")
 @pytest.mark.slow
 def test_check_follows_only_the_changes_that_a_reload_applies(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """O945."""
     config = tmp_path / "stan.conf"
     config.write_text(tls_block(tmp_path))
     with ServerProcess(options=("-c", str(config))) as server:

@@ -17,6 +17,7 @@ def check(text: str, directory: Path) -> int:
     return run(evaluate({"c": str(path)}, {}), as_json=False)
 
 
+@pytest.mark.spec("O622")
 @pytest.mark.parametrize(
     ("text", "error"),
     [
@@ -34,24 +35,26 @@ def check(text: str, directory: Path) -> int:
 def test_config_check_detects_settings_that_nats_server_rejects_only_at_startup(
     text: str, error: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """O622: `nats-server -t` accepts each of these settings."""
+    """`nats-server -t` accepts each of these settings."""
     assert judge(text, tmp_path).is_accepted
     assert check(text, tmp_path) == 1
     assert error in capfd.readouterr().err
 
 
+@pytest.mark.spec("O622")
 @pytest.mark.parametrize("keys", ['credentials: "{}"', 'nkey_seed_file: "{}"', 'tls {{ client_ca: "{}" }}'])
 def test_missing_tls_and_credential_files_cause_only_a_warning(
     keys: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """O622: deployment pipelines often check a configuration without having its secrets."""
+    """Deployment pipelines often check a configuration without having its secrets."""
     missing = tmp_path / "missing"
     assert check(f"streaming {{ {keys.format(missing)} }}", tmp_path) == 0
     assert f'"{missing}" cannot be read' in capfd.readouterr().err
 
 
+@pytest.mark.spec("O622")
 def test_config_check_uses_no_port_and_creates_no_file(tmp_path: Path) -> None:
-    """O622: it must be safe to check the configuration of a running server."""
+    """It must be safe to check the configuration of a running server."""
     with socket.create_server((HOST, 0)) as taken:
         port = taken.getsockname()[1]
         text = (
@@ -65,10 +68,10 @@ def test_config_check_uses_no_port_and_creates_no_file(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["stan.conf"]
 
 
+@pytest.mark.spec("O946")
 def test_archive_script_without_its_interpreter_causes_only_a_warning(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """O946."""
     script = tmp_path / "archive"
     script.write_text("#!/missing/sh\n")
     script.chmod(0o700)

@@ -22,6 +22,7 @@ def found(everywhere: dict, channels: dict, *, is_partitioned: bool = False) -> 
     return warnings(StoreLimits(**everywhere, channels=entries), is_partitioned=is_partitioned)
 
 
+@pytest.mark.spec("O682")
 @pytest.mark.parametrize(
     ("everywhere", "channels", "expected"),
     [
@@ -41,21 +42,21 @@ def found(everywhere: dict, channels: dict, *, is_partitioned: bool = False) -> 
 def test_warning_names_the_channels_whose_effective_limits_drop_messages(
     everywhere: dict, channels: dict, expected: str
 ) -> None:
-    """O682."""
     assert found(everywhere, channels) == ((DROPPED + expected,) if expected else ())
 
 
+@pytest.mark.spec("O682")
 def test_long_list_of_channels_is_truncated_with_a_count() -> None:
-    """O682."""
     (line,) = found({}, {f"c{number:04}": FIVE for number in range(NAMES_MAX + 50)})
     assert line.endswith(f'"c{NAMES_MAX - 1:04}" and 50 more')
 
 
+@pytest.mark.spec("O682")
 def test_with_partitioning_only_the_configured_channels_are_warned_about() -> None:
-    """O682."""
     assert found(FIVE, {"a": {}}, is_partitioned=True) == (DROPPED + '"a"',)
 
 
+@pytest.mark.spec("O683")
 @pytest.mark.parametrize(
     ("template", "channels", "expected"),
     [
@@ -76,7 +77,6 @@ def test_with_partitioning_only_the_configured_channels_are_warned_about() -> No
 def test_dead_letter_channel_outside_the_partition_causes_a_warning(
     template: str, channels: str, expected: str
 ) -> None:
-    """O683."""
     settings = FIVE | {"dead_letters": template}, {name: {} for name in channels.split()}
     assert found(*settings, is_partitioned=True) == ((UNLISTED + expected,) if expected else ())
     assert found(*settings) == ()

@@ -38,10 +38,10 @@ def options(words: str, file: Path | None = None) -> Options:
     return evaluate(parse([*([] if file is None else ["-c", str(file)]), *words.split()], FLAGS).given, {}).options
 
 
+@pytest.mark.spec("O107")
 def test_cluster_configuration_shows_inherited_limits_and_resolved_directories(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O107."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "c").write_text(FILE)
     found = document(options("", tmp_path / "c"))
@@ -86,10 +86,10 @@ def test_cluster_configuration_shows_inherited_limits_and_resolved_directories(
     assert channels["a.b"] == limits | inherited | {"max_msgs": 7}
 
 
+@pytest.mark.spec("O107")
 def test_table_has_one_line_per_setting_and_channel_and_omits_unused_columns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O107."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "c").write_text(FILE.replace("a.b", "a." + "b" * 200))
     lines = [line.split() for line in text(document(options("", tmp_path / "c"))).splitlines()]
@@ -105,6 +105,7 @@ def test_table_has_one_line_per_setting_and_channel_and_omits_unused_columns(
     assert (others.split()[-2:], one.split()[-2:]) == (["unlimited", "-"], ["3", "(dropped)"])
 
 
+@pytest.mark.spec("O107", "O243")
 @pytest.mark.parametrize(
     ("words", "shown"),
     [
@@ -122,14 +123,13 @@ def test_table_has_one_line_per_setting_and_channel_and_omits_unused_columns(
 def test_external_nats_database_and_group_settings_are_shown_without_secrets(
     words: str, shown: dict[str, object]
 ) -> None:
-    """O107, O243."""
     found = document(options(words))
     assert found | shown == found
     assert "qzjx" not in json.dumps(found) + text(found)
 
 
+@pytest.mark.spec("O107", "O474")
 def test_cluster_group_shows_its_name_and_only_its_listed_channels(tmp_path: Path) -> None:
-    """O107, O474."""
     (tmp_path / "c").write_text(
         "streaming { store: file, dir: d, partitioning: true, store_limits { channels { a: {} } }, "
         "cluster { group: eu } }"
@@ -139,8 +139,8 @@ def test_cluster_group_shows_its_name_and_only_its_listed_channels(tmp_path: Pat
     assert "all others" not in shown
 
 
+@pytest.mark.spec("O107")
 def test_configuration_goes_to_stdout_and_the_verdict_to_stderr(capfd: pytest.CaptureFixture[str]) -> None:
-    """O107."""
     assert main(["-t"]) == 0
     table, said = capfd.readouterr()
     assert said == "nats-streaming-server: configuration is valid\n"
@@ -153,21 +153,21 @@ def test_configuration_goes_to_stdout_and_the_verdict_to_stderr(capfd: pytest.Ca
     assert capfd.readouterr().out == ""
 
 
+@pytest.mark.spec("O107")
 def test_characters_that_the_terminal_cannot_encode_are_escaped(monkeypatch: pytest.MonkeyPatch) -> None:
-    """O107."""
     written = io.BytesIO()
     monkeypatch.setattr("sys.stdout", io.TextIOWrapper(written, encoding="latin-1"))
     assert main(["-t", "-cid", "größe世"]) == 0
     assert "größe\\u4e16\n".encode("latin-1") in written.getvalue()
 
 
+@pytest.mark.spec("O107")
 def test_json_without_the_check_option_causes_a_warning() -> None:
-    """O107."""
     assert evaluate(parse(["--json"], FLAGS).given, {}).warnings == ("Options without effect: --json",)
 
 
+@pytest.mark.spec("O892")
 def test_work_queue_settings_have_a_column_only_if_they_are_used(tmp_path: Path) -> None:
-    """O892."""
     (tmp_path / "c").write_text('streaming { store_limits { channels { a: { remove_acked: true, min_age: "1s" } } } }')
     *_, names, others, one, _ = text(document(options("--single_active", tmp_path / "c"))).splitlines()
     assert [line.split()[-4:] for line in (names, others, one)] == [

@@ -35,8 +35,8 @@ def test_nothing_given_means_defaults() -> None:
     assert warnings("") == ()
 
 
+@pytest.mark.spec("O20-O28", "O31-O33", "O77-O78", "O82-O85", "O88-O89", "O92-O95")
 def test_every_option_reaches_its_field() -> None:
-    """O20-O28, O31-O33, O77-O78, O82-O85, O88-O89, O92-O95."""
     assert options(
         "-cid c -st file --dir d -a 127.0.0.1 -p 1 -m 2 -mc 3 -msu 4 -mm 5 -mb 6 -ma 7s -mi 8s -hbi 9s -hbt 10s -hbf 11"
         " -SD -SV -D -V -l log -T=false -P pid -user u -pass pw --replace_durable --clustered=false"
@@ -75,30 +75,31 @@ def test_every_option_reaches_its_field() -> None:
     )
 
 
+@pytest.mark.spec("O96")
 def test_token_reaches_its_field() -> None:
-    """O96."""
     assert options("--auth t").token.get_secret_value() == "t"
 
 
+@pytest.mark.spec("O29")
 def test_external_servers_reach_their_field() -> None:
-    """O29."""
     assert options("-ns nats://n1:1,nats://n2:2").nats_urls == ("nats://n1:1", "nats://n2:2")
 
 
+@pytest.mark.spec("O7")
 @pytest.mark.parametrize(
     ("words", "port"), [("-p 1 --port 2", 2), ("--port 1 -p 2", 2), ("-p 1 --port 2 -p 3", 3), ("-p 1 -p 2", 2)]
 )
 def test_the_last_alias_wins(words: str, port: int) -> None:
-    """O7."""
     assert options(words).port == port
 
 
+@pytest.mark.spec("O7")
 @pytest.mark.parametrize("words", ["-mb 1k --max_bytes 2k", "--max_bytes 2k -mb 1k"])
 def test_mb_option_wins_over_max_bytes_in_any_order(words: str) -> None:
-    """O7."""
     assert options(words).limits.max_bytes == 1000
 
 
+@pytest.mark.spec("O5")
 @pytest.mark.parametrize(
     ("words", "reason"),
     [
@@ -108,10 +109,10 @@ def test_mb_option_wins_over_max_bytes_in_any_order(words: str) -> None:
     ],
 )
 def test_invalid_size_names_the_option_as_it_was_typed(words: str, reason: str) -> None:
-    """O5."""
     assert refusal(words) == reason
 
 
+@pytest.mark.spec("O79")
 @pytest.mark.parametrize(
     ("words", "debug", "trace"),
     [
@@ -124,12 +125,11 @@ def test_invalid_size_names_the_option_as_it_was_typed(words: str, reason: str) 
     ],
 )
 def test_sdv_overrides_sd_and_sv_in_any_position(words: str, debug: bool, trace: bool) -> None:
-    """O79."""
     assert (options(words).stan_debug, options(words).stan_trace) == (debug, trace)
 
 
+@pytest.mark.spec("O92", "O93")
 def test_nats_debug_options_do_not_affect_streaming_debug() -> None:
-    """O92, O93."""
     given = options("-DV")
     assert (given.nats_debug, given.nats_trace, given.stan_debug, given.stan_trace) == (True, True, False, False)
 
@@ -137,8 +137,8 @@ def test_nats_debug_options_do_not_affect_streaming_debug() -> None:
 FILE_STORE = "-st file --dir d "
 
 
+@pytest.mark.spec("O41-O50", "O108")
 def test_every_cluster_option_reaches_its_field(tmp_path: Path) -> None:
-    """O41-O50, O108."""
     secret = tmp_path / "secret"
     secret.write_text("hidden\n")
     assert options(
@@ -164,23 +164,23 @@ def test_every_cluster_option_reaches_its_field(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.spec("O40")
 def test_clustered_alone_means_defaults() -> None:
-    """O40."""
     assert options(FILE_STORE + "--clustered").cluster == ClusterOptions()
     assert options(FILE_STORE + "--clustered --clustered=false").cluster is None
 
 
+@pytest.mark.spec("O40")
 @pytest.mark.parametrize("words", ["", "--clustered=false "])
 def test_cluster_options_are_ignored_with_one_warning_without_clustered(words: str) -> None:
-    """O40."""
     words += "--cluster_node_id join --cluster_peers > --cluster_log_snapshots 0 --cluster_secret_file /nowhere/secret"
     assert options(words) == Options()
     (text,) = warnings(words)
     assert text.startswith("Options without effect unless --clustered is given: --cluster_node_id --cluster_peers ")
 
 
+@pytest.mark.spec("O9")
 def test_malformed_cluster_options_are_refused_without_clustered() -> None:
-    """O9."""
     with pytest.raises(FlagError) as caught:
         parse(["--cluster_trailing_logs", "x"], FLAGS)
     assert (
@@ -189,8 +189,8 @@ def test_malformed_cluster_options_are_refused_without_clustered() -> None:
     )
 
 
+@pytest.mark.spec("O14", "O400")
 def test_invalid_cluster_options_are_refused() -> None:
-    """O14, O400."""
     assert refusal("--clustered") == "stan: clustering mode not supported with MEMORY store type"
     assert refusal(FILE_STORE + "--clustered --cluster_node_id join").startswith('invalid node ID "join"')
     text = 'cluster secret file "/nowhere/secret" cannot be read: no such file or directory'
@@ -208,8 +208,8 @@ def test_cluster_warnings_are_listed_with_the_other_warnings(tmp_path: Path) -> 
     assert readable == f'cluster secret file "{secret}" is readable by other users'
 
 
+@pytest.mark.spec("O461")
 def test_ft_group_with_embedded_nats_and_no_routes_causes_a_warning(tmp_path: Path) -> None:
-    """O461."""
     words = FILE_STORE + "--ft_group g "
     (text,) = warnings(words)
     assert text.startswith("Fault tolerance group without routes (--cluster, --routes)")
@@ -219,8 +219,8 @@ def test_ft_group_with_embedded_nats_and_no_routes_causes_a_warning(tmp_path: Pa
         assert warnings(words + routed) == ()
 
 
+@pytest.mark.spec("O14")
 def test_invalid_options_are_refused() -> None:
-    """O14."""
     assert refusal("-mc -1") == "max channels limit cannot be negative (-1)"
     assert refusal("-st FILE") == "for FILE stores, root directory must be specified"
 
@@ -230,8 +230,9 @@ def test_nats_server_binary_variable_selects_the_program() -> None:
     assert options("", NATS_SERVER_BINARY="").nats_server_binary is None
 
 
+@pytest.mark.spec("O82", "O99", "O100", "O109")
 def test_options_that_monitoring_uses_cause_no_warning_with_external_nats(tmp_path: Path) -> None:
-    """O82, O99, O100, O109: `-a` and `--tlscert` configure both the embedded NATS server and the monitoring port."""
+    """`-a` and `--tlscert` configure both the embedded NATS server and the monitoring port."""
     external = "-ns nats://h:1 -a 127.0.0.1 "
     assert warnings(external + "-m 8222") == ()
     assert warnings(external + "-ms 8222 --tlscert c --tlskey k") == ()
@@ -242,43 +243,45 @@ def test_options_that_monitoring_uses_cause_no_warning_with_external_nats(tmp_pa
     assert warnings(external + f"-c {path}") == (f"{text}-a",)
 
 
+@pytest.mark.spec("B67")
 def test_dots_in_the_cluster_id_are_warned_about() -> None:
-    """B67: a cluster with the ID `a` would receive the publishes for a cluster with the ID `a.b`."""
+    """A cluster with the ID `a` would receive the publishes for a cluster with the ID `a.b`."""
     assert [text.startswith('Cluster ID "a.b" contains dots') for text in warnings("-cid a.b")] == [True]
 
 
+@pytest.mark.spec("O109")
 def test_embedded_nats_options_cause_one_warning_with_external_nats() -> None:
-    """O109."""
     assert warnings("-ns nats://h:1 -p 1 --addr x -DV -D -V") == (
         "Options without effect together with --nats_server: -p --addr -DV -D -V",
     )
     assert warnings("-p 1 -DV") == ()
 
 
+@pytest.mark.spec("O102", "O103", "O109")
 def test_unused_routes_are_still_validated_and_the_warning_omits_credentials() -> None:
-    """O102, O103, O109."""
     words = "-ns nats://h:1 -cluster_listen nats://u:hidden@h:6222 -routes nats://u:hidden@h:6223"
     assert warnings(words) == ("Options without effect together with --nats_server: --cluster_listen --routes",)
     assert refusal("-ns nats://h:1 -cluster nats://u@h:6222") == "expected cluster password to be set"
 
 
+@pytest.mark.spec("O102")
 @pytest.mark.parametrize("listen", ["", "--cluster= ", "--cluster_name n "])
 def test_routes_without_a_cluster_address_are_refused_without_showing_credentials(listen: str) -> None:
-    """O102."""
     with pytest.raises(OptionError) as caught:
         options(f"{listen}--routes nats://u:hidden@r:1")
     assert str(caught.value) == "solicited routes require cluster capabilities, e.g. --cluster"
     assert "hidden" not in repr(caught.value.__dict__)
 
 
+@pytest.mark.spec("O7")
 @pytest.mark.parametrize(
     ("words", "asked"), [("-h", True), ("--help", True), ("", False), ("-h=false", False), ("-h --help=false", False)]
 )
 def test_last_occurrence_of_help_decides(words: str, asked: bool) -> None:
-    """O7."""
     assert is_enabled(parse(words.split(), FLAGS).given, HELP_TARGET) is asked
 
 
+@pytest.mark.spec("O40", "O67")
 @pytest.mark.parametrize(
     ("words", "expected"),
     [
@@ -296,6 +299,6 @@ def test_last_occurrence_of_help_decides(words: str, asked: bool) -> None:
     ],
 )
 def test_options_of_an_unselected_store_or_mode_cause_a_warning(words: str, expected: list[str]) -> None:
-    """O40, O67: the warning reveals a forgotten `--store` or `--clustered`. It omits values, which may be secret."""
+    """The warning reveals a forgotten `--store` or `--clustered`. It omits values, which may be secret."""
     found = evaluate(parse(words.split(), FLAGS).given, {}).warnings
     assert found == tuple(f"Options without effect {text}" for text in expected)

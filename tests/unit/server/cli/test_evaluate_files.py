@@ -25,6 +25,7 @@ def evaluated(tmp_path: Path):
     return run
 
 
+@pytest.mark.spec("O115", "O161", "O245")
 @pytest.mark.parametrize(
     ("words", "login", "demands"),
     [
@@ -36,7 +37,7 @@ def evaluated(tmp_path: Path):
 def test_credentials_come_from_options_then_streaming_section_then_authorization(
     evaluated, words: str, login: tuple[str, str, str], demands: bool
 ) -> None:
-    """O115, O161, O245: the server logs in to NATS with the first credentials that it finds in this order.
+    """The server logs in to NATS with the first credentials that it finds in this order.
 
     If they come from the command line, the embedded NATS server is also set to require them from all clients.
     """
@@ -48,15 +49,15 @@ def test_credentials_come_from_options_then_streaming_section_then_authorization
     assert (alone.user, alone.password.get_secret_value(), alone.demands_login) == ("n", "y", False)
 
 
+@pytest.mark.spec("O115")
 def test_credential_options_do_not_change_the_user_list_of_the_file(evaluated) -> None:
-    """O115."""
     options = evaluated("authorization { users: [] }", "--user u --pass p").options
     assert (options.user, options.demands_login) == ("u", False)
     assert options.nats_settings == {"authorization": {"users": []}}
 
 
+@pytest.mark.spec("O97-O101", "O107", "O112")
 def test_nats_options_are_merged_into_nested_settings_of_the_file(evaluated) -> None:
-    """O97-O101, O107, O112."""
     text = (
         "server_name: f\ncluster { name: f, port: 1, no_advertise: false }\n"
         "tls { cert_file: c, key_file: k, timeout: 3 }"
@@ -84,6 +85,7 @@ ROUTED = """cluster {
 }"""
 
 
+@pytest.mark.spec("O15", "O102", "O103")
 @pytest.mark.parametrize(
     ("words", "changed"),
     [
@@ -99,22 +101,22 @@ ROUTED = """cluster {
 def test_route_options_override_the_cluster_section_of_the_file(
     evaluated, words: str, changed: dict[str, object]
 ) -> None:
-    """O15, O102, O103: `--cluster` replaces the listen address, and also the credentials if it includes any."""
+    """`--cluster` replaces the listen address, and also the credentials if it includes any."""
     file = evaluated(ROUTED).options.nats_settings["cluster"]
     if "listen" in changed:
         file = {key: value for key, value in file.items() if key not in ("Host", "port")}
     assert evaluated(ROUTED, words).options.nats_settings["cluster"] == {**file, **changed}
 
 
+@pytest.mark.spec("O103", "O102")
 def test_empty_cluster_url_disables_the_cluster_section_of_the_file(evaluated) -> None:
-    """O103, O102."""
     assert evaluated(ROUTED, "--cluster=").options.nats_settings == {}
     with pytest.raises(OptionError, match=r"solicited routes require cluster capabilities, e\.g\. --cluster"):
         evaluated(ROUTED, "--cluster= --routes nats://r:1")
 
 
+@pytest.mark.spec("O172")
 def test_cluster_section_enables_clustering_and_merges_with_the_options(evaluated) -> None:
-    """O172."""
     text = "streaming { store: file, dir: d, cluster { node_id: f, trailing_logs: 5 } }"
     cluster = evaluated(text, "--cluster_node_id line").options.cluster
     assert cluster is not None
@@ -122,8 +124,8 @@ def test_cluster_section_enables_clustering_and_merges_with_the_options(evaluate
     assert evaluated(text, "--clustered=false").options.cluster is None
 
 
+@pytest.mark.spec("O79", "O93")
 def test_combined_debug_options_override_the_file(evaluated) -> None:
-    """O79, O93."""
     options = evaluated("debug: true\nstreaming { sd: true, sv: true }", "-SDV=false -DVV=false").options
     assert not any(
         (options.stan_debug, options.stan_trace, options.nats_debug, options.nats_trace, options.nats_trace_verbose)
@@ -131,8 +133,8 @@ def test_combined_debug_options_override_the_file(evaluated) -> None:
     assert evaluated("", "-VV").options.nats_settings == {"trace_verbose": True}
 
 
+@pytest.mark.spec("O159", "O240")
 def test_nats_urls_in_the_file_are_split_at_commas(evaluated) -> None:
-    """O159, O240."""
     assert evaluated('streaming { ns: "nats://a:1, nats://b:2" }').options.nats_urls == ("nats://a:1", "nats://b:2")
 
 
@@ -152,27 +154,27 @@ def test_error_has_a_file_position_only_if_the_value_came_from_the_file(
     assert str(caught.value).startswith(f"{tmp_path}/stan.conf:1:26: ") is has_place
 
 
+@pytest.mark.spec("O142", "O146")
 def test_environment_variables_are_parsed_like_values_in_the_file(evaluated) -> None:
-    """O142, O146."""
     options = evaluated("max_payload: $SIZE\nstreaming { cluster_id: $ID }", SIZE="8KB", ID='"0123"').options
     assert (options.nats_settings, options.cluster_id) == ({"max_payload": 8192}, "0123")
 
 
+@pytest.mark.spec("O130")
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_files_with_byte_order_mark_and_crlf_are_read(tmp_path: Path, encoding: str) -> None:
-    """O130."""
     path = tmp_path / "stan.conf"
     path.write_bytes('streaming {\r\n  id: "größe"\r\n}\r\nport: 4333'.encode(encoding))
     options = evaluate(parse(["-c", str(path)], FLAGS).given, {}).options
     assert (options.cluster_id, options.port) == ("größe", 4333)
 
 
+@pytest.mark.spec("O152")
 @pytest.mark.parametrize(
     "page",
     ["operate/configure.md", "operate/partitioning.md", "operate/groups/README.md", "reference/configuration.md"],
 )
 def test_configuration_examples_of_the_manual_cause_no_warnings(evaluated, page: str) -> None:
-    """O152."""
     text = (REPOSITORY / "docs" / page).read_text()
     blocks = [block for block in text.split("```")[1::2] if "\nstreaming {" in block]
     assert blocks
@@ -184,8 +186,8 @@ def test_configuration_examples_of_the_manual_cause_no_warnings(evaluated, page:
         assert (found.options.cluster_id, found.warnings) == ("orders", ())
 
 
+@pytest.mark.spec("O130")
 def test_typographic_quotes_and_spaces_from_a_web_page_are_accepted(evaluated) -> None:
-    """O130."""
     text = (
         "port:\xa04333\n\ufeffstreaming\xa0{\n\xa0\xa0id: \u201corders\u201d\xa0\n"
         "\xa0\xa0hb_interval:\xa0\u201c30s\u201d\n}"
@@ -197,8 +199,8 @@ def test_typographic_quotes_and_spaces_from_a_web_page_are_accepted(evaluated) -
     assert warning.endswith('stan.conf:3:7: U+201C LEFT DOUBLE QUOTATION MARK is read as "')
 
 
+@pytest.mark.spec("O17")
 def test_file_that_is_not_utf8_is_refused_without_showing_the_line(tmp_path: Path) -> None:
-    """O17."""
     path = tmp_path / "stan.conf"
     path.write_bytes("port: 4333\nauthorization { token: geheimgröße }".encode("latin-1"))
     with pytest.raises(OptionError) as caught:
@@ -207,8 +209,9 @@ def test_file_that_is_not_utf8_is_refused_without_showing_the_line(tmp_path: Pat
     assert "geheim" not in "".join(traceback.format_exception(caught.value))
 
 
+@pytest.mark.spec("O890")
 def test_work_queue_settings_are_inherited_and_overridden(evaluated) -> None:
-    """O890: an option overrides the file's global key, and a channel entry overrides both."""
+    """An option overrides the file's global key, and a channel entry overrides both."""
     text = """limits { remove_acked: true, min_age: "1s", channels {
         "a.>" { refuse_when_full: true, min_age: "0s" }
         a.b { remove_acked: false, single_active: "false" }
@@ -223,8 +226,8 @@ def test_work_queue_settings_are_inherited_and_overridden(evaluated) -> None:
     assert found.warnings == ()
 
 
+@pytest.mark.spec("O684")
 def test_dead_letter_options_override_the_global_keys_of_the_file_but_not_per_channel_settings(evaluated) -> None:
-    """O684."""
     text = (
         'limits { max_deliveries: 2, dead_letters: d, redelivery_backoff: ["1s"], '
         "channels { a { max_deliveries: 9 } } }"
@@ -238,6 +241,7 @@ def test_dead_letter_options_override_the_global_keys_of_the_file_but_not_per_ch
     assert found.warnings == ()
 
 
+@pytest.mark.spec("O684")
 @pytest.mark.parametrize(
     ("words", "expected"),
     [
@@ -249,14 +253,15 @@ def test_dead_letter_options_override_the_global_keys_of_the_file_but_not_per_ch
     ],
 )
 def test_invalid_dead_letter_options_are_refused(evaluated, words: str, expected: str) -> None:
-    """O684: an empty value, as from an unset shell variable, is invalid too, or it would clear the file's setting."""
+    """An empty value, as from an unset shell variable, is invalid too, or it would clear the file's setting."""
     with pytest.raises(OptionError) as error:
         evaluated("limits { max_deliveries: 2, dead_letters: d }", words)
     assert expected in str(error.value)
     assert "stan.conf" not in str(error.value)
 
 
+@pytest.mark.spec("O684")
 def test_quotes_around_the_dead_letter_channel_cause_a_warning(evaluated) -> None:
-    """O684: Docker Compose passes the items of a `command:` list without a shell, so the quotes stay."""
+    """Docker Compose passes the items of a `command:` list without a shell, so the quotes stay."""
     (warning,) = evaluated("port: 1", '--max_deliveries=5 --dead_letters="dead.{channel}"').warnings
     assert warning.endswith("the quotes are part of the value")

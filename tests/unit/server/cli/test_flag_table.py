@@ -124,8 +124,8 @@ def test_every_option_and_key_maps_to_a_setting_or_is_marked_as_without_effect()
     assert of_fields == fields().keys() - DERIVED - {"http_host", CHANNELS_TARGET}
 
 
+@pytest.mark.spec("O11")
 def test_every_option_belongs_to_a_section_of_the_help() -> None:
-    """O11."""
     assert list(dict.fromkeys(flag.section for flag in FLAGS)) == list(SECTIONS)
 
 
@@ -133,13 +133,13 @@ def test_help_marks_every_option_without_effect() -> None:
     assert [flag.names for flag in FLAGS if not flag.target and not flag.meaning.startswith("No effect")] == []
 
 
+@pytest.mark.spec("O20-O33", "O41-O72", "O82-O96", "O418")
 @pytest.mark.parametrize(
     "flag",
     [flag for flag in FLAGS if flag.target not in NO_FIELD and not flag.target.startswith(CHILD_PREFIX)],
     ids=lambda flag: flag.names[-1],
 )
 def test_documented_defaults_are_the_real_ones(flag: Flag) -> None:
-    """O20-O33, O41-O72, O82-O96, O418."""
     real = fields()[flag.target]
     match flag.kind:
         case FlagKind.BOOL:

@@ -18,6 +18,7 @@ FLAGS = (
 )
 
 
+@pytest.mark.spec("O1", "O3-O6")
 @pytest.mark.parametrize(
     ("argv", "expected"),
     [
@@ -45,29 +46,30 @@ FLAGS = (
 def test_options_take_one_or_two_dashes_and_a_value_after_a_space_or_equals_sign(
     argv: list[str], expected: dict[str, object]
 ) -> None:
-    """O1, O3-O6."""
     line = parse(argv, FLAGS)
     assert (line.given, line.words) == (expected, ())
 
 
+@pytest.mark.spec("O2")
 @pytest.mark.parametrize("word", ["1", "t", "T", "true", "TRUE", "True"])
 def test_true_words_enable_a_boolean(word: str) -> None:
-    """O2."""
     assert parse([f"-D={word}"], FLAGS).given == {"D": True}
 
 
+@pytest.mark.spec("O2")
 @pytest.mark.parametrize("word", ["0", "f", "F", "false", "FALSE", "False"])
 def test_false_words_disable_a_boolean(word: str) -> None:
-    """O2."""
     assert parse([f"--debug={word}"], FLAGS).given == {"debug": False}
 
 
+@pytest.mark.spec("O2")
 def test_boolean_flag_does_not_consume_the_next_argument() -> None:
-    """O2: `-D true` leaves `true` as a positional argument."""
+    """`-D true` leaves `true` as a positional argument."""
     line = parse(["-D", "true", "-p", "1"], FLAGS)
     assert (line.given, line.words) == ({"D": True}, ("true", "-p", "1"))
 
 
+@pytest.mark.spec("O8")
 @pytest.mark.parametrize(
     ("argv", "words"),
     [
@@ -79,17 +81,18 @@ def test_boolean_flag_does_not_consume_the_next_argument() -> None:
     ],
 )
 def test_parsing_stops_at_the_first_stray_word(argv: list[str], words: tuple[str, ...]) -> None:
-    """O8."""
     line = parse(argv, FLAGS)
     assert (line.given, line.words) == ({"D": True}, words)
 
 
+@pytest.mark.spec("O7")
 def test_repeated_flag_takes_the_value_and_position_of_its_last_occurrence() -> None:
-    """O7: the position decides which of two aliases, such as `-p` and `-port`, wins."""
+    """The position decides which of two aliases, such as `-p` and `-port`, wins."""
     line = parse(["-p", "1", "-port", "2", "-p", "3"], FLAGS)
     assert list(line.given.items()) == [("port", 2), ("p", 3)]
 
 
+@pytest.mark.spec("O9")
 @pytest.mark.parametrize(
     ("argv", "message"),
     [
@@ -135,7 +138,6 @@ def test_repeated_flag_takes_the_value_and_position_of_its_last_occurrence() -> 
     ],
 )
 def test_malformed_options_get_the_errors_of_the_go_flag_package(argv: list[str], message: str) -> None:
-    """O9."""
     with pytest.raises(FlagError) as caught:
         parse(argv, FLAGS)
     assert str(caught.value) == message
@@ -151,6 +153,7 @@ def test_any_command_line_is_parsed_or_refused_without_a_crash(argv: list[str]) 
     assert words == argv[len(argv) - len(words) :]
 
 
+@pytest.mark.spec("O11")
 @pytest.mark.parametrize(
     ("names", "expected"),
     [
@@ -162,7 +165,6 @@ def test_any_command_line_is_parsed_or_refused_without_a_crash(argv: list[str]) 
     ],
 )
 def test_short_names_are_shown_with_one_dash_and_long_names_with_two(names: str, expected: list[str]) -> None:
-    """O11."""
     flag = Flag(tuple(names.split()), FlagKind.STRING)
     assert [flag.dashed(name) for name in flag.names] == expected
 
@@ -170,13 +172,14 @@ def test_short_names_are_shown_with_one_dash_and_long_names_with_two(names: str,
 BACKOFF = [Flag(("backoff",), FlagKind.DURATIONS)]
 
 
+@pytest.mark.spec("O684")
 def test_list_of_durations_allows_spaces_after_commas() -> None:
-    """O684."""
     assert parse(["-backoff", "1s, 1m30s"], BACKOFF).given == {"backoff": (10**9, 90 * 10**9)}
 
 
+@pytest.mark.spec("O684")
 @pytest.mark.parametrize("text", ["", " ", ",", "1m,", "1m,,2m", "1m 10m", "1m;2m", "[1m,2m]", "5", "1,5s"])
 def test_malformed_list_of_durations_is_refused(text: str) -> None:
-    """O684: an empty item may come from an unset variable, and `1m 10m` must not be read as 11 minutes."""
+    """An empty item may come from an unset variable, and `1m 10m` must not be read as 11 minutes."""
     with pytest.raises(FlagError, match=r"parse error: expected comma-separated durations such as 30s,5m,1h$"):
         parse(["-backoff", text], BACKOFF)

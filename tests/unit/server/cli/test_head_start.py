@@ -95,9 +95,10 @@ def test_unusual_command_lines_are_fully_validated_before_any_port_opens(words: 
     assert plan(parse(words.split(), FLAGS).given, {}) is None
 
 
+@pytest.mark.spec("O572")
 @pytest.mark.parametrize(
     "name", ["NATS_STREAMING_ENCRYPTION_KEY", "NATS_STREAMING_ENCRYPTION_OLD_KEYS", "NOTIFY_SOCKET"]
 )
 def test_nats_server_is_not_started_early_if_the_environment_has_keys_or_a_systemd_socket(name: str) -> None:
-    """O572: those variables must be removed before the NATS server starts, or it would inherit them."""
+    """Those variables must be removed before the NATS server starts, or it would inherit them."""
     assert plan({}, {name: "x"}) is None

@@ -84,15 +84,15 @@ def test_damage_is_reported_with_its_position_and_can_be_dropped(old, capsys):
     assert "lost: " in output
 
 
+@pytest.mark.spec("O547")
 def test_checksum_error_names_the_matching_crc_polynomial(tmp_path, capsys):
-    """O547."""
     OriginalStore(tmp_path, crc=checksum(CASTAGNOLI))
     assert f"which matches with -file_crc_poly {CASTAGNOLI}" in run(capsys, tmp_path, "--dry-run")[2]
     assert run(capsys, tmp_path, "--dry-run", "--file-crc-poly", CASTAGNOLI)[0] == 0
 
 
+@pytest.mark.spec("O571", "O580")
 def test_encrypted_store_needs_its_key_from_a_file_or_the_environment(tmp_path, capsys, monkeypatch):
-    """O571, O580."""
     cipher = PayloadCipher("secret")
     cipher.begin("foo", b"rand" + (1).to_bytes(8))
     store = OriginalStore(tmp_path / "old")
@@ -120,8 +120,8 @@ def test_encrypted_store_needs_its_key_from_a_file_or_the_environment(tmp_path, 
         assert "--drop-damaged" not in complaint
 
 
+@pytest.mark.spec("O576")
 def test_messages_under_an_earlier_key_can_be_dropped_as_damaged(tmp_path, capsys, monkeypatch):
-    """O576."""
     sealed = []
     for seq, key in enumerate(("old", "new", "new"), 1):
         cipher = PayloadCipher(key)
@@ -134,8 +134,9 @@ def test_messages_under_an_earlier_key_can_be_dropped_as_damaged(tmp_path, capsy
     assert (status, json.loads(output)["messages"]) == (0, 2)
 
 
+@pytest.mark.spec("O575")
 def test_unencrypted_messages_in_an_encrypted_store_are_imported_unchanged(tmp_path, capsys, monkeypatch):
-    """O575: messages from before encryption was enabled may start with a byte that looks like a cipher number."""
+    """Messages from before encryption was enabled may start with a byte that looks like a cipher number."""
     cipher = PayloadCipher("secret")
     cipher.begin("foo", b"rand" + (5).to_bytes(8))
     plain = [b"\1", b"\2" * 12, b"\1" * 200, b"\2\0plain" * 9]

@@ -70,6 +70,7 @@ def served(serve: Callable[[Run], None]) -> list[Options]:
     return seen
 
 
+@pytest.mark.spec("O9")
 @pytest.mark.parametrize(
     ("argv", "message"),
     [
@@ -81,33 +82,34 @@ def served(serve: Callable[[Run], None]) -> list[Options]:
 def test_malformed_options_print_an_error_and_the_usage_and_exit_with_1(
     argv: list[str], message: str, served: list[Options], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """O9: nats-streaming-server exits with 0 in this case."""
+    """nats-streaming-server exits with 0 in this case."""
     assert main(argv) == 1
     assert capsys.readouterr() == (usage_text(), f"{message}\n")
     assert served == []
 
 
+@pytest.mark.spec("O8", "O11", "O14", "O104")
 @pytest.mark.parametrize("argv", [["-h"], ["--help"], ["help"], ["HELP"], ["-h", "stray"], ["--ft_group", "g", "-h"]])
 def test_help_prints_the_usage_before_options_are_validated(
     argv: list[str], served: list[Options], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """O8, O11, O14, O104."""
     assert main(argv) == 0
     assert capsys.readouterr() == (usage_text(), "")
     assert served == []
 
 
+@pytest.mark.spec("O8", "O12", "O14", "O105")
 @pytest.mark.parametrize("argv", [["-v"], ["--version"], ["version"], ["Version"], ["-h", "-v"], ["-mc", "-1", "-v"]])
 def test_version_prints_one_line_and_takes_precedence_over_help(
     argv: list[str], served: list[Options], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """O8, O12, O14, O105."""
     assert main(argv) == 0
     out, err = capsys.readouterr()
     assert re.fullmatch(rf"nats-streaming-server version {re.escape(VERSION)}, nats-server: (v\d\S*|none)\n", out)
     assert (err, served) == ("", [])
 
 
+@pytest.mark.spec("O12")
 @pytest.mark.parametrize(
     ("script", "shown"),
     [("echo 'nats-server: v1.2.3'", "v1.2.3"), ("echo other", "none"), ("exit 1", "none"), ("", "none")],
@@ -115,7 +117,6 @@ def test_version_prints_one_line_and_takes_precedence_over_help(
 def test_version_shows_the_configured_nats_server_or_none(
     script: str, shown: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """O12."""
     program = tmp_path / "nats-server"
     if script:
         program.write_text(f"#!/bin/sh\n{script}\n")
@@ -125,12 +126,13 @@ def test_version_shows_the_configured_nats_server_or_none(
     assert capsys.readouterr().out == f"nats-streaming-server version {VERSION}, nats-server: {shown}\n"
 
 
+@pytest.mark.spec("O14")
 def test_help_option_takes_precedence_over_the_word_version(capsys: pytest.CaptureFixture[str]) -> None:
-    """O14."""
     assert main(["-h", "version"]) == 0
     assert capsys.readouterr().out == usage_text()
 
 
+@pytest.mark.spec("O8", "O10", "O194")
 @pytest.mark.parametrize(
     ("argv", "message"),
     [
@@ -149,7 +151,6 @@ def test_help_option_takes_precedence_over_the_word_version(capsys: pytest.Captu
 def test_unusable_command_lines_are_one_line_on_stderr(
     argv: list[str], message: str, served: list[Options], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """O8, O10, O194."""
     assert main(argv) == 1
     assert capsys.readouterr() == ("", f"{message}\n")
     assert served == []
@@ -161,8 +162,8 @@ def test_command_line_of_the_process_is_the_default(served: list[Options], monke
     assert [options.cluster_id for options in served] == ["orders"]
 
 
+@pytest.mark.spec("O233")
 def test_status_of_the_server_is_the_status_of_the_command(serve: Callable[[Run], None]) -> None:
-    """O233."""
 
     async def run(options: Options, *_: object) -> int:
         return 143
@@ -171,14 +172,15 @@ def test_status_of_the_server_is_the_status_of_the_command(serve: Callable[[Run]
     assert main([]) == 143
 
 
+@pytest.mark.spec("O109")
 def test_warnings_are_logged(served: list[Options], capsys: pytest.CaptureFixture[str]) -> None:
-    """O109."""
     assert main(["-T=false", "-cid", "a.b", "-ns", "nats://h:1", "-p", "1"]) == 0
     lines = capsys.readouterr().err.splitlines()
     assert [line.startswith(f"[{os.getpid()}] [WRN] STREAM: ") for line in lines] == [True, True]
     assert len(served) == 1
 
 
+@pytest.mark.spec("O255")
 @pytest.mark.parametrize(
     ("error", "reason"),
     [
@@ -196,7 +198,6 @@ def test_warnings_are_logged(served: list[Options], capsys: pytest.CaptureFixtur
 def test_failed_start_logs_one_fatal_line_and_exits_1(
     error: Exception, reason: str, serve: Callable[[Run], None], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """O255."""
 
     async def run(options: Options, *_: object) -> int:
         raise error
@@ -206,13 +207,13 @@ def test_failed_start_logs_one_fatal_line_and_exits_1(
     assert capsys.readouterr() == ("", f"[{os.getpid()}] [FTL] STREAM: Failed to start: {reason}\n")
 
 
+@pytest.mark.spec("O196")
 @pytest.mark.parametrize(
     "bug", [KeyError("bug"), store.errors.InvariantError("bug"), raft.errors.InvariantError("bug")]
 )
 def test_unexpected_error_is_logged_with_its_traceback(
     bug: Exception, serve: Callable[[Run], None], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """O196."""
 
     async def run(options: Options, *_: object) -> int:
         raise bug
@@ -248,24 +249,26 @@ def start(number: signal.Signals, *options: str, wrapper: Sequence[str] = ()) ->
     return subprocess.run(command, cwd=ROOT, check=False, timeout=60).returncode
 
 
+@pytest.mark.spec("O225")
 @pytest.mark.slow
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 0), (signal.SIGTERM, 143)])
 @pytest.mark.parametrize("is_first_process", [False, *slow([True])])
 def test_stop_signal_stops_the_process_even_before_the_handlers_are_installed(
     number: signal.Signals, status: int, is_first_process: bool
 ) -> None:
-    """O225: the test also covers PID 1 of a container, to which the kernel delivers no signal without a handler."""
+    """The test also covers PID 1 of a container, to which the kernel delivers no signal without a handler."""
     if is_first_process and subprocess.run([*CONTAINER, "true"], capture_output=True, check=False).returncode:
         pytest.skip("no right to a process namespace")
     assert start(number, wrapper=CONTAINER if is_first_process else ()) == status
 
 
+@pytest.mark.spec("O228")
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2])
 def test_sighup_sigusr1_and_sigusr2_do_not_kill_a_server_that_has_not_installed_its_handlers_yet(
     number: signal.Signals, tmp_path: Path
 ) -> None:
-    """O228: the server blocks these signals while it starts, also in its logging threads."""
+    """The server blocks these signals while it starts, also in its logging threads."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as receiver:
         receiver.bind(str(tmp_path / "syslog"))
         assert start(number, "-r", f"unix://{tmp_path / 'syslog'}") == 99
@@ -278,8 +281,8 @@ def test_start_with_closed_standard_streams_reserves_their_descriptors() -> None
     assert start(signal.SIGUSR2, wrapper=without) == 99
 
 
+@pytest.mark.spec("O84", "O236")
 def test_pid_file_has_the_pid_and_mode_0660_and_replaces_an_old_one(served: list[Options], tmp_path: Path) -> None:
-    """O84, O236."""
     path = tmp_path / "pid"
     before = os.umask(0)
     try:
@@ -293,8 +296,8 @@ def test_pid_file_has_the_pid_and_mode_0660_and_replaces_an_old_one(served: list
     assert path.read_text() == str(os.getpid())
 
 
+@pytest.mark.spec("O84")
 def test_unwritable_pid_file_is_fatal(served: list[Options], capsys: pytest.CaptureFixture[str]) -> None:
-    """O84."""
     assert main(["-T=false", "-P", "/nowhere/pid"]) == 1
     reason = "Could not write pidfile: open /nowhere/pid: no such file or directory"
     assert capsys.readouterr().err == f"[{os.getpid()}] [FTL] STREAM: {reason}\n"
@@ -318,17 +321,17 @@ def module(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, *words], cwd=ROOT, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.spec("O11", "O12")
 @pytest.mark.parametrize("option", ["--help", "--version", "-xxx"])
 def test_help_and_version_do_not_import_the_slow_modules(option: str) -> None:
-    """O11, O12."""
     script = "import sys; from server.cli.main import main; main(sys.argv[1:]); print(*sys.modules, file=sys.stderr)"
     loaded = set(module("-c", script, option).stderr.split())
     assert "server.cli.main" in loaded
     assert loaded & {"asyncio", "pydantic", "ssl", "logging", "lmdb", "tornado", "nats"} == set()
 
 
+@pytest.mark.spec("O225")
 def test_interrupt_during_imports_exits_without_a_traceback() -> None:
-    """O225."""
     script = """
 import os, signal, sys
 from server.cli.main import main

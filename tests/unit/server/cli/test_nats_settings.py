@@ -7,6 +7,7 @@ from server.config.nats_urls import ESCAPES
 from server.errors import OptionError
 
 
+@pytest.mark.spec("O103")
 @pytest.mark.parametrize(
     ("url", "address", "login"),
     [
@@ -22,7 +23,6 @@ from server.errors import OptionError
     ],
 )
 def test_listen_url_is_split_into_address_and_credentials(url: str, address: str, login: dict[str, str]) -> None:
-    """O103."""
     assert parse_listen(url) == (address, login)
 
 
@@ -55,17 +55,17 @@ def test_unusable_listen_address_is_refused_without_showing_credentials(url: str
     assert caught.value.__cause__ is None
 
 
+@pytest.mark.spec("O103")
 @pytest.mark.parametrize("url", ["nats://u@h:1", "nats://u:@h:1"])
 def test_user_without_a_password_is_refused_in_listen_and_route_urls(url: str) -> None:
-    """O103."""
     for read in (parse_listen, complete_route):
         with pytest.raises(OptionError) as caught:
             read(url)
         assert str(caught.value) == "expected cluster password to be set"
 
 
+@pytest.mark.spec("O102")
 def test_route_urls_are_normalised_for_the_nats_server() -> None:
-    """O102."""
     urls = ("nats://a:1", "nats-route://[::1]:2", "nats://u:p@b:3/", "nats://u ü:p%40$&@c:4")
     assert tuple(map(complete_route, urls)) == (
         "nats://a:1",

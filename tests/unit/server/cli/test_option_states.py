@@ -42,9 +42,9 @@ def given(flag: Flag) -> tuple[str, str]:
         return "", str(error)
 
 
+@pytest.mark.spec("O51-O67", "O540-O556")
 @pytest.mark.parametrize("flag", FLAGS, ids=lambda flag: flag.names[-1])
 def test_option_causes_a_warning_exactly_if_it_is_documented_as_without_effect(flag: Flag) -> None:
-    """O51-O67, O540-O556."""
     warnings, error = given(flag)
     assert "is not supported" not in error
     named = [line for line in warnings.splitlines() if flag.names[-1] in line and "effect" in line]

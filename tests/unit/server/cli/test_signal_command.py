@@ -85,6 +85,7 @@ def proc(tmp_path: Path) -> FakeProc:
 # ---- the value of the option
 
 
+@pytest.mark.spec("O229", "O230")
 @pytest.mark.parametrize(
     ("name", "number"),
     [
@@ -98,10 +99,10 @@ def proc(tmp_path: Path) -> FakeProc:
 )
 @pytest.mark.parametrize(("ending", "target"), [("", None), ("=7", "7"), ("=/run/x.pid", "/run/x.pid"), ("=", "")])
 def test_names_stand_for_signals(name: str, number: signal.Signals, ending: str, target: str | None) -> None:
-    """O229, O230."""
     assert parse(name + ending) == SignalRequest(number, target)
 
 
+@pytest.mark.spec("O229", "O230")
 @pytest.mark.parametrize(
     ("argument", "text"),
     [
@@ -116,24 +117,23 @@ def test_names_stand_for_signals(name: str, number: signal.Signals, ending: str,
     ],
 )
 def test_unknown_signals_and_parameters_are_refused(argument: str, text: str) -> None:
-    """O229, O230."""
     with pytest.raises(OptionError) as caught:
         parse(argument)
     assert str(caught.value) == text
     assert caught.value.option == "--signal"
 
 
+@pytest.mark.spec("O230")
 @pytest.mark.parametrize(("target", "pid"), [("1", 1), ("0123", 123), (str(PID_MAX), PID_MAX)])
 def test_number_is_a_pid(target: str, pid: int) -> None:
-    """O230."""
     assert read_pid(target) == pid
 
 
+@pytest.mark.spec("O230")
 @pytest.mark.parametrize("target", ["abc", "0", "-1", "+7", "7x", "7 ", "", "1_000", str(PID_MAX + 1), "9" * 5000])
 def test_invalid_pid_or_process_group_number_is_refused(
     target: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O230."""
     monkeypatch.chdir(tmp_path)
     with pytest.raises(OptionError) as caught:
         read_pid(target)
@@ -146,14 +146,15 @@ def test_number_is_not_looked_up_as_a_file(tmp_path: Path, monkeypatch: pytest.M
     assert read_pid("7") == 7
 
 
+@pytest.mark.spec("O84", "O230")
 @pytest.mark.parametrize("content", ["4711", "4711\n"])
 def test_pid_file_is_read_with_or_without_a_newline(content: str, tmp_path: Path) -> None:
-    """O84, O230."""
     file = tmp_path / "server.pid"
     file.write_text(content)
     assert read_pid(str(file)) == 4711
 
 
+@pytest.mark.spec("O230")
 @pytest.mark.parametrize(
     ("content", "shown"),
     [
@@ -168,7 +169,6 @@ def test_pid_file_is_read_with_or_without_a_newline(content: str, tmp_path: Path
 def test_invalid_content_of_a_pid_file_is_shown_truncated_on_one_line(
     content: bytes, shown: str, tmp_path: Path
 ) -> None:
-    """O230."""
     file = tmp_path / "server.pid"
     file.write_bytes(content)
     with pytest.raises(OptionError) as caught:
@@ -176,8 +176,8 @@ def test_invalid_content_of_a_pid_file_is_shown_truncated_on_one_line(
     assert str(caught.value) == f"invalid pid: {shown}"
 
 
+@pytest.mark.spec("O230")
 def test_empty_pid_file_is_named_in_the_error(tmp_path: Path) -> None:
-    """O230."""
     file = tmp_path / "server.pid"
     file.touch()
     with pytest.raises(OptionError) as caught:
@@ -185,9 +185,9 @@ def test_empty_pid_file_is_named_in_the_error(tmp_path: Path) -> None:
     assert str(caught.value) == f"invalid pid: file {file} is empty"
 
 
+@pytest.mark.spec("O230")
 @pytest.mark.parametrize("name", ["missing.pid", "."])
 def test_missing_or_unreadable_pid_file_is_named_in_the_error(name: str, tmp_path: Path) -> None:
-    """O230."""
     target = f"{tmp_path}/{name}"
     with pytest.raises(OptionError) as caught:
         read_pid(target)
@@ -197,6 +197,7 @@ def test_missing_or_unreadable_pid_file_is_named_in_the_error(name: str, tmp_pat
 # ---- which processes are servers
 
 
+@pytest.mark.spec("O232")
 @pytest.mark.parametrize(
     "argv",
     [
@@ -218,10 +219,10 @@ def test_missing_or_unreadable_pid_file_is_named_in_the_error(name: str, tmp_pat
     ],
 )
 def test_console_command_and_module_are_recognised_as_servers(argv: list[str]) -> None:
-    """O232."""
     assert is_server_command(argv)
 
 
+@pytest.mark.spec("O232")
 @pytest.mark.parametrize(
     "argv",
     [
@@ -257,10 +258,10 @@ def test_console_command_and_module_are_recognised_as_servers(argv: list[str]) -
     ],
 )
 def test_processes_that_only_mention_the_name_are_not_servers(argv: list[str]) -> None:
-    """O232."""
     assert not is_server_command(argv)
 
 
+@pytest.mark.spec("O232")
 @pytest.mark.parametrize("start", [[PYTHON, SCRIPT], [PYTHON, "-m", "server"], [SCRIPT]])
 @pytest.mark.parametrize(
     "arguments",
@@ -279,12 +280,13 @@ def test_processes_that_only_mention_the_name_are_not_servers(argv: list[str]) -
 def test_signal_command_does_not_take_other_commands_of_this_program_for_running_servers(
     start: list[str], arguments: list[str]
 ) -> None:
-    """O232: two scripts that send signals at the same time could otherwise signal each other."""
+    """Two scripts that send signals at the same time could otherwise signal each other."""
     assert not is_server_command([*start, *arguments])
 
 
+@pytest.mark.spec("O232")
 def test_signal_command_does_not_take_forked_children_of_a_server_for_servers() -> None:
-    """O232: until it calls exec, a child process has the command line of its parent."""
+    """Until it calls exec, a child process has the command line of its parent."""
     server, other = (PYTHON, SCRIPT), (PYTHON, "-m", "server")
     processes = [
         Process(30, 1, server),
@@ -296,8 +298,8 @@ def test_signal_command_does_not_take_forked_children_of_a_server_for_servers() 
     assert servers_among(processes) == [20, 30]
 
 
+@pytest.mark.spec("O232")
 def test_output_of_ps_is_parsed() -> None:
-    """O232."""
     text = f"    1     0 /sbin/launchd\n  812     1 {PYTHON} {SCRIPT} -m 8222\n  813   812 (nats-server)\n\nnoise\n"
     assert parse_ps(text) == [
         Process(1, 0, ("/sbin/launchd",)),
@@ -306,8 +308,8 @@ def test_output_of_ps_is_parsed() -> None:
     ]
 
 
+@pytest.mark.spec("O231")
 def test_proc_search_finds_servers_but_not_this_process(proc: FakeProc) -> None:
-    """O231."""
     own = os.getpid()  # in a process namespace it may be any number
     first, second = own + 200, own + 300
     proc.add(second, [PYTHON, SCRIPT, "-m", "8222"])
@@ -326,6 +328,7 @@ def test_proc_search_finds_servers_but_not_this_process(proc: FakeProc) -> None:
     assert running_servers(proc.path) == [first, second]
 
 
+@pytest.mark.spec("O232")
 @pytest.mark.parametrize(
     ("files", "options", "is_ours"),
     [
@@ -341,7 +344,6 @@ def test_proc_search_finds_servers_but_not_this_process(proc: FakeProc) -> None:
 def test_python_m_server_counts_as_a_running_server_only_if_the_module_belongs_to_this_project(
     files: list[str], options: list[str], is_ours: bool, proc: FakeProc, tmp_path: Path
 ) -> None:
-    """O232."""
     folder = tmp_path / "project"
     for name in files:
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
@@ -351,10 +353,10 @@ def test_python_m_server_counts_as_a_running_server_only_if_the_module_belongs_t
     assert running_servers(proc.path) == ([300] if is_ours else [])
 
 
+@pytest.mark.spec("O231")
 @pytest.mark.parametrize("source", ["proc", *slow(["ps"])])
 @pytest.mark.linux
 def test_real_process_is_found_through_proc_and_through_ps(source: str, tmp_path: Path) -> None:
-    """O231."""
     proc = {"proc": Path("/proc"), "ps": tmp_path}[source]
     try:
         running_servers(proc)
@@ -374,9 +376,9 @@ def test_real_process_is_found_through_proc_and_through_ps(source: str, tmp_path
 # ---- the whole command
 
 
+@pytest.mark.spec("O229")
 @pytest.mark.parametrize("name", ["quit", "stop", "reopen", "term", "ldm", "reload"])
 def test_signal_reaches_the_process_and_nothing_is_printed(name: str, capfd: pytest.CaptureFixture[str]) -> None:
-    """O229."""
     program = f"from signal import *; signal(SIGINT, SIG_DFL); signal(SIGHUP, SIG_DFL); {STAND_IN}"
     with process_running(sys.executable, "-c", program) as process:
         assert run(f"{name}={process.pid}") == 0
@@ -384,8 +386,8 @@ def test_signal_reaches_the_process_and_nothing_is_printed(name: str, capfd: pyt
     assert capfd.readouterr() == ("", "")
 
 
+@pytest.mark.spec("O231")
 def test_without_a_pid_the_only_server_is_signalled(proc: FakeProc, capfd: pytest.CaptureFixture[str]) -> None:
-    """O231."""
     with process_running(sys.executable, "-c", STAND_IN) as process:
         proc.add(process.pid, [PYTHON, SCRIPT])
         proc.add(PID_MAX, ["nats-server"])
@@ -394,17 +396,17 @@ def test_without_a_pid_the_only_server_is_signalled(proc: FakeProc, capfd: pytes
     assert capfd.readouterr() == ("", "")
 
 
+@pytest.mark.spec("O231")
 def test_without_a_pid_it_is_an_error_if_no_server_runs(proc: FakeProc, capfd: pytest.CaptureFixture[str]) -> None:
-    """O231."""
     proc.add(PID_MAX, ["nats-server"])
     assert run("stop", proc=proc.path) == 1
     assert capfd.readouterr() == ("", "no nats-streaming-server processes running\n")
 
 
+@pytest.mark.spec("O231")
 def test_without_a_pid_several_servers_are_listed_and_none_is_signalled(
     proc: FakeProc, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """O231."""
     with process_running(sys.executable, "-c", STAND_IN) as process:
         for pid in (process.pid, PID_MAX, PID_MAX - 1):
             proc.add(pid, [PYTHON, SCRIPT])
@@ -415,16 +417,16 @@ def test_without_a_pid_several_servers_are_listed_and_none_is_signalled(
     assert capfd.readouterr() == ("", text)
 
 
+@pytest.mark.spec("O229", "O230")
 @pytest.mark.parametrize("argument", ["foo", "quit=abc", "quit=1=2", "stop=", "stop=0", "stop=-1"])
 def test_bad_argument_fails_with_one_line(argument: str, capfd: pytest.CaptureFixture[str]) -> None:
-    """O229, O230."""
     assert run(argument) == 1
     out, err = capfd.readouterr()
     assert (out, err.count("\n")) == ("", 1)
 
 
+@pytest.mark.spec("O230")
 def test_exited_process_gives_no_such_process(capfd: pytest.CaptureFixture[str]) -> None:
-    """O230."""
     with process_running(sys.executable, "-c", STAND_IN) as process:
         process.kill()
         process.wait(ENDED_IN_TIME_S)
@@ -432,9 +434,9 @@ def test_exited_process_gives_no_such_process(capfd: pytest.CaptureFixture[str])
     assert capfd.readouterr() == ("", "no such process\n")
 
 
+@pytest.mark.spec("O230")
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
 def test_process_of_another_user_gives_operation_not_permitted() -> None:
-    """O230."""
     with process_running(sys.executable, "-c", STAND_IN) as process:
         done = subprocess.run(
             [sys.executable, "-c", DROPS_RIGHTS, f"stop={process.pid}"],

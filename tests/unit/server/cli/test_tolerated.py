@@ -28,6 +28,7 @@ def evaluated(line: str, file: str = "") -> Evaluation:
     return evaluate(parse(shlex.split(line), FLAGS).given, {})
 
 
+@pytest.mark.spec("O6", "O65", "O74", "O102", "O103", "O112", "O240", "O400", "O820")
 @pytest.mark.parametrize(
     ("line", "meaning", "warning"),
     [
@@ -51,20 +52,20 @@ def evaluated(line: str, file: str = "") -> Evaluation:
     ],
 )
 def test_unusual_options_are_accepted(line: str, meaning: str, warning: str) -> None:
-    """O6, O65, O74, O102, O103, O112, O240, O400, O820."""
     found = evaluated(line)
     assert found.options == evaluated(meaning).options
     assert [warning in text for text in found.warnings] == ([True] if warning else [])
 
 
+@pytest.mark.spec("O95", "O96")
 def test_ineffective_credentials_cause_a_warning() -> None:
-    """O95, O96."""
     (warning,) = evaluated("-pass p").warnings
     assert warning.startswith("Option --pass has no effect without --user")
     (warning,) = evaluated("-user u -pass p -auth t").warnings
     assert warning.endswith("clients must present the token")
 
 
+@pytest.mark.spec("O821")
 @pytest.mark.parametrize(
     ("line", "file", "required_user"),
     [
@@ -75,27 +76,27 @@ def test_ineffective_credentials_cause_a_warning() -> None:
     ],
 )
 def test_file_completes_credentials(line: str, file: str, required_user: str) -> None:
-    """O821."""
     options = evaluated(line, file).options
     assert (options.user, options.password.get_secret_value()) == ("u", "p")
     assert child_config(options).user == required_user
 
 
+@pytest.mark.spec("O822")
 def test_comments_may_have_any_encoding() -> None:
-    """O822."""
     assert evaluated("", '# l\'été\nstreaming { id: "a#b" } // café\n').options.cluster_id == "a#b"
 
 
+@pytest.mark.spec("O823")
 @pytest.mark.parametrize(
     ("line", "name"), [("", ""), ("-js", "c"), (CLUSTERED, "c"), ("-st file -dir d -ft_group g", "c")]
 )
 def test_default_name_of_the_nats_cluster(line: str, name: str) -> None:
-    """O823."""
     assert child_config(evaluated(f"-cid c {ROUTED} {line}").options).cluster_name == name
 
 
+@pytest.mark.spec("O824")
 def test_unknown_keys_in_nats_sections_are_ignored() -> None:
-    """O824: `cluster.timeout` is unknown and removed, while the valid `cluster.authorization.timeout` is kept."""
+    """`cluster.timeout` is unknown and removed, while the valid `cluster.authorization.timeout` is kept."""
     file = """
         cluster { port: 1, timeout: 3, what { is: this }, authorization { timeout: 2 }, more: [{ a: b }] }
         authorization { users: [{ user: u, password: p, note: x }] }
@@ -109,8 +110,8 @@ def test_unknown_keys_in_nats_sections_are_ignored() -> None:
     assert found.warnings == tuple(f'unknown key "{path}" is ignored' for path in paths)
 
 
+@pytest.mark.spec("O825")
 def test_jetstream_options_override_the_file() -> None:
-    """O825."""
     file = "jetstream { store_dir: a, domain: d }"
     assert evaluated("-sd b", file).options.nats_settings == {"jetstream": {"domain": "d"}, "store_dir": "b"}
     (warning,) = evaluated("-js", file).warnings

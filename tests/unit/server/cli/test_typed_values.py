@@ -25,6 +25,7 @@ def refusal(*words: str) -> str:
     return str(caught.value)
 
 
+@pytest.mark.spec("O19")
 @pytest.mark.parametrize(
     ("words", "text"),
     [
@@ -40,27 +41,27 @@ def refusal(*words: str) -> str:
     ],
 )
 def test_option_value_with_a_typographic_quote_or_invisible_character_is_refused(words: list[str], text: str) -> None:
-    """O19: the error names the option, the character and the value, unless the value may contain credentials."""
+    """The error names the option, the character and the value, unless the value may contain credentials."""
     assert refusal(*words) == text
 
 
+@pytest.mark.spec("O19")
 @pytest.mark.parametrize("path", ["./~/data", "/data/~old", "/srv/Anna\u2019s Disk \u2013 old", "a~"])
 def test_unusual_but_valid_directory_names_cause_no_warning(path: str) -> None:
-    """O19."""
     found = evaluated("-st", "FILE", "--dir", path)
     assert (found.options.dir, found.warnings) == (path, ())
 
 
+@pytest.mark.spec("O19")
 def test_mistyped_value_in_a_file_is_refused_with_its_position_unless_overridden(tmp_path: Path) -> None:
-    """O19."""
     path = tmp_path / "c"
     path.write_text('host: "“h”"')
     assert refusal("-c", str(path)) == f'{path}:1:7: option --net has {QUOTE} in "“h”": retype the value'
     assert evaluated("-c", str(path), "-a", "h").options.host == "h"
 
 
+@pytest.mark.spec("O19")
 def test_odd_characters_in_secrets_and_channel_names_only_cause_a_warning(tmp_path: Path) -> None:
-    """O19."""
     path = tmp_path / "c"
     path.write_text(
         'authorization { user: u, password: "“qzjx”" }\nstreaming { store_limits { channels { "“a”": {}, b: {} } } }'
@@ -78,6 +79,7 @@ def test_odd_characters_in_secrets_and_channel_names_only_cause_a_warning(tmp_pa
         assert text in said
 
 
+@pytest.mark.spec("O19")
 @pytest.mark.parametrize(
     ("value", "reason"),
     [
@@ -91,14 +93,14 @@ def test_odd_characters_in_secrets_and_channel_names_only_cause_a_warning(tmp_pa
     ],
 )
 def test_unexpanded_or_quoted_option_value_is_accepted_with_a_warning(value: str, reason: str) -> None:
-    """O19: templates and environment files produce such values, and existing servers run with them."""
+    """Templates and environment files produce such values, and existing servers run with them."""
     found = evaluated("-st", "FILE", "-dir", value)
     assert found.options.dir == value
     assert found.warnings == (f"Option --dir is set to the literal value {quote(value)}: {reason}",)
 
 
+@pytest.mark.spec("O19")
 def test_json_null_is_read_as_text_with_a_warning(tmp_path: Path) -> None:
-    """O19."""
     path = tmp_path / "c"
     path.write_text('{"streaming": {"id": null}}')
     found = evaluated("-c", str(path))
@@ -106,8 +108,9 @@ def test_json_null_is_read_as_text_with_a_warning(tmp_path: Path) -> None:
     assert len(found.warnings) == 1
 
 
+@pytest.mark.spec("O19")
 def test_trailing_newline_in_the_sql_source_causes_no_warning() -> None:
-    """O19: secret files usually end with a newline."""
+    """Secret files usually end with a newline."""
     words = ("-st", "SQL", "--sql_driver", "postgres", "--sql_source")
     assert evaluated(*words, "dbname=nss password='x y'\n").warnings == ()
     (warning,) = evaluated(*words, "dbname=nss\u200b\n").warnings

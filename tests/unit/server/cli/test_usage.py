@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from server.cli.flag_table import FLAGS
 from server.cli.usage import tls_text, usage_text, version_line
 from server.version import VERSION
@@ -22,18 +24,18 @@ HEADINGS = [
 ]
 
 
+@pytest.mark.spec("O11")
 def test_help_begins_with_an_empty_line_and_the_usage_line() -> None:
-    """O11."""
     assert usage_text().splitlines()[:2] == ["", "Usage: nats-streaming-server [options]"]
 
 
+@pytest.mark.spec("O11")
 def test_headings_are_in_order() -> None:
-    """O11."""
     assert [line for line in usage_text().splitlines() if re.fullmatch(r"\S.* Options:", line)] == HEADINGS
 
 
+@pytest.mark.spec("O11")
 def test_each_option_has_a_line() -> None:
-    """O11."""
     lines = usage_text().splitlines()
     assert "    -cid, --cluster_id <string>         Cluster ID (default: test-cluster)" in lines
     assert "    -SD,  --stan_debug=<bool>           Enable streaming debug logging (default: false)" in lines
@@ -53,8 +55,8 @@ def test_each_option_has_a_line() -> None:
         )
 
 
+@pytest.mark.spec("O11")
 def test_long_option_names_widen_only_their_own_section() -> None:
-    """O11."""
     lines = usage_text().splitlines()
     long, short = "--cluster_proceed_on_restore_failure=<bool>", "--clustered=<bool>"
     assert f"          {long} No effect: an incomplete channel is never served (default: false)" in lines
@@ -62,14 +64,14 @@ def test_long_option_names_widen_only_their_own_section() -> None:
     assert column == next(line.index("No effect") for line in lines if long in line)
 
 
+@pytest.mark.spec("O13")
 def test_tls_help_lists_the_streaming_keys_and_then_the_nats_help() -> None:
-    """O13."""
     text = tls_text("TLS configuration is specified in ...\n")
     assert "    client_cert                  Client certificate file\n" in text
     assert "    skip_verify insecure         Do not verify the NATS server's certificate\n" in text
     assert text.endswith("TLS help follows.\n\nTLS configuration is specified in ...\n")
 
 
+@pytest.mark.spec("O12")
 def test_version_line_has_both_versions() -> None:
-    """O12."""
     assert version_line("v2.11.0") == f"nats-streaming-server version {VERSION}, nats-server: v2.11.0"

@@ -26,10 +26,11 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bootstrap, "JOIN_INTERVAL_S", QUICK_S)
 
 
+@pytest.mark.spec("O402", "O406")
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_peers_form_one_cluster(nats: NatsProcess, tmp_path: Path, cluster_id: str) -> None:
-    """O402, O406: a node's peer list may be in any order, with or without its own ID."""
+    """A node's peer list may be in any order, with or without its own ID."""
     async with AsyncExitStack() as stack:
         lists = {"c": ("b", "a"), "b": ("c", "b", "a"), "a": ("a", "b", "c")}
         peers = [
@@ -43,6 +44,7 @@ async def test_peers_form_one_cluster(nats: NatsProcess, tmp_path: Path, cluster
         assert sum(peer.leads for peer in peers) == 1
 
 
+@pytest.mark.spec("O402")
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_no_node_is_logged_as_unaccepted_before_the_first_election(
@@ -53,7 +55,6 @@ async def test_no_node_is_logged_as_unaccepted_before_the_first_election(
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """O402."""
     monkeypatch.setattr(bootstrap, "REPORT_DELAY_S", DEADLINE_S)
     with caplog.at_level(logging.INFO):
         async with AsyncExitStack() as stack:
@@ -89,12 +90,12 @@ async def test_node_with_a_different_peer_list_is_logged_and_no_cluster_forms(
     caplog.clear()  # expected
 
 
+@pytest.mark.spec("O402", "O403")
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_one_node_bootstraps_and_the_others_join_it(
     nats: NatsProcess, tmp_path: Path, cluster_id: str, quick: None
 ) -> None:
-    """O402, O403."""
     async with AsyncExitStack() as stack:
         first = Peer(nats.url, tmp_path, "a", cluster_id, ClusterOptions(bootstrap=True))
         await stack.enter_async_context(first)
@@ -110,12 +111,12 @@ async def test_one_node_bootstraps_and_the_others_join_it(
         assert late.raft.is_new  # it waits for x
 
 
+@pytest.mark.spec("O403")
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_join_fails_after_all_tries_if_no_leader_accepts_it(
     nats: NatsProcess, tmp_path: Path, cluster_id: str, quick: None
 ) -> None:
-    """O403."""
     async with await RawNats.connect(nats.url) as raw:
         requests: list[JoinRequest] = []
         raw.subscribe(
@@ -134,6 +135,7 @@ async def test_join_fails_after_all_tries_if_no_leader_accepts_it(
         assert all(request == wanted for request in requests)
 
 
+@pytest.mark.spec("O403", "O441")
 @pytest.mark.parametrize(
     ("answer", "text"),
     [
@@ -156,7 +158,6 @@ async def test_join_reply_that_is_not_an_acceptance_is_logged_and_ignored(
     answer: bytes,
     text: str,
 ) -> None:
-    """O403, O441."""
     async with await RawNats.connect(nats.url) as raw:
 
         def refuse(message: NatsMessage) -> None:
@@ -169,10 +170,10 @@ async def test_join_reply_that_is_not_an_acceptance_is_logged_and_ignored(
     assert text in caplog.text
 
 
+@pytest.mark.spec("O623")
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_smallest_accepted_max_payload_elects_a_leader(tmp_path: Path, cluster_id: str) -> None:
-    """O623."""
     options = ClusterOptions(peers=("a", "b"))
     with NatsProcess(configuration="max_payload: 1444") as nats:
         async with (
@@ -182,9 +183,9 @@ async def test_smallest_accepted_max_payload_elects_a_leader(tmp_path: Path, clu
             await until(lambda: a.leads or b.leads)
 
 
+@pytest.mark.spec("O408")
 @pytest.mark.asyncio
 async def test_two_bootstrapping_servers_both_exit_and_name_each_other(nats: NatsProcess, cluster_id: str) -> None:
-    """O408."""
     errors: dict[str, list[BaseException]] = {}
     async with AsyncExitStack() as stack:
         for server_id, cluster in (("ONE", cluster_id), ("OTHER", f"{cluster_id}-other"), ("TWO", cluster_id)):

@@ -56,11 +56,12 @@ async def test_replacement_node_joins_even_if_it_restarts_while_catching_up(
             await stopped(peer)
 
 
+@pytest.mark.spec("O402")
 @pytest.mark.asyncio
 async def test_bootstrap_flag_founds_no_second_cluster_during_an_election(
     nats: NatsProcess, tmp_path: Path, cluster_id: str
 ) -> None:
-    """O402: the node has lost its disk, and restarts with --cluster_bootstrap while the cluster has no leader."""
+    """The node has lost its disk, and restarts with --cluster_bootstrap while the cluster has no leader."""
     first = Peer(nats.url, tmp_path / "1", "a", cluster_id, ClusterOptions(bootstrap=True))
     await first.__aenter__()
     await until(lambda: first.leads)
@@ -82,6 +83,7 @@ async def test_bootstrap_flag_founds_no_second_cluster_during_an_election(
             await stopped(peer)
 
 
+@pytest.mark.spec("O432")
 @pytest.mark.asyncio
 async def test_node_that_is_removed_while_it_joins_stops_sending_join_requests(
     nats: NatsProcess,
@@ -90,7 +92,7 @@ async def test_node_that_is_removed_while_it_joins_stops_sending_join_requests(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """O432: only the current leader remembers the removal.
+    """Only the current leader remembers the removal.
 
     If the node kept asking, the next leader would admit it again.
     """

@@ -99,13 +99,14 @@ def old_nats() -> Iterator[NatsProcess]:
         yield process
 
 
+@pytest.mark.spec("O620")
 @pytest.mark.parametrize("subject", [">", "_STAN.raft.>", "_STAN.raft.*.*"])
 @pytest.mark.parametrize("reply", [None, b"", b'{"stream":"all","seq":1}'], ids=["silent", "empty", "json"])
 @pytest.mark.asyncio
 async def test_cluster_forms_despite_a_wildcard_subscriber(
     nats: NatsProcess, tmp_path: Path, cluster_id: str, subject: str, reply: bytes | None
 ) -> None:
-    """O620: a subscriber to all subjects must not be taken for an existing cluster, even if it replies."""
+    """A subscriber to all subjects must not be taken for an existing cluster, even if it replies."""
     async with await RawNats.connect(nats.url) as raw:
         raw.subscribe(
             subject, lambda request: raw.publish(request.reply, reply) if request.reply and reply is not None else None
@@ -115,11 +116,11 @@ async def test_cluster_forms_despite_a_wildcard_subscriber(
             await until(lambda: peer.members == ("a",))
 
 
+@pytest.mark.spec("O620")
 @pytest.mark.asyncio
 async def test_cluster_forms_on_an_old_nats_server_despite_another_cluster_with_the_same_subject_prefix(
     old_nats: NatsProcess, tmp_path: Path, cluster_id: str
 ) -> None:
-    """O620."""
     url = old_nats.url
     async with Peer(url, tmp_path, "b", f"{cluster_id}.group.g", BOOTSTRAP) as other:
         await until(lambda: other.members == ("b",))
@@ -127,11 +128,12 @@ async def test_cluster_forms_on_an_old_nats_server_despite_another_cluster_with_
             await until(lambda: peer.members == ("a",))
 
 
+@pytest.mark.spec("O620")
 @pytest.mark.asyncio
 async def test_bootstrap_waits_for_an_existing_cluster_that_has_no_quorum(
     old_nats: NatsProcess, tmp_path: Path, cluster_id: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """O620: a new node that finds even one cluster member forms no second cluster, and joins after an election."""
+    """A new node that finds even one cluster member forms no second cluster, and joins after an election."""
     url, pair = old_nats.url, ClusterOptions(peers=("b.example", "c.example"))
     async with AsyncExitStack() as stack:
         async with (
@@ -147,11 +149,12 @@ async def test_bootstrap_waits_for_an_existing_cluster_that_has_no_quorum(
         await until(lambda: new.members == ("a", *pair.peers))
 
 
+@pytest.mark.spec("O620")
 @pytest.mark.asyncio
 async def test_bootstrap_forms_no_new_cluster_while_a_member_of_an_existing_one_is_stalled(
     nats: NatsProcess, tmp_path: Path, cluster_id: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """O620: a stalled member announces nothing, but NATS still has its subscription to the join subject."""
+    """A stalled member announces nothing, but NATS still has its subscription to the join subject."""
     async with await RawNats.connect(nats.url) as raw:
         raw.subscribe(f"_STAN.raft.{cluster_id}.join", lambda _message: None)
         await raw.flush()

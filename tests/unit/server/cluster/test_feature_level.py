@@ -12,6 +12,7 @@ def level_of(announced: dict[str, int], *, applied: int = 0, is_cluster_group: b
     )
 
 
+@pytest.mark.spec("O690", "O691", "O694")
 @pytest.mark.parametrize(
     ("announced", "applied", "is_cluster_group", "in_effect", "awaited"),
     [
@@ -26,14 +27,14 @@ def level_of(announced: dict[str, int], *, applied: int = 0, is_cluster_group: b
 def test_lowest_level_of_all_nodes_is_in_effect_unless_a_higher_one_was_used(
     announced, applied, is_cluster_group, in_effect, awaited
 ):
-    """O690, O691, O694."""
     level = level_of(announced, applied=applied, is_cluster_group=is_cluster_group)
     assert (level.in_effect, level.awaited(3)) == (in_effect, awaited)
     assert level.claim(in_effect)
 
 
+@pytest.mark.spec("O692", "O693")
 def test_feature_level_drops_again_if_a_node_stops_supporting_it_before_it_is_used():
-    """O692, O693: the feature level is the newest version of the log format that all nodes support.
+    """The feature level is the newest version of the log format that all nodes support.
 
     A node may be downgraded as long as no log entry has used that version.
     """
@@ -46,8 +47,9 @@ def test_feature_level_drops_again_if_a_node_stops_supporting_it_before_it_is_us
     assert (level.in_effect, level.used, level.accepts(0)) == (2, 0, True)
 
 
+@pytest.mark.spec("O694")
 def test_leader_refuses_older_nodes_once_it_has_reserved_a_feature_level():
-    """O694: a feature level is a version of the log format.
+    """A feature level is a version of the log format.
 
     The leader reserves it before proposing an entry that needs it, so that no older node receives that entry. The
     reservation ends with the leadership.

@@ -6,13 +6,13 @@ from server.cluster.forwarding import Forwarding
 from server.protocol.local_socket import NO_LEADER
 
 
+@pytest.mark.spec("O871")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("genesis", "secret", "is_leader", "expected"),
     [(b"g", b"s", True, b"done"), (b"x", b"s", True, b""), (b"g", b"", True, b""), (b"g", b"s", False, NO_LEADER)],
 )
 async def test_forwarded_requests_run_once_and_only_from_cluster_members(genesis, secret, is_leader, expected):
-    """O871."""
     link = Mock(connection=Mock(max_payload=1000))
     leader = Mock(is_leader=is_leader, submit=Mock(side_effect=lambda _request, respond: respond(b"done")))
     Forwarding(link, Mock(configuration=Mock(genesis=b"g")), b"s", leader)

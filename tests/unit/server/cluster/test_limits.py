@@ -54,9 +54,10 @@ def test_members_with_other_limits_are_named():
     assert '"a", "b"' in (limits_mismatch_warning(1, [B, A], peer_infos) or "")
 
 
+@pytest.mark.spec("B478")
 @pytest.mark.parametrize("size", range(1, 6))
 def test_a_queue_that_a_quorum_has_is_never_missed_and_nothing_else_makes_a_quorum_wait(size):
-    """B478: every combination of the other members' configurations, and of those that are running."""
+    """Every combination of the other members' configurations, and of those that are running."""
     same = NodeInfo(settings_digest=1)
     queue = NodeInfo(settings_digest=2)
     plain = NodeInfo(settings_digest=3, yields_settings=True)

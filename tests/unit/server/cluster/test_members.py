@@ -64,50 +64,50 @@ ANSWERS = (
 )
 
 
+@pytest.mark.spec("O431", "O432")
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_add_and_remove_requests_get_the_exact_replies(leader: Peer, raw: RawNats, cluster_id: str) -> None:
-    """O431, O432."""
     for verb, payload, answer in ANSWERS:
         assert (await raw.request(f"_STAN.raft.{cluster_id}.node.{verb}", payload)).data == answer, payload
     assert leader.members == ("a",)
 
 
+@pytest.mark.spec("O431")
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_node_id_that_is_not_utf8_is_invalid(leader: Peer, raw: RawNats, cluster_id: str) -> None:
-    """O431."""
     answer = (await raw.request(f"_STAN.raft.{cluster_id}.node.add", b"\xff")).data
     assert answer.endswith(b": invalid node ID")
 
 
+@pytest.mark.spec("O403")
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_join_is_accepted_but_the_node_is_not_a_member_until_it_responds(
     leader: Peer, raw: RawNats, cluster_id: str
 ) -> None:
-    """O403."""
     request = JoinRequest(version=1, node_id="new", incarnation=INCARNATION)
     answer = await raw.request(f"_STAN.raft.{cluster_id}.join", request.SerializeToString())
     assert JoinResponse.FromString(answer.data) == JoinResponse(leader_id="a")
     assert leader.members == ("a",)
 
 
+@pytest.mark.spec("O403")
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_join_with_the_id_of_a_running_node_is_refused(leader: Peer, raw: RawNats, cluster_id: str) -> None:
-    """O403."""
     request = JoinRequest(version=1, node_id="a", incarnation=INCARNATION)
     answer = await raw.request(f"_STAN.raft.{cluster_id}.join", request.SerializeToString())
     assert JoinResponse.FromString(answer.data).error == 'another running node has the id "a"'
 
 
+@pytest.mark.spec("O694")
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_join_is_refused_if_the_node_lacks_a_used_feature_level(
     leader: Peer, raw: RawNats, cluster_id: str
 ) -> None:
-    """O694."""
     assert leader.data is not None
     leader.data.store.state.use_level(3)
     for level, error in (
@@ -134,12 +134,12 @@ FOREIGN = (
 )
 
 
+@pytest.mark.spec("O441")
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_malformed_join_request_is_logged_and_not_answered(
     leader: Peer, raw: RawNats, cluster_id: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """O441."""
     answers: list[bytes] = []
     raw.subscribe("x.answers", lambda message: answers.append(message.data))
     for payload in FOREIGN:
@@ -150,12 +150,12 @@ async def test_malformed_join_request_is_logged_and_not_answered(
     assert leader.members == ("a",)
 
 
+@pytest.mark.spec("O430")
 @pytest.mark.asyncio
 @pytest.mark.slow
 async def test_membership_requests_need_the_option_and_a_leader(
     nats: NatsProcess, tmp_path: Path, cluster_id: str, raw: RawNats
 ) -> None:
-    """O430."""
     prefix = f"_STAN.raft.{cluster_id}."
     async with Peer(nats.url, tmp_path, "a", cluster_id, ClusterOptions(bootstrap=True)) as peer:
         await until(lambda: peer.leads)
@@ -205,10 +205,11 @@ def test_valid_node_ids_are_accepted(text: str) -> None:
     assert is_node_id(text)
 
 
+@pytest.mark.spec("O431")
 @pytest.mark.parametrize(
     "text",
     ["", " ", "a b", "a*", "*", ">", "a.>", "a..b", ".a", "a.", "a/b", "x" * 256, "join", "node.add", "\ud800", "a\n"],
 )
 def test_invalid_node_ids_are_refused(text: str) -> None:
-    """O431: a node ID must be usable in a NATS subject and as a directory name, and must not be reserved."""
+    """A node ID must be usable in a NATS subject and as a directory name, and must not be reserved."""
     assert not is_node_id(text)

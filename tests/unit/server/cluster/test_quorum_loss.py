@@ -9,6 +9,7 @@ from server.cluster.quorum_loss import QuorumLoss, find_quorum_loss
 ME = Member("a", "old")
 
 
+@pytest.mark.spec("O654")
 @pytest.mark.parametrize(
     ("others", "expected"),
     [
@@ -24,7 +25,6 @@ ME = Member("a", "old")
     ],
 )
 def test_quorum_is_lost_only_if_the_members_that_may_have_data_are_too_few(others, expected):
-    """O654."""
     states = dict(zip("bcde", others.split(), strict=False))
     members = [Member(name, "" if state == "awaited" else "old") for name, state in states.items()]
     infos = {}

@@ -32,10 +32,11 @@ class Bus:
         return RepairLink(self, raft, secret, store, str)
 
 
+@pytest.mark.spec("O911")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("other", [{}, {"secret": b"x"}, {"genesis": b"x"}, {"members": "b"}, {"is_diverged": True}])
 async def test_only_members_with_one_history_and_secret_exchange_messages(other, monkeypatch):
-    """O911: the block arrives in chunks that fit in max_payload."""
+    """The block arrives in chunks that fit in max_payload."""
     monkeypatch.setattr(repair_link, "TIMEOUT_S", 0)  # the bus delivers at once
     with opened(None) as (store, _):
         store.apply([log_entry(1, SETUP)])

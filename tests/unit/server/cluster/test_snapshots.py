@@ -56,9 +56,9 @@ async def ended(start: Callable[[Callable[[T | BaseException], None]], None]) ->
     return await asyncio.wait_for(result, 20)
 
 
+@pytest.mark.spec("O426")
 @pytest.mark.asyncio
 async def test_snapshot_is_created_transferred_and_installed_without_leftover_files(tmp_path: Path) -> None:
-    """O426."""
     loop = asyncio.get_running_loop()
     ours, theirs = opened(tmp_path, "a"), opened(tmp_path, "b")
     sending, receiving = (
@@ -84,9 +84,9 @@ async def test_snapshot_is_created_transferred_and_installed_without_leftover_fi
         assert [path for path in (tmp_path / name / SNAPSHOT_DIRECTORY).rglob("*") if path.is_file()] == []
 
 
+@pytest.mark.spec("O975")
 @pytest.mark.asyncio
 async def test_snapshot_includes_the_entries_that_were_not_yet_written(tmp_path: Path, monkeypatch) -> None:
-    """O975."""
     monkeypatch.setattr("store.lmdb.backend.LmdbBackend.write_delay_s", 3600)
     data = opened(tmp_path, "a")
     apply(data.store)
@@ -126,11 +126,11 @@ async def test_start_removes_the_partial_snapshots_of_an_earlier_process(tmp_pat
     data.close()
 
 
+@pytest.mark.spec("O604")
 @pytest.mark.asyncio
 async def test_snapshot_that_would_fill_the_disk_is_refused_by_sender_and_receiver(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O604."""
     data, size = opened(tmp_path, "a"), read_volume(tmp_path).total_bytes
     monkeypatch.setattr(type(data.store), "copy_bytes", lambda _store: size)
     snapshots = snapshots_of(data.store, tmp_path / "a", asyncio.get_running_loop())
@@ -143,9 +143,10 @@ async def test_snapshot_that_would_fill_the_disk_is_refused_by_sender_and_receiv
     data.close()
 
 
+@pytest.mark.spec("O608")
 @pytest.mark.asyncio
 async def test_snapshot_never_uses_reserved_disk_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """O608: the server keeps a minimum of disk space free, and refuses publishes below that minimum."""
+    """The server keeps a minimum of disk space free, and refuses publishes below that minimum."""
     data, volume = opened(tmp_path, "a"), Volume(400 << 20, 170 << 20)
     monkeypatch.setattr("store.files.room.read_volume", lambda _directory: volume)
     size = volume.free_bytes - volume.reserve_bytes + 1

@@ -212,8 +212,8 @@ def test_transfer_reports_a_leadership_that_was_lost_in_the_meantime(three):
     assert answers == [LEADERSHIP_LOST]
 
 
+@pytest.mark.spec("O609")
 def test_transfer_to_a_follower_with_a_full_disk_is_refused(three):
-    """O609."""
     leader = three.leader()
     scene = Scene(three, leader)
     for follower in three.followers(leader):
@@ -226,9 +226,9 @@ def test_transfer_to_a_follower_with_a_full_disk_is_refused(three):
     assert (scene.ended, three.leader()) == ([], leader)
 
 
+@pytest.mark.spec("O962")
 @pytest.mark.parametrize("short", [0, 1])
 def test_follower_that_is_short_of_space_is_the_last_candidate(three, short):
-    """O962."""
     leader = three.leader()
     follower = three.followers(leader)[short]
     follower.has_space = True
@@ -237,8 +237,8 @@ def test_follower_that_is_short_of_space_is_the_last_candidate(three, short):
     assert Scene(three, leader).step_down.candidates()[1:] == [follower.me.node_id]
 
 
+@pytest.mark.spec("O565", "O569")
 def test_leader_steps_down_only_after_a_lasting_database_failure():
-    """O565, O569."""
     loop, told, store = MovedLoop(), [], SimpleNamespace(write_error="")
     watch = database_watch(loop, store, SimpleNamespace(begin=told.append))
     watch.run_now()
@@ -255,8 +255,8 @@ def test_leader_steps_down_only_after_a_lasting_database_failure():
     assert len(told) == 1
 
 
+@pytest.mark.spec("O962")
 def test_only_a_serving_leader_finds_a_current_member_and_only_among_the_named_ones(three):
-    """O962."""
     leader = three.leader()
     first, second = (follower.me.node_id for follower in three.followers(leader))
     scene = Scene(three, leader)

@@ -1,9 +1,11 @@
+import pytest
+
 from server.cluster.subjects import RaftSubjects
 from server.config.cluster import RESERVED_NODE_IDS
 
 
+@pytest.mark.spec("O403", "O408", "O430", "O441")
 def test_subjects_are_under_the_prefix_of_the_cluster() -> None:
-    """O403, O408, O430, O441."""
     subjects = RaftSubjects("cid")
     assert subjects.node("a") == "_STAN.raft.cid.a"
     assert subjects.join == "_STAN.raft.cid.join"

@@ -15,9 +15,9 @@ def ballot(name, index, voters="abc", **fields):
     return TakeoverBallot(node_id=name, incarnation=name * 32, log_end=(1, index), voters=tuple(voters), **fields)
 
 
+@pytest.mark.spec("O807")
 @pytest.mark.parametrize("names", ["a", "ab", "abc", "abcd", "abcde"])
 def test_exactly_one_node_wins_and_has_everything_committed(names):
-    """O807."""
     for seed in range(100):
         chance = random.Random(seed)
         nodes = {name: ballot(name, chance.randrange(4), names) for name in names}
@@ -41,14 +41,14 @@ def test_exactly_one_node_wins_and_has_everything_committed(names):
         assert [nodes[name].log_end >= committed for name in winners] == [True], seed
 
 
+@pytest.mark.spec("O807")
 def test_a_node_that_cannot_import_votes_only_for_a_log_that_covers_its_own():
-    """O807."""
     votes = [next_ballot(ballot("c", 5), [ballot("a", index, token="t")], can_import=False).vote for index in (4, 5)]
     assert votes == [None, ("a", "t")]
 
 
+@pytest.mark.spec("O807")
 def test_removed_nodes_and_newer_logs_are_not_in_the_first_quorum():
-    """O807."""
     winner = ballot("a", 5, "abcd", token="t")
     assert not has_won(winner, [ballot(name, 1, vote=("a", "t")) for name in "bef"])
     assert dict(other_members(winner, [ballot("b", 5), ballot("c", 6)])) == {"b": "b" * 32, "c": "", "d": ""}
@@ -71,6 +71,7 @@ LEADER = Introduction(
 )
 
 
+@pytest.mark.spec("O807")
 @pytest.mark.parametrize(
     ("end", "changes", "expected"),
     [
@@ -84,10 +85,10 @@ LEADER = Introduction(
     ],
 )
 def test_node_joins_only_a_cluster_that_covers_its_log(end, changes, expected):
-    """O807."""
     assert may_join(LogEnd(*end, ("a", "b", "c")), replace(LEADER, **changes)) is expected
 
 
+@pytest.mark.spec("O809")
 @pytest.mark.parametrize(
     ("changes", "expected"),
     [
@@ -99,6 +100,5 @@ def test_node_joins_only_a_cluster_that_covers_its_log(end, changes, expected):
     ],
 )
 def test_exactly_one_of_two_rival_leaders_yields(changes, expected):
-    """O809."""
     other = replace(LEADER, **changes)
     assert (LEADER.yields_to(other), other.yields_to(LEADER)) == expected

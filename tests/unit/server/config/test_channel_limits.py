@@ -56,8 +56,9 @@ def test_zero_backoff_is_refused():
 # ---- tables
 
 
+@pytest.mark.spec("O505")
 def test_unset_channel_limits_are_inherited_from_the_next_wider_pattern_and_then_the_global_limits():
-    """O505: an explicit zero means unlimited, and is not replaced by an inherited value."""
+    """An explicit zero means unlimited, and is not replaced by an inherited value."""
     limits = StoreLimits(
         max_msgs=100,
         max_age_ns=60 * MINUTE_NS,
@@ -85,23 +86,24 @@ def test_unset_channel_limits_are_inherited_from_the_next_wider_pattern_and_then
 WIDE_TO_NARROW = (">", "*.>", "*.*", "*.bar", "foo.>", "foo.*", "foo.bar")
 
 
+@pytest.mark.spec("B333")
 @pytest.mark.parametrize("count", range(1, len(WIDE_TO_NARROW) + 1))
 def test_narrowest_matching_pattern_wins_in_any_order_of_entries(count):
-    """B333: patterns are compared token by token, from the left."""
+    """Patterns are compared token by token, from the left."""
     entries = {name: 100 + index for index, name in enumerate(WIDE_TO_NARROW[:count])}
     assert msgs(entries, "foo.bar") == 99 + count
     assert msgs(dict(reversed(entries.items())), "foo.bar") == 99 + count
 
 
+@pytest.mark.spec("B333")
 @pytest.mark.parametrize("count", range(20))
 def test_entries_of_other_channels_do_not_affect_the_result(count):
-    """B333."""
     others = {f"a{number:02}.*": 1 for number in range(count)}
     assert msgs(others | {"foo.>": 7, "foo.*": 8}, "foo.bar") == 8
 
 
+@pytest.mark.spec("B333")
 def test_each_limit_comes_from_the_narrowest_entry_that_sets_it():
-    """B333."""
     rules = LimitRules(
         GLOBAL,
         {
@@ -115,6 +117,7 @@ def test_each_limit_comes_from_the_narrowest_entry_that_sets_it():
     assert rules.limits_of("foo.bar") == EffectiveLimits(40, 30, 20, 10, 5)
 
 
+@pytest.mark.spec("B333")
 @pytest.mark.parametrize(
     ("pattern", "matching", "others"),
     [
@@ -128,11 +131,11 @@ def test_each_limit_comes_from_the_narrowest_entry_that_sets_it():
     ],
 )
 def test_star_matches_one_token_and_gt_matches_the_rest(pattern, matching, others):
-    """B333."""
     assert [msgs({pattern: 7}, name) for name in matching] == [7] * len(matching)
     assert [msgs({pattern: 7}, name) for name in others] == [GLOBAL.max_msgs] * len(others)
 
 
+@pytest.mark.spec("O505")
 @pytest.mark.parametrize(
     ("entries", "channel", "expected"),
     [
@@ -146,7 +149,7 @@ def test_star_matches_one_token_and_gt_matches_the_rest(pattern, matching, other
     ],
 )
 def test_wildcard_pattern_inherits_limits_from_patterns_that_match_it_as_a_channel_name(entries, channel, expected):
-    """O505: to find what a pattern inherits, the server treats the pattern as a literal channel name.
+    """To find what a pattern inherits, the server treats the pattern as a literal channel name.
 
     The name `foo.>` has two tokens, so it inherits from `*.*`. A pattern never inherits from a narrower one, such as
     `foo.*`.
@@ -154,32 +157,33 @@ def test_wildcard_pattern_inherits_limits_from_patterns_that_match_it_as_a_chann
     assert msgs(entries, channel) == expected
 
 
+@pytest.mark.spec("O506", "B332", "O177")
 @pytest.mark.parametrize("value", [1, 2, 50, 0])
 def test_entry_may_be_higher_or_lower_than_the_global_limit_or_unlimited(value):
-    """O506, B332, O177."""
     assert LimitRules(GLOBAL, {"foo": ChannelLimits(max_msgs=value)}).limits_of("foo") == EffectiveLimits(
         1, value, 3, 4, 5
     )
 
 
+@pytest.mark.spec("B336")
 def test_negative_channel_limit_means_unlimited():
-    """B336: configurations of the original use -1 for no limit."""
+    """Configurations of the original use -1 for no limit."""
     entry = ChannelLimits(**dict.fromkeys(set(NAMES) - {"min_age_ns"}, -1))
     assert LimitRules(GLOBAL, {"foo": entry}).limits_of("foo") == EffectiveLimits(0, 0, 0, 0, 0, 0)
 
 
+@pytest.mark.spec("O176")
 @pytest.mark.parametrize("name", ["foo", "foo.bar", ">", "*", "foo.*", "*.foo", "foo.>", "*.*.>", "$x.é", "x" * 255])
 def test_channel_names_and_whole_token_wildcards_are_valid_patterns(name):
-    """O176."""
     assert is_pattern(name)
 
 
+@pytest.mark.spec("O176", "O471")
 @pytest.mark.parametrize(
     "name",
     ["", ".", "foo.", ".foo", "foo..bar", "foo*", "f>o", "foo.>.bar", ">.>", "a b", "a/b", "a\n", "é" * 128, "\udcff"],
 )
 def test_malformed_patterns_are_invalid(name):
-    """O176, O471."""
     assert not is_pattern(name)
 
 
@@ -227,17 +231,18 @@ values = st.none() | st.integers(0, 9)
 limits = st.builds(ChannelLimits, **dict.fromkeys(NAMES, values))
 
 
+@pytest.mark.spec("B333", "O505")
 @pytest.mark.slow
 @settings(max_examples=examples(150))
 @given(st.dictionaries(patterns, limits, max_size=12), tokens.map(".".join))
 def test_limits_of_any_channel_match_the_reference(entries, channel):
-    """B333, O505."""
     assert LimitRules(GLOBAL, entries).limits_of(channel) == reference(entries, channel)
 
 
 # ---- entries
 
 
+@pytest.mark.spec("O323", "O505")
 @pytest.mark.parametrize(
     ("entries", "name", "expected"),
     [
@@ -254,7 +259,6 @@ def test_limits_of_any_channel_match_the_reference(entries, channel):
     ],
 )
 def test_entry_inherits_from_wider_entries_but_not_from_narrower_ones(entries, name, expected):
-    """O323, O505."""
     limits = {one: ChannelLimits(max_msgs=value) for one, value in entries.items()}
     assert LimitRules(GLOBAL, limits).limits_of_entry(name).max_msgs == expected
 
@@ -278,11 +282,11 @@ def entry_reference(entries, name):
     return EffectiveLimits(**chosen)
 
 
+@pytest.mark.spec("O323", "O505")
 @pytest.mark.slow
 @settings(max_examples=examples(150))
 @given(st.dictionaries(patterns | tokens.map(".".join), limits, min_size=1, max_size=12))
 def test_limits_of_any_entry_match_the_reference(entries):
-    """O323, O505."""
     rules = LimitRules(GLOBAL, entries)
     assert {name: rules.limits_of_entry(name) for name in entries} == {
         name: entry_reference(entries, name) for name in entries

@@ -13,31 +13,31 @@ def refusal(**fields: object) -> OptionError:
     return caught.value
 
 
+@pytest.mark.spec("O246")
 def test_tls_is_not_required_by_default() -> None:
-    """O246."""
     options = ClientTls()
     assert not options.is_required
     assert options.warnings() == ()
 
 
+@pytest.mark.spec("O73", "O74")
 @pytest.mark.parametrize("fields", [{"secure": True}, {"ca": "ca.pem"}, {"cert": "c.pem", "key": "k.pem"}])
 def test_secure_option_or_any_tls_file_requires_tls(fields: dict[str, object]) -> None:
-    """O73, O74."""
     assert ClientTls.model_validate(fields).is_required
 
 
+@pytest.mark.spec("O171")
 @pytest.mark.parametrize("fields", [{"server_name": "n"}, {"skip_verify": True}])
 def test_verification_settings_alone_do_not_require_tls(fields: dict[str, object]) -> None:
-    """O171."""
     assert not ClientTls.model_validate(fields).is_required
 
 
+@pytest.mark.spec("O74", "O75")
 @pytest.mark.parametrize(
     ("field", "option", "other"),
     [("cert", "--tls_client_cert", "--tls_client_key"), ("key", "--tls_client_key", "--tls_client_cert")],
 )
 def test_certificate_without_key_and_key_without_certificate_are_refused(field: str, option: str, other: str) -> None:
-    """O74, O75."""
     error = refusal(**{field: "some.pem"})
     assert str(error) == f"option {option} cannot be used without {other}: a client certificate needs its key"
     assert error.option == option
@@ -55,7 +55,7 @@ def test_invalid_server_names_are_refused_before_connecting(name: str) -> None:
     assert error.option == "server_name"
 
 
+@pytest.mark.spec("O171")
 def test_skipping_verification_causes_a_warning() -> None:
-    """O171."""
     (warning,) = ClientTls(skip_verify=True).warnings()
     assert warning == "TLS certificate chain and hostname will not be verified. DO NOT USE IN PRODUCTION!"

@@ -31,8 +31,9 @@ def timeouts(heartbeat: int, election: int, lease: int, commit: int) -> dict[str
     }
 
 
+@pytest.mark.spec("O41-O50", "O418")
 def test_cluster_options_have_the_documented_defaults() -> None:
-    """O41-O50: the defaults are those of nats-streaming-server, except that the Raft log is fsynced (O418)."""
+    """The defaults are those of nats-streaming-server, except that the Raft log is fsynced (O418)."""
     options = ClusterOptions()
     assert (options.node_id, options.peers, options.log_path) == ("", (), "")
     assert (options.log_cache_size, options.log_snapshots, options.trailing_logs) == (512, 2, 10240)
@@ -75,17 +76,18 @@ def test_invalid_node_ids_are_refused_with_the_option_name(name: str, field: str
     assert error.option == option
 
 
+@pytest.mark.spec("O474")
 @pytest.mark.parametrize("name", ["a.b", "a b", "*"])
 def test_cluster_group_must_be_one_subject_token(name: str) -> None:
-    """O474."""
     error = refusal(group=name)
     assert str(error).startswith(f'invalid cluster group "{name}": ')
     assert error.option == "--cluster_group"
 
 
+@pytest.mark.spec("O403", "O408", "O430")
 @pytest.mark.parametrize("name", ["join", "bootstrap", "node.add", "node.remove", "node.peers", "node.transfer"])
 def test_reserved_node_ids_are_refused(name: str) -> None:
-    """O403, O408, O430: these IDs would collide with the subjects of membership requests."""
+    """These IDs would collide with the subjects of membership requests."""
     assert str(refusal(node_id=name)) == f'invalid node ID "{name}": the name is reserved'
     assert refusal(peers=("a", name)).option == "--cluster_peers"
 
@@ -96,8 +98,8 @@ def test_empty_peer_is_refused() -> None:
     assert ClusterOptions(node_id="").node_id == ""
 
 
+@pytest.mark.spec("O405", "O406")
 def test_own_id_and_duplicates_are_removed_from_the_peers() -> None:
-    """O405, O406."""
     options = ClusterOptions(node_id="a", peers=("c", "a", "b", "c"))
     assert options.peers == ("c", "a", "b")
     assert options.peers_of("a") == ("c", "b")
@@ -114,14 +116,15 @@ def test_too_many_peers_are_refused() -> None:
     )
 
 
+@pytest.mark.spec("O407")
 def test_peer_with_a_comma_causes_one_warning() -> None:
-    """O407."""
     options = ClusterOptions(peers=("a,b", "c,d"))
     assert options.warnings() == (
         "Peer name contains ',' make sure you provided an array of peer names, not a string with commas",
     )
 
 
+@pytest.mark.spec("O46", "O47")
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
@@ -130,10 +133,10 @@ def test_peer_with_a_comma_causes_one_warning() -> None:
     ],
 )
 def test_counts_out_of_range_are_refused(fields: dict[str, object], text: str) -> None:
-    """O46, O47."""
     assert str(refusal(**fields)) == text
 
 
+@pytest.mark.spec("O45", "O46", "O421", "O427", "O438")
 @pytest.mark.parametrize(
     ("fields", "start"),
     [
@@ -143,7 +146,6 @@ def test_counts_out_of_range_are_refused(fields: dict[str, object], text: str) -
     ],
 )
 def test_each_option_without_effect_causes_a_warning(fields: dict[str, object], start: str) -> None:
-    """O45, O46, O421, O427, O438."""
     assert [text.startswith(start) for text in ClusterOptions.model_validate(fields).warnings()] == [True]
 
 
@@ -156,19 +158,20 @@ def test_secret_is_bounded_and_never_shown() -> None:
         assert error.option == "--cluster_secret_file"
 
 
+@pytest.mark.spec("O44", "O416")
 def test_log_path_defaults_to_cluster_id_and_node_id_in_the_working_directory() -> None:
-    """O44, O416."""
     assert ClusterOptions().log_path_of("c", "n") == Path("c/n")
     assert ClusterOptions(log_path="/logs").log_path_of("c", "n") == Path("/logs")
 
 
+@pytest.mark.spec("O425")
 def test_default_timing_is_that_of_the_raft_engine() -> None:
-    """O425."""
     assert ClusterOptions().timing() == Timing(stretch=2.0)
 
 
+@pytest.mark.spec("O435-O437")
 def test_raft_timing_is_derived_from_the_configured_timeouts() -> None:
-    """O435-O437: a follower waits a random time before it starts an election.
+    """A follower waits a random time before it starts an election.
 
     The shortest wait is the lower of the configured heartbeat and election timeouts, and the longest is their sum.
     """
@@ -187,6 +190,7 @@ def test_time_until_a_leader_without_a_quorum_steps_down_grows_with_the_election
     assert ClusterOptions.model_validate(timeouts(9000, 20000, 8000, 150)).timing().quorum_silence_s == 29.0
 
 
+@pytest.mark.spec("O172")
 @pytest.mark.parametrize(
     ("key", "value"),
     [("raft_lease_timeout_ns", 1000), ("raft_commit_timeout_ns", 200), ("raft_heartbeat_timeout_ns", 3000)],
@@ -194,7 +198,7 @@ def test_time_until_a_leader_without_a_quorum_steps_down_grows_with_the_election
 def test_setting_one_raft_timeout_selects_the_nats_streaming_server_defaults_for_the_others(
     key: str, value: int
 ) -> None:
-    """O172: a configuration file that sets one timeout was written with the original's other defaults in mind."""
+    """A configuration file that sets one timeout was written with the original's other defaults in mind."""
     expected = {"raft_heartbeat_timeout_ns": 2000, "raft_election_timeout_ns": 2000, "raft_lease_timeout_ns": 1000}
     expected |= {"raft_commit_timeout_ns": 100, key: value}
     options = ClusterOptions.model_validate({key: value * MS})
@@ -202,6 +206,7 @@ def test_setting_one_raft_timeout_selects_the_nats_streaming_server_defaults_for
     assert ClusterOptions().raft_lease_timeout_ns == 500 * MS
 
 
+@pytest.mark.spec("O435-O437")
 @pytest.mark.parametrize(
     ("fields", "lease_s", "heartbeat_s", "lowered"),
     [
@@ -215,7 +220,7 @@ def test_setting_one_raft_timeout_selects_the_nats_streaming_server_defaults_for
 def test_too_long_lease_and_heartbeat_intervals_are_lowered_with_a_warning(
     fields: dict[str, object], lease_s: float, heartbeat_s: float, lowered: list[str]
 ) -> None:
-    """O435-O437: a leader's lease must be renewed by heartbeats in time, and expire before an election can start."""
+    """A leader's lease must be renewed by heartbeats in time, and expire before an election can start."""
     options = ClusterOptions.model_validate(fields)
     assert (options.timing().lease_s, options.timing().heartbeat_s) == (lease_s, heartbeat_s)
     assert [warning.split()[0] for warning in options.warnings()] == lowered
@@ -231,8 +236,8 @@ def test_tightest_valid_timeouts_are_accepted_by_the_raft_engine() -> None:
     assert ClusterOptions.model_validate(timeouts(600, 600, 200, 199)).timing().heartbeat_s == 0.199
 
 
+@pytest.mark.spec("O416")
 def test_cluster_id_must_be_usable_as_a_directory_name() -> None:
-    """O416."""
     check_cluster_id("é" * 127)
     for name in ("a/b", "é" * 128):
         with pytest.raises(OptionError) as caught:

@@ -10,6 +10,7 @@ from store.archive.slices import SliceBounds
 NONE = {"slice_max_bytes": 0}
 
 
+@pytest.mark.spec("O59-O61", "O550")
 @pytest.mark.parametrize(
     ("options", "limits", "bounds"),
     [
@@ -21,7 +22,6 @@ NONE = {"slice_max_bytes": 0}
     ],
 )
 def test_archive_slice_bounds_default_to_a_quarter_of_the_channel_limits(options, limits, bounds):
-    """O59-O61, O550."""
     max_msgs, max_bytes, max_age_ns = limits
     found = FileOptions(**options).unit_bounds(EffectiveLimits(0, max_msgs, max_bytes, max_age_ns, 0))
     assert found == bounds

@@ -52,6 +52,7 @@ def refusal(text: str, environ: Mapping[str, str] | None = None, **files: str) -
     return str(error.position).removeprefix("/etc/"), error.reason
 
 
+@pytest.mark.spec("O130", "O138", "O139", "O140", "O143", "O144")
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -78,7 +79,6 @@ def refusal(text: str, environ: Mapping[str, str] | None = None, **files: str) -
     ],
 )
 def test_all_forms_of_separators_nesting_and_comments_are_parsed(text: str, expected: PlainValue) -> None:
-    """O130, O138, O139, O140, O143, O144."""
     assert values(text) == expected
 
 
@@ -89,6 +89,7 @@ GROUPED = "thousands separators are not allowed: write 10000, not 10,000"
 ARRAY_END = 'Expected an array value terminator "," or an array terminator "]", but got \'{}\' instead.'
 
 
+@pytest.mark.spec("O130", "O139", "O144")
 @pytest.mark.parametrize(
     ("text", "place", "reason"),
     [
@@ -124,10 +125,10 @@ ARRAY_END = 'Expected an array value terminator "," or an array terminator "]", 
     ],
 )
 def test_syntax_error_gives_its_position_and_the_message_of_the_original(text: str, place: str, reason: str) -> None:
-    """O130, O139, O144."""
     assert refusal(text) == (place, reason)
 
 
+@pytest.mark.spec("O144")
 @pytest.mark.parametrize(
     ("text", "advice"),
     [
@@ -139,14 +140,13 @@ def test_syntax_error_gives_its_position_and_the_message_of_the_original(text: s
     ],
 )
 def test_syntax_error_is_followed_by_advice(text: str, advice: str) -> None:
-    """O144."""
     with pytest.raises(GrammarError) as caught:
         parse(text)
     assert str(caught.value).endswith(f"instead.'{advice}")
 
 
+@pytest.mark.spec("O138")
 def test_commas_between_numbers_are_separators() -> None:
-    """O138."""
     assert values("a: [1,200,300], b: 5,c: 1") == {"a": [1, 200, 300], "b": 5, "c": 1}
 
 
@@ -155,8 +155,9 @@ def test_syntax_errors_are_config_errors() -> None:
         parse("a: 1 b")
 
 
+@pytest.mark.spec("O143")
 def test_redefining_a_section_causes_a_warning() -> None:
-    """O143: the last definition wins. Redefining a single value or a variable may be deliberate, and has no warning."""
+    """The last definition wins. Redefining a single value or a variable may be deliberate, and has no warning."""
     parsed = parse("a: {b: 1}\nc: 1\nc: 2\nd: {}\ne: $d\nd: {}\nf: {a: {}, a: {}}\na: {c: 1}")
     assert plain(parsed.root)["a"] == {"c": 1}
     assert parsed.warnings == (
@@ -165,8 +166,8 @@ def test_redefining_a_section_causes_a_warning() -> None:
     )
 
 
+@pytest.mark.spec("O143")
 def test_keys_and_values_record_their_positions() -> None:
-    """O143."""
     root = parse("a: 1\n b {\n  'c' = [x,\n y]\n}\na: 2").root
     block = root.entries["b"].value
     assert isinstance(block, ConfigBlock)
@@ -188,6 +189,7 @@ def test_keys_and_values_record_their_positions() -> None:
     assert {place.file for place in places} == {"/etc/f.conf"}
 
 
+@pytest.mark.spec("O131")
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -197,7 +199,7 @@ def test_keys_and_values_record_their_positions() -> None:
     ],
 )
 def test_number_with_an_unknown_suffix_is_dropped_with_a_warning(text: str, expected: PlainValue) -> None:
-    """O131: the original drops such a value silently."""
+    """The original drops such a value silently."""
     parsed = parse(text)
     assert plain(parsed.root) == expected
     (warning,) = parsed.warnings
@@ -206,9 +208,10 @@ def test_number_with_an_unknown_suffix_is_dropped_with_a_warning(text: str, expe
     assert "of 'd'" in warning or "of 'b'" in warning
 
 
+@pytest.mark.spec("O130")
 @pytest.mark.parametrize("text", ["a: 1}", "a {b: 1}}\n", "a: 1\n}\n", "a: 1}\nc: 2"])
 def test_extra_closing_brace_causes_only_a_warning(text: str) -> None:
-    """O130: nats-server tolerates the brace, so existing files may have one."""
+    """nats-server tolerates the brace, so existing files may have one."""
     (warning,) = parse(text).warnings
     assert "unmatched '}' is ignored" in warning
 
@@ -219,8 +222,8 @@ def test_number_of_warnings_is_bounded() -> None:
     assert "further warnings are omitted" in warnings[-1]
 
 
+@pytest.mark.spec("O141")
 def test_includes_merge_into_the_map_around_them() -> None:
-    """O141."""
     parsed = parse(
         "a: 1\nINCLUDE 'x.conf'\nb: 5\nm { c: 1\n include ./x.conf; d: 4 }\ne: 6",
         x="a: 2\nb: 3\ninclude y.conf",
@@ -231,20 +234,22 @@ def test_includes_merge_into_the_map_around_them() -> None:
     assert parsed.root.entries["c"].position == FilePosition("/etc/y.conf", 1, 4)
 
 
+@pytest.mark.spec("O141")
 def test_an_included_file_without_values_is_warned_about() -> None:
-    """O141: the file may be empty on purpose, but it may also have been truncated."""
+    """The file may be empty on purpose, but it may also have been truncated."""
     parsed = parse("a: 1\ninclude x.conf", x="# b: 2\n")
     assert plain(parsed.root) == {"a": 1}
     assert parsed.warnings == ("/etc/f.conf:2:1: included file '/etc/x.conf' has no values or is empty",)
 
 
+@pytest.mark.spec("O141")
 def test_paths_are_relative_to_the_including_file() -> None:
-    """O141."""
     texts = {"d/f": "include e/g", "d/e/g": "include ../h\ninclude /i", "d/h": "a: 1", "d/e/i": "b: 2"}
     parsed = parse_file("d/f", {}, texts.__getitem__)
     assert plain(parsed.root) == {"a": 1, "b": 2}
 
 
+@pytest.mark.spec("O141")
 @pytest.mark.parametrize(
     ("line", "reason"),
     [
@@ -258,14 +263,13 @@ def test_paths_are_relative_to_the_including_file() -> None:
     ],
 )
 def test_invalid_include_is_reported_with_its_position(line: str, reason: str) -> None:
-    """O141."""
     place, found = refusal(f"a: 1\n{line}")
     assert place.startswith("f.conf:2:")
     assert found == reason
 
 
+@pytest.mark.spec("O144")
 def test_error_in_an_included_file_has_the_position_in_that_file() -> None:
-    """O144."""
     assert refusal("include x.conf", x="\na: 1 b") == ("x.conf:2:6", TOP_END.format("b"))
 
 
@@ -290,6 +294,7 @@ def test_repeated_includes_count_towards_the_size_limit() -> None:
         parse_file("0", {}, texts.__getitem__)
 
 
+@pytest.mark.spec("O142", "O146")
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -317,7 +322,6 @@ def test_repeated_includes_count_towards_the_size_limit() -> None:
 def test_references_resolve_to_the_innermost_definition_or_else_the_environment(
     text: str, expected: PlainValue
 ) -> None:
-    """O142, O146."""
     environ = {
         "HOME": "/root",
         "SIZE": "8KB # comment",
@@ -330,6 +334,7 @@ def test_references_resolve_to_the_innermost_definition_or_else_the_environment(
     assert values(text, environ, x="v: 7", uses="u: $HOME") == expected
 
 
+@pytest.mark.spec("O142")
 @pytest.mark.parametrize(
     ("text", "place", "reason"),
     [
@@ -368,7 +373,6 @@ def test_references_resolve_to_the_innermost_definition_or_else_the_environment(
     ],
 )
 def test_unknown_or_invalid_reference_is_an_error_at_the_reference(text: str, place: str, reason: str) -> None:
-    """O142."""
     environ = {"SELF": "[$SELF]", "WORDS": "a b", "LINES": "a\nb: 1", "KBB": "1kbb", "INCLUDES": "{include x.conf}"}
     assert refusal(text, environ, own="a: $v") == (place, reason)
 
@@ -384,8 +388,8 @@ def test_errors_do_not_reveal_the_value_of_an_environment_variable(secret: str) 
     assert "999" not in reason
 
 
+@pytest.mark.spec("O112")
 def test_keys_that_are_referenced_are_marked_as_variables() -> None:
-    """O112."""
     root = parse("v: 1\nw: 2\nm {u: 3, a: $v, b: $u}\nv: 5\ninclude x.conf\n", x="y: 1\nz: $y").root
     inner = root.entries["m"].value
     assert isinstance(inner, ConfigBlock)

@@ -164,18 +164,18 @@ def is_read(text: str, environ: dict[str, str] | None = None) -> bool:
     return True
 
 
+@pytest.mark.spec("O131-O142")
 @pytest.mark.parametrize("word", WORDS_READ)
 def test_both_parsers_read_the_same_values(word: str, tmp_path: Path) -> None:
-    """O131 to O142."""
     text = wrapped(f"y: 1\nz: {word}\n")
     verdict = judge(text, tmp_path)
     assert verdict.is_accepted, verdict.output
     assert digest_of(plain(read(text).root)) == verdict.digest
 
 
+@pytest.mark.spec("O131-O142")
 @pytest.mark.parametrize("word", WORDS_REFUSED)
 def test_both_parsers_refuse_the_same_values(word: str, tmp_path: Path) -> None:
-    """O131 to O142."""
     text = wrapped(f"y: 1\nz: {word}\n")
     assert not judge(text, tmp_path).is_accepted
     assert not is_read(text)
@@ -293,17 +293,17 @@ def parse_in(folder: Path, text: str) -> ParsedFile:
     return parse_file(str(path), ENVIRON, lambda name: Path(name).read_text(encoding="utf-8"))
 
 
+@pytest.mark.spec("O130", "O139-O144", "O146")
 @pytest.mark.parametrize("text", FILES_READ)
 def test_both_parsers_read_the_same_files(text: str, folder: Path) -> None:
-    """O130, O139 to O144, O146."""
     verdict = judge(text, folder, ENVIRON)
     assert verdict.is_accepted, verdict.output
     assert digest_of(plain(parse_in(folder, text).root)) == verdict.digest
 
 
+@pytest.mark.spec("O130", "O139-O144")
 @pytest.mark.parametrize("text", FILES_REFUSED)
 def test_both_parsers_refuse_the_same_files(text: str, folder: Path) -> None:
-    """O130, O139 to O144."""
     assert not judge(text, folder, ENVIRON).is_accepted
     with pytest.raises(GrammarError):
         parse_in(folder, text)

@@ -67,19 +67,19 @@ READ: list[tuple[str, Scalar]] = [
 ]
 
 
+@pytest.mark.spec("O131-O137")
 @pytest.mark.parametrize(("word", "value"), READ)
 def test_tokens_become_values_of_the_right_type(word: str, value: Scalar) -> None:
-    """O131 to O137."""
     tree = plain(parse_file("f", {}, lambda _: f"a: {word}\nb: 1").root)
     assert tree == {"a": value, "b": 1}
     assert isinstance(tree, dict)
     assert type(tree["a"]) is type(value)
 
 
+@pytest.mark.spec("O130", "O135")
 @pytest.mark.parametrize("end", ["", "\n", "\r\n", " ", "\t# c", ",", ";", "}"])
 @pytest.mark.parametrize("word", ["5", "1kb", "1.5", "true", "ab", "'q'", '"q"', "1.2.3", "2016-05-04T10:11:12Z"])
 def test_value_does_not_depend_on_the_delimiter_after_it(word: str, end: str) -> None:
-    """O130, O135."""
     assert Scanner("f", word + end).scalar(is_secret=False) == Scanner("f", word).scalar(is_secret=False)
 
 
@@ -106,9 +106,9 @@ REFUSED = [
 ]
 
 
+@pytest.mark.spec("O131-O137")
 @pytest.mark.parametrize(("word", "column", "reason"), REFUSED)
 def test_invalid_token_gives_its_position_and_the_message_of_the_original(word: str, column: int, reason: str) -> None:
-    """O131 to O137."""
     with pytest.raises(GrammarError) as caught:
         Scanner("f", f"{word}\n").scalar(is_secret=False)
     assert caught.value.position == FilePosition("f", 1, column)
@@ -125,8 +125,8 @@ def test_invalid_password_is_not_shown_in_the_error(key: str, word: str) -> None
     assert "[hidden]" in str(caught.value)
 
 
+@pytest.mark.spec("O131")
 def test_dropped_password_is_not_shown_in_the_warning() -> None:
-    """O131."""
     parsed = parse_file("f", {}, lambda _: "password: 123kbb")
     assert len(parsed.warnings) == 1
     assert "123" not in parsed.warnings[0]

@@ -49,14 +49,15 @@ def evaluated(directory: Path, text: str, flag: str = "c", **flags: tuple[str, .
     return evaluate({flag: str(directory / "stan.conf"), **flags}, {})
 
 
+@pytest.mark.spec("O755")
 def test_streams_maps_channels_to_streams_and_an_equals_sign_in_mirror_causes_a_warning(tmp_path: Path) -> None:
-    """O755."""
     found = evaluated(tmp_path, 'streaming { jetstream { mirror: ["a=b", "c.>"], streams: ["a=b=A", "c.d=D"] } }')
     assert found.options.jetstream.mirror == ("a=b", "c.>")
     assert found.options.jetstream.stream_names() == {"a=b": "A", "c.d": "D"}
     assert ['Entry "a=b" of mirror' in warning for warning in found.warnings] == [True]
 
 
+@pytest.mark.spec("O755")
 @pytest.mark.parametrize(
     ("written", "urls"),
     [
@@ -67,7 +68,6 @@ def test_streams_maps_channels_to_streams_and_an_equals_sign_in_mirror_causes_a_
     ],
 )
 def test_comma_in_a_password_does_not_separate_urls(tmp_path: Path, written: str, urls: tuple[str, ...]) -> None:
-    """O755."""
     found = evaluated(tmp_path, f"streaming {{ jetstream {{ url: {written} }} }}")
     assert found.options.jetstream.url == urls
     assert "hush" not in repr(found)
@@ -80,9 +80,10 @@ def test_a_malformed_url_is_shown_without_its_password(tmp_path: Path, written: 
     assert "hush" not in str(caught.value)
 
 
+@pytest.mark.spec("O756")
 @pytest.mark.parametrize("flag", ["c", "sc"])
 def test_top_level_jetstream_mirror_key_is_refused_if_nats_is_embedded(tmp_path: Path, flag: str) -> None:
-    """O756: the top-level `jetstream` section configures the embedded NATS server, which has no `mirror` key.
+    """The top-level `jetstream` section configures the embedded NATS server, which has no `mirror` key.
 
     With an external NATS server, the key takes effect if the file has no `streaming` section.
     """
@@ -95,8 +96,8 @@ def test_top_level_jetstream_mirror_key_is_refused_if_nats_is_embedded(tmp_path:
     assert "belongs in streaming" in evaluated(tmp_path, text + "streaming {}", flag, ns=external).warnings[0]
 
 
+@pytest.mark.spec("O745")
 def test_subject_of_a_source_follows_the_first_slash() -> None:
-    """O745."""
     options = JetStreamOptions(source=("a=A=:1", "b=B/x/y=z.*.>"))
     assert (options.sources(), options.source_subjects()) == ({"a": "A=:1", "b": "B"}, {"b": "x/y=z.*.>"})
     assert options.warnings() == ()

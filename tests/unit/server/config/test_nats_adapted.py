@@ -24,6 +24,7 @@ def settings(text: str) -> NatsSettings:
     return read(parse_file("f", {}, lambda _path: text).root)
 
 
+@pytest.mark.spec("O112")
 @pytest.mark.parametrize(
     ("text", "child", "warned"),
     [
@@ -35,7 +36,7 @@ def settings(text: str) -> NatsSettings:
 def test_spaces_in_names_in_the_nats_configuration_are_replaced_with_a_warning(
     text: str, child: dict[str, PlainValue], warned: str, tmp_path: Path
 ) -> None:
-    """O112: the current nats-server rejects spaces in these names."""
+    """The current nats-server rejects spaces in these names."""
     found = settings(f"\n {text}")
     assert not judge(text, tmp_path).is_accepted
     assert judge(render(found.child), tmp_path).is_accepted
@@ -45,8 +46,8 @@ def test_spaces_in_names_in_the_nats_configuration_are_replaced_with_a_warning(
     assert '" is changed to "' in warning
 
 
+@pytest.mark.spec("O112")
 def test_duplicate_leafnode_remote_is_removed(tmp_path: Path) -> None:
-    """O112."""
     text = (
         'leafnodes { remotes: [ { url: "nats://127.0.0.1:1" }, { url: "nats://127.0.0.1:1" }, { url: '
         '"nats://127.0.0.1:2" } ] }'
@@ -57,20 +58,21 @@ def test_duplicate_leafnode_remote_is_removed(tmp_path: Path) -> None:
     assert child == {"leafnodes": {"remotes": [{"url": "nats://127.0.0.1:1"}, {"url": "nats://127.0.0.1:2"}]}}
 
 
+@pytest.mark.spec("O112")
 @pytest.mark.parametrize(("key", "value"), [("max_connections", 0), ("MAX_CONN", -1)])
 def test_zero_or_negative_max_connections_means_unlimited(key: str, value: int) -> None:
-    """O112."""
     assert settings(f"{key}: {value}").child == {key.lower(): CONNECTIONS_MAX}
     assert settings(f"{key}: 5").child == {key.lower(): 5}
     assert settings(f"max_subscriptions: {value}").child == {"max_subscriptions": value}
 
 
+@pytest.mark.spec("O112")
 @pytest.mark.parametrize(
     ("given", "taken"),
     [('"2s"', "10s"), ("5", "10s"), ("0", "10s"), ('"11s"', "11s"), ("11", 11), ('"1h"', "1h"), ('"soon"', "soon")],
 )
 def test_short_write_deadline_is_raised_with_a_warning(given: str, taken: PlainValue) -> None:
-    """O112: a short deadline could make NATS disconnect this server. An invalid one is left for NATS to reject."""
+    """A short deadline could make NATS disconnect this server. An invalid one is left for NATS to reject."""
     found = settings(f"write_deadline: {given}\nwrite_timeout: close")
     assert found.child == {"write_deadline": taken, "write_timeout": "close"}
     shown = given.strip('"')
@@ -80,6 +82,7 @@ def test_short_write_deadline_is_raised_with_a_warning(given: str, taken: PlainV
     assert found.own.warnings == (expected if taken == "10s" else [])
 
 
+@pytest.mark.spec("O112")
 @pytest.mark.parametrize(
     ("name", "ciphers", "is_weak"),
     [
@@ -94,7 +97,6 @@ def test_short_write_deadline_is_raised_with_a_warning(given: str, taken: PlainV
 def test_configured_weak_ciphers_are_allowed_and_renamed_ones_are_translated(
     name: str, ciphers: str | None, is_weak: bool, certificate: CertificateFiles, tmp_path: Path
 ) -> None:
-    """O112."""
     tls = f'tls {{ cert_file: "{certificate.cert}", key_file: "{certificate.key}", cipher_suites: [{name}] }}'
     for text in (tls, f'leafnodes {{ listen: "127.0.0.1:-1", {tls} }}'):
         child = settings(text).child
@@ -107,17 +109,19 @@ def test_configured_weak_ciphers_are_allowed_and_renamed_ones_are_translated(
     assert refused["tls"]["allow_insecure_cipher_suites"] is False
 
 
+@pytest.mark.spec("O112")
 def test_quoted_sizes_are_converted_to_numbers(tmp_path: Path) -> None:
-    """O112: templates often quote sizes, which nats-server rejects."""
+    """Templates often quote sizes, which nats-server rejects."""
     text = 'max_payload: "4MB"'
     assert not judge(text, tmp_path).is_accepted
     assert settings(text).child == {"max_payload": 4 << 20}
     assert settings('max_payload: "much"').child == {"max_payload": "much"}
 
 
+@pytest.mark.spec("O180")
 @pytest.mark.parametrize(
     "text", ['store_dir: "~/js"', "jetstream { store_dir: ~/js }", 'resolver { type: full, dir: "~/jwt" }']
 )
 def test_unexpanded_tilde_in_a_directory_causes_a_warning(text: str) -> None:
-    """O180: the directory would be created as a literal `~` in the working directory."""
+    """The directory would be created as a literal `~` in the working directory."""
     assert "~ was not expanded" in str(settings(text))

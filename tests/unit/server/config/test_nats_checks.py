@@ -8,6 +8,7 @@ from server.config.nats_checks import check_nats_settings
 from server.errors import OptionError
 
 
+@pytest.mark.spec("O622")
 @pytest.mark.parametrize(
     ("settings", "text"),
     [
@@ -25,13 +26,13 @@ from server.errors import OptionError
     ],
 )
 def test_invalid_settings_are_refused_unless_nats_is_external(settings: dict[str, object], text: str) -> None:
-    """O622."""
     with pytest.raises(OptionError) as caught:
         Options(nats_settings=settings)
     assert text in str(caught.value)
     assert Options(nats_settings=settings, nats_urls=("nats://a:4222",)).nats_settings == settings
 
 
+@pytest.mark.spec("O622")
 @pytest.mark.parametrize(
     "settings",
     [
@@ -44,13 +45,13 @@ def test_invalid_settings_are_refused_unless_nats_is_external(settings: dict[str
     ],
 )
 def test_other_settings_are_accepted_or_left_for_nats_to_check(settings: dict[str, object]) -> None:
-    """O622."""
     check_nats_settings(settings)
 
 
+@pytest.mark.spec("O623")
 @pytest.mark.parametrize(("peers", "least"), [((), 1444), (("a", "b" * 11), 1454)])
 def test_cluster_refuses_a_max_payload_that_is_too_small(peers: tuple[str, ...], least: int) -> None:
-    """O623: the minimum depends on the length of the node IDs, which every message between nodes contains."""
+    """The minimum depends on the length of the node IDs, which every message between nodes contains."""
     cluster = ClusterOptions(node_id="a", peers=peers)
     Options(store="FILE", dir="d", cluster=cluster, nats_settings={"max_payload": least})
     with pytest.raises(
@@ -59,7 +60,8 @@ def test_cluster_refuses_a_max_payload_that_is_too_small(peers: tuple[str, ...],
         Options(store="FILE", dir="d", cluster=cluster, nats_settings={"max_payload": least - 1})
 
 
+@pytest.mark.spec("O400")
 def test_clustering_with_the_memory_store_is_refused_even_if_the_store_type_is_in_lower_case() -> None:
-    """O400: nats-streaming-server refuses only `MEMORY`, and starts a cluster with `memory`."""
+    """nats-streaming-server refuses only `MEMORY`, and starts a cluster with `memory`."""
     with pytest.raises(OptionError, match="clustering mode not supported with MEMORY store type"):
         Options(store="memory", cluster=ClusterOptions())

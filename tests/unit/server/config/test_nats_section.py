@@ -49,15 +49,15 @@ def refusal(text: str) -> str:
     return str(caught.value)
 
 
+@pytest.mark.spec("O113", "O114")
 def test_every_nats_key_is_either_used_here_or_passed_to_nats_server() -> None:
-    """O113, O114."""
     ours = [name for key in OWN_KEYS for name in key.names]
     assert sorted([*ours, *ADDRESS_KEYS, *CHILD_KEYS]) == sorted(KNOWN.split())
 
 
+@pytest.mark.spec("O114", "O180")
 @pytest.mark.parametrize(("name", "key"), [(name, key) for key in OWN_KEYS for name in key.names], ids=str)
 def test_own_keys_ignore_case_are_type_checked_and_are_not_passed_on(name: str, key: object) -> None:
-    """O114, O180."""
     text, value, wrong = {
         KeyType.STRING: ('"x"', "x", "1"),
         KeyType.BOOL: ("on", True, '"maybe"'),
@@ -68,6 +68,7 @@ def test_own_keys_ignore_case_are_type_checked_and_are_not_passed_on(name: str, 
     assert f'parameter "{name}" value is expected to be {key.type}, got ' in refusal(f"{name}: {wrong}")
 
 
+@pytest.mark.spec("O145")
 @pytest.mark.parametrize(
     ("text", "values"),
     [
@@ -86,10 +87,10 @@ def test_own_keys_ignore_case_are_type_checked_and_are_not_passed_on(name: str, 
 def test_address_may_be_a_port_or_host_and_port_and_separate_keys_override_it(
     text: str, values: dict[str, object]
 ) -> None:
-    """O145."""
     assert settings(text).own.values == values
 
 
+@pytest.mark.spec("O145")
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -101,12 +102,11 @@ def test_address_may_be_a_port_or_host_and_port_and_separate_keys_override_it(
     ],
 )
 def test_invalid_address_is_refused_with_its_position(text: str, expected: str) -> None:
-    """O145."""
     assert re.fullmatch(rf"nats\.conf:1:\d+: {re.escape(expected)}", refusal(text))
 
 
+@pytest.mark.spec("O112")
 def test_other_keys_are_resolved_and_passed_to_nats_server_except_unknown_ones() -> None:
-    """O112."""
     found = settings(
         "size = 2MB\nmax_payload: $size\nstreaming { id: x }\nfoo { a: 1 }\n"
         "leafnodes { remotes [ { url: nats://h:1 } ] }"
@@ -115,8 +115,8 @@ def test_other_keys_are_resolved_and_passed_to_nats_server_except_unknown_ones()
     assert found.own.warnings == ['nats.conf:4:1: unknown key "foo" is ignored']
 
 
+@pytest.mark.spec("O150", "O151")
 def test_streaming_keys_of_a_flat_file_are_not_passed_to_nats_server() -> None:
-    """O150, O151."""
     found = settings(
         "id: x\nstore: file\nport: 1\ncluster { port: 6222, node_id: a }\ntls { client_ca: y }\n"
         "limits { mc: 1 }\nwhat: 1"
@@ -125,11 +125,12 @@ def test_streaming_keys_of_a_flat_file_are_not_passed_to_nats_server() -> None:
     assert found.own.warnings == ['nats.conf:7:1: unknown key "what" is ignored']
 
 
+@pytest.mark.spec("O142", "O151")
 def test_streaming_section_of_a_flat_file_is_not_passed_on_because_of_a_variable_in_it() -> None:
-    """O142, O151."""
     assert settings("cluster { n = a\n node_id: $n }\ntls { x = y\n client_ca: $x }").child == {}
 
 
+@pytest.mark.spec("O115")
 @pytest.mark.parametrize(
     ("text", "values", "has_users"),
     [
@@ -145,15 +146,15 @@ def test_streaming_section_of_a_flat_file_is_not_passed_on_because_of_a_variable
 def test_single_user_of_the_file_is_also_the_login_of_this_server(
     text: str, values: dict[str, str] | None, has_users: bool
 ) -> None:
-    """O115."""
     found = settings(text)
     login = {name: value for name, value in found.own.values.items() if name.startswith("nats_login.")}
     assert login == {f"nats_login.{name}": value for name, value in (values or {}).items()}
     assert found.has_users is has_users
 
 
+@pytest.mark.spec("O115")
 def test_password_without_a_user_causes_a_warning() -> None:
-    """O115: NATS then requires no authentication. An empty environment variable can cause this."""
+    """NATS then requires no authentication. An empty environment variable can cause this."""
     found = settings('authorization { user: "", password: x }')
     assert found.child == {"authorization": {"user": "", "password": "x"}}
     assert "nats_login.password" not in found.own.values
@@ -162,14 +163,14 @@ def test_password_without_a_user_causes_a_warning() -> None:
     ]
 
 
+@pytest.mark.spec("O621")
 def test_variable_named_like_the_password_key_is_not_taken_for_the_password() -> None:
-    """O621."""
     found = settings("authorization {\n PASS: hush\n users = [{user: ann, password: $PASS}]\n}")
     assert (found.own.values, found.own.positions, found.own.warnings) == ({}, {}, [])
 
 
+@pytest.mark.spec("O276")
 def test_example_with_variables_and_nested_sections_is_passed_to_nats_server(tmp_path: Path) -> None:
-    """O276."""
     path = tmp_path / "stan.conf"
     path.write_text(
         "http: 8222\ncluster {\n port: 6222\n routes [ nats://a:6222\n nats://b:6222 ]\n"

@@ -6,6 +6,7 @@ from server.config.nats_urls import ESCAPES, complete
 from server.errors import OptionError
 
 
+@pytest.mark.spec("O240")
 @pytest.mark.parametrize(
     ("urls", "expected"),
     [
@@ -33,10 +34,10 @@ from server.errors import OptionError
 def test_nats_urls_in_a_list_or_with_credentials_get_the_default_scheme_and_port(
     urls: tuple[str, ...], expected: tuple[str, ...]
 ) -> None:
-    """O240."""
     assert complete(urls) == expected
 
 
+@pytest.mark.spec("O240", "O243")
 @pytest.mark.parametrize(
     ("urls", "reason"),
     [
@@ -64,7 +65,6 @@ def test_nats_urls_in_a_list_or_with_credentials_get_the_default_scheme_and_port
     ],
 )
 def test_unusable_urls_are_refused_without_credentials(urls: tuple[str, ...], reason: str) -> None:
-    """O240, O243."""
     with pytest.raises(OptionError) as caught:
         complete(urls)
     assert str(caught.value) == reason

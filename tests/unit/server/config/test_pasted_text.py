@@ -5,6 +5,7 @@ import pytest
 from server.config.pasted_text import odd_character, plain_text
 
 
+@pytest.mark.spec("O130")
 @pytest.mark.parametrize(
     ("pasted", "plain"),
     [
@@ -28,12 +29,13 @@ from server.config.pasted_text import odd_character, plain_text
     ],
 )
 def test_typographic_spaces_and_quotes_are_replaced_except_inside_strings(pasted: str, plain: str) -> None:
-    """O130: the length stays the same, so that positions in error messages remain correct."""
+    """The length stays the same, so that positions in error messages remain correct."""
     assert plain_text(pasted) == plain
     assert len(plain) == len(pasted)
     assert plain_text(plain) == plain
 
 
+@pytest.mark.spec("O19")
 @pytest.mark.parametrize(
     ("text", "odd"),
     [
@@ -56,5 +58,4 @@ def test_typographic_spaces_and_quotes_are_replaced_except_inside_strings(pasted
     ],
 )
 def test_invisible_and_lookalike_characters_are_found_but_ordinary_letters_are_not(text: str, odd: str) -> None:
-    """O19."""
     assert odd_character(text) == odd

@@ -67,17 +67,17 @@ VARIABLES = [
 """A variable is defined inside of a section; each file is one that nats-server takes, but for the last."""
 
 
+@pytest.mark.spec("O112", "O142")
 @pytest.mark.parametrize("text", VARIABLES)
 def test_variables_inside_sections_are_rendered_so_that_nats_server_accepts_them(text: str, tmp_path: Path) -> None:
-    """O112, O142."""
     found = values(text)
     assert judge(text, tmp_path).is_accepted is (text != VARIABLES[-1])
     assert judge(render(found), tmp_path).is_accepted
     assert values(render(found)) == found
 
 
+@pytest.mark.spec("O112")
 def test_unreferenced_unknown_key_is_still_rejected_by_nats_server(tmp_path: Path) -> None:
-    """O112."""
     text = render(values("authorization { user: a, password: $user, RIGHTS: 1 }"))
     assert 'unknown field "RIGHTS"' in judge(text, tmp_path).output
 
@@ -129,6 +129,7 @@ def test_every_tree_reads_back(tree: dict[str, PlainValue]) -> None:
     assert repr(again) == repr(tree)
 
 
+@pytest.mark.spec("O112")
 @pytest.mark.parametrize(
     "tree",
     [
@@ -138,7 +139,6 @@ def test_every_tree_reads_back(tree: dict[str, PlainValue]) -> None:
     ],
 )
 def test_nats_server_reads_the_same_values(tree: dict[str, PlainValue], tmp_path: Path) -> None:
-    """O112."""
     verdict = judge(render(tree), tmp_path)
     assert verdict.is_accepted, verdict.output
     assert verdict.digest == digest_of(tree)
@@ -190,8 +190,9 @@ def test_bytes_that_are_not_utf8_are_written_as_hex_escapes() -> None:
     assert values(render({"a": "\udcff"})) == {"a": "\udcff"}
 
 
+@pytest.mark.spec("O134")
 def test_times_are_written_in_utc() -> None:
-    """O134: the configuration format has no other time zone."""
+    """The configuration format has no other time zone."""
     time = datetime(2016, 5, 4, 12, 0, 0, tzinfo=timezone(timedelta(hours=2)))
     assert render({"a": time}) == "a: 2016-05-04T10:00:00Z\n"
 

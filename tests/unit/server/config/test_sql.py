@@ -9,6 +9,7 @@ from server.errors import OptionError
 SECRET = "s3cret"
 
 
+@pytest.mark.spec("O68", "O69", "O565")
 @pytest.mark.parametrize(
     ("driver", "source", "option", "text"),
     [
@@ -28,7 +29,6 @@ SECRET = "s3cret"
 def test_invalid_driver_or_source_is_refused_without_showing_the_password(
     driver: str, source: str, option: str, text: str
 ) -> None:
-    """O68, O69, O565."""
     options = SqlOptions(driver=driver, source=SecretStr(source))
     with pytest.raises(OptionError) as refusal:
         options.data_source()
@@ -36,8 +36,8 @@ def test_invalid_driver_or_source_is_refused_without_showing_the_password(
     assert SECRET not in repr((refusal.value.__dict__, options))
 
 
+@pytest.mark.spec("O69")
 def test_source_is_parsed_into_driver_arguments() -> None:
-    """O69."""
     options = SqlOptions(driver="postgres", source=SecretStr(f"password={SECRET} dbname=nss"))
     options.data_source()
     assert options.data_source().arguments == {"password": SECRET, "dbname": "nss"}
@@ -51,6 +51,7 @@ def test_trailing_newline_of_the_sql_data_source_is_ignored(driver: str, source:
     assert ended.data_source() == plain.data_source()
 
 
+@pytest.mark.spec("O70", "O72", "O568")
 @pytest.mark.parametrize(
     ("limit", "no_caching", "rows", "warnings"),
     [
@@ -65,15 +66,14 @@ def test_trailing_newline_of_the_sql_data_source_is_ignored(driver: str, source:
 def test_bulk_insert_limit_is_ignored_with_a_warning_if_it_is_small_or_caching_is_off(
     limit: int, no_caching: bool, rows: int, warnings: tuple[str, ...]
 ) -> None:
-    """O70, O72, O568."""
     options = SqlOptions(bulk_insert_limit=limit, no_caching=no_caching)
     assert (options.insert_rows_max, options.warnings()) == (rows, warnings)
 
 
+@pytest.mark.spec("O68")
 @pytest.mark.parametrize(
     ("written", "driver"),
     [("postgresql", "postgres"), ("PostgreSQL", "postgres"), ("MySQL", "mysql"), ("mariadb", "mysql"), ("x", "x")],
 )
 def test_common_database_names_are_accepted_as_drivers(written: str, driver: str) -> None:
-    """O68."""
     assert SqlOptions(driver=written).driver == driver

@@ -51,9 +51,9 @@ def keys() -> list[tuple[str, Key, str]]:
     return found + [(section.names[0], key, name) for section in SECTIONS for key in section.keys for name in key.names]
 
 
+@pytest.mark.spec("O154-O179", "O153")
 @pytest.mark.parametrize(("section", "key", "name"), keys(), ids=lambda value: value if isinstance(value, str) else "")
 def test_every_alias_of_a_key_sets_its_target_and_checks_its_type(section: str, key: Key, name: str) -> None:
-    """O154-O179, O153."""
     text, value = SAMPLES[key.type]
     wrong, found = WRONG[key.type]
 
@@ -71,26 +71,26 @@ def test_every_alias_of_a_key_sets_its_target_and_checks_its_type(section: str, 
     assert expected in refusal(wrapped(f"{name}: {wrong}"))
 
 
+@pytest.mark.spec("O176", "O177")
 @pytest.mark.parametrize("name", CHANNELS_NAMES)
 def test_channel_limits_are_read_by_name_or_pattern(name: str) -> None:
-    """O176, O177."""
     text = f'streaming {{ limits {{ {name} {{ "a.>": {{ max_age: "720h", mm: 0 }}, b {{}} }} }} }}'
     assert settings(text).values == {
         "limits.channels": {"a.>": {"max_age_ns": 2_592_000_000_000_000, "max_msgs": 0}, "b": {}}
     }
 
 
+@pytest.mark.spec("O175")
 @pytest.mark.parametrize(("key", "name"), [(key, name) for key in CHANNEL_KEYS for name in key.names])
 def test_channel_limits_accept_the_aliases_of_the_global_limits(key: Key, name: str) -> None:
-    """O175."""
     text, value = SAMPLES[key.type]
     found = settings(f"streaming {{ store_limits {{ channels {{ c {{ {name}: {text} }} }} }} }}").values
     assert found == {"limits.channels": {"c": {key.target: value}}}
 
 
+@pytest.mark.spec("O153")
 @pytest.mark.parametrize("section", SECTIONS, ids=lambda section: section.names[0])
 def test_every_alias_of_a_section_is_recognised_and_requires_a_map(section: object) -> None:
-    """O153."""
     for name in section.names:
         assert settings(f"streaming {{ {name} {{}} }}").warnings == []
         assert refusal(f"streaming {{ {name}: 1 }}") == (
@@ -98,11 +98,12 @@ def test_every_alias_of_a_section_is_recognised_and_requires_a_map(section: obje
         )
 
 
+@pytest.mark.spec("O172")
 def test_empty_cluster_section_enables_clustering() -> None:
-    """O172."""
     assert settings("streaming { cluster {} }").values == {"clustered": True}
 
 
+@pytest.mark.spec("O136", "O153", "O173")
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -131,12 +132,12 @@ def test_empty_cluster_section_enables_clustering() -> None:
     ],
 )
 def test_invalid_value_is_reported_with_its_position(text: str, expected: str) -> None:
-    """O136, O153, O173."""
     found = refusal(f"# a comment\nstreaming {{\n  {text}\n}}\n")
     assert found.startswith("stan.conf:3:")
     assert found.endswith(expected)
 
 
+@pytest.mark.spec("O131", "O133", "O136")
 @pytest.mark.parametrize(
     ("text", "value"),
     [
@@ -150,19 +151,18 @@ def test_invalid_value_is_reported_with_its_position(text: str, expected: str) -
     ],
 )
 def test_quoted_values_spaces_before_units_and_days_are_accepted(text: str, value: object) -> None:
-    """O131, O133, O136."""
     (found,) = settings(f"streaming {{ {text} }}").values.values()
     assert (found, type(found)) == (value, type(value))
 
 
+@pytest.mark.spec("O150")
 @pytest.mark.parametrize("value", ['"text"', "1", "[]"])
 def test_streaming_section_must_be_a_map(value: str) -> None:
-    """O150."""
     assert "expected streaming section to be a map/struct, got " in refusal(f"streaming: {value}")
 
 
+@pytest.mark.spec("O152")
 def test_unknown_keys_cause_a_warning_at_every_level_but_variables_do_not() -> None:
-    """O152."""
     text = (
         "streaming {\n size = 5\n  max: $size\n foo: 1\n file { bar: 1 }\n"
         " limits { channels { c { baz: 1 } } }\n tls { x: 1 }\n}"
@@ -176,30 +176,30 @@ def test_unknown_keys_cause_a_warning_at_every_level_but_variables_do_not() -> N
     ]
 
 
+@pytest.mark.spec("O143", "O150")
 def test_keys_ignore_case_and_the_last_one_wins() -> None:
-    """O143, O150."""
     assert settings("Streaming { id: a }\nSTREAMING { ID: b, cid: c }").values == {"cluster_id": "c"}
 
 
+@pytest.mark.spec("O150")
 def test_top_level_keys_are_streaming_keys_in_a_file_without_a_streaming_section() -> None:
-    """O150."""
     found = settings("id: a\nport: 4222\nlimits { max_channels: 5 }")
     assert (found.values, found.warnings) == ({"cluster_id": "a", "limits.max_channels": 5}, [])
 
 
+@pytest.mark.spec("O151")
 @pytest.mark.parametrize("text", ["cluster { port: 6222 }", "tls { cert_file: a }", "cluster: {}"])
 def test_cluster_and_tls_without_streaming_keys_belong_to_nats_in_a_flat_file(text: str) -> None:
-    """O151."""
     assert settings(text).values == {}
 
 
+@pytest.mark.spec("O151")
 def test_one_streaming_key_makes_cluster_or_tls_a_streaming_section_in_a_flat_file() -> None:
-    """O151."""
     found = settings("cluster { port: 6222, node_id: a }\ntls { cert_file: x, client_ca: y }")
     assert found.values == {"clustered": True, "cluster.node_id": "a", "client_tls.ca": "y"}
     assert found.warnings == []
 
 
+@pytest.mark.spec("O174", "O175")
 def test_global_and_per_channel_limits_have_the_same_key_names() -> None:
-    """O174, O175."""
     assert [key.names for key in LIMITS.keys[1:]] == [key.names for key in CHANNEL_KEYS]

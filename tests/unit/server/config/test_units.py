@@ -18,6 +18,7 @@ from server.config.units import (
 INT64 = st.integers(INT64_MIN, INT64_MAX)
 
 
+@pytest.mark.spec("O3")
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -42,34 +43,34 @@ INT64 = st.integers(INT64_MIN, INT64_MAX)
     ],
 )
 def test_integers_may_have_a_sign_a_base_prefix_and_underscores(text: str, expected: int) -> None:
-    """O3."""
     assert parse_integer(text) == expected
 
 
+@pytest.mark.spec("O9")
 @pytest.mark.parametrize(
     "text", ["", " 1", "1 ", "abc", "1.5", "1k", "08", "_1", "1_", "1__0", "0x", "--1", "+-1", "1\n", "\u0661", "0b2"]
 )
 def test_invalid_integers_get_the_parse_error_of_go(text: str) -> None:
-    """O9."""
     with pytest.raises(ValueError, match=r"^parse error$"):
         parse_integer(text)
 
 
+@pytest.mark.spec("O3", "O9")
 @pytest.mark.parametrize(
     "text", ["9223372036854775808", "-9223372036854775809", "99999999999999999999", "9" * 5000, "0x8000000000000000"]
 )
 def test_integers_beyond_64_bits_are_out_of_range(text: str) -> None:
-    """O3, O9."""
     with pytest.raises(ValueError, match=r"^value out of range$"):
         parse_integer(text)
 
 
+@pytest.mark.spec("O3")
 @given(INT64)
 def test_every_integer_reads_back_in_all_four_bases(value: int) -> None:
-    """O3."""
     assert [parse_integer(form) for form in (str(value), f"{value:#x}", f"{value:#o}", f"{value:#b}")] == [value] * 4
 
 
+@pytest.mark.spec("O4")
 @pytest.mark.parametrize(
     ("text", "expected_ns"),
     [
@@ -101,10 +102,11 @@ def test_every_integer_reads_back_in_all_four_bases(value: int) -> None:
     ],
 )
 def test_durations_are_parsed_into_nanoseconds(text: str, expected_ns: int) -> None:
-    """O4: the syntax is that of Go durations, extended with days and spaces."""
+    """The syntax is that of Go durations, extended with days and spaces."""
     assert parse_duration(text) == expected_ns
 
 
+@pytest.mark.spec("O153")
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
@@ -126,19 +128,19 @@ def test_durations_are_parsed_into_nanoseconds(text: str, expected_ns: int) -> N
     ],
 )
 def test_invalid_durations_get_the_errors_of_go(text: str, reason: str) -> None:
-    """O153."""
     with pytest.raises(ValueError) as caught:
         parse_duration(text)
     assert str(caught.value) == reason
 
 
+@pytest.mark.spec("O4")
 @pytest.mark.slow
 def test_duration_with_thousands_of_digits_is_refused() -> None:
-    """O4."""
     with pytest.raises(ValueError, match="invalid duration"):
         parse_duration("9" * 5000 + "s")
 
 
+@pytest.mark.spec("O4")
 @pytest.mark.parametrize(
     ("value_ns", "expected"),
     [
@@ -156,16 +158,16 @@ def test_duration_with_thousands_of_digits_is_refused() -> None:
     ],
 )
 def test_durations_print_as_in_go(value_ns: int, expected: str) -> None:
-    """O4."""
     assert format_duration(value_ns) == expected
 
 
+@pytest.mark.spec("O4")
 @given(INT64)
 def test_every_duration_reads_back(value_ns: int) -> None:
-    """O4."""
     assert parse_duration(format_duration(value_ns)) == value_ns
 
 
+@pytest.mark.spec("O5", "O131")
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -191,20 +193,21 @@ def test_every_duration_reads_back(value_ns: int) -> None:
     ],
 )
 def test_sizes_with_unit_suffixes_are_parsed_into_bytes(text: str, expected: int) -> None:
-    """O5, O131: a suffix such as `k` is a power of 1000, and `kb` or `ki` a power of 1024. Case is ignored."""
+    """A suffix such as `k` is a power of 1000, and `kb` or `ki` a power of 1024. Case is ignored."""
     assert parse_size(text) == expected
 
 
+@pytest.mark.spec("O5")
 @pytest.mark.parametrize(
     "text",
     ["", "k", "12abc", "1kbb", "1 ", "1.5k", "+1", "0x10", "1b", "1_000", "8EB", "10e", "9" * 5000, "1\n", "1\u212a"],
 )
 def test_invalid_sizes_are_refused(text: str) -> None:
-    """O5."""
     with pytest.raises(ValueError):
         parse_size(text)
 
 
+@pytest.mark.spec("O212")
 @pytest.mark.parametrize(
     ("value", "expected"),
     [
@@ -222,10 +225,10 @@ def test_invalid_sizes_are_refused(text: str) -> None:
     ],
 )
 def test_byte_counts_print_with_two_decimals_in_powers_of_1024(value: int, expected: str) -> None:
-    """O212."""
     assert friendly_bytes(value) == expected
 
 
+@pytest.mark.spec("O9")
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -240,5 +243,4 @@ def test_byte_counts_print_with_two_decimals_in_powers_of_1024(value: int, expec
     ],
 )
 def test_quoting_uses_go_escapes_to_keep_a_message_on_one_line(text: str, expected: str) -> None:
-    """O9."""
     assert quote(text) == expected

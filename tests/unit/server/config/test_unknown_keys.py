@@ -9,6 +9,7 @@ from server.config.files import read_files
 from server.config.unknown_keys import CHANNEL, STREAMING, TOP, place_of, suggestion
 
 
+@pytest.mark.spec("O681")
 @pytest.mark.parametrize("has_own_file", [False, True])
 @pytest.mark.parametrize(
     ("text", "expected"),
@@ -35,7 +36,6 @@ from server.config.unknown_keys import CHANNEL, STREAMING, TOP, place_of, sugges
     ],
 )
 def test_unknown_key_is_ignored_with_a_suggestion(text: str, expected: str, has_own_file: bool, tmp_path: Path) -> None:
-    """O681."""
     path, nats_path = tmp_path / "stan.conf", tmp_path / "nats.conf"
     path.write_text(text)
     nats_path.write_text("port: 1")
@@ -44,9 +44,9 @@ def test_unknown_key_is_ignored_with_a_suggestion(text: str, expected: str, has_
     assert warning.endswith(f" is ignored{expected}")
 
 
+@pytest.mark.spec("O681")
 @pytest.mark.slow
 def test_every_key_is_suggested_for_a_doubled_letter() -> None:
-    """O681."""
     blocks = {TOP: OWN_KEYS, STREAMING: KEYS, CHANNEL: CHANNEL_KEYS} | {place_of(one): one.keys for one in SECTIONS}
     for place, keys in blocks.items():
         for key in keys:

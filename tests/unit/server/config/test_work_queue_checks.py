@@ -19,6 +19,7 @@ def evaluated(directory: Path, limits: str, *words: str) -> Evaluation:
     return evaluate(parse(["-c", str(path), *words], FLAGS).given, {})
 
 
+@pytest.mark.spec("O891")
 @pytest.mark.parametrize(
     ("limits", "place", "problem"),
     [
@@ -88,12 +89,13 @@ def evaluated(directory: Path, limits: str, *words: str) -> Evaluation:
     ],
 )
 def test_contradictory_work_queue_settings_are_refused(tmp_path: Path, limits: str, place: str, problem: str) -> None:
-    """O891: the error names the position in the file, the channel pattern and the setting."""
+    """The error names the position in the file, the channel pattern and the setting."""
     with pytest.raises(OptionError, match=r"stan\.conf:1:\d+: ") as error:
         evaluated(tmp_path, limits)
     assert f"invalid limits {place}: {problem}" in str(error.value)
 
 
+@pytest.mark.spec("O891")
 @pytest.mark.parametrize(
     ("words", "expected"),
     [
@@ -104,12 +106,12 @@ def test_contradictory_work_queue_settings_are_refused(tmp_path: Path, limits: s
     ],
 )
 def test_options_are_checked_too(tmp_path: Path, words: str, expected: str) -> None:
-    """O891."""
     with pytest.raises(OptionError) as error:
         evaluated(tmp_path, "", *words.split())
     assert str(error.value).startswith(expected)
 
 
+@pytest.mark.spec("O891")
 @pytest.mark.parametrize(
     "limits",
     [
@@ -129,22 +131,22 @@ def test_options_are_checked_too(tmp_path: Path, words: str, expected: str) -> N
     ],
 )
 def test_consistent_work_queue_settings_are_accepted_without_a_warning(tmp_path: Path, limits: str) -> None:
-    """O891."""
     assert evaluated(tmp_path, limits).warnings == ()
 
 
+@pytest.mark.spec("O890")
 def test_an_entry_inherits_replaces_or_clears_keep_for(tmp_path: Path) -> None:
-    """O890."""
     entries = 'channels { a {}, b { keep_for: ["e:g"] }, c { keep_for: [] } }'
     rules = evaluated(tmp_path, entries, "--remove_acked", "--keep_for", "d").options.limits.rules()
     assert [rules.limits_of(name).keep_for for name in "abc"] == [("d",), ("e:g",), ()]
 
 
+@pytest.mark.spec("O891")
 @pytest.mark.parametrize(("name", "character"), [("a,b", ","), ("a b", " "), ("a:*", "*"), (">", ">")])
 def test_name_in_keep_for_that_resembles_a_list_or_pattern_gets_a_warning(
     tmp_path: Path, name: str, character: str
 ) -> None:
-    """O891: an entry that only inherits the name does not repeat the warning."""
+    """An entry that only inherits the name does not repeat the warning."""
     setting = f'keep_for: ["d", "{name}"]'
     found = evaluated(tmp_path, f"remove_acked: true, {setting}, channels {{ a {{}}, b {{ {setting} }} }}")
     assert [warning.partition(", but")[0] for warning in found.warnings] == [

@@ -8,9 +8,9 @@ from server.config.model import Options
 from server.monitoring.commands import command, connection_options
 
 
+@pytest.mark.spec("O855")
 @pytest.mark.slow
 def test_quoted_names_round_trip_through_a_shell():
-    """O855."""
     names = ["-x", "it's", "$HOME", "a`b'\\!", "\u202e1\n", "é*", "a  b"]
     line = command("ls", names, ["--cluster=c"])
     assert line.isprintable()
@@ -19,8 +19,8 @@ def test_quoted_names_round_trip_through_a_shell():
     assert output.decode().split("\0")[:-1] == ["stan-admin", "ls", "--cluster=c", "--", *names]
 
 
+@pytest.mark.spec("O855")
 def test_credentials_are_left_out():
-    """O855."""
     options = Options(cluster_id="c", allow_data_requests=True, nats_urls=("nats://me:secret@a:1", "nats://token@b:2"))
     assert connection_options(options, "tag") == ["--cluster=c", "--server=nats://a:1,nats://b:2"]
     assert connection_options(Options(allow_data_requests=True), "tag") == ["--cluster=test-cluster"]

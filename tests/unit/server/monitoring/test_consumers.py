@@ -93,8 +93,9 @@ def test_exporter_reads_channels_and_subscriptions(source):
     }
 
 
+@pytest.mark.spec("O335")
 def test_follower_and_leader_report_the_same_channels_in_channelsz(source):
-    """O335: existing dashboards sum a value over three nodes and divide it by three."""
+    """Existing dashboards sum a value over three nodes and divide it by three."""
     follower = source_of(busy().state)
     follower.process = CLUSTERED
     assert asked(follower, "channelsz?subs=1")["channels"] == asked(source, "channelsz?subs=1")["channels"]
@@ -240,27 +241,27 @@ def awk_second_of_lines_with(text: str, word: str) -> list[str]:
     return [line.split()[1] for line in text.splitlines() if word in line]
 
 
+@pytest.mark.spec("O306")
 def test_readiness_probe_finds_the_role_with_grep_and_awk(source):
-    """O306."""
     assert awk_second_of_lines_with(text_of(source, "serverz"), "role") == ['"Leader",']
 
 
+@pytest.mark.spec("O317")
 def test_grep_finds_no_role_on_a_standalone_server(source):
-    """O317."""
     alone = source_of(busy().state)
     assert awk_second_of_lines_with(text_of(alone, "serverz"), "role") == []
 
 
+@pytest.mark.spec("O306")
 def test_top_level_keys_are_indented_by_two_spaces(source):
-    """O306."""
     found = re.findall(r'^  "(\w+)": (.*?),?$', text_of(source, "serverz"), re.MULTILINE)
     document = asked(source, "serverz")
     assert [key for key, _ in found] == list(document)
     assert {key: json.loads(value) for key, value in found} == document
 
 
+@pytest.mark.spec("O310")
 def test_polling_during_a_restart_gets_a_valid_document_or_an_error():
-    """O310."""
     machine = busy()
     source = source_of(None)
     requests = ("serverz", "storez", "clientsz?subs=1", "channelsz?subs=1", "channelsz?channel=orders&subs=1")

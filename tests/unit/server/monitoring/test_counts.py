@@ -35,8 +35,8 @@ def summed(state, between=lambda: None):
         between()
 
 
+@pytest.mark.spec("O321", "O336")
 def test_totals_sum_up_all_channels():
-    """O321, O336."""
     assert summed(busy().state)[0] == Totals(msgs=13, counted_bytes=858, offline_groups=1, ever_stored=18)
 
 
@@ -44,14 +44,14 @@ def test_totals_of_an_empty_state_are_zero():
     assert summed(State()) == (Totals(0, 0, 0, 0), 0)
 
 
+@pytest.mark.spec("O311")
 def test_many_channels_are_summed_in_slices():
-    """O311."""
     for count, number in ((SLICE_SIZE, 0), (SLICE_SIZE + 1, 1), (2 * SLICE_SIZE, 1), (2 * SLICE_SIZE + 1, 2)):
         assert summed(crowded(count)) == (Totals(2 * count, 180 * count, 0, 5 * count), number)
 
 
+@pytest.mark.spec("O311")
 def test_totals_cover_the_channels_that_existed_at_the_start():
-    """O311."""
     state = crowded(2 * SLICE_SIZE)
 
     def between():
@@ -61,8 +61,8 @@ def test_totals_cover_the_channels_that_existed_at_the_start():
     assert summed(state, between)[0].msgs == 4 * SLICE_SIZE
 
 
+@pytest.mark.spec("O317")
 def test_totals_exclude_deleted_channels():
-    """O317."""
     machine = busy()
     machine.apply(DeleteChannel(AUDIT), DeleteChannel(ORDERS))
     assert summed(machine.state)[0] == Totals(msgs=3, counted_bytes=198, offline_groups=1, ever_stored=8)
@@ -85,9 +85,9 @@ def lost(leader: Leader) -> tuple[int, int]:
     )
 
 
+@pytest.mark.spec("O342")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_offline_durable_counts_removed_messages_as_lost(leader, group):
-    """O342."""
     me = leader.client()
     first = me.subscribe("foo", "in", durable="d", group=group)
     me.publish("foo", 2)
@@ -102,10 +102,10 @@ def test_offline_durable_counts_removed_messages_as_lost(leader, group):
     assert lost(leader) == (5, 0)
 
 
+@pytest.mark.spec("O900")
 @pytest.mark.parametrize("group", ["", "g"])
 @pytest.mark.parametrize("cause", ["max_msgs", "max_bytes", "max_age", "purge"])
 def test_removed_messages_that_an_offline_durable_has_not_acked_are_lost_once(group, cause):
-    """O900."""
     limits = {"max_msgs": {"max_msgs": 8}, "max_bytes": {"max_bytes": 9000}, "max_age": {"max_age_ns": 20 * SECOND_NS}}
     with leading(limits=StoreLimits(**limits.get(cause, {})), hb_interval_ns=10**18) as leader:
         me = leader.client()
@@ -131,9 +131,10 @@ def test_removed_messages_that_an_offline_durable_has_not_acked_are_lost_once(gr
         assert lost(leader) == (5, 5)
 
 
+@pytest.mark.spec("O900")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_lost_count_does_not_fall_while_a_resumed_durable_drops_its_removed_messages(group):
-    """O900: Prometheus would take that for a reset, and count the messages again."""
+    """Prometheus would take that for a reset, and count the messages again."""
     count = 2 * UNREPORTED_MAX
     with leading(limits=StoreLimits(max_msgs=count)) as leader:
         me = leader.client()
@@ -153,9 +154,9 @@ def test_lost_count_does_not_fall_while_a_resumed_durable_drops_its_removed_mess
         assert (totals[0][1], totals[-1][1]) == (0, count - 10)
 
 
+@pytest.mark.spec("O900")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_removed_message_is_not_lost_while_its_subscriber_can_ack_it(leader, group):
-    """O900."""
     me = leader.client()
     record = me.subscribe("foo", "in", durable="d", group=group)
     for _ in range(2):
@@ -166,9 +167,9 @@ def test_removed_message_is_not_lost_while_its_subscriber_can_ack_it(leader, gro
     assert lost(leader) == (2, 2)
 
 
+@pytest.mark.spec("O342")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_stalled_subscriber_counts_each_removed_message_once(leader, group):
-    """O342."""
     me = leader.client()
     held = me.subscribe("foo", "in", group=group, max_in_flight=2, ack_wait_s=4)
     me.publish("foo", 2)
@@ -184,8 +185,8 @@ def test_stalled_subscriber_counts_each_removed_message_once(leader, group):
     assert lost(leader)[0] == 5
 
 
+@pytest.mark.spec("O342")
 def test_messages_removed_after_delivery_are_not_counted_as_lost(leader):
-    """O342."""
     me = leader.client()
     me.subscribe("foo", "in")
     for _ in range(5):
@@ -196,17 +197,17 @@ def test_messages_removed_after_delivery_are_not_counted_as_lost(leader):
     assert lost(leader) == (0, 0)
 
 
+@pytest.mark.spec("O342")
 def test_messages_removed_before_subscribing_are_not_counted_as_lost(leader):
-    """O342."""
     me = leader.client()
     me.publish("foo", 10)
     me.subscribe("foo", "in", durable="d", start=pb.First)
     assert lost(leader) == (0, 0)
 
 
+@pytest.mark.spec("O342")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_lost_count_survives_a_leader_change_and_a_close(leader, group):
-    """O342."""
     me = leader.client()
     me.subscribe("foo", "in", durable="d", group=group, max_in_flight=1, ack_wait_s=4)
     me.publish("foo")
@@ -223,9 +224,9 @@ def test_lost_count_survives_a_leader_change_and_a_close(leader, group):
     assert lost(leader) == (3, 3)
 
 
+@pytest.mark.spec("O342")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_follower_shows_the_replicated_lost_count(group):
-    """O342."""
     machine = Machine(*SETUP)
     state = machine.state
 
@@ -243,8 +244,8 @@ def test_follower_shows_the_replicated_lost_count(group):
     assert shown() == 3 + 2
 
 
+@pytest.mark.spec("O311")
 def test_lost_count_is_zero_if_the_channel_was_deleted(leader):
-    """O311."""
     me = leader.client()
     me.subscribe("foo", "in", durable="d")
     me.close()

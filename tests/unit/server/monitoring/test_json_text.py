@@ -26,6 +26,7 @@ MOMENT_NS = 1_932_452_430 * SECOND_NS
 EAST = timezone(timedelta(hours=2))
 
 
+@pytest.mark.spec("O324")
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -41,7 +42,6 @@ EAST = timezone(timedelta(hours=2))
     ],
 )
 def test_strings_are_escaped_as_in_go(text, expected):
-    """O324."""
     assert string(text) == expected
 
 
@@ -54,24 +54,24 @@ def test_booleans_are_json_literals():
     assert (boolean(value=True), boolean(value=False)) == ("true", "false")
 
 
+@pytest.mark.spec("O306")
 @pytest.mark.parametrize("pad", ["", "    "])
 def test_objects_have_a_field_on_each_line(pad):
-    """O306."""
     fields = [("a", "1"), ("b", '"x"'), ("c", "[]")]
     expected = json.dumps({"a": 1, "b": "x", "c": []}, indent=2).replace("\n", "\n" + pad)
     assert closed_object(fields, pad) == expected
     assert open_object(fields[:1], pad) + more_fields(fields[1:], pad) + close_object(pad) == expected
 
 
+@pytest.mark.spec("O306")
 @pytest.mark.parametrize("values", [[], [7], [7, 8, 9]])
 def test_arrays_have_an_item_on_each_line(values):
-    """O306."""
     items = [[Fragment(str(value)[:1], 0), Fragment("", 0)] for value in values]
     assert "".join(part.text for part in array(items, "")) == json.dumps(values, indent=2)
 
 
+@pytest.mark.spec("O311")
 def test_array_items_are_generated_lazily():
-    """O311."""
     made = []
 
     def items():
@@ -84,6 +84,7 @@ def test_array_items_are_generated_lazily():
     assert made == [0]
 
 
+@pytest.mark.spec("O309")
 @pytest.mark.parametrize(
     ("part_ns", "fraction"),
     [
@@ -97,10 +98,10 @@ def test_array_items_are_generated_lazily():
     ],
 )
 def test_fractional_seconds_have_no_trailing_zeros(part_ns, fraction):
-    """O309."""
     assert rfc3339(MOMENT_NS + part_ns, EAST) == f"2031-03-28T10:20:30{fraction}+02:00"
 
 
+@pytest.mark.spec("O309")
 @pytest.mark.parametrize(
     ("offset", "expected"),
     [
@@ -111,15 +112,14 @@ def test_fractional_seconds_have_no_trailing_zeros(part_ns, fraction):
     ],
 )
 def test_zone_is_written_as_an_offset_or_z(offset, expected):
-    """O309."""
     assert rfc3339(MOMENT_NS, timezone(offset)) == expected
 
 
+@pytest.mark.spec("O309")
 @pytest.mark.parametrize(
     ("zone", "expected"), [("UTC", "2031-03-28T08:20:30Z"), ("XYZ-2", "2031-03-28T10:20:30+02:00")]
 )
 def test_default_zone_is_local_time(monkeypatch, zone, expected):
-    """O309."""
     monkeypatch.setenv("TZ", zone)
     time.tzset()
     try:
@@ -137,6 +137,7 @@ MINUTE, HOUR, DAY = 60, 3600, 86_400
 YEAR = 365 * DAY
 
 
+@pytest.mark.spec("O320")
 @pytest.mark.parametrize(
     ("seconds", "expected"),
     [
@@ -155,7 +156,6 @@ YEAR = 365 * DAY
     ],
 )
 def test_uptime_has_whole_seconds_and_no_leading_zero_units(seconds, expected):
-    """O320."""
     assert uptime(seconds * SECOND_NS) == expected
     assert uptime(seconds * SECOND_NS + SECOND_NS - 1) == expected
 

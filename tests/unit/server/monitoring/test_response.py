@@ -14,10 +14,10 @@ def test_chunks_contain_the_text_of_all_fragments(made):
     assert "".join(into_chunks(made)) == "".join(part.text for part in made)
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.slow
 @given(parts)
 def test_chunk_ends_once_its_cost_reaches_the_limit(made):
-    """O311."""
     taken: list[float] = []
 
     def watched():
@@ -30,8 +30,8 @@ def test_chunk_ends_once_its_cost_reaches_the_limit(made):
         taken.clear()
 
 
+@pytest.mark.spec("O311")
 def test_fragments_are_generated_lazily():
-    """O311."""
     made = []
 
     def parts_of_half():
@@ -44,8 +44,9 @@ def test_fragments_are_generated_lazily():
     assert [(piece, len(made)) for piece in pieces] == [("01", 2), ("23", 4)]
 
 
+@pytest.mark.spec("O311")
 def test_response_chunk_ends_when_its_cpu_budget_is_used_even_if_it_is_empty():
-    """O311: long work must yield to the event loop even if it produces no output."""
+    """Long work must yield to the event loop even if it produces no output."""
     assert list(into_chunks([Fragment("", CHUNK_US), Fragment("a", 0)])) == ["", "a"]
 
 

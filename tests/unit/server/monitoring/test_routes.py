@@ -5,6 +5,7 @@ import pytest
 from server.monitoring.routes import Responder, Route, normalize_base_path, parameters, route
 
 
+@pytest.mark.spec("O303", "O305")
 @pytest.mark.parametrize(
     ("target", "expected"),
     [
@@ -38,10 +39,10 @@ from server.monitoring.routes import Responder, Route, normalize_base_path, para
     ],
 )
 def test_own_endpoints_are_served_and_other_paths_go_to_the_child(target: str, expected: Route) -> None:
-    """O303, O305."""
     assert route(target, base_path="", has_child=True) == expected
 
 
+@pytest.mark.spec("O313")
 @pytest.mark.parametrize("has_child", [False, True])
 @pytest.mark.parametrize(
     ("target", "path", "query"),
@@ -64,7 +65,6 @@ def test_own_endpoints_are_served_and_other_paths_go_to_the_child(target: str, e
 def test_redirect_location_is_canonical_and_cannot_be_injected(
     target: str, path: str, query: str, has_child: bool
 ) -> None:
-    """O313."""
     assert route(target, base_path="", has_child=has_child) == Route(Responder.REDIRECT, path, query)
 
 
@@ -73,6 +73,7 @@ def test_target_that_is_not_a_path_has_no_route(target: str) -> None:
     assert route(target, base_path="", has_child=True) is None
 
 
+@pytest.mark.spec("O304")
 @pytest.mark.parametrize(
     ("target", "place"),
     [
@@ -85,12 +86,12 @@ def test_target_that_is_not_a_path_has_no_route(target: str) -> None:
     ],
 )
 def test_healthz_is_served_locally_without_a_child(target: str, place: Responder) -> None:
-    """O304."""
     found = route(target, base_path="", has_child=False)
     assert found is not None
     assert found.responder == place
 
 
+@pytest.mark.spec("O303", "O305")
 @pytest.mark.parametrize(
     ("target", "expected"),
     [
@@ -106,15 +107,14 @@ def test_healthz_is_served_locally_without_a_child(target: str, place: Responder
     ],
 )
 def test_base_path_applies_only_to_the_nats_endpoints(target: str, expected: Route) -> None:
-    """O303, O305."""
     assert route(target, base_path="/nats", has_child=True) == expected
 
 
+@pytest.mark.spec("O303")
 @pytest.mark.parametrize(
     ("given", "expected"), [("", ""), ("/", ""), ("nats", "/nats"), ("/nats/", "/nats"), ("//a//b", "/a/b")]
 )
 def test_base_path_slashes_are_normalized(given: str, expected: str) -> None:
-    """O303."""
     assert normalize_base_path(given) == expected
 
 

@@ -10,9 +10,9 @@ from tests.unit.server.monitoring.http_harness import fetch, open_port
 from tests.unit.server.monitoring.page_harness import busy
 
 
+@pytest.mark.spec("O300", "O301", "O304")
 @pytest.mark.asyncio
 async def test_streaming_endpoints_metrics_and_health_share_one_port() -> None:
-    """O300, O301, O304."""
     options = Options(host=HOST, http_port=-1, nats_urls=("nats://h:1",))
     monitoring = Monitoring(options, MonitoringSource(busy().state, options), None)
     opened, accepting = await open_port()

@@ -55,10 +55,11 @@ def delivered(leader, inbox):
     return {message.sequence for message in leader.received(inbox)}
 
 
+@pytest.mark.spec("O354")
 @both_kinds
 @pytest.mark.parametrize("seed", range(6))
 def test_count_equals_what_the_next_worker_receives(group, service, seed):
-    """O354: after acks in any order, removals by a limit and elections."""
+    """After acks in any order, removals by a limit and elections."""
     rng = random.Random(seed)
     limits = StoreLimits(max_msgs=300 * (seed % 2))
     with leading(limits=limits, hb_interval_ns=NEVER_NS) as leader:
@@ -84,9 +85,9 @@ def test_count_equals_what_the_next_worker_receives(group, service, seed):
         assert ask(follower(leader), service) == 0
 
 
+@pytest.mark.spec("O354")
 @both_kinds
 def test_jobs_of_a_dead_worker_count_before_and_after_its_client_expires(group, service):
-    """O354."""
     with leading() as leader:
         me = leader.client()
         me.subscribe("foo", "in", durable="d", group=group)
@@ -98,9 +99,9 @@ def test_jobs_of_a_dead_worker_count_before_and_after_its_client_expires(group, 
         assert ask(follower(leader), service) == 3
 
 
+@pytest.mark.spec("O354")
 @both_kinds
 def test_a_delayed_retry_counts_and_a_dead_letter_does_not(group, service):
-    """O354."""
     with leading(limits=StoreLimits(max_deliveries=2, dead_letters="dead"), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", durable="d", group=group, ack_wait_s=2)
@@ -113,8 +114,8 @@ def test_a_delayed_retry_counts_and_a_dead_letter_does_not(group, service):
         assert (ask(follower(leader), service), leader.channel("dead").count) == (0, 3)
 
 
+@pytest.mark.spec("O354")
 def test_durables_that_share_a_name_count_once():
-    """O354."""
     with leading(limits=StoreLimits(remove_acked=True)) as leader:
         for name, finished in (("a", (1, 2, 3)), ("b", (2,)), ("c", (1, 2))):
             client = leader.client(name)
@@ -126,8 +127,9 @@ def test_durables_that_share_a_name_count_once():
         assert samples(follower(leader)) == ['{channel="foo",durable="d"} 3']
 
 
+@pytest.mark.spec("O354")
 def test_an_awaited_name_has_the_jobs_after_the_mark():
-    """O354: the follower's own configuration does not list the new name."""
+    """The follower's own configuration does not list the new name."""
     with leading(limits=LISTED) as leader:
         assert ask(follower(leader)) == 0
         assert samples(follower(leader)) == ['{channel="foo",durable="d:g"} 0']
@@ -142,9 +144,9 @@ def test_an_awaited_name_has_the_jobs_after_the_mark():
         assert delivered(leader, "new") == {3, 4, 5}
 
 
+@pytest.mark.spec("O355")
 @pytest.mark.parametrize("limits", [StoreLimits(), StoreLimits(remove_acked=True)])
 def test_an_unknown_name_has_the_stored_messages_but_never_zero(limits):
-    """O355."""
     with leading(limits=limits) as leader:
         me = leader.client()
         assert ask(follower(leader)) == "404"
@@ -154,14 +156,15 @@ def test_an_unknown_name_has_the_stored_messages_but_never_zero(limits):
         assert ask(follower(leader)) == 2
 
 
+@pytest.mark.spec("O355")
 @pytest.mark.parametrize("channel", ["jobs.typo", "jobs.*", "jobs..", "a b"])
 def test_a_wildcard_does_not_make_a_missing_channel_known(channel):
-    """O355."""
     limits = StoreLimits(channels={"jobs.*": LISTED.channels["foo"]})
     source = MonitoringSource(State(), Options(limits=limits))
     assert (ask(source, channel=channel), samples(source)) == ("404", [])
 
 
+@pytest.mark.spec("O355")
 @pytest.mark.parametrize(
     "change",
     [
@@ -175,11 +178,11 @@ def test_a_wildcard_does_not_make_a_missing_channel_known(channel):
     ],
 )
 def test_a_node_that_may_be_out_of_date_reports_no_count(change):
-    """O355."""
     source = replace(MonitoringSource(State(), Options(limits=LISTED)), **change)
     assert (ask(source), samples(source)) == ("503", [])
 
 
+@pytest.mark.spec("O355")
 @pytest.mark.parametrize(
     ("limits", "change", "expected"),
     [
@@ -194,7 +197,6 @@ def test_a_node_that_may_be_out_of_date_reports_no_count(change):
     ],
 )
 def test_only_the_cluster_group_that_owns_a_channel_reports_it(limits, change, expected):
-    """O355."""
     with leading(limits=LISTED) as leader:
         leader.client().subscribe("foo", "in", durable="d", group="g")
         source = MonitoringSource(replace(leader.store.state, **change), GROUPED.model_copy(update={"limits": limits}))

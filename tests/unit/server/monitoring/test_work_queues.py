@@ -60,6 +60,7 @@ def document(fragments):
     return json.loads("".join(text for text, _ in fragments))
 
 
+@pytest.mark.spec("O895")
 @pytest.mark.parametrize(
     ("durable", "group", "command"),
     [
@@ -69,7 +70,6 @@ def document(fragments):
     ],
 )
 def test_offline_durable_with_a_backlog_is_listed(durable, group, command):
-    """O895."""
     with leading(limits=QUEUE, hb_interval_ns=NEVER_NS) as leader:
         me, watcher = leader.client(), Watcher(leader, QUEUE)
         for channel in ("foo", "idle"):
@@ -84,6 +84,7 @@ def test_offline_durable_with_a_backlog_is_listed(durable, group, command):
         assert problem.advice.endswith(command)
 
 
+@pytest.mark.spec("O895")
 @pytest.mark.parametrize(
     ("verb", "is_replaced", "advice"),
     [
@@ -93,7 +94,6 @@ def test_offline_durable_with_a_backlog_is_listed(durable, group, command):
     ],
 )
 def test_advice_allows_for_a_client_id_that_never_returns(verb, is_replaced, advice):
-    """O895."""
     with leading(limits=QUEUE, hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", durable="d")
@@ -106,10 +106,10 @@ def test_advice_allows_for_a_client_id_that_never_returns(verb, is_replaced, adv
         assert problem.advice.endswith("--client=me`")
 
 
+@pytest.mark.spec("O895", "O896")
 @pytest.mark.parametrize("limits", [{"max_msgs": 10}, {"max_bytes": 100_000}])
 @pytest.mark.parametrize("refuses", [True, False])
 def test_nearly_full_channel_is_listed_with_what_retains_its_messages(limits, refuses):
-    """O895, O896."""
     configured = StoreLimits(channels={"foo": ChannelLimits(remove_acked=True, refuse_when_full=refuses, **limits)})
     with leading(limits=configured, hb_interval_ns=NEVER_NS) as leader:
         me, watcher = leader.client(), Watcher(leader, configured)
@@ -127,9 +127,9 @@ def test_nearly_full_channel_is_listed_with_what_retains_its_messages(limits, re
         assert [one.kind for one in watcher.problems()] == (["held_back"] if refuses else ["near_limit", "held_back"])
 
 
+@pytest.mark.spec("O895")
 @pytest.mark.parametrize("kind", ["mirror", "move"])
 def test_other_reasons_for_retaining_messages_are_named(kind):
-    """O895."""
     with leading(limits=QUEUE) as leader:
         watcher = Watcher(leader, QUEUE)
         me = leader.client()
@@ -146,8 +146,8 @@ def test_other_reasons_for_retaining_messages_are_named(kind):
         assert kind in read(watcher.source, DETAILS)["holder"]
 
 
+@pytest.mark.spec("O895")
 def test_retained_acknowledged_messages_are_not_a_backlog():
-    """O895."""
     limits = StoreLimits(max_msgs=10, remove_acked=True, min_age_ns=NEVER_NS)
     with leading(limits=limits) as leader:
         me, watcher = leader.client(), Watcher(leader, limits)
@@ -158,8 +158,8 @@ def test_retained_acknowledged_messages_are_not_a_backlog():
         assert [read(watcher.source, DETAILS)[key] for key in ("msgs", "holder")] == [10, "nothing"]
 
 
+@pytest.mark.spec("O896")
 def test_full_channel_refusals_get_their_own_advice():
-    """O896."""
     with leading(limits=QUEUE) as leader, pytest.MonkeyPatch.context() as patch:
         watcher, refusals = Watcher(leader, QUEUE), leader.leadership.components.refusal_log.publishes
         patch.setattr(type(watcher.source), "refusals", lambda _: refusals.items())
@@ -170,10 +170,10 @@ def test_full_channel_refusals_get_their_own_advice():
         assert "max_channels" not in refused.advice
 
 
+@pytest.mark.spec("O896")
 @pytest.mark.parametrize("group", ["", "g"])
 @pytest.mark.parametrize("delay_s", [0, 0.05, 0.1, 0.15, 0.2, 2])
 def test_messages_removed_after_their_ack_are_not_reported_as_lost(group, delay_s):
-    """O896."""
     with leading(limits=QUEUE) as leader:
         me, watcher = leader.client(), Watcher(leader, QUEUE)
         assert watcher.problems() == []
@@ -191,8 +191,8 @@ def test_messages_removed_after_their_ack_are_not_reported_as_lost(group, delay_
         assert leader.leadership.components.delivery.context.totals.lost == 0
 
 
+@pytest.mark.spec("O897")
 def test_the_active_member_is_shown():
-    """O897."""
     with leading(limits=ORDERED, hb_interval_ns=NEVER_NS) as leader:
         watcher = Watcher(leader, ORDERED)
         source = watcher.source
@@ -219,8 +219,8 @@ def test_the_active_member_is_shown():
         assert watcher.roles() == [(None, True), (None, False)]
 
 
+@pytest.mark.spec("O897")
 def test_replaced_active_member_is_not_reported_as_hung():
-    """O897."""
     with leading(limits=ORDERED, hb_interval_ns=NEVER_NS) as leader:
         watcher, second = Watcher(leader, ORDERED), leader.client("second")
         leader.client("first").subscribe("foo", "first", group="g", ack_wait_s=1)
@@ -231,9 +231,9 @@ def test_replaced_active_member_is_not_reported_as_hung():
             second.ack(record, *range(1, seq + 1))
 
 
+@pytest.mark.spec("O898")
 @pytest.mark.parametrize(("leader_id", "words"), [("b", "will ignore"), ("a", "which ignores")])
 def test_node_too_old_for_the_settings_is_named(leader_id, words):
-    """O898."""
     node, announced = Node(), {Mock(spec=Member, node_id="a"): 5, Mock(spec=Member, node_id="c"): 0}
     level = FeatureLevel(int, lambda: announced)
     node.source.rest = replace(
@@ -253,16 +253,17 @@ def test_node_too_old_for_the_settings_is_named(leader_id, words):
     assert found() == []
 
 
+@pytest.mark.spec("O654")
 def test_an_empty_node_is_not_called_outdated():
-    """O654: the member that it replaces announces no level."""
+    """The member that it replaces announces no level."""
     node, level = Node(), FeatureLevel(int, lambda: {Mock(spec=Member, node_id="a"): 0})
     node.source.rest = replace(node.source.rest, level=level, reachable={"a"}, quorum_loss=QuorumLoss(["a"], ["b"]))
     node.source.current = Options(limits=StoreLimits(remove_acked=True))
     assert "settings_ignored" not in [one["kind"] for one in node.event()["problems"]]
 
 
+@pytest.mark.spec("O895")
 def test_retention_is_reported_after_a_refusal_far_below_the_limit():
-    """O895."""
     limits = StoreLimits(max_bytes=10_000, remove_acked=True, refuse_when_full=True)
     with leading(limits=limits, hb_interval_ns=NEVER_NS) as leader:
         me, watcher = leader.client(), Watcher(leader, limits)
@@ -273,8 +274,8 @@ def test_retention_is_reported_after_a_refusal_far_below_the_limit():
         assert "held_back" in [problem.kind for problem in watcher.problems()]
 
 
+@pytest.mark.spec("O899")
 def test_nodes_with_different_limits_are_named():
-    """O899."""
     nodes = {
         name: NodeFacts(id=name, version="1", limits_digest=digest)
         for name, digest in zip("abcd", (1, 1, 2, 0), strict=True)
@@ -285,8 +286,8 @@ def test_nodes_with_different_limits_are_named():
     ]
 
 
+@pytest.mark.spec("B476", "B477", "O895")
 def test_every_absent_durable_is_listed_although_an_online_one_is_slower():
-    """B476, B477, O895."""
     limits = QUEUE.model_copy(update={"keep_for": ("billing:g",)})
     with leading(limits=limits) as leader:
         me, watcher = leader.client(), Watcher(leader, limits)
@@ -301,8 +302,8 @@ def test_every_absent_durable_is_listed_although_an_online_one_is_slower():
         assert offline.advice.endswith("`stan-admin durables rm foo d --client=me`")
 
 
+@pytest.mark.spec("O895")
 def test_a_subscription_that_is_not_durable_is_not_blamed_for_a_full_channel():
-    """O895."""
     with leading(limits=QUEUE) as leader:
         me, watcher = leader.client(), Watcher(leader, QUEUE)
         me.subscribe("foo", "viewer")
@@ -311,10 +312,11 @@ def test_a_subscription_that_is_not_durable_is_not_blamed_for_a_full_channel():
         assert (watcher.problems(), leader.channel("foo").count) == ([], 10)
 
 
+@pytest.mark.spec("O895")
 @pytest.mark.parametrize("group", ["", "g"])
 @pytest.mark.parametrize("cause", ["nak", "backoff"])
 def test_a_delayed_retry_that_fills_the_queue_is_named_with_its_due_time(group, cause):
-    """O895: the leader's clock starts at 22:30."""
+    """The leader's clock starts at 22:30."""
     limits = QUEUE.model_copy(update={"redelivery_backoff_ns": (3600 * 10**9,) * (cause == "backoff")})
     with leading(limits=limits, hb_interval_ns=NEVER_NS) as leader:
         me, watcher = leader.client(), Watcher(leader, limits)
@@ -330,8 +332,8 @@ def test_a_delayed_retry_that_fills_the_queue_is_named_with_its_due_time(group, 
         assert problem.advice.endswith(f"`stan-admin messages skip foo 2 --consumer={consumer}`")
 
 
+@pytest.mark.spec("B478")
 def test_inherited_settings_are_listed_although_the_leader_configures_no_queue():
-    """B478."""
     with leading(limits=QUEUE) as leader:
         leader.client().publish("foo")
         elect(leader, StoreLimits())
@@ -341,8 +343,8 @@ def test_inherited_settings_are_listed_although_the_leader_configures_no_queue()
         assert watcher.problems() == []
 
 
+@pytest.mark.spec("O984")
 def test_a_limit_that_waits_for_a_quorum_is_listed():
-    """O984."""
     with leading() as leader:
         leader.client().publish("foo")
         leader.may_tighten_limits = False

@@ -34,16 +34,16 @@ def test_invalid_url_is_refused_with_the_allowed_forms(url: str) -> None:
         parse(url)
 
 
+@pytest.mark.spec("O243")
 def test_error_does_not_show_the_credentials() -> None:
-    """O243."""
     with pytest.raises(ConfigError) as caught:
         parse("nats://bob:secret@h:99999")
     assert "secret" not in str(caught.value)
     assert "bob" not in str(caught.value)
 
 
+@pytest.mark.spec("O243")
 def test_displayed_address_redacts_the_credentials() -> None:
-    """O243."""
     address = parse("nats://bob:secret@[::1]:4222")
     assert address.shown == "nats://[REDACTED]@[::1]:4222"
     assert address.url == "nats://[::1]:4222"

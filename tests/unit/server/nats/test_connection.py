@@ -123,9 +123,9 @@ async def test_parser_exception_is_logged_and_causes_a_reconnect(caplog: pytest.
     assert "Traceback" in caplog.text
 
 
+@pytest.mark.spec("O244")
 @pytest.mark.asyncio
 async def test_non_fatal_error_is_logged_once_and_keeps_the_connection(caplog: pytest.LogCaptureFixture) -> None:
-    """O244."""
     async with ScriptedServer() as server:
         recorder = Recorder(server.url)
         async with recorder as connection:
@@ -141,9 +141,9 @@ async def test_non_fatal_error_is_logged_once_and_keeps_the_connection(caplog: p
     )
 
 
+@pytest.mark.spec("O244")
 @pytest.mark.asyncio
 async def test_denied_subscription_is_retried_until_it_is_permitted(caplog: pytest.LogCaptureFixture) -> None:
-    """O244."""
     caplog.set_level(logging.INFO, logger="server")
     refusal = b"-ERR 'Permissions Violation for Subscription to \"%b\"'\r\n"
     async with ScriptedServer() as server:
@@ -179,6 +179,7 @@ async def test_denied_subscription_is_retried_until_it_is_permitted(caplog: pyte
     ]
 
 
+@pytest.mark.spec("O244")
 @pytest.mark.parametrize(
     ("refusal", "permission"),
     [
@@ -190,7 +191,6 @@ async def test_denied_subscription_is_retried_until_it_is_permitted(caplog: pyte
 async def test_wait_permitted_blocks_while_a_permission_is_denied(
     refusal: bytes, permission: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """O244."""
     caplog.set_level(logging.INFO, logger="server")
     async with ScriptedServer() as server:
         recorder = Recorder(server.url, answers_on="answers")
@@ -302,9 +302,9 @@ async def test_barrier_fails_when_the_connection_is_lost(server: ScriptedServer)
             await connection.barrier()
 
 
+@pytest.mark.spec("B236")
 @pytest.mark.asyncio
 async def test_writes_while_down_are_dropped_and_never_replayed(server: ScriptedServer) -> None:
-    """B236."""
     recorder = Recorder(server.url)
     async with recorder as connection:
         (await server.session(0)).close()
@@ -393,9 +393,9 @@ async def test_reconnect_tries_configured_and_announced_servers() -> None:
         await connection.close()
 
 
+@pytest.mark.spec("O241")
 @pytest.mark.asyncio
 async def test_first_connection_is_not_retried() -> None:
-    """O241."""
     recorder = Recorder(f"nats://u:secret@{HOST}:{free_port()}", f"nats://{HOST}:{free_port()}")
     with pytest.raises(NatsUnavailableError) as caught:
         await recorder.connection.connect()
@@ -414,9 +414,9 @@ async def test_first_connection_reports_the_servers_refusal(server: ScriptedServ
         await recorder.connection.connect()
 
 
+@pytest.mark.spec("O243")
 @pytest.mark.asyncio
 async def test_log_redacts_the_credentials(caplog: pytest.LogCaptureFixture) -> None:
-    """O243."""
     caplog.set_level(logging.DEBUG, logger="server")
     async with ScriptedServer() as server:
         recorder = Recorder(
@@ -435,9 +435,9 @@ async def test_log_redacts_the_credentials(caplog: pytest.LogCaptureFixture) -> 
     assert not {"bob", "secret", "carl", "hidden"} & set(caplog.text.replace(":", " ").split())
 
 
+@pytest.mark.spec("O243")
 @pytest.mark.asyncio
 async def test_reconnect_attempts_are_a_quarter_of_a_second_apart(server: ScriptedServer) -> None:
-    """O243."""
     recorder = Recorder(server.url)
     async with recorder as connection:
         await connection.barrier()

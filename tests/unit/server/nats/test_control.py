@@ -46,6 +46,7 @@ def test_info_without_object_is_a_protocol_error(line: bytes) -> None:
         control.info(line)
 
 
+@pytest.mark.spec("O244")
 @pytest.mark.parametrize(
     ("line", "fault"),
     [
@@ -62,7 +63,6 @@ def test_info_without_object_is_a_protocol_error(line: bytes) -> None:
     ],
 )
 def test_only_errors_known_to_be_harmless_keep_the_connection_open(line: bytes, fault: ErrorLine) -> None:
-    """O244."""
     assert control.fault(line) == fault
 
 

@@ -29,19 +29,19 @@ def refusal(path: Path, content: str, key: str) -> OptionError:
     return caught.value
 
 
+@pytest.mark.spec("O162")
 @pytest.mark.parametrize(
     "layout", ["{}", "{}\n", "  {}\r\n", "# of the server\n\n{}\n\n", "-----BEGIN-----\n{}\n---END---"]
 )
 def test_bare_and_decorated_seeds_are_read(path: Path, layout: str) -> None:
-    """O162."""
     key = user_key()
     found = read(path, layout.format(key.seed), SEED_KEY)
     assert (found.seed.decode(), found.public_key, found.jwt) == (key.seed, key.public, "")
 
 
+@pytest.mark.spec("O160", "O162")
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_files_with_a_bom_or_in_utf16_are_read(path: Path, encoding: str) -> None:
-    """O160, O162."""
     key, content = user_key(), Operator().credentials("bob")
     path.write_bytes(f"{key.seed}\r\n".encode(encoding))
     assert KeyFile(str(path), SEED_KEY).read().seed.decode() == key.seed
@@ -49,9 +49,9 @@ def test_files_with_a_bom_or_in_utf16_are_read(path: Path, encoding: str) -> Non
     assert KeyFile(str(path), CREDENTIALS_KEY).read().jwt in content.split("\n")
 
 
+@pytest.mark.spec("O160")
 @pytest.mark.parametrize("newline", ["\n", "\r\n"])
 def test_credentials_file_yields_jwt_and_seed(path: Path, newline: str) -> None:
-    """O160."""
     content = Operator().credentials("bob")
     found = read(path, content.replace("\n", newline), CREDENTIALS_KEY)
     assert found.jwt in content.split("\n")
@@ -101,6 +101,7 @@ NO_SEED = "contains no user NKey seed (a line that begins with SU)"
 NO_JWT = "contains no user JWT"
 
 
+@pytest.mark.spec("O162")
 @pytest.mark.parametrize(
     ("content", "key", "kind", "reason"),
     [
@@ -118,7 +119,6 @@ NO_JWT = "contains no user JWT"
     ids=lambda value: value if value.startswith("holds") else "x",  # keys are new in every process
 )
 def test_invalid_content_is_refused_and_not_shown(path: Path, content: str, key: str, kind: str, reason: str) -> None:
-    """O162."""
     error = refusal(path, content, key)
     assert str(error) == f'{kind} file "{path}" {reason}'
     assert error.option == key

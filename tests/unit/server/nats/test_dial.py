@@ -33,9 +33,9 @@ class Received(asyncio.Protocol):
         self.lost.set_result(None)
 
 
+@pytest.mark.spec("B51", "O242")
 @pytest.mark.asyncio
 async def test_connect_requests_headers_no_responders_and_echo() -> None:
-    """B51, O242."""
     async with ScriptedServer() as server:
         dialled = await dial(parse(server.url), "_NSS-test-general", Security())
         options = (await server.session(0)).connect_options
@@ -49,6 +49,7 @@ async def test_connect_requests_headers_no_responders_and_echo() -> None:
     assert "user" not in options
 
 
+@pytest.mark.spec("O245", "O94")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("url_login", "configured", "expected"),
@@ -64,7 +65,7 @@ async def test_connect_requests_headers_no_responders_and_echo() -> None:
 async def test_connect_sends_the_credentials_from_the_url_or_else_the_configured_ones(
     url_login: str, configured: Login, expected: dict[str, str]
 ) -> None:
-    """O245, O94: the mock NATS server does not ask for authentication.
+    """The mock NATS server does not ask for authentication.
 
     Credentials must be sent anyway, because a NATS server with `no_auth_user` does not ask either.
     """
@@ -76,10 +77,10 @@ async def test_connect_sends_the_credentials_from_the_url_or_else_the_configured
     assert {key: options[key] for key in ("user", "pass", "auth_token") if key in options} == expected
 
 
+@pytest.mark.spec("O245")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("nonce", ["abc", None])
 async def test_nkey_signature_is_sent_along_with_user_and_password(tmp_path: Path, nonce: str | None) -> None:
-    """O245."""
     key = user_key()
     path = tmp_path / "seed"
     path.write_text(key.seed)
@@ -134,9 +135,9 @@ async def test_bytes_after_the_first_pong_are_not_lost() -> None:
     assert rest + received.data == b"INFO {}\r\nMSG a 1 2\r\nhi\r\n"
 
 
+@pytest.mark.spec("O241")
 @pytest.mark.asyncio
 async def test_closed_port_is_reported_as_connection_refused() -> None:
-    """O241."""
     with pytest.raises(DialError) as caught:
         await dial(Address(HOST, free_port()), "n", Security())
     assert caught.value.is_refused
@@ -162,10 +163,10 @@ async def test_broken_handshake_fails_the_attempt_with_a_reason(greeting: bytes,
     assert not caught.value.is_refused
 
 
+@pytest.mark.spec("O73")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("scheme", "required"), [("tls", False), ("nats", True)])
 async def test_required_tls_refuses_a_plain_server_before_sending_credentials(scheme: str, required: bool) -> None:
-    """O73."""
     async with ScriptedServer() as server:
         address = parse(f"{scheme}://bob:secret@{HOST}:{server.port}")
         with pytest.raises(DialError) as caught:
@@ -210,22 +211,22 @@ def refusal(build_it: Callable[[], Security]) -> OptionError:
     return caught.value
 
 
+@pytest.mark.spec("O246")
 def test_default_security_has_only_the_credentials() -> None:
-    """O246."""
     security = build()
     assert security.login == LOGIN
     assert (security.key_file, security.tls_required, security.server_name) == (None, False, "")
 
 
+@pytest.mark.spec("O73", "O171")
 def test_tls_options_are_passed_on() -> None:
-    """O73, O171."""
     security = build(client_tls=ClientTls(secure=True, server_name="n"))
     assert (security.tls_required, security.server_name) == (True, "n")
     assert security.tls_context() is security.tls_context()
 
 
+@pytest.mark.spec("O245")
 def test_key_file_is_used_along_with_user_and_password(tmp_path: Path) -> None:
-    """O245."""
     seed, credentials = tmp_path / "seed", tmp_path / "creds"
     seed.write_text(user_key().seed)
     credentials.write_text(Operator().credentials("bob"))
@@ -236,8 +237,8 @@ def test_key_file_is_used_along_with_user_and_password(tmp_path: Path) -> None:
         assert (security.login, security.key_file) == (LOGIN, key_file)
 
 
+@pytest.mark.spec("O162")
 def test_unreadable_files_are_refused_before_connecting(tmp_path: Path) -> None:
-    """O162."""
     missing = str(tmp_path / "missing")
     reason = f'"{missing}" cannot be read: no such file or directory'
     cases = (

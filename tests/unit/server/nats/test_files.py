@@ -14,8 +14,8 @@ def test_content_is_neither_stripped_nor_decoded(tmp_path: Path) -> None:
     assert files.read(str(path), "some", "--option") == b" \xff\r\n"
 
 
+@pytest.mark.spec("O162")
 def test_unreadable_file_is_refused_with_its_name_and_the_reason(tmp_path: Path) -> None:
-    """O162."""
     for path, reason in (
         (str(tmp_path / "missing"), "no such file or directory"),
         (str(tmp_path), "is a directory"),

@@ -47,9 +47,10 @@ async def test_request_ends_with_a_reply_a_timeout_no_responders_or_an_error() -
             await link.close()
 
 
+@pytest.mark.spec("O244")
 @pytest.mark.asyncio
 async def test_denied_inbox_subscriptions_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
-    """O244: each request has its own inbox, and a node without permission retries every second."""
+    """Each request has its own inbox, and a node without permission retries every second."""
     async with ScriptedServer() as server:
         recorder = Recorder(server.url)
         async with recorder as connection:

@@ -49,16 +49,17 @@ async def test_only_the_newest_connect_requests_are_held(opened):
     assert lobby.hand_over(pytest.fail) == [(b"%d" % number, b"r") for number in range(1, HELD_MAX + 1)]
 
 
+@pytest.mark.spec("O611")
 async def test_oversized_connect_request_is_not_buffered_during_startup(opened):
-    """O611: requests are buffered until the server is ready, and large ones could exhaust its memory."""
+    """Requests are buffered until the server is ready, and large ones could exhaust its memory."""
     lobby, client = opened
     await send(client, bytes(1024 * 1024), b"usual")
     await lobby.close()
     assert [len(payload) for payload, _ in lobby.hand_over(pytest.fail)] == [len(b"usual")]
 
 
+@pytest.mark.spec("O613")
 async def test_oldest_publishes_are_held_in_order_up_to_a_size_limit(opened):
-    """O613."""
     lobby, client = opened
     payload = bytes(PUBLISHES_MAX_BYTES // 8)
     client.publish("_STAN.pub.c.unanswerable", b"x")
@@ -90,8 +91,8 @@ async def test_request_received_by_the_lobby_and_the_main_connection_is_served_o
     assert [lobby.is_first_copy((b"lobby first", b"r")) for _ in range(2)] == [False, True]
 
 
+@pytest.mark.spec("B146")
 async def test_lobby_does_not_respond_to_its_own_duplicate_server_probe(opened):
-    """B146."""
     lobby, _ = opened
     async with asyncio.timeout(30):
         assert await lobby.request(SUBJECT, b"probe", 3600) is None
@@ -99,8 +100,8 @@ async def test_lobby_does_not_respond_to_its_own_duplicate_server_probe(opened):
     assert lobby.hand_over(pytest.fail) == []
 
 
+@pytest.mark.spec("B146")
 async def test_duplicate_server_probe_returns_the_other_servers_reply(opened):
-    """B146."""
     lobby, other = opened
     other.subscribe(SUBJECT, lambda message: other.publish(message.reply, b"here"))
     await other.flush()

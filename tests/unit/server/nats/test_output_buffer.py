@@ -1,5 +1,7 @@
 """The output buffer writes once per loop iteration, in order."""
 
+import pytest
+
 from tests.support.bare_shell import BareShell
 
 
@@ -38,16 +40,16 @@ def test_frames_appended_directly_to_parts_keep_their_order():
     assert writes == [b"PUB a 1\r\n1\r\nPUB x 0\r\n\r\nPUB b 1\r\n2\r\n"]
 
 
+@pytest.mark.spec("B18")
 def test_response_without_a_reply_subject_is_dropped():
-    """B18."""
     output, loop, writes = made()
     output.send(b"", b"answer")
     loop.run()
     assert writes == []
 
 
+@pytest.mark.spec("B396")
 def test_frames_taken_out_of_the_buffer_are_not_written():
-    """B396."""
     output, loop, writes = made()
     output.send("a", b"1")
     assert b"".join(output.take()) == b"PUB a 1\r\n1\r\n"

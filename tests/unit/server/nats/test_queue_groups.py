@@ -13,6 +13,7 @@ ALONE = {"version": "2.15.1", "server_name": "a"}
 CLUSTERED = {**ALONE, "cluster": "c"}
 
 
+@pytest.mark.spec("O766")
 @pytest.mark.parametrize(
     ("mode", "info", "url_count", "is_embedded", "are_used"),
     [
@@ -31,13 +32,13 @@ CLUSTERED = {**ALONE, "cluster": "c"}
 def test_queue_groups_are_used_where_nats_could_deliver_a_late_duplicate(
     mode: QueueGroupMode, info: dict, url_count: int, is_embedded: bool, are_used: bool
 ) -> None:
-    """O766."""
     groups = QueueGroups(mode)
     for one in (info, ALONE):
         groups.connected(one, url_count=url_count, is_embedded=is_embedded)
         assert groups.are_used == are_used
 
 
+@pytest.mark.spec("O767")
 @pytest.mark.parametrize(
     ("mode", "version", "warnings"),
     [
@@ -52,22 +53,21 @@ def test_queue_groups_are_used_where_nats_could_deliver_a_late_duplicate(
 def test_versions_with_the_leaf_node_bug_get_one_warning(
     mode: QueueGroupMode, version: str, warnings: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """O767."""
     groups = QueueGroups(mode)
     for _ in range(2):
         groups.connected({"version": version}, url_count=1, is_embedded=False)
     assert caplog.text.count(f"NATS {version} does not pass queue subscriptions") == warnings
 
 
+@pytest.mark.spec("O766")
 def test_unknown_mode_is_refused_with_the_allowed_modes() -> None:
-    """O766."""
     with pytest.raises(OptionError, match='nats_queue_groups must be "auto", "always" or "never", got "off"'):
         Options.model_validate({"nats_queue_groups": "off"})
 
 
+@pytest.mark.spec("B457", "O766")
 @pytest.mark.parametrize("settings", [{"cluster": ClusterOptions()}, {"ft_group": "g"}, {"partitioning": True}])
 def test_nats_queue_groups_option_defaults_to_always_with_clustering_ft_or_partitioning(settings: dict) -> None:
-    """B457, O766."""
     assert queue_groups(Options()) == "auto"
     assert queue_groups(Options().model_copy(update=settings)) == "always"
     assert queue_groups(Options(nats_queue_groups="never").model_copy(update=settings)) == "never"

@@ -38,8 +38,8 @@ def test_refusals_are_logged_at_a_limited_rate(monkeypatch, caplog):
     assert second.endswith("(2 similar ones not shown)")
 
 
+@pytest.mark.spec("O249")
 def test_requests_with_a_reserved_inbox_are_refused():
-    """O249."""
     with leading() as leader:
         assert Client(leader, "me", TRANSFER).connect().error == responses.INVALID_CONNECT
         leader.feed(leader.client().subscribe_bytes("foo", TRANSFER))
@@ -47,8 +47,8 @@ def test_requests_with_a_reserved_inbox_are_refused():
         assert response.error == responses.INVALID_SUBSCRIPTION_REQUEST
 
 
+@pytest.mark.spec("O249")
 def test_publish_with_a_reserved_reply_subject_has_no_effect_on_the_fast_path():
-    """O249."""
     with leading() as leader:
         client = leader.client()
         client.publish("foo", 3)
@@ -58,9 +58,10 @@ def test_publish_with_a_reserved_reply_subject_has_no_effect_on_the_fast_path():
         assert leader.channel("foo").last_seq == 4
 
 
+@pytest.mark.spec("O249")
 @pytest.mark.parametrize("group", ["", "workers"])
 def test_stored_inboxes_receive_neither_messages_nor_heartbeats(monkeypatch, group):
-    """O249: an earlier release or the original may have accepted them."""
+    """An earlier release or the original may have accepted them."""
     with leading() as leader:
         with monkeypatch.context() as earlier:
             earlier.setattr(reserved, "PREFIXES", ())

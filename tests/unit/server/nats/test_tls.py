@@ -69,9 +69,9 @@ def refusal(pki_files: TlsFiles) -> OptionError:
     return caught.value
 
 
+@pytest.mark.spec("O76")
 @pytest.mark.parametrize("anchor", ["ca", "between", "leaf"])
 def test_root_intermediate_or_leaf_certificate_can_be_the_trust_anchor(pki: Pki, anchor: str, tmp_path: Path) -> None:
-    """O76."""
     ca = {
         "ca": pki.ca,
         "between": write_authority(pki.between, tmp_path / "between.crt"),
@@ -80,12 +80,12 @@ def test_root_intermediate_or_leaf_certificate_can_be_the_trust_anchor(pki: Pki,
     shake(TlsFiles(ClientTls(ca=ca)).context(), serving(pki.server), NAME)
 
 
+@pytest.mark.spec("O246")
 @pytest.mark.parametrize(
     ("name", "trusts_other", "reason"),
     [(NAME, True, "unable to get local issuer certificate"), ("nats", False, "Hostname mismatch")],
 )
 def test_wrong_ca_and_wrong_host_name_are_refused(pki: Pki, name: str, trusts_other: bool, reason: str) -> None:
-    """O246."""
     context = TlsFiles(ClientTls(ca=pki.other_ca if trusts_other else pki.ca)).context()
     with pytest.raises(ssl.SSLCertVerificationError) as caught:
         shake(context, serving(pki.server), name)
@@ -100,8 +100,8 @@ def test_handshake_errors_are_reported_without_openssl_internals() -> None:
     assert tls.failure(error) == "nats: TLS handshake failed: tlsv13 alert certificate required"
 
 
+@pytest.mark.spec("O246")
 def test_system_cas_are_trusted_by_default(pki: Pki, monkeypatch: pytest.MonkeyPatch) -> None:
-    """O246."""
     with pytest.raises(ssl.SSLCertVerificationError):
         shake(TlsFiles(ClientTls()).context(), serving(pki.server), NAME)
     monkeypatch.setenv("SSL_CERT_FILE", pki.ca)
@@ -110,8 +110,8 @@ def test_system_cas_are_trusted_by_default(pki: Pki, monkeypatch: pytest.MonkeyP
     shake(context, serving(pki.server), NAME)
 
 
+@pytest.mark.spec("O76")
 def test_configured_ca_replaces_the_system_cas(pki: Pki, monkeypatch: pytest.MonkeyPatch) -> None:
-    """O76."""
     monkeypatch.setenv("SSL_CERT_FILE", pki.ca)
     with pytest.raises(ssl.SSLCertVerificationError):
         shake(TlsFiles(ClientTls(ca=pki.other_ca)).context(), serving(pki.server), NAME)
@@ -122,14 +122,14 @@ def test_strict_x509_verification_is_off() -> None:
     assert not TlsFiles(ClientTls()).context().verify_flags & ssl.VERIFY_X509_STRICT
 
 
+@pytest.mark.spec("O171")
 def test_skip_verify_checks_neither_issuer_nor_name(pki: Pki) -> None:
-    """O171."""
     for options in (ClientTls(skip_verify=True), ClientTls(skip_verify=True, ca=pki.other_ca, server_name="x")):
         shake(TlsFiles(options).context(), serving(pki.server), "whatever")
 
 
+@pytest.mark.spec("O74", "O75")
 def test_client_certificate_is_presented_if_the_server_requires_one(pki: Pki) -> None:
-    """O74, O75."""
     for skip_verify in (False, True):
         options = ClientTls(ca=pki.ca, cert=pki.client.cert, key=pki.client.key, skip_verify=skip_verify)
         shown = shake(TlsFiles(options).context(), serving(pki.server, client_ca=pki.ca), NAME)
@@ -249,8 +249,8 @@ def test_unreadable_files_are_retried_on_the_next_call(pki: Pki, tmp_path: Path)
     shake(made.context(), serving(pki.server), NAME)
 
 
+@pytest.mark.spec("O162")
 def test_invalid_ca_files_are_refused(tmp_path: Path, pki: Pki) -> None:
-    """O162."""
     for content in (b"", b"hidden", Path(pki.client.key).read_bytes()):
         path = tmp_path / "ca.crt"
         path.write_bytes(content)

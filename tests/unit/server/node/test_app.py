@@ -32,9 +32,9 @@ from tests.unit.store.builders import append, log_entry, messages
 DEADLINE_S = 20
 
 
+@pytest.mark.spec("O196")
 @pytest.mark.asyncio
 async def test_fatal_error_while_stopping_is_logged_and_sets_the_exit_status(caplog, monkeypatch):
-    """O196."""
 
     async def start(early, _head_start):
         early.shutdown.request(0)
@@ -48,9 +48,9 @@ async def test_fatal_error_while_stopping_is_logged_and_sets_the_exit_status(cap
     assert "disk full" in caplog.text
 
 
+@pytest.mark.spec("O233")
 @pytest.mark.asyncio
 async def test_graceful_stop_exits_with_the_requested_status(monkeypatch):
-    """O233."""
 
     async def start(early, _head_start):
         early.shutdown.request(0)
@@ -91,9 +91,10 @@ async def serving(monkeypatch):
     assert node.shutdown.is_fatal
 
 
+@pytest.mark.spec("O196")
 @pytest.mark.asyncio
 async def test_raft_node_stops_when_the_store_refuses_messages_with_wrong_sequences(serving, caplog):
-    """O196: nothing more is proposed or acknowledged, and the error is logged once."""
+    """Nothing more is proposed or acknowledged, and the error is logged once."""
     is_acked, raft = serving
     operation, data = append(1, 2, messages(2, 1))
     raft.propose([log_entry(0, [operation], [data]).data], lambda _outcome: None)
@@ -105,18 +106,20 @@ async def test_raft_node_stops_when_the_store_refuses_messages_with_wrong_sequen
     assert "a block was refused" in caplog.text
 
 
+@pytest.mark.spec("O196")
 @pytest.mark.asyncio
 async def test_node_stops_serving_after_an_unexpected_exception(serving, monkeypatch, caplog):
-    """O196: an exception in the handling of client traffic may have corrupted the state."""
+    """An exception in the handling of client traffic may have corrupted the state."""
     is_acked, _ = serving
     monkeypatch.setattr(LeaderShell, "finish_iteration", lambda _shell: 1 // 0)
     assert not await is_acked()
     assert caplog.text.count("failed to process client traffic") == 1
 
 
+@pytest.mark.spec("O196", "O424")
 @pytest.mark.asyncio
 async def test_failure_to_begin_a_leadership_is_fatal_for_a_clustered_node(monkeypatch, caplog, tmp_path):
-    """O196, O424: startup is already over, so no caller sees the error, and the node would lead without serving."""
+    """Startup is already over, so no caller sees the error, and the node would lead without serving."""
 
     async def begin(_leadership):
         raise StoreError("disk full")
@@ -134,9 +137,10 @@ async def test_failure_to_begin_a_leadership_is_fatal_for_a_clustered_node(monke
     assert "Shutting down." not in caplog.messages  # O234 is for an orderly end
 
 
+@pytest.mark.spec("O227")
 @pytest.mark.asyncio
 async def test_a_reload_during_recovery_takes_effect(monkeypatch, caplog, tmp_path):
-    """O227: a SIGHUP arrives while the store is being opened, and changes the NATS credentials and the limits."""
+    """A SIGHUP arrives while the store is being opened, and changes the NATS credentials and the limits."""
     reloaded = threading.Event()
     limits = list[StoreLimits]()
 

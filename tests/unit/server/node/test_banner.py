@@ -45,8 +45,8 @@ Channels:            unlimited
 UNLIMITED_BYTES_ROW = "  Bytes        :     unlimited"
 
 
+@pytest.mark.spec("O200-O203")
 def test_opening_lines_name_cluster_version_server_id_python_and_commit() -> None:
-    """O200-O203."""
     lines = opening_lines("orders", "A" * 22, "not set")
     assert lines[0] == f"Starting nats-streaming-server[orders] version {VERSION}"
     assert lines[1] == f"ServerID: {'A' * 22}"
@@ -55,28 +55,28 @@ def test_opening_lines_name_cluster_version_server_id_python_and_commit() -> Non
     assert lines[4].startswith("Inner loop: ")
 
 
+@pytest.mark.spec("O206")
 @pytest.mark.parametrize(
     ("count", "line"),
     [(None, "No recovered state"), (0, "Recovered 0 channel(s)"), (12, "Recovered 12 channel(s)")],
 )
 def test_recovery_lines_give_the_channel_count_and_then_the_store(count: int | None, line: str) -> None:
-    """O206."""
     data = SimpleNamespace(recovered_channels=count, node_id="a", journal_directory=None)
     assert recovered_lines(Options(), data) == [line, *store_lines(Options())]  # type: ignore[arg-type]
 
 
+@pytest.mark.spec("O206", "O211")
 def test_recovering_and_ready_lines_keep_their_exact_text() -> None:
-    """O206, O211."""
     assert (RECOVERING_LINE, READY_LINE) == ("Recovering the state...", "Streaming Server is ready")
 
 
+@pytest.mark.spec("O212")
 def test_limits_table_marks_default_values() -> None:
-    """O212."""
     assert "\n".join(limits_lines(StoreLimits())) == DEFAULT_TABLE
 
 
+@pytest.mark.spec("O212")
 def test_limits_table_leaves_other_values_unmarked_and_shows_zero_as_unlimited() -> None:
-    """O212."""
     limits = StoreLimits(
         max_channels=0,
         max_subs=0,
@@ -88,28 +88,28 @@ def test_limits_table_leaves_other_values_unmarked_and_shows_zero_as_unlimited()
     assert "\n".join(limits_lines(limits)) == OTHER_TABLE
 
 
+@pytest.mark.spec("O212")
 def test_zero_max_bytes_is_shown_as_unlimited() -> None:
-    """O212."""
     assert limits_lines(StoreLimits(max_bytes=0))[5] == UNLIMITED_BYTES_ROW
 
 
+@pytest.mark.spec("O208-O210")
 def test_store_lines_give_type_location_and_limits() -> None:
-    """O208-O210."""
     table = limits_lines(StoreLimits())
     assert store_lines(Options()) == ["Message store is MEMORY", *table]
     assert store_lines(Options(dir="d")) == ["Message store is MEMORY", "Store location: d", *table]
     assert store_lines(Options(store="FILE", dir="data"))[:2] == ["Message store is FILE", "Store location: data"]
 
 
+@pytest.mark.spec("O417")
 def test_clustered_store_type_has_the_prefix_raft() -> None:
-    """O417."""
     alone = Options(store="FILE", dir="data")
     clustered = Options(store="FILE", dir="data", cluster=ClusterOptions())
     assert store_lines(clustered) == ["Message store is RAFT_FILE", *store_lines(alone)[1:]]
 
 
+@pytest.mark.spec("O207", "O418")
 def test_cluster_lines_give_node_id_log_path_sync_and_the_other_peers() -> None:
-    """O207, O418."""
     cluster = ClusterOptions(peers=("b", "a", "c,d"), sync=False)
     assert cluster_lines(cluster, node_id="a", journal=Path("orders/a/journal")) == [
         "Cluster Node ID : a",
@@ -127,8 +127,9 @@ def test_cluster_lines_give_node_id_log_path_sync_and_the_other_peers() -> None:
     assert cluster_lines(None, node_id="a", journal=None) == []
 
 
+@pytest.mark.spec("O213", "O177")
 def test_startup_log_lists_only_the_limits_that_a_channel_overrides() -> None:
-    """O213, O177: a channel inherits limits from the wildcards that match it, and is indented below them."""
+    """A channel inherits limits from the wildcards that match it, and is indented below them."""
     limits = StoreLimits.model_validate(
         {
             "max_age_ns": 3600 * 10**9,
@@ -155,8 +156,8 @@ def test_startup_log_lists_only_the_limits_that_a_channel_overrides() -> None:
     ]
 
 
+@pytest.mark.spec("O892")
 def test_work_queue_settings_are_shown_where_they_change() -> None:
-    """O892."""
     channels = {"a": {"refuse_when_full": True, "min_age_ns": 0, "single_active": False}, "b": {"remove_acked": True}}
     settings = {"remove_acked": True, "min_age_ns": 10**9, "single_active": True, "channels": channels}
     assert limits_lines(StoreLimits.model_validate(settings))[8:-1] == [
@@ -172,20 +173,21 @@ def test_work_queue_settings_are_shown_where_they_change() -> None:
     ]
 
 
+@pytest.mark.spec("O892")
 def test_keep_for_is_shown_where_it_changes() -> None:
-    """O892."""
     limits = StoreLimits.model_validate({"keep_for": ("d", "e:g"), "channels": {"a": {"keep_for": ()}, "b": {}}})
     rows = [" ".join(line.split()) for line in limits_lines(limits) if "Keep for" in line]
     assert rows == ['Keep for : "d", "e:g"', "|-> Keep for none"]
 
 
+@pytest.mark.spec("O213")
 def test_long_channel_names_widen_the_table() -> None:
-    """O213."""
     name = "a" * 60
     lines = limits_lines(StoreLimits.model_validate({"channels": {name: {"max_msgs": 1}}}))
     assert (len(lines[8]), lines[9], lines[-1]) == (60, name, "-" * 60)
 
 
+@pytest.mark.spec("O884")
 @pytest.mark.parametrize(
     ("settings", "runs_jetstream", "mib", "feature"),
     [
@@ -201,7 +203,6 @@ def test_long_channel_names_widen_the_table() -> None:
     ],
 )
 def test_feature_that_needs_more_memory_than_the_limit_causes_a_warning(settings, runs_jetstream, mib, feature):
-    """O884."""
 
     def warnings(limit_mib):
         return memory_warnings(Options(**settings), limit_mib << 20, runs_jetstream=runs_jetstream)

@@ -8,9 +8,9 @@ from tests.support.opened_server import opened
 from tests.support.ports import HOST, is_served
 
 
+@pytest.mark.spec("O300")
 @pytest.mark.asyncio
 async def test_monitoring_listens_on_the_http_host_rather_than_the_client_host() -> None:
-    """O300."""
     with NatsProcess() as nats:
         options = Options(host="192.0.2.1", http_host=HOST, http_port=-1, nats_urls=(nats.url,))
         async with opened(options) as (early, _):

@@ -68,8 +68,8 @@ async def reach(pair, healer, stage):
     await until(pair, lambda: healer.state.stage is stage)
 
 
+@pytest.mark.spec("O960")
 async def test_damage_that_a_removal_finds_is_reported_until_a_purge_passes_it(pair, healer):
-    """O960."""
     pair.apply(Expire(1, 25))
     await reach(pair, healer, HealingStage.WAITING)
     assert healer.damage.startswith('messages 21 to 30 of channel "foo" are damaged')
@@ -81,8 +81,8 @@ async def test_damage_that_a_removal_finds_is_reported_until_a_purge_passes_it(p
     assert check_file(pair.file).state.channels["foo"].total_bytes == pair.expected.total_bytes
 
 
+@pytest.mark.spec("O913")
 async def test_store_that_cannot_be_scrubbed_is_reported_and_does_not_block_the_healer(pair, healer, monkeypatch):
-    """O913."""
     monkeypatch.setattr(pair.store.maintenance, "scrub", Mock(side_effect=StoreError("another layout")))
     pair.apply(Expire(1, 25))
     await reach(pair, healer, HealingStage.WAITING)
@@ -91,8 +91,9 @@ async def test_store_that_cannot_be_scrubbed_is_reported_and_does_not_block_the_
     assert healer.status().error == "another layout"
 
 
+@pytest.mark.spec("O911")
 async def test_messages_are_repaired_even_if_no_member_has_their_whole_block(pair, healer, monkeypatch):
-    """O911: the other members lack 24 and 25."""
+    """The other members lack 24 and 25."""
 
     async def fetch(_channel_id, seq, _last):
         return b"" if seq in (24, 25) else block.encode(messages(seq, 1, size=1002))

@@ -7,6 +7,7 @@ from server.monitoring.status.facts import NodeFacts
 from server.node.healing import ClusterFacts, obstacle
 
 
+@pytest.mark.spec("O912")
 @pytest.mark.parametrize(
     ("leader", "up", "of_b", "reason"),
     [
@@ -27,7 +28,6 @@ from server.node.healing import ClusterFacts, obstacle
     ],
 )
 def test_replacement_needs_a_quorum_an_intact_leader_and_space(leader, up, of_b, reason):
-    """O912."""
     cluster = ClusterFacts(leader, "abc", up, {"b": NodeFacts(id="b", version="1", **of_b)})
     assert obstacle("a", cluster, 9).partition(":")[0] == reason
 

@@ -2,14 +2,16 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from server.node.memory_reports import INTERVAL_S, MemoryReports
 from stan_common.memory_budget import MIB
 from tests.support.moved_loop import NS, MovedLoop
 from tests.unit.raft.nodes import Nodes
 
 
+@pytest.mark.spec("B486")
 def test_leader_receives_the_rounded_usage_of_the_nodes_that_have_a_limit():
-    """B486."""
     nodes = Nodes(loop := MovedLoop(100 * NS), "abc")
     leader = nodes.leader()
     limited, unlimited = nodes.followers(leader)

@@ -131,11 +131,11 @@ def test_status_is_available_before_any_component_has_started():
     assert health.lag_entries == 0
 
 
+@pytest.mark.spec("O319")
 @pytest.mark.parametrize(
     ("role", "name"), [(Role.FOLLOWER, "Follower"), (Role.CANDIDATE, "Candidate"), (Role.LEADER, "Leader")]
 )
 def test_role_is_reported_only_by_a_running_cluster_member(role, name):
-    """O319."""
     figures = alone(**CLUSTERED)
     assert figures.status().role == ""
     figures.stages.role = role_with(Raft(replace(FOLLOWER, role=role)))
@@ -144,8 +144,8 @@ def test_role_is_reported_only_by_a_running_cluster_member(role, name):
     assert figures.status().role == ""
 
 
+@pytest.mark.spec("O319")
 def test_node_id_is_reported_only_by_a_recovered_cluster_member():
-    """O319."""
     figures = alone(**CLUSTERED)
     assert figures.status().node_id == ""
     store = SimpleNamespace(write_error="", unreadable={}, state=SimpleNamespace(channels_by_id={}))
@@ -155,8 +155,8 @@ def test_node_id_is_reported_only_by_a_recovered_cluster_member():
     assert figures.status().node_id == ""
 
 
+@pytest.mark.spec("O318")
 def test_failed_state_takes_precedence_over_shutdown():
-    """O318."""
     assert alone().status().state is ServerState.STANDALONE
     figures = alone(**CLUSTERED)
     assert figures.status().state is ServerState.CLUSTERED
@@ -166,9 +166,9 @@ def test_failed_state_takes_precedence_over_shutdown():
     assert figures.status().state is ServerState.FAILED
 
 
+@pytest.mark.spec("O304")
 @pytest.mark.parametrize("attribute", ["is_fatal", "is_stopping"])
 def test_health_probes_fail_while_the_server_stops(attribute):
-    """O304."""
     figures = alone()
     setattr(figures.shutdown, attribute, True)
     assert figures.status().is_failed
@@ -196,8 +196,9 @@ def gauge_of(directory, volume, monkeypatch):
     return gauge
 
 
+@pytest.mark.spec("O649")
 def test_metric_of_the_space_available_for_a_snapshot_excludes_the_disk_reserve(tmp_path, monkeypatch):
-    """O649: the disk reserve is free space kept so that the journal and the store can always be written."""
+    """The disk reserve is free space kept so that the journal and the store can always be written."""
     figures = alone(**CLUSTERED)
     figures.stages.data = SimpleNamespace(directory=tmp_path, store=SimpleNamespace(copy_bytes=lambda: 7))
     for total, free, expected in ((400, 150, SnapshotSpace(7, 50)), (400, 50, SnapshotSpace(7, 0)), (0, 0, None)):
@@ -216,8 +217,9 @@ def test_snapshot_in_transit_does_not_count_as_missing_space(tmp_path, monkeypat
     assert figures.snapshot_space() == SnapshotSpace(7, 10)
 
 
+@pytest.mark.spec("O304")
 def test_suspended_leader_does_not_count_as_a_known_leader():
-    """O304: a leader whose lease has lapsed serves no clients, but may keep its role for a long time."""
+    """A leader whose lease has lapsed serves no clients, but may keep its role for a long time."""
     figures = alone(**CLUSTERED)
     figures.stages.role = role_with(Raft(replace(FOLLOWER, role=Role.LEADER, leader_id="a", is_suspended=True)))
     assert not figures.status().is_leader_known

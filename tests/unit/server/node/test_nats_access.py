@@ -10,9 +10,9 @@ from server.node.nats_access import NatsAccess
 from server.node.shutdown import Shutdown
 
 
+@pytest.mark.spec("O244", "O304")
 @pytest.mark.asyncio
 async def test_a_refusal_on_any_nats_connection_is_reported() -> None:
-    """O244, O304."""
     options = Options(nats_urls=("nats://127.0.0.1:4222",))
     nats = NatsAccess(options, Shutdown(asyncio.get_running_loop(), Options()))
     assert nats.refusal == ""

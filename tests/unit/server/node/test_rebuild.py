@@ -14,6 +14,7 @@ def node(node_id, *, members="abc", genesis="one"):
     )  # fmt: skip
 
 
+@pytest.mark.spec("O930")
 @pytest.mark.parametrize(
     ("others", "expected"),
     [
@@ -27,5 +28,4 @@ def node(node_id, *, members="abc", genesis="one"):
     ],
 )
 def test_rebuild_needs_a_leader_and_a_quorum_without_this_node(others, expected):
-    """O930."""
     assert (rebuild_obstacle("a", others, {}, 1) == "") is expected

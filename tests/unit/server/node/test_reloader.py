@@ -18,12 +18,12 @@ from server.runtime.notifications import Notifications
 DEADLINE_S = 20
 
 
+@pytest.mark.spec("O227")
 @pytest.mark.asyncio
 @pytest.mark.linux
 async def test_reload_notifies_systemd_only_while_the_server_is_ready(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O227."""
     loop = asyncio.get_running_loop()
     reloads: asyncio.Queue[None] = asyncio.Queue()
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
@@ -69,6 +69,7 @@ def test_reload_with_equal_options_changes_nothing() -> None:
     assert steps.options == options()
 
 
+@pytest.mark.spec("O227")
 @pytest.mark.parametrize(
     ("field", "value", "parts"),
     [
@@ -84,7 +85,6 @@ def test_reload_with_equal_options_changes_nothing() -> None:
 def test_reload_applies_log_levels_limits_and_nats_settings(
     field: str, value: object, parts: tuple[bool, bool, bool]
 ) -> None:
-    """O227."""
     new = options(**{field: value})
     steps = plan(options(), new)
     assert (steps.changes_levels, steps.changes_limits, steps.changes_child) == parts
@@ -108,8 +108,9 @@ def test_settings_that_need_a_restart_are_reported_and_left_unchanged(fields: di
     assert steps.options == options(stan_debug=True)
 
 
+@pytest.mark.spec("O227", "O467")
 def test_reload_cannot_change_the_channel_list_of_a_partitioned_server() -> None:
-    """O227, O467: the list was announced to the other servers at startup. The limits can still change."""
+    """The list was announced to the other servers at startup. The limits can still change."""
     entries = {"foo": ChannelLimits()}
     old = options(partitioning=True, limits=StoreLimits(channels=entries))
     other_limits = options(partitioning=True, limits=StoreLimits(channels={"foo": ChannelLimits(max_msgs=5)}))
@@ -119,8 +120,9 @@ def test_reload_cannot_change_the_channel_list_of_a_partitioned_server() -> None
     assert (steps.options, steps.changes_limits, steps.ignored) == (old, False, ("store_limits",))
 
 
+@pytest.mark.spec("O227")
 def test_nats_settings_are_not_reloaded_with_an_external_nats_server() -> None:
-    """O227: not even the credentials with which this server connects are reloaded."""
+    """Not even the credentials with which this server connects are reloaded."""
     external = {"nats_urls": ("nats://h:1",)}
     steps = plan(options(**external), options(**external, user="u", nats_settings={"max_payload": 5000}))
     assert not steps.changes_child

@@ -47,13 +47,13 @@ def regain(leader: Leader, router: ClientRouter) -> None:
     leader.take()
 
 
+@pytest.mark.spec("O322")
 def test_counters_start_at_zero(leader):
-    """O322."""
     assert router_of(leader).traffic() == NodeTraffic()
 
 
+@pytest.mark.spec("O322")
 def test_traffic_counts_publishes_deliveries_and_redeliveries_with_their_sizes(leader):
-    """O322."""
     router, me = router_of(leader), leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     me.subscribe("foo", "also")
@@ -77,8 +77,8 @@ def test_traffic_counts_publishes_deliveries_and_redeliveries_with_their_sizes(l
     assert router.traffic().out_msgs == 6
 
 
+@pytest.mark.spec("O322")
 def test_traffic_counters_survive_the_end_of_a_leadership(leader):
-    """O322."""
     router, me = router_of(leader), leader.client()
     subscription = me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo", 3)
@@ -111,8 +111,8 @@ def test_traffic_counters_survive_the_end_of_a_leadership(leader):
     assert router.traffic() == after
 
 
+@pytest.mark.spec("O322", "O342")
 def test_messages_lost_to_limits_are_counted_once_across_leaderships():
-    """O322, O342."""
     with leading(limits=StoreLimits(max_msgs=3)) as leader:
         router, me = router_of(leader), leader.client()
         held = me.subscribe("foo", "in", max_in_flight=1)
@@ -127,9 +127,9 @@ def test_messages_lost_to_limits_are_counted_once_across_leaderships():
         assert router.traffic().lost_msgs == 6
 
 
+@pytest.mark.spec("B276", "O322")
 @pytest.mark.parametrize(("dead_letters", "counts"), [("dead", (2, 0)), ("", (0, 2))])
 def test_dead_letters_dropped_and_lost_messages_are_counted_separately(dead_letters, counts):
-    """B276, O322."""
     policy = ChannelLimits(max_deliveries=1, dead_letters=dead_letters)
     with leading(limits=StoreLimits(channels={"foo": policy})) as leader:
         router, me = router_of(leader), leader.client()
@@ -143,8 +143,8 @@ def test_dead_letters_dropped_and_lost_messages_are_counted_separately(dead_lett
             regain(leader, router)
 
 
+@pytest.mark.spec("O322")
 def test_redeliveries_by_the_next_leadership_are_counted(leader):
-    """O322."""
     router, me = router_of(leader), leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo", 3)
@@ -173,8 +173,9 @@ def test_watchdog_count_survives_the_end_of_a_leadership(leader):
     leader.leadership.components.watchdog.found = 0  # the test set this count on purpose
 
 
+@pytest.mark.spec("O474", "O476")
 def test_suspended_or_former_leader_is_not_a_confirmed_leader(leader):
-    """O474, O476: only a confirmed leader may announce that it owns a channel.
+    """Only a confirmed leader may announce that it owns a channel.
 
     A leader is suspended when it loses contact with its quorum, and the channel may have moved since then.
     """
@@ -188,8 +189,8 @@ def test_suspended_or_former_leader_is_not_a_confirmed_leader(leader):
     assert not router.is_confirmed_leader()
 
 
+@pytest.mark.spec("O359")
 def test_refused_publishes_are_counted_by_reason_across_leaderships():
-    """O359."""
     with leading(limits=StoreLimits(max_msgs=1, max_channels=1, refuse_when_full=True)) as leader:
         router = router_of(leader)
         me = leader.client()

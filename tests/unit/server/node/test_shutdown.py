@@ -11,9 +11,9 @@ from server.node.shutdown import EXIT_FATAL, Shutdown
 from store.errors import StoreError, WriteError
 
 
+@pytest.mark.spec("O196")
 @pytest.mark.asyncio
 async def test_only_the_first_fatal_error_is_logged_and_sets_the_exit_status(caplog: pytest.LogCaptureFixture) -> None:
-    """O196."""
     shutdown = Shutdown(asyncio.get_running_loop(), Options())
     shutdown.fail(StoreError("disk full"))
     shutdown.fail(StoreError("consequence"))
@@ -31,6 +31,7 @@ async def test_permanently_closed_connection_is_fatal_unless_the_server_is_stopp
         assert shutdown.is_fatal is shutdown.status.done() is not is_stopping
 
 
+@pytest.mark.spec("O196")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("error", "line"),
@@ -45,6 +46,5 @@ async def test_permanently_closed_connection_is_fatal_unless_the_server_is_stopp
     ],
 )
 async def test_fatal_line_names_the_cause_and_only_a_bug_has_a_traceback(error, line, caplog) -> None:
-    """O196."""
     Shutdown(asyncio.get_running_loop(), Options()).fail(error)
     assert [(one.message, bool(one.exc_info)) for one in caplog.records] == [(line, line.startswith("Unexpected"))]

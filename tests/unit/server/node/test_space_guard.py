@@ -26,10 +26,11 @@ def reloader_with(options):
     return SimpleNamespace(options=options, stream_storage=StreamStorage(is_temporary=True))
 
 
+@pytest.mark.spec("O601")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("rounds", "is_shrunk"), [(IDLE_ROUNDS - 1, False), (IDLE_ROUNDS + 1, True)])
 async def test_idle_journal_deletes_its_obsolete_segments(tmp_path, monkeypatch, rounds, is_shrunk):
-    """O601: the disk space is freed even if no entry is written after the log was trimmed."""
+    """The disk space is freed even if no entry is written after the log was trimmed."""
     monkeypatch.setattr(files, "segment_bytes_for", lambda _volume: SEGMENT_BYTES)
     monkeypatch.setattr("server.storage.disk_gauge.Worker", InlineWorker)
     options, loop, leading = Options(store="FILE", dir=str(tmp_path)), MovedLoop(), asyncio.Event()
@@ -73,8 +74,9 @@ async def test_idle_journal_deletes_its_obsolete_segments(tmp_path, monkeypatch,
         assert [spare.stat().st_size for spare in tmp_path.glob("journal/*.spare")] == [BALLAST_BYTES]
 
 
+@pytest.mark.spec("O606")
 def test_task_that_monitors_archiving_is_restarted_after_an_error(monkeypatch, caplog):
-    """O606: when the disk is nearly full, this task passes removed messages to the operator's archive script."""
+    """When the disk is nearly full, this task passes removed messages to the operator's archive script."""
     for name in ("DiskGauge", "StorageSpace", "DiskWatch", "compactor", "SpaceGuard._tick"):
         monkeypatch.setattr(f"server.node.space_guard.{name}", MagicMock())
     loop, data = MovedLoop(), MagicMock()

@@ -58,6 +58,7 @@ def make_stream(directory: Path) -> Path:
     return stream
 
 
+@pytest.mark.spec("O759")
 @pytest.mark.parametrize(
     ("words", "text", "directory"),
     [
@@ -72,17 +73,18 @@ def make_stream(directory: Path) -> Path:
     ],
 )
 def test_jetstream_store_dir_is_configured_at_most_once(words: str, text: str, directory: Path | None) -> None:
-    """O759: nats-server rejects a second `store_dir`."""
+    """nats-server rejects a second `store_dir`."""
     options = evaluated(words, text).options
     storage = prepare(options)
     assert storage == StreamStorage(directory)
     assert str(child_config(options, storage).settings).lower().count("store") == (directory is not None)
 
 
+@pytest.mark.spec("O759")
 def test_an_sql_store_without_a_directory_keeps_streams_in_a_stable_temporary_one(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """O759: the streams must survive a restart, as the channels do."""
+    """The streams must survive a restart, as the channels do."""
     directory = prepared(SQL).directory
     assert directory is not None
     assert directory.stat().st_mode & 0o077 == 0
@@ -90,10 +92,11 @@ def test_an_sql_store_without_a_directory_keeps_streams_in_a_stable_temporary_on
     assert f'temporary directory "{directory}"' in caplog.text
 
 
+@pytest.mark.spec("O760")
 def test_streams_that_an_earlier_release_left_in_the_shared_directory_stay_in_use(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """O760: with an SQL store or `-js`, an earlier release kept streams in nats-server's temporary directory.
+    """With an SQL store or `-js`, an earlier release kept streams in nats-server's temporary directory.
 
     Only these configurations keep using that directory, and they log a warning.
     """
@@ -104,8 +107,9 @@ def test_streams_that_an_earlier_release_left_in_the_shared_directory_stay_in_us
     assert f'keeps using the streams in the shared temporary directory "{tmp_path}/nats"' in caplog.text
 
 
+@pytest.mark.spec("O757")
 def test_streams_are_not_encrypted_with_a_key_that_does_not_match_the_store() -> None:
-    """O757: an earlier release encrypted the message store but not the JetStream streams.
+    """An earlier release encrypted the message store but not the JetStream streams.
 
     Before the server encrypts those streams, it checks the operator's key against the store, so that a mistyped key is
     not used.
@@ -128,15 +132,17 @@ def test_streams_are_not_encrypted_with_a_key_that_does_not_match_the_store() ->
         prepared(FILE)
 
 
+@pytest.mark.spec("O758")
 def test_stream_encryption_key_is_rotated_even_while_jetstream_is_off() -> None:
-    """O758: the operator may no longer have the old key when JetStream is enabled again."""
+    """The operator may no longer have the old key when JetStream is enabled again."""
     key = prepared(f"{FILE} -encrypt", key="one").key
     assert prepared(FILE, "streaming {}", key="two", old_key="one") == StreamStorage()
     assert prepared(FILE, key="two").key == key
 
 
+@pytest.mark.spec("O758")
 def test_configured_jetstream_key_takes_precedence_over_the_generated_one() -> None:
-    """O758: with `-encrypt`, the server generates a key for the JetStream streams.
+    """With `-encrypt`, the server generates a key for the JetStream streams.
 
     If the operator later configures `jetstream { key }`, the streams are re-encrypted with that key, and returning to
     the generated key requires `prev_key`.
@@ -153,9 +159,9 @@ def test_configured_jetstream_key_takes_precedence_over_the_generated_one() -> N
     assert is_encrypted_with(stream, ours)
 
 
+@pytest.mark.spec("O757")
 @pytest.mark.linux
 def test_stream_stays_readable_if_its_encryption_is_killed_at_any_fsync(monkeypatch: pytest.MonkeyPatch) -> None:
-    """O757."""
     stream = make_stream(STREAMS)
     remaining = 0
 
@@ -186,6 +192,7 @@ def files_in(directory: Path) -> dict[Path, bytes]:
     return {file: file.read_bytes() for file in directory.rglob("*") if file.is_file()}
 
 
+@pytest.mark.spec("O757")
 @pytest.mark.parametrize(
     ("names", "error"),
     [
@@ -195,7 +202,7 @@ def files_in(directory: Path) -> dict[Path, bytes]:
     ],
 )
 def test_reencrypting_a_stream_with_undecryptable_files_fails_and_changes_nothing(names: list[str], error: str) -> None:
-    """O757: nats-server may leave files under a former key, and a later version may add new encrypted files."""
+    """nats-server may leave files under a former key, and a later version may add new encrypted files."""
     stream = make_stream(STREAMS)
     encryption.convert(STREAMS, stream, "", "one")
     for name in names:
@@ -225,8 +232,9 @@ def test_unencrypted_streams_of_an_untested_nats_server_do_not_prevent_rewriting
         check_streams(STREAMS, OperatorKey(b"one", cipher=Cipher.AES))
 
 
+@pytest.mark.spec("O757")
 def test_streams_are_not_reencrypted_for_an_untested_nats_server_version(monkeypatch: pytest.MonkeyPatch) -> None:
-    """O757: the start is refused and changes nothing. Starts that need no re-encryption succeed."""
+    """The start is refused and changes nothing. Starts that need no re-encryption succeed."""
 
     def start(version: str, text: str = MIRROR) -> str:
         monkeypatch.setattr(binary, "version", lambda _program: version)
@@ -247,10 +255,11 @@ def test_streams_are_not_reencrypted_for_an_untested_nats_server_version(monkeyp
     assert is_encrypted_with(stream, key)
 
 
+@pytest.mark.spec("O757")
 def test_encrypting_a_stream_fails_and_keeps_its_data_if_it_is_written_meanwhile(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """O757: a separately started nats-server does not lock the directory, and may still be running."""
+    """A separately started nats-server does not lock the directory, and may still be running."""
     block = make_stream(STREAMS) / "msgs" / "1.blk"
 
     def copy_and_publish(store: Path, target: Path, old_key: str, new_key: str) -> None:
@@ -263,8 +272,9 @@ def test_encrypting_a_stream_fails_and_keeps_its_data_if_it_is_written_meanwhile
     assert block.read_text() == "payload, and another"
 
 
+@pytest.mark.spec("O757")
 def test_cleanup_fails_rather_than_delete_the_old_copy_of_a_recreated_stream() -> None:
-    """O757: re-encryption was killed after it had moved the stream aside, and nats-server has since recreated it."""
+    """Re-encryption was killed after it had moved the stream aside, and nats-server has since recreated it."""
     old, new = make_stream(STREAMS / "conversion" / "old"), STREAMS / "conversion" / "new"
     new.mkdir()
     make_stream(STREAMS)
@@ -273,6 +283,7 @@ def test_cleanup_fails_rather_than_delete_the_old_copy_of_a_recreated_stream() -
     assert old.exists()
 
 
+@pytest.mark.spec("O757")
 @pytest.mark.parametrize(
     ("words", "text", "is_external"),
     [
@@ -284,7 +295,7 @@ def test_cleanup_fails_rather_than_delete_the_old_copy_of_a_recreated_stream() -
     ],
 )
 def test_encrypt_option_warns_if_jetstream_is_external(words: str, text: str, is_external: bool) -> None:
-    """O757: this server cannot encrypt the streams of an external NATS server."""
+    """This server cannot encrypt the streams of an external NATS server."""
     assert ["external JetStream" in warning for warning in evaluated(f"-encrypt {words}", text, "one").warnings] == (
         [True] if is_external else []
     )
@@ -302,8 +313,9 @@ def make_group(name: str) -> None:
     (group / "peers.idx").write_bytes(b"\3\0\0\0\1\0\0\0" + b"6DVFpukC" + b"\0\0")
 
 
+@pytest.mark.spec("O764")
 def test_clustering_is_refused_if_the_directory_has_standalone_streams() -> None:
-    """O764: a clustered NATS server would delete the JetStream streams of a standalone one."""
+    """A clustered NATS server would delete the JetStream streams of a standalone one."""
     make_stream(STREAMS)
     with pytest.raises(DataError, match=r'"data/jetstream" has streams \(1\) of a standalone NATS server'):
         prepared(clustered("n0"))
@@ -318,8 +330,9 @@ def test_clustering_is_refused_if_the_directory_has_standalone_streams() -> None
     prepared(clustered("n0"))
 
 
+@pytest.mark.spec("O764")
 def test_clustered_streams_require_unchanged_nats_server_and_cluster_names() -> None:
-    """O764: clustered JetStream would lose its streams if the NATS server or cluster were renamed."""
+    """Clustered JetStream would lose its streams if the NATS server or cluster were renamed."""
     make_group("_meta_")
     prepared(clustered("any"))  # there are no streams to lose
     (STREAMS / CONFIG_FILE).unlink()
@@ -337,8 +350,8 @@ def test_clustered_streams_require_unchanged_nats_server_and_cluster_names() -> 
         prepared(FILE)
 
 
+@pytest.mark.spec("O764")
 def test_settings_written_for_another_nats_server_refer_to_the_key_but_omit_it() -> None:
-    """O764."""
     key = prepared(clustered("n0", "-encrypt"), key="secret").key
     text = (STREAMS / CONFIG_FILE).read_text()
     for expected in ('server_name: "n0"', 'name: "test-cluster"', f'store_dir: "{STREAMS.absolute()}"', "key: $JS_KEY"):

@@ -39,10 +39,10 @@ def acks_of(received):
     return parser.batch.acks, expected
 
 
+@pytest.mark.spec("B402")
 @pytest.mark.slow
 @given(publishes)
 def test_each_prepared_puback_becomes_an_error_with_the_same_guid_and_subject(received):
-    """B402."""
     acks, expected = acks_of(received)
     before = list(acks)
     frames = parse_frames(b"".join(responses.refused_pub_acks(acks, TEXT, MAX_PAYLOAD)))
@@ -51,22 +51,23 @@ def test_each_prepared_puback_becomes_an_error_with_the_same_guid_and_subject(re
     assert acks == before
 
 
+@pytest.mark.spec("B402")
 def test_merged_pubacks_of_similar_publishes_become_separate_errors():
-    """B402."""
     acks, expected = acks_of([("r", "guid", 5), ("r", "other", 1)])
     assert len(acks) < 3 * len(expected)
     assert len(parse_frames(b"".join(responses.refused_pub_acks(acks, TEXT, MAX_PAYLOAD)))) == 6
 
 
+@pytest.mark.spec("B402")
 def test_guid_need_not_be_utf8():
-    """B402."""
     frames = [b"PUB r 5\r\n\n\x03", b"\xff\xfe\n", b"\r\n"]
     refused = b"".join(responses.refused_pub_acks(frames, "no", MAX_PAYLOAD))
     assert refused == b"PUB r 9\r\n\n\x03\xff\xfe\n\x12\x02no\r\n"
 
 
+@pytest.mark.spec("B97")
 def test_error_puback_larger_than_the_nats_max_payload_is_not_sent():
-    """B97: NATS would close the connection if the server sent such a response."""
+    """NATS would close the connection if the server sent such a response."""
     longest = MAX_PAYLOAD - len(TEXT) - 2
     for size, is_sent in ((longest, True), (longest + 1, False)):
         guid = "g" * (size - 3)

@@ -39,6 +39,7 @@ def names_of(channels: Sequence[str]) -> frozenset[str]:
     return frozenset().union(*map(names_of_entry, channels))
 
 
+@pytest.mark.spec("O467")
 @pytest.mark.parametrize(
     ("ours", "theirs", "common"),
     [
@@ -63,13 +64,12 @@ def names_of(channels: Sequence[str]) -> frozenset[str]:
     ],
 )
 def test_overlapping_entry_of_two_lists_is_found(ours, theirs, common):
-    """O467."""
     assert Sublist(ours.split()).common_with(Sublist(theirs.split())) == common
 
 
+@pytest.mark.spec("O467")
 @given(lists, lists)
 def test_lists_overlap_exactly_when_some_name_matches_both(ours, theirs):
-    """O467."""
     common = Sublist(ours).common_with(Sublist(theirs))
     assert (common is not None) == bool(names_of(ours) & names_of(theirs))
     if common is not None:
@@ -77,9 +77,9 @@ def test_lists_overlap_exactly_when_some_name_matches_both(ours, theirs):
         assert names_of([common]) & names_of(ours)
 
 
+@pytest.mark.spec("O465")
 @given(lists)
 def test_entry_of_returns_a_matching_entry_exactly_if_there_is_one(channels):
-    """O465."""
     sublist = Sublist(channels)
     served = names_of(channels)
     for name in NAMES:

@@ -26,9 +26,9 @@ except OSError as error:
 """
 
 
+@pytest.mark.spec("O317")
 @ON_LINUX
 def test_open_descriptors_are_counted() -> None:
-    """O317."""
     before = open_count()
     opened = [os.dup(0) for _ in range(10)]
     during = open_count()
@@ -38,13 +38,13 @@ def test_open_descriptors_are_counted() -> None:
     assert (during - before, open_count() - before) == (10, 0)
 
 
+@pytest.mark.spec("O317")
 def test_count_is_zero_without_proc(tmp_path: Path) -> None:
-    """O317."""
     assert open_count(tmp_path / "proc" / "self" / "fd") == 0
 
 
+@pytest.mark.spec("O317")
 def test_soft_limit_is_that_of_the_process() -> None:
-    """O317."""
     assert soft_limit() == resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 
@@ -53,15 +53,15 @@ def test_unlimited_is_reported_as_zero(monkeypatch: pytest.MonkeyPatch) -> None:
     assert soft_limit() == 0
 
 
+@pytest.mark.spec("O261")
 @pytest.mark.parametrize("limit", [0, SOFT_LIMIT_MIN, 1 << 20])
 def test_no_warning_if_the_limit_is_high_enough_or_unknown(limit: int) -> None:
-    """O261."""
     assert warning(limit) is None
 
 
+@pytest.mark.spec("O261")
 @pytest.mark.parametrize("limit", [1, SOFT_LIMIT_MIN - 1])
 def test_warning_for_a_low_limit_names_the_remedy(limit: int) -> None:
-    """O261."""
     text = warning(limit)
     assert text is not None
     assert f"only {limit} files" in text
@@ -70,9 +70,9 @@ def test_warning_for_a_low_limit_names_the_remedy(limit: int) -> None:
     assert "LimitNOFILE=" in text
 
 
+@pytest.mark.spec("O261")
 @ON_LINUX
 def test_exhausted_descriptors_are_counted_and_explained() -> None:
-    """O261."""
     done = subprocess.run(
         [sys.executable, "-c", OUT_OF_DESCRIPTORS], cwd=ROOT, capture_output=True, text=True, check=True, timeout=60
     )

@@ -18,6 +18,7 @@ def write_script(directory: Path, first_line: str) -> str:
     return str(script)
 
 
+@pytest.mark.spec("O946")
 @pytest.mark.linux
 @pytest.mark.parametrize(
     ("first_line", "expected"),
@@ -34,7 +35,6 @@ def write_script(directory: Path, first_line: str) -> str:
     ],
 )
 def test_error_is_reported_exactly_if_the_script_cannot_run(tmp_path: Path, first_line: str, expected: str) -> None:
-    """O946."""
     script = write_script(tmp_path, first_line)
     assert interpreter_error(script).partition(":")[0] == expected
     done = subprocess.run(["/usr/bin/env", script], capture_output=True, check=False)
@@ -45,7 +45,7 @@ def test_compiled_program_needs_no_interpreter() -> None:
     assert interpreter_error(sys.executable) == ""
 
 
+@pytest.mark.spec("O946")
 def test_wrapper_of_nats_server_without_its_interpreter_is_explained(tmp_path: Path) -> None:
-    """O946."""
     with pytest.raises(ChildError, match=r'cannot run .*script: its interpreter "/missing/sh" is not installed'):
         binary.find(write_script(tmp_path, "#!/missing/sh"))

@@ -38,16 +38,16 @@ def process(tmp_path, files):
     return directory
 
 
+@pytest.mark.spec("B485")
 @pytest.mark.parametrize("environment", [{}, {LIMIT_VARIABLE: "500"}, {LIMIT_VARIABLE: "1MB"}])
 @pytest.mark.parametrize("files", [V1, V2])
 def test_cgroup_with_the_lowest_limit_is_measured_without_its_page_cache(tmp_path, files, environment):
-    """B485."""
     gauge = find_gauge(environment, process(tmp_path, files))
     assert (gauge.limit_bytes, gauge.used_bytes()) == (1000, 77)
 
 
+@pytest.mark.spec("B485")
 def test_server_and_its_children_are_measured_if_no_cgroup_reports_its_memory(tmp_path):
-    """B485."""
     gauge = find_gauge({}, process(tmp_path, PROCESSES | WITHOUT_STATISTICS))
     assert (gauge.limit_bytes, gauge.used_bytes()) == (MIB, 35 * mmap.PAGESIZE)
 
@@ -56,8 +56,9 @@ def test_memory_counts_as_free_without_proc(tmp_path):
     assert find_gauge({}, process(tmp_path, WITHOUT_STATISTICS)).used_bytes() == 0
 
 
+@pytest.mark.spec("B485")
 def test_configured_limit_alone_withholds_no_deliveries(tmp_path):
-    """B485: many subscriptions can keep a server above that limit, and nothing kills it there."""
+    """Many subscriptions can keep a server above that limit, and nothing kills it there."""
     assert find_gauge({LIMIT_VARIABLE: "1MB"}, process(tmp_path, PROCESSES)) is None
 
 

@@ -20,6 +20,7 @@ def file(tmp_path: Path) -> PortsFile:
     return PortsFile(str(tmp_path), 4711)
 
 
+@pytest.mark.spec("O121")
 @pytest.mark.parametrize(
     ("monitoring", "text"),
     [
@@ -30,15 +31,14 @@ def file(tmp_path: Path) -> PortsFile:
 def test_name_has_the_pid_and_content_has_the_nats_server_format(
     file: PortsFile, tmp_path: Path, monitoring: list[str], text: str
 ) -> None:
-    """O121."""
     file.write(nats=NATS, monitoring=monitoring)
     assert (tmp_path / "nats-streaming-server_4711.ports").read_text() == text
     assert parse_ports(text) == ChildPorts(4222, 8222 if monitoring else 0)
 
 
+@pytest.mark.spec("O121")
 @pytest.mark.parametrize(("mask", "mode"), [(0o022, 0o644), (0o077, 0o600)])
 def test_file_is_world_readable_subject_to_the_umask(file: PortsFile, mask: int, mode: int) -> None:
-    """O121."""
     before = os.umask(mask)
     try:
         file.write(nats=NATS, monitoring=[])
@@ -89,8 +89,8 @@ def test_only_files_of_dead_servers_are_removed(tmp_path: Path) -> None:
     assert sorted(tmp_path.iterdir()) == sorted([earlier, other])
 
 
+@pytest.mark.spec("O121")
 def test_remove_deletes_the_file_and_tolerates_its_absence(file: PortsFile, tmp_path: Path) -> None:
-    """O121."""
     file.write(nats=NATS, monitoring=[])
     file.remove()
     assert list(tmp_path.iterdir()) == []
@@ -106,8 +106,8 @@ def test_file_that_this_process_did_not_write_is_not_removed(file: PortsFile) ->
     assert file.path.read_text() == "other"
 
 
+@pytest.mark.spec("O121")
 def test_missing_directory_is_reported(tmp_path: Path) -> None:
-    """O121."""
     folder = tmp_path / "missing"
     with pytest.raises(OptionError) as caught:
         PortsFile(str(folder), 4711).write(nats=NATS, monitoring=[])

@@ -89,16 +89,16 @@ def stop(process: subprocess.Popen[str], number: signal.Signals) -> int:
     return process.wait(ENDED_IN_TIME_S)
 
 
+@pytest.mark.spec("O225")
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 0), (signal.SIGTERM, 143)])
 def test_sigint_exits_gracefully_with_0_and_sigterm_with_143(number: signal.Signals, status: int) -> None:
-    """O225."""
     with running() as process:
         assert stop(process, number) == status
 
 
+@pytest.mark.spec("O234")
 @pytest.mark.parametrize("second", [signal.SIGINT, signal.SIGTERM])
 def test_second_stop_signal_is_harmless(second: signal.Signals) -> None:
-    """O234."""
     with running() as process:
         process.send_signal(signal.SIGTERM)
         expect(process, "stopping")
@@ -111,6 +111,7 @@ def test_second_stop_signal_is_harmless(second: signal.Signals) -> None:
         assert process.wait(ENDED_IN_TIME_S) == 143
 
 
+@pytest.mark.spec("O226-O228")
 @pytest.mark.parametrize(
     ("number", "line"),
     [
@@ -119,7 +120,6 @@ def test_second_stop_signal_is_harmless(second: signal.Signals) -> None:
     ],
 )
 def test_other_handled_signals_are_logged_and_keep_the_server_running(number: signal.Signals, line: str) -> None:
-    """O226-O228."""
     with running() as process:
         for _ in range(2):
             process.send_signal(number)
@@ -127,8 +127,8 @@ def test_other_handled_signals_are_logged_and_keep_the_server_running(number: si
         assert stop(process, signal.SIGINT) == 0
 
 
+@pytest.mark.spec("O227")
 def test_each_sighup_triggers_a_reload() -> None:
-    """O227."""
     with running() as process:
         for _ in range(3):
             process.send_signal(signal.SIGHUP)
@@ -142,8 +142,8 @@ def test_signal_delivered_to_another_thread_wakes_the_loop() -> None:
         expect(process, "reload")
 
 
+@pytest.mark.spec("O227", "O234")
 def test_sighup_is_ignored_during_shutdown() -> None:
-    """O227, O234."""
     with running() as process:
         process.send_signal(signal.SIGTERM)
         expect(process, "stopping")
@@ -156,8 +156,8 @@ def test_sighup_is_ignored_during_shutdown() -> None:
         assert process.wait(ENDED_IN_TIME_S) == 143
 
 
+@pytest.mark.spec("O226")
 def test_sigusr1_reopens_the_log_file(tmp_path: Path) -> None:
-    """O226."""
     log_file = tmp_path / "server.log"
     with running(str(log_file)) as process:
         log_file.rename(tmp_path / "server.log.1")
@@ -168,9 +168,9 @@ def test_sigusr1_reopens_the_log_file(tmp_path: Path) -> None:
         assert (tmp_path / "server.log.1").read_text() == ""
 
 
+@pytest.mark.spec("O228")
 @pytest.mark.parametrize("number", ignored_signals(), ids=lambda number: number.name)
 def test_unused_signals_are_ignored(number: signal.Signals) -> None:
-    """O228."""
     with running() as process:
         process.send_signal(number)
         process.send_signal(signal.SIGHUP)  # handled after the ignored signal
@@ -178,7 +178,7 @@ def test_unused_signals_are_ignored(number: signal.Signals) -> None:
         assert process.poll() is None
 
 
+@pytest.mark.spec("O228")
 def test_fault_and_job_control_signals_are_not_ignored() -> None:
-    """O228."""
     left = {"SIGSEGV", "SIGABRT", "SIGTSTP", "SIGCHLD", "SIGPIPE"}
     assert left.isdisjoint(number.name for number in ignored_signals())

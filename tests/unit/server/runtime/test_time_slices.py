@@ -18,6 +18,7 @@ def test_work_yields_after_each_time_slice(step_ns, pauses):
     assert sum(1 for _ in bare.shell.run_in_slices(steps()).__await__()) == pauses
 
 
+@pytest.mark.spec("B134")
 @pytest.mark.parametrize(
     ("others_ns", "pauses"),
     [
@@ -27,7 +28,6 @@ def test_work_yields_after_each_time_slice(step_ns, pauses):
     ],
 )
 def test_work_gets_as_much_time_as_other_tasks_took_up_to_a_limit(others_ns, pauses):
-    """B134."""
     bare = BareShell()
 
     def steps():

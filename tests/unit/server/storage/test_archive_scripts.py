@@ -47,8 +47,8 @@ def calls(tmp_path, caplog, monkeypatch):
     return call
 
 
+@pytest.mark.spec("O552")
 def test_script_gets_channel_files_and_environment_without_a_shell(calls, tmp_path):
-    """O552."""
     lines = calls('#!/bin/sh\necho "$# $1 $2 $3 $ONE"\n', "a;$(x) b")
     files = f"{tmp_path}/1.dat", f"{tmp_path}/1.idx"
     assert lines == [
@@ -57,8 +57,8 @@ def test_script_gets_channel_files_and_environment_without_a_shell(calls, tmp_pa
     assert not calls.is_due("a;$(x) b")
 
 
+@pytest.mark.spec("O552")
 def test_failing_script_is_logged_and_not_retried(calls, tmp_path):
-    """O552."""
     begin = f'Error invoking archive script "{tmp_path}/script": '
     assert calls("#!/bin/sh\necho out; echo err >&2; exit 3\n") == [f"{begin}exit status 3 (output=out\nerr)"]
     assert calls("#!/bin/sh\nkill -9 $$\n") == [f"{begin}signal: killed (output=)"]
@@ -72,8 +72,8 @@ def test_end_of_a_script_is_reported_on_macos(calls, monkeypatch):
     assert line.endswith("signal: killed (output=out)")
 
 
+@pytest.mark.spec("O552")
 def test_script_that_cannot_be_executed_is_retried_at_the_next_start(calls, tmp_path):
-    """O552."""
     warning = f'archive script "{tmp_path}/{{}}" is not an executable program'
     error = f'Error invoking archive script "{tmp_path}/{{0}}": fork/exec {tmp_path}/{{0}}: {{1}} (output=)'
     assert calls.run(tmp_path / "none", ()) == [
@@ -103,8 +103,8 @@ def test_background_process_of_a_script_is_not_waited_for(calls):
     assert not calls.is_due()
 
 
+@pytest.mark.spec("O553")
 def test_at_most_four_scripts_run_at_once(calls, tmp_path):
-    """O553."""
     text = f"""#!/bin/sh
 cd {tmp_path}
 mkdir running.$1

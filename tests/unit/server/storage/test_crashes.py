@@ -25,8 +25,8 @@ def restart_after(directory, report, *, is_clustered=True):
     return check_earlier_run(directory, is_clustered=is_clustered)
 
 
+@pytest.mark.spec("O931")
 def test_damaged_messages_never_lock_a_node_out(tmp_path):
-    """O931."""
     damage(tmp_path, PAYLOAD)
     for report in (ABORT_REPORT, ABORT_REPORT, SEGFAULT):
         assert restart_after(tmp_path, report)

@@ -163,8 +163,8 @@ def node(request, tmp_path):
     return node
 
 
+@pytest.mark.spec("O556")
 def test_any_damaged_page_costs_only_the_messages_in_it(node, caplog):
-    """O556."""
     _, nodes = node.pages()
     for page in range(node.file.stat().st_size // PAGE):
         node.reset()
@@ -185,14 +185,14 @@ def test_any_damaged_page_costs_only_the_messages_in_it(node, caplog):
             assert not lost, page
 
 
+@pytest.mark.spec("O556")
 def test_identity_and_data_keys_survive_a_damaged_header_of_their_page(node, caplog):
-    """O556."""
     node.overwrite(node.pages()[1][layout.IDENTITY_KEY][0], bytes(16))
     assert not node.repair(caplog)
 
 
+@pytest.mark.spec("O556")
 def test_server_that_lost_its_cluster_record_can_still_elect_itself(node, caplog):
-    """O556."""
     record = node.pages()[1][layout.CLUSTER_KEY][1].data
     node.file.write_bytes(node.file.read_bytes().replace(record, bytes(len(record))))
     assert not node.repair(caplog)
@@ -201,23 +201,24 @@ def test_server_that_lost_its_cluster_record_can_still_elect_itself(node, caplog
     assert checked.state.next_channel_id == CHANNELS + 1
 
 
+@pytest.mark.spec("O556")
 def test_leaves_are_not_adopted_without_the_free_list(node, caplog):
-    """O556: they cannot be told from outdated ones."""
+    """They cannot be told from outdated ones."""
     roots, _ = node.pages()
     node.overwrite(roots[b"free"])
     node.overwrite(roots[layout.MESSAGES])
     assert node.repair(caplog) == node.published.keys()
 
 
+@pytest.mark.spec("O556")
 def test_truncated_file_is_repaired(node, caplog):
-    """O556."""
     os.truncate(node.file, node.file.stat().st_size - PAGE - 100)
     assert len(node.repair(caplog)) < len(node.published)
 
 
+@pytest.mark.spec("O557", "O806")
 @pytest.mark.parametrize("name", [b"main", layout.MESSAGES])
 def test_backup_and_export_save_all_messages_below_a_lost_root(node, tmp_path, name):
-    """O557, O806."""
     node.overwrite(node.pages()[0][name])
     before = node.file.read_bytes()
     backup = back_up_survivor(node.directory, tmp_path / "backup", operator_key=node.key())
@@ -229,8 +230,8 @@ def test_backup_and_export_save_all_messages_below_a_lost_root(node, tmp_path, n
     assert node.file.read_bytes() == before
 
 
+@pytest.mark.spec("O556", "O557")
 def test_bad_sector_costs_one_block(node, tmp_path, caplog, monkeypatch):
-    """O556, O557."""
     offset = (node.pages()[1][layout.MESSAGE_KEY.pack(2, 11)][1].page + 1) * PAGE
 
     class BadDisk(FileIO):
@@ -245,8 +246,8 @@ def test_bad_sector_costs_one_block(node, tmp_path, caplog, monkeypatch):
     assert node.repair(caplog) == {("c2", seq) for seq in range(11, 21)}
 
 
+@pytest.mark.spec("O556")
 def test_repair_without_disk_space_changes_nothing_and_can_be_repeated(node, caplog, monkeypatch):
-    """O556."""
     node.overwrite(node.pages()[0][layout.MESSAGES])
     before = node.file.read_bytes()
     with monkeypatch.context() as patch:
@@ -258,8 +259,8 @@ def test_repair_without_disk_space_changes_nothing_and_can_be_repeated(node, cap
     assert not node.repair(caplog)
 
 
+@pytest.mark.spec("O556")
 def test_repair_that_was_interrupted_before_the_journal_can_be_repeated(node, caplog):
-    """O556."""
     node.overwrite(node.pages()[0][b"main"])
     store_repair.repair_store(node.file.parent, node.key())
     assert not node.repair(caplog)

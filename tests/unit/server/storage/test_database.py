@@ -37,8 +37,9 @@ def leave(options, node_id):
     database.close()
 
 
+@pytest.mark.spec("O562")
 def test_database_of_a_clustered_original_is_refused(options):
-    """O562: a clustered original keeps its subscriptions in its Raft log, so every durable would be lost."""
+    """A clustered original keeps its subscriptions in its Raft log, so every durable would be lost."""
     leave(options, "old")
     for _ in range(2):  # the lock is released
         with pytest.raises(DataError, match=r'clustered node "old" of the original server, .* import stan-sql$'):
@@ -47,8 +48,9 @@ def test_database_of_a_clustered_original_is_refused(options):
             open_clustered(options, print)
 
 
+@pytest.mark.spec("O562")
 def test_own_database_opens_after_a_standalone_original_has_used_it(options):
-    """O562: the node ID that this server has stored does not make the original a clustered one."""
+    """The node ID that this server has stored does not make the original a clustered one."""
     open_standalone(options, Callbacks(print, print, print), None, None).store.close()
     with closing(connect(options.sql)) as database, database.transaction() as connection:
         connection.insert("Channels", ("id", "name"), [(1, "theirs")])
@@ -56,8 +58,8 @@ def test_own_database_opens_after_a_standalone_original_has_used_it(options):
         assert list(store.state.channels) == ["theirs"]
 
 
+@pytest.mark.spec("O562")
 def test_warning_if_a_running_original_cannot_be_ruled_out(options, caplog):
-    """O562."""
     leave(options, "")
     source = options.sql.source.get_secret_value()
     hidden = f"{source} options='-c track_activities=off'" if options.sql.driver == "postgres" else created("mysql")
@@ -68,8 +70,8 @@ def test_warning_if_a_running_original_cannot_be_ruled_out(options, caplog):
     )
 
 
+@pytest.mark.spec("O257")
 def test_database_of_a_standalone_original_is_refused_in_clustered_mode(options):
-    """O257."""
     leave(options, "")
     with pytest.raises(DataError) as refusal:
         open_clustered(options, print)
@@ -77,9 +79,9 @@ def test_database_of_a_standalone_original_is_refused_in_clustered_mode(options)
     open_standalone(options, Callbacks(print, print, print), None, None).store.close()
 
 
+@pytest.mark.spec("O565")
 @pytest.mark.parametrize("is_committed", [False, True])
 def test_start_survives_a_failed_commit_of_any_transaction(options, monkeypatch, is_committed):
-    """O565."""
     commit, seen = Connection.commit, set()
 
     def failing(connection):

@@ -47,6 +47,7 @@ def made(room, *, reserve=100, is_follower=False):
     return watch, loop, levels
 
 
+@pytest.mark.spec("O600")
 @pytest.mark.parametrize(
     ("before", "room", "after"),
     [
@@ -62,16 +63,16 @@ def made(room, *, reserve=100, is_follower=False):
     ],
 )
 def test_levels_have_a_hysteresis_of_a_quarter_of_the_reserve(before, room, after):
-    """O600."""
     assert DiskSpace(room, 100).level(before) is after
 
 
+@pytest.mark.spec("O600")
 @pytest.mark.parametrize(
     ("free", "promised", "reusable", "room"),
     [(60, 0, 0, 60), (60, 0, 30, 90), (60, 0, 900, 120), (10, 0, 900, 20), (60, 50, 900, 20), (60, 70, 900, 0)],
 )
 def test_free_store_pages_count_as_free_space_only_up_to_the_file_systems_free_space(free, promised, reusable, room):
-    """O600: the store can reuse the free pages in its LMDB file.
+    """The store can reuse the free pages in its LMDB file.
 
     However, each message is first written to the journal, which needs free space in the file system.
     """
@@ -79,8 +80,8 @@ def test_free_store_pages_count_as_free_space_only_up_to_the_file_systems_free_s
     assert space == DiskSpace(room, 64 * MIB)
 
 
+@pytest.mark.spec("O600")
 def test_reserve_grows_with_the_maximum_message_size():
-    """O600."""
     space = space_on(Volume(GIB, GIB), promised_bytes=0, reusable_bytes=0, message_max_bytes=40 * MIB)
     assert space.reserve_bytes == 160 * MIB
 
@@ -161,12 +162,12 @@ def test_nearly_full_store_refuses_publishes_with_its_own_error(tmp_path, caplog
     assert loop.timers() == []
 
 
+@pytest.mark.spec("O600")
 @pytest.mark.parametrize(
     ("has_store", "waiting_mib", "unstored_mib", "is_low"),
     [(True, 18, 0, False), (True, 19, 0, True), (True, 0, 37, True), (False, 19, 500, False), (False, 37, 0, True)],
 )
 def test_queued_data_counts_against_the_free_space(tmp_path, monkeypatch, has_store, waiting_mib, unstored_mib, is_low):
-    """O600."""
     monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(GIB, 100 * MIB))
     usage = dict(UNUSED, waiting_bytes=lambda: waiting_mib * MIB, unstored_bytes=lambda: unstored_mib * MIB)
     room, _ = watched(usage, tmp_path if has_store else None, tmp_path)
@@ -175,15 +176,16 @@ def test_queued_data_counts_against_the_free_space(tmp_path, monkeypatch, has_st
     assert room.shortage == (f"disk space is low in {tmp_path}" if is_low else "")
 
 
+@pytest.mark.spec("O600")
 @pytest.mark.parametrize(("free_mib", "is_nearly_full"), [(50, True), (160, False)])
 def test_disk_is_nearly_full_even_if_the_store_has_free_pages(tmp_path, monkeypatch, free_mib, is_nearly_full):
-    """O600."""
     monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(GIB, free_mib * MIB))
     room, _ = watched(dict(UNUSED, reusable_bytes=lambda: 900 * MIB), tmp_path, tmp_path)
     room.stop()
     assert (room.refusal, room.is_nearly_full(), room.resume_bytes()) == ("", is_nearly_full, 80 * MIB)
 
 
+@pytest.mark.spec("O541")
 @pytest.mark.parametrize(
     ("free_mib", "reusable_mib", "waiting_mib", "is_needed"),
     [(30, 900, 0, True), (10, 45, 0, True), (30, 40, 0, False), (50, 900, 0, False), (50, 900, 20, False)],
@@ -191,7 +193,6 @@ def test_disk_is_nearly_full_even_if_the_store_has_free_pages(tmp_path, monkeypa
 def test_free_pages_are_needed_only_if_releasing_them_ends_a_shortage(
     tmp_path, monkeypatch, free_mib, reusable_mib, waiting_mib, is_needed
 ):
-    """O541."""
     monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(GIB, free_mib * MIB))
     usage = dict(UNUSED, reusable_bytes=lambda: reusable_mib * MIB, waiting_bytes=lambda: waiting_mib * MIB)
     room, _ = watched(usage, tmp_path, tmp_path)
@@ -199,8 +200,8 @@ def test_free_pages_are_needed_only_if_releasing_them_ends_a_shortage(
     assert room.needs_free_pages() is is_needed
 
 
+@pytest.mark.spec("O600")
 def test_writes_count_against_the_free_space_until_a_later_measurement_includes_them(tmp_path, monkeypatch):
-    """O600."""
     monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(GIB, 100 * MIB))
     late = []
     monkeypatch.setattr(InlineWorker, "run", lambda _self, work, done: late.append((done, work())))
@@ -223,16 +224,17 @@ def test_holes_in_the_data_file_are_not_reusable(tmp_path, monkeypatch):
     assert room.reusable_bytes() == 3 * MIB
 
 
+@pytest.mark.spec("O600")
 def test_volume_that_reports_no_size_is_never_full(tmp_path, monkeypatch):
-    """O600."""
     monkeypatch.setattr("shutil.disk_usage", lambda _: (0, 0, 0))
     room, _ = watched(dict(UNUSED, waiting_bytes=lambda: GIB, reusable_bytes=lambda: GIB), tmp_path, tmp_path)
     room.stop()
     assert (room.refusal, room.is_nearly_full(), room.needs_free_pages()) == ("", False, False)
 
 
+@pytest.mark.spec("O603")
 def test_follower_with_a_nearly_full_disk_refuses_large_appends_but_accepts_small_ones(tmp_path, monkeypatch):
-    """O603: the cluster must still be able to commit deletes."""
+    """The cluster must still be able to commit deletes."""
     monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(GIB, 15 * MIB))
     room, loop = watched(UNUSED, tmp_path, tmp_path)
     assert [room.claim(size) for size in (MIB, MIB, MIB, 1000)] == [True, True, False, True]
@@ -241,10 +243,11 @@ def test_follower_with_a_nearly_full_disk_refuses_large_appends_but_accepts_smal
     room.stop()
 
 
+@pytest.mark.spec("O603")
 @pytest.mark.parametrize("free_mib", [7, 13, 30])
 @pytest.mark.parametrize("pause_s", [0, MEASURE_INTERVAL_S])
 def test_follower_accepts_only_what_fits_however_late_it_measures_or_writes(tmp_path, monkeypatch, free_mib, pause_s):
-    """O603: after a pause, the leader sends its whole backlog at once."""
+    """After a pause, the leader sends its whole backlog at once."""
     monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(64 * MIB, free_mib * MIB))
     accepted = 0
     usage = dict(UNUSED, is_follower=lambda: True, unjournaled_bytes=lambda: accepted, unstored_bytes=lambda: accepted)
@@ -256,16 +259,16 @@ def test_follower_accepts_only_what_fits_however_late_it_measures_or_writes(tmp_
     assert 0 < 2 * accepted < free_mib * MIB
 
 
+@pytest.mark.spec("O603")
 def test_follower_accepts_the_largest_entry_that_its_headroom_lets_the_leader_send(tmp_path, monkeypatch):
-    """O603."""
     monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(256 * MIB, 150 * MIB))
     room, _ = watched(UNUSED, tmp_path, tmp_path)
     room.stop()
     assert room.claim((150 - 32) * MIB // 2)
 
 
+@pytest.mark.spec("O615")
 @pytest.mark.parametrize(("free", "pages", "spare"), [(200, 0, 120), (100, 500, 520), (40, 500, 0), (81, 0, 0)])
 def test_maintenance_may_fill_all_free_pages_while_its_next_step_fits(free, pages, spare):
-    """O615."""
     space = space_on(Volume(GIB, free * MIB), promised_bytes=0, reusable_bytes=pages * MIB, message_max_bytes=MIB)
     assert space.spare_bytes == spare * MIB

@@ -44,9 +44,9 @@ def names(directory):
     return sorted(path.name for path in directory.iterdir())
 
 
+@pytest.mark.spec("O462")
 @pytest.mark.parametrize("file_system", ["nfs4", "ext4"])
 def test_fence_is_used_only_on_nfs(tmp_path, monkeypatch, file_system):
-    """O462."""
     (tmp_path / "mounts").write_text(f"x / {file_system} rw 0 0\n")
     monkeypatch.setattr(volume, "MOUNTS", tmp_path / "mounts")
     monkeypatch.setattr("raft.journal.writer.PREPARE_IDLE_S", None)  # preallocation would open further descriptors
@@ -65,8 +65,8 @@ def test_fence_is_used_only_on_nfs(tmp_path, monkeypatch, file_system):
         assert read_applied(directory / "store")[0].node_id == data.node_id
 
 
+@pytest.mark.spec("O462")
 def test_former_owner_cannot_create_or_recycle_journal_segments(tmp_path):
-    """O462."""
     journal = open_journal(
         tmp_path / "journal",
         cluster_id="c",
@@ -92,9 +92,9 @@ def test_former_owner_cannot_create_or_recycle_journal_segments(tmp_path):
         assert names(tmp_path / "journal") == before
 
 
+@pytest.mark.spec("O462")
 @pytest.mark.parametrize("is_taken_over", [False, True])
 def test_only_the_current_owner_can_install_a_compacted_store(tmp_path, is_taken_over):
-    """O462."""
     store, state = tmp_path / "store", Machine(*SETUP).state
     store.mkdir()
     environment = open_environment(store, StoreIdentity(**IDENTITY), is_synced=False, fence=owner(tmp_path))
@@ -113,8 +113,9 @@ def test_only_the_current_owner_can_install_a_compacted_store(tmp_path, is_taken
         assert is_taken_over or is_fenced(store / "data.mdb")
 
 
+@pytest.mark.spec("O462")
 def test_server_that_takes_over_a_store_creates_a_new_lmdb_lock_file(tmp_path):
-    """O462: on NFS, the previous owner's kernel may still write to the lock file that it has memory-mapped."""
+    """On NFS, the previous owner's kernel may still write to the lock file that it has memory-mapped."""
     store, identity = tmp_path / "store", StoreIdentity(**IDENTITY)
     store.mkdir()
     open_environment(store, identity, is_synced=False, fence=owner(tmp_path)).close()
@@ -123,8 +124,8 @@ def test_server_that_takes_over_a_store_creates_a_new_lmdb_lock_file(tmp_path):
         assert os.fstat(former.fileno()).st_nlink == 0
 
 
+@pytest.mark.spec("O462")
 def test_former_owner_cannot_finish_or_modify_archive_files(tmp_path):
-    """O462."""
     archive_slice, blocks = ArchiveSlice("foo", 1, 1, 3), [(1, messages(1, 3))]
     with SliceWriter(tmp_path, owner(tmp_path)) as former:
         former.add(archive_slice, blocks)

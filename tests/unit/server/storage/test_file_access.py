@@ -27,8 +27,8 @@ def mounted(tmp_path, monkeypatch):
     return mount
 
 
+@pytest.mark.spec("O460")
 def test_network_file_system_gets_a_warning(mounted, caplog):
-    """O460."""
     directory = mounted("nfs4")
     check_shared_storage(options(directory, ft_group="g"))
     assert [(record.levelname, record.message) for record in caplog.records] == [
@@ -42,6 +42,7 @@ def test_network_file_system_gets_a_warning(mounted, caplog):
     ]
 
 
+@pytest.mark.spec("O463")
 @pytest.mark.parametrize(
     ("file_system", "mount_options", "recover_lost_locks", "reason"),
     [
@@ -57,7 +58,6 @@ def test_network_file_system_gets_a_warning(mounted, caplog):
 def test_ft_group_is_warned_about_a_mount_that_cannot_fence(
     mounted, caplog, file_system, mount_options, recover_lost_locks, reason
 ):
-    """O463."""
     directory = mounted(file_system, mount_options)
     volume.RECOVER_LOST_LOCKS.write_text(f"{recover_lost_locks}\n")
     check_shared_storage(options(directory))
@@ -74,6 +74,7 @@ def test_local_disk_gets_no_warning(mounted, caplog):
     assert caplog.records == []
 
 
+@pytest.mark.spec("O455")
 @pytest.mark.parametrize(
     ("file_system", "option"),
     [
@@ -85,15 +86,14 @@ def test_local_disk_gets_no_warning(mounted, caplog):
     ],
 )
 def test_ft_group_refuses_a_share_with_local_only_locks(mounted, file_system, option):
-    """O455."""
     directory = mounted(file_system, f"rw,{option}")
     with pytest.raises(DataError, match=f"is mounted with {option}: other machines cannot see the store.s lock"):
         check_shared_storage(options(directory, ft_group="g"))
     check_shared_storage(options(directory))
 
 
+@pytest.mark.spec("O260")
 def test_relative_path_that_misses_a_volume_is_refused_in_the_default_image(tmp_path, monkeypatch, caplog):
-    """O260."""
     for name in ("data/used/store", "old"):
         (tmp_path / name).mkdir(parents=True)
     (tmp_path / "old/server.dat").touch()

@@ -32,10 +32,11 @@ def names(directory: Path) -> set[Path]:
     return {file for file in directory.rglob("*") if file.suffix != ".spare"}
 
 
+@pytest.mark.spec("O920", "O921")
 @pytest.mark.parametrize("stored_index", [3, 12, 20])
 @pytest.mark.parametrize("deleted", list(product([False, True], repeat=3)))
 def test_node_continues_exactly_if_a_restart_would_have_every_entry(tmp_path, deleted, stored_index):
-    """O920, O921: the three segments end with the entries 8, 16 and 20."""
+    """The three segments end with the entries 8, 16 and 20."""
     journal = open_small(tmp_path)
     append(journal, 1, 20)
     for file in compress(segments(tmp_path), deleted):
@@ -59,10 +60,10 @@ def test_node_continues_exactly_if_a_restart_would_have_every_entry(tmp_path, de
         assert reopened.log[-1].index == 20
 
 
+@pytest.mark.spec("O921")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("pattern", "loss"), [("data.mdb", FileLoss.STORE), ("*.segment", FileLoss.JOURNAL)])
 async def test_nothing_is_written_back_without_the_store_or_the_journal(tmp_path, pattern, loss):
-    """O921."""
     async with opened(tmp_path) as data:
         listener = Mock()
         watch = FileWatch(data, Mock(), listener)
@@ -76,6 +77,7 @@ async def test_nothing_is_written_back_without_the_store_or_the_journal(tmp_path
     assert names(tmp_path) == left
 
 
+@pytest.mark.spec("O924")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("pattern", ["data.mdb", "*.segment"])
 async def test_irreplaceable_files_of_an_idle_node_do_not_grow_old(tmp_path, monkeypatch, pattern):
@@ -90,7 +92,6 @@ async def test_irreplaceable_files_of_an_idle_node_do_not_grow_old(tmp_path, mon
 
 @pytest.mark.asyncio
 async def test_nothing_is_written_into_a_directory_that_another_server_has_locked(tmp_path):
-    """O924."""
     async with opened(tmp_path) as data:
         watch = FileWatch(data, Mock(), Mock())
         await watch.check()
@@ -101,19 +102,19 @@ async def test_nothing_is_written_into_a_directory_that_another_server_has_locke
         assert not list(tmp_path.glob("*.dat"))
 
 
+@pytest.mark.spec("O922")
 @pytest.mark.asyncio
 async def test_shutdown_does_not_wait_for_a_check_that_never_ends(tmp_path, monkeypatch):
-    """O922."""
     monkeypatch.setattr(file_watch, "LAST_CHECK_MAX_S", 0.01)
     async with opened(tmp_path) as data:
         data.writer.close()
         await FileWatch(data, Mock(), Mock()).finish()
 
 
+@pytest.mark.spec("O979")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("missed", list(product([False, True], repeat=4)))
 async def test_node_starts_empty_whichever_small_files_a_wipe_has_missed(tmp_path, missed):
-    """O979."""
     async with opened(tmp_path) as data:
         journal = data.journal_directory
     small = [journal / "identity.json", journal / "01-5-0.extent", journal / "1.spare", tmp_path / "store.lock"]

@@ -12,6 +12,7 @@ from tests.support.volumes import du
 UNIT = 256 * 1024
 
 
+@pytest.mark.spec("O990")
 @pytest.mark.linux
 @pytest.mark.slow
 @pytest.mark.parametrize(
@@ -24,7 +25,7 @@ UNIT = 256 * 1024
     ],
 )
 def test_parts_add_up_to_du(tmp_path: Path, data: str, journal: str, roots: list[str]) -> None:
-    """O990: holes and links are counted as `du` counts them."""
+    """Holes and links are counted as `du` counts them."""
     files = {
         f"{data}/store/data.mdb": DiskPurpose.MESSAGES,
         f"{data}/store/compact.mdb": DiskPurpose.COPIES,

@@ -103,8 +103,8 @@ def me(data):
     return Member(data.node_id, data.incarnation)
 
 
+@pytest.mark.spec("O416")
 def test_first_start_creates_the_journal_under_the_log_path_and_records_it(opened, tmp_path):
-    """O416."""
     data = opened(node_id="a", log_path="logs/a")
     assert (data.node_id, data.directory, data.journal_directory) == (
         "a",
@@ -143,8 +143,8 @@ def test_parents_of_new_directories_are_fsynced(opened, tmp_path, monkeypatch, c
     assert [str(path) for path in made if path.name not in synced.get(path.parent, ())] == []
 
 
+@pytest.mark.spec("O405")
 def test_second_start_recovers_the_node_id(opened, tmp_path):
-    """O405."""
     first = opened(node_id="a", log_path="logs")
     first.close()
     second = opened(log_path="logs")
@@ -153,8 +153,8 @@ def test_second_start_recovers_the_node_id(opened, tmp_path):
     second.close()
 
 
+@pytest.mark.spec("O44", "O405", "O416")
 def test_default_log_path_is_named_after_cluster_and_node(opened, tmp_path):
-    """O44, O405, O416."""
     data = opened()
     assert len(data.node_id) == 22
     assert str(data.journal_directory) == f"c/{data.node_id}/c"
@@ -165,8 +165,8 @@ def test_default_log_path_is_named_after_cluster_and_node(opened, tmp_path):
     again.close()
 
 
+@pytest.mark.spec("O405")
 def test_other_node_id_is_ignored_with_a_warning(opened, caplog):
-    """O405."""
     opened(node_id="a", log_path="logs").close()
     with caplog.at_level(logging.WARNING):
         opened(node_id="a", log_path="logs").close()
@@ -177,8 +177,8 @@ def test_other_node_id_is_ignored_with_a_warning(opened, caplog):
     data.close()
 
 
+@pytest.mark.spec("O20")
 def test_other_cluster_id_is_refused(opened, refusal):
-    """O20."""
     opened(node_id="a", log_path="logs").close()
     text = 'cluster ID "d" does not match recovered value of "c"'
     assert refusal(cluster_id="d", log_path="logs", error=IdentityError) == text
@@ -188,9 +188,9 @@ def test_other_cluster_id_is_refused(opened, refusal):
     opened(log_path="logs").close()
 
 
+@pytest.mark.spec("O409")
 @pytest.mark.parametrize("log_path", ["", "logs"])
 def test_store_without_its_log_is_refused(opened, refusal, log_path):
-    """O409."""
     opened(node_id="a", log_path=log_path).close()
     shown = log_path or "c/a"
     shutil.move(shown, "away")
@@ -199,10 +199,11 @@ def test_store_without_its_log_is_refused(opened, refusal, log_path):
     opened(log_path=log_path).close()
 
 
+@pytest.mark.spec("O416", "O409")
 def test_clustered_node_with_the_default_log_path_refuses_another_working_directory(
     opened, refusal, tmp_path, monkeypatch, caplog
 ):
-    """O416, O409: the default Raft log path is relative to the working directory, so the log would not be found."""
+    """The default Raft log path is relative to the working directory, so the log would not be found."""
     opened(node_id="a").close()
     (tmp_path / "elsewhere").mkdir()
     monkeypatch.chdir(tmp_path / "elsewhere")
@@ -212,8 +213,8 @@ def test_clustered_node_with_the_default_log_path_refuses_another_working_direct
     opened(str(tmp_path / "data"), log_path=str(tmp_path / "c" / "a")).close()
 
 
+@pytest.mark.spec("O410")
 def test_log_without_a_store_gets_a_new_store_and_keeps_its_identity(opened):
-    """O410."""
     first = opened(log_path="logs")
     first.close()
     shutil.rmtree("data")
@@ -227,8 +228,8 @@ def test_log_without_a_store_gets_a_new_store_and_keeps_its_identity(opened):
     third.close()
 
 
+@pytest.mark.spec("O410")
 def test_cluster_record_locates_the_log_after_the_store_is_lost(opened):
-    """O410."""
     first = opened()
     first.close()
     shutil.rmtree("data/store")
@@ -284,8 +285,8 @@ def test_start_with_an_empty_raft_log_directory_is_refused_while_the_previous_lo
     data.close()
 
 
+@pytest.mark.spec("O257", "O411")
 def test_standalone_data_is_refused_by_a_clustered_server(opened, refusal):
-    """O257, O411."""
     opened(clustered=False).close()
     assert refusal(log_path="logs") == NOT_CLUSTERED_TEXT
     shutil.move(f"data/{JOURNAL_DIRECTORY}", "journal")
@@ -298,8 +299,8 @@ def test_standalone_data_is_refused_by_a_clustered_server(opened, refusal):
     assert NOT_CLUSTERED_TEXT == "stan: cannot restart server in clustered mode if it was not previously clustered"
 
 
+@pytest.mark.spec("O257")
 def test_single_node_cluster_can_restart_standalone(opened, monkeypatch, tmp_path):
-    """O257."""
     first = opened(node_id="a", log_path="logs")
     commit(first, [me(first), OTHER], [me(first)])
     first.close()
@@ -316,6 +317,7 @@ def test_single_node_cluster_can_restart_standalone(opened, monkeypatch, tmp_pat
     third.close()
 
 
+@pytest.mark.spec("O257")
 @pytest.mark.parametrize(
     ("members", "applied"),
     [
@@ -329,7 +331,6 @@ def test_single_node_cluster_can_restart_standalone(opened, monkeypatch, tmp_pat
     ids=["never formed", "two nodes", "second one in the log only", "second one", "this one removed", "journal lost"],
 )
 def test_member_of_a_larger_cluster_cannot_restart_standalone(opened, refusal, members, applied):
-    """O257."""
     data = opened(node_id="a", log_path="logs")
     known = {"me": me(data), "other": OTHER, "my predecessor": Member("a", "e" * 32)}
     groups = [[known[names]] if names in known else [known[name] for name in names.split()] for names in members]
@@ -340,8 +341,8 @@ def test_member_of_a_larger_cluster_cannot_restart_standalone(opened, refusal, m
     assert NOT_STANDALONE_TEXT == "stan: cannot restart server in standalone mode if it was previously clustered"
 
 
+@pytest.mark.spec("O257", "O409")
 def test_standalone_start_is_refused_if_the_clusters_log_or_store_is_missing(opened, refusal, tmp_path):
-    """O257, O409."""
     first = opened(node_id="a", log_path="logs")
     commit(first, [me(first)])
     first.close()
@@ -368,9 +369,9 @@ def test_start_resumes_after_a_crash_before_the_record_was_written(opened, tmp_p
     assert read_record(tmp_path / "data") is not None
 
 
+@pytest.mark.spec("O418")
 @pytest.mark.parametrize("sync", [True, False])
 def test_journal_uses_o_dsync_unless_cluster_sync_is_off(opened, monkeypatch, sync):
-    """O418."""
     flags = []
     real = os.open
 
@@ -397,8 +398,8 @@ def test_record_round_trips_with_any_log_path(tmp_path: Path, log_path: str) -> 
     assert [path.name for path in tmp_path.iterdir()] == [RECORD_FILE]
 
 
+@pytest.mark.spec("O416")
 def test_journal_directory_is_named_after_the_cluster() -> None:
-    """O416."""
     assert RECORD.journal_directory == Path("/logs/a/orders")
 
 
@@ -423,9 +424,9 @@ def test_unreadable_cluster_record_is_refused(tmp_path: Path, content: bytes, re
     assert str(caught.value).startswith(f'"{tmp_path / RECORD_FILE}" {reason}')
 
 
+@pytest.mark.spec("O932")
 @pytest.mark.parametrize("change", [None, (b"{", b"z"), (b"node_id", b"node_ie"), (b'"c"', b'"b"')])
 def test_lost_or_damaged_cluster_record_is_rewritten(opened, caplog, change):
-    """O932."""
     opened().close()
     file, before = Path("data", RECORD_FILE), read_record(Path("data"))
     file.write_bytes(file.read_bytes().replace(*change)) if change else file.unlink()
@@ -444,9 +445,10 @@ def damaged(opened):
     return data
 
 
+@pytest.mark.spec("O930")
 @pytest.mark.parametrize("renames", range(6))
 def test_interrupted_move_of_damaged_files_is_finished_before_the_node_starts(opened, damaged, monkeypatch, renames):
-    """O930: the node keeps its ID, and the tools can find the old files."""
+    """The node keeps its ID, and the tools can find the old files."""
     steps, rename = iter(range(renames)), Path.rename
     with pytest.raises(DamagedNodeError) as first:
         opened()
@@ -464,6 +466,7 @@ def test_interrupted_move_of_damaged_files_is_finished_before_the_node_starts(op
         assert (len(data.log), data.store.last_applied()) == (0, (0, 0))
 
 
+@pytest.mark.spec("O930")
 @pytest.mark.parametrize(
     ("genesis", "history", "kept"),
     [
@@ -473,7 +476,7 @@ def test_interrupted_move_of_damaged_files_is_finished_before_the_node_starts(op
     ],
 )
 def test_rebuild_deletes_only_what_the_cluster_has_replaced(opened, damaged, genesis, history, kept):
-    """O930: `damaged.1` is an operator's copy, and the configured ID is not the stored one."""
+    """`damaged.1` is an operator's copy, and the configured ID is not the stored one."""
     shutil.copytree("data", "data/damaged.1")
     with pytest.raises(DamagedNodeError) as caught:
         opened(node_id="ignored")
@@ -489,15 +492,16 @@ def test_rebuild_deletes_only_what_the_cluster_has_replaced(opened, damaged, gen
         assert not data.was_rebuilt
 
 
+@pytest.mark.spec("O930")
 def test_diverged_node_is_not_rebuilt(refusal, damaged):
-    """O930: no other node has its messages."""
+    """No other node has its messages."""
     (damaged.journal_directory / "diverged").touch()
     assert "identity.json" in refusal(error=raft.errors.CorruptionError)
 
 
+@pytest.mark.spec("O931")
 @pytest.mark.slow
 def test_any_garbage_page_either_is_harmless_or_starts_a_rebuild(opened):
-    """O931."""
     with closing(opened()) as data:
         commit(data, [me(data), OTHER])
         data.store.apply([log_entry(data.store.last_applied()[0] + 1, SETUP)])

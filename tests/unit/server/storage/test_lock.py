@@ -15,8 +15,8 @@ if sys.platform == "linux":
     import fcntl
 
 
+@pytest.mark.spec("O455")
 def test_lock_is_exclusive_until_released(tmp_path):
-    """O455."""
     lock, other = FileLock(tmp_path), FileLock(tmp_path)
     assert lock.acquire()
     assert not other.acquire()
@@ -26,8 +26,8 @@ def test_lock_is_exclusive_until_released(tmp_path):
     other.release()
 
 
+@pytest.mark.spec("O460")
 def test_acquiring_creates_only_the_lock_file(tmp_path):
-    """O460."""
     lock = FileLock(tmp_path / "new")
     assert lock.acquire()
     assert lock.store_id() == ""
@@ -59,8 +59,9 @@ def test_renewal_fails_if_another_server_held_the_lock_meanwhile(tmp_path):
         lock.renew()
 
 
+@pytest.mark.spec("O455")
 def test_store_lock_is_verified_before_a_write_if_its_renewal_is_overdue(tmp_path, monkeypatch):
-    """O455: a server that hung may have been replaced in the meantime."""
+    """A server that hung may have been replaced in the meantime."""
     now_s = [0.0]
     monkeypatch.setattr("store.files.directory.uptime_ns", lambda: round(now_s[0] * 1e9))
     lock = FileLock(tmp_path)

@@ -36,9 +36,9 @@ def opened(loop, directory=None, cluster_id="test-cluster"):
     return open_data(options, loop=loop, on_durable=lambda index: None, on_fatal=lambda error: None)
 
 
+@pytest.mark.spec("O22")
 @pytest.mark.linux
 def test_directory_name_need_not_be_utf8(loop, tmp_path):
-    """O22."""
     directory = tmp_path / os.fsdecode(b"a\xff")
     for recovered in (None, 0):
         data = opened(loop, directory)
@@ -46,9 +46,9 @@ def test_directory_name_need_not_be_utf8(loop, tmp_path):
         data.close()
 
 
+@pytest.mark.spec("O22")
 @pytest.mark.linux
 def test_error_names_the_part_of_the_path_that_cannot_be_created(loop, tmp_path):
-    """O22."""
     (tmp_path / "file").touch()
     for name in ("file", "file/a"):
         with pytest.raises(DataError) as caught:
@@ -66,8 +66,8 @@ def test_memory_store_leaves_no_files(loop, tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.spec("O41")
 def test_second_start_has_the_same_identity(loop, tmp_path):
-    """O41."""
     first = opened(loop, tmp_path / "data")
     assert first.recovered_channels is None
     first.close()
@@ -136,10 +136,10 @@ def test_store_is_closed_although_the_journal_fails(loop, tmp_path):
     opened(loop, tmp_path).close()
 
 
+@pytest.mark.spec("O48", "O418", "O548")
 @pytest.mark.parametrize("is_clustered", [False, True])
 @pytest.mark.parametrize("wants", [False, True])
 def test_only_the_sync_option_of_the_servers_mode_disables_fsync(loop, tmp_path, monkeypatch, is_clustered, wants):
-    """O48, O418, O548."""
     opened_files, open_ = [], os.open
 
     def recorded(path, flags, *args, **options):
@@ -165,8 +165,8 @@ def test_only_the_sync_option_of_the_servers_mode_disables_fsync(loop, tmp_path,
     assert is_synced(Options(store="FILE", dir="d", cluster=ClusterOptions()))
 
 
+@pytest.mark.spec("O549")
 def test_auto_sync_runs_only_after_writes() -> None:
-    """O549."""
     loop = MovedLoop()
     log, synced = SimpleNamespace(synced=0), []
     timer = auto_sync(loop, 60, log, SimpleNamespace(sync=lambda: synced.append(log.synced)))  # type: ignore[arg-type]
@@ -186,11 +186,11 @@ def test_auto_sync_runs_only_after_writes() -> None:
     assert synced == [0, 7]
 
 
+@pytest.mark.spec("O549")
 @pytest.mark.asyncio
 async def test_auto_sync_later_covers_entries_that_were_not_written_yet(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O549."""
     options = Options(store="FILE", dir=str(tmp_path), file=FileOptions(sync=False))
     loop = asyncio.get_running_loop()
     data = open_data(options, loop=loop, on_durable=lambda _index: None, on_fatal=pytest.fail)

@@ -46,9 +46,10 @@ def test_files_open_for_writing_reveal_a_running_server(tmp_path, mode, is_serve
     assert not examine(opened(store.directory, ReadOptions()), QUIET).may_be_in_use
 
 
+@pytest.mark.spec("O531")
 @pytest.mark.parametrize("name", ["subs.dat", "msgs.1.dat", "msgs.1.idx"])
 def test_import_detects_a_running_original_server_by_a_single_open_channel_file(tmp_path, name):
-    """O531: with -file_fds_limit, a running original server may have closed its other files, such as server.dat."""
+    """With -file_fds_limit, a running original server may have closed its other files, such as server.dat."""
     channel = OriginalStore(tmp_path).channel("orders").slice(1, seqs=range(1, 2))
     with holding("file = open(path, 'ab')", channel.directory / name) as server:
         with pytest.raises(DataError, match=rf"in use by a running server \(process {server.pid}\)"):

@@ -45,8 +45,8 @@ def start():
     loop.close()
 
 
+@pytest.mark.spec("O556")
 def test_repair_option_is_refused_on_consecutive_starts(start, tmp_path):
-    """O556."""
     start(options(tmp_path, truncate=True))
     for _ in range(2):
         with pytest.raises(DataError, match=REPEATED_TEXT):
@@ -57,8 +57,9 @@ def test_repair_option_is_refused_on_consecutive_starts(start, tmp_path):
     start(options(tmp_path, truncate=True))
 
 
+@pytest.mark.spec("O556")
 def test_clustered_node_is_never_repaired(start, tmp_path):
-    """O556: a repaired node could rejoin its cluster without entries that it had acknowledged."""
+    """A repaired node could rejoin its cluster without entries that it had acknowledged."""
     record = ClusterRecord(cluster_id="test-cluster", node_id="a", log_path=tmp_path / "log", has_joined=True)
     tmp_path.joinpath("data").mkdir()
     write_record(tmp_path / "data", record)
@@ -66,8 +67,8 @@ def test_clustered_node_is_never_repaired(start, tmp_path):
         start(options(tmp_path / "data", truncate=True))
 
 
+@pytest.mark.spec("O556")
 def test_repair_recovers_from_a_corrupt_journal_key_file(start, tmp_path, caplog):
-    """O556."""
 
     def encrypted(**fields):
         encryption = EncryptionOptions.from_fields({"key": "k"}, {})
@@ -96,8 +97,8 @@ def test_repair_recovers_from_a_corrupt_journal_key_file(start, tmp_path, caplog
     start(encrypted())
 
 
+@pytest.mark.spec("O556")
 def test_damaged_write_costs_only_its_own_messages_although_the_store_lacks_the_later_ones(start, tmp_path, caplog):
-    """O556."""
 
     def opened():
         return open_data(options(tmp_path), loop=loop, on_durable=lambda _index: None, on_fatal=lambda _error: None)
@@ -133,8 +134,8 @@ def test_damaged_write_costs_only_its_own_messages_although_the_store_lacks_the_
     assert "late" not in data.store.state.clients
 
 
+@pytest.mark.spec("O534", "O556")
 def test_corruption_errors_come_with_advice_for_the_setup(tmp_path):
-    """O534, O556."""
     alone, repairing = options(tmp_path), options(tmp_path, truncate=True)
     clustered = options(tmp_path, cluster=ClusterOptions(bootstrap=True))
     in_database = alone.model_copy(update={"store": "SQL"})
@@ -151,8 +152,8 @@ def test_corruption_errors_come_with_advice_for_the_setup(tmp_path):
     assert with_advice(away, in_database) == "x cannot be read: no answer"
 
 
+@pytest.mark.spec("O550")
 def test_default_archive_slice_size_follows_reloaded_limits(start, tmp_path):
-    """O550."""
     data = start(options(tmp_path, limits=StoreLimits(max_msgs=100)))
     assert data.archiving.archiver.bounds_of("foo").max_msgs == 25
     data.archiving.adopt_limits(options(tmp_path, limits=StoreLimits(max_msgs=40)))

@@ -19,10 +19,10 @@ def test_pass_works_for_one_to_ten_percent_of_the_time(allowed_s, pause_s):
     assert pause_after(0.01, 1, allowed_s) == pytest.approx(pause_s)
 
 
+@pytest.mark.spec("O910")
 @pytest.mark.parametrize(("store_mb", "reads_per_mb"), [(100, 135), (20_000, 135), (100_000, 23)])
 @pytest.mark.parametrize("read_s", [0.0001, 0.001])
 def test_scheduled_pass_limits_its_reads_even_on_a_fast_disk(store_mb, reads_per_mb, read_s):
-    """O910."""
     busy_s = reads_per_mb * read_s
     step_s = busy_s + pause_after(busy_s, reads_per_mb, DAY_S / store_mb)
     assert round(reads_per_mb / step_s) <= 40
@@ -55,9 +55,9 @@ async def run_until(scrubber, condition):
     await scrubber.close()
 
 
+@pytest.mark.spec("O910")
 @pytest.mark.asyncio
 async def test_position_findings_and_schedule_survive_restarts(tmp_path, monkeypatch):
-    """O910."""
     monkeypatch.setattr(scrubbing, "START_DELAY_S", 0)
     monkeypatch.setattr(scrubbing, "PAUSE_MAX_S", 0)
     with opened(tmp_path) as (store, _):

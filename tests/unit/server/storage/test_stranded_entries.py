@@ -21,10 +21,10 @@ def repair(machine, operations, blocks=()):
     return salvage.losses
 
 
+@pytest.mark.spec("O556", "B394")
 @pytest.mark.parametrize("before", [(), (CloseClient("me"),), (CloseClient("me"), CleanStop())])
 @pytest.mark.parametrize("has_messages", [True, False])
 def test_whatever_a_durable_may_have_received_in_the_dropped_entries_is_flagged(before, has_messages):
-    """O556, B394."""
     machine = Machine(*SETUP, subscribe(1, durable="d"), subscribe(2, durable="d", queue_group="q"))
     machine.publish(1, messages(1, 5))
     machine.apply(*before)
@@ -34,9 +34,10 @@ def test_whatever_a_durable_may_have_received_in_the_dropped_entries_is_flagged(
     assert state.subscriptions[1].maybe_sent_to == state.groups[2].maybe_sent_to == (8 if has_messages else 5)
 
 
+@pytest.mark.spec("O556")
 @pytest.mark.parametrize("creation", [(), (CreateChannel(2, "foo", UNLIMITED),)])
 def test_messages_are_reported_if_their_channel_depends_on_the_lost_entry(creation):
-    """O556: the lost entry has created the channel, or deleted an earlier one of that name."""
+    """The lost entry has created the channel, or deleted an earlier one of that name."""
     (one, first), (two, second) = append(2, 1, messages(1, 3)), append(2, 4, messages(4, 2))
     losses = repair(Machine(*SETUP), [*creation, one, two], [first, second])
     assert "messages 1 to 5 of channel foo are lost, because its creation could not be saved" in losses

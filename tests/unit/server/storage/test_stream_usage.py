@@ -8,8 +8,8 @@ from server.storage.streams import usage
 from store.files.volume import Volume
 
 
+@pytest.mark.spec("O614")
 def test_streams_are_named_only_if_they_fill_the_volume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """O614."""
 
     def described(used_bytes: int, *volumes: Path) -> str:
         monkeypatch.setattr(usage, "read_volume", lambda _directory: Volume(1000, 1000 - used_bytes))

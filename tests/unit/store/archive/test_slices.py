@@ -44,6 +44,7 @@ def expected(bounds, content, last):
     return begins
 
 
+@pytest.mark.spec("O550")
 @pytest.mark.parametrize(
     ("bounds", "begins"),
     [
@@ -55,17 +56,16 @@ def expected(bounds, content, last):
     ],
 )
 def test_slice_ends_when_it_reaches_any_of_its_limits(bounds, begins):
-    """O550."""
     assert units(bounds, messages(1, 10, step_ns=STEP_NS), [10], 10) == begins
 
 
+@pytest.mark.spec("O550")
 @given(
     st.lists(st.integers(1, 7), min_size=1, max_size=8),
     st.builds(SliceBounds, st.integers(0, 9), st.integers(0, 700), st.integers(0, 90)),
     st.data(),
 )
 def test_slice_boundaries_do_not_depend_on_block_sizes(block_sizes, bounds, data):
-    """O550."""
     content = messages(1, sum(block_sizes), size=30, step_ns=STEP_NS)
     last = data.draw(st.integers(1, len(content)))
     assert units(bounds, content, block_sizes, last) == expected(bounds, content, last)

@@ -23,8 +23,8 @@ def test_key_file_is_private_survives_a_restart_and_can_be_removed(tmp_path: Pat
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.spec("O576", "O577")
 def test_wrong_key_changes_nothing(tmp_path: Path) -> None:
-    """O576, O577."""
     open_key_file(tmp_path, RIGHT)
     before = (tmp_path / KEY_FILE).read_bytes()
     for given in (None, OperatorKey(b"wrong", cipher=Cipher.AES)):

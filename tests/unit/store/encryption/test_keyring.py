@@ -31,9 +31,9 @@ def sealed(keyring: Keyring, data: bytes = b"data", place: bytes = PLACE) -> byt
     return b"".join(keyring.seal(data, place))
 
 
+@pytest.mark.spec("O573", "O574")
 @pytest.mark.parametrize(("cipher", "made"), [(Cipher.AES, AESGCM), (Cipher.CHACHA, ChaCha20Poly1305)])
 def test_encrypted_value_has_the_documented_format(cipher: Cipher, made: type[AESGCM | ChaCha20Poly1305]) -> None:
-    """O573, O574."""
     keyring = Keyring({b"datakey1": bytes(range(32))}, cipher=cipher)
     for number in range(3):
         value = sealed(keyring, b"text")
@@ -44,8 +44,8 @@ def test_encrypted_value_has_the_documented_format(cipher: Cipher, made: type[AE
         assert len(value) == 4 + OVERHEAD_BYTES
 
 
+@pytest.mark.spec("O574")
 def test_nonces_never_repeat_across_restarts_or_nodes() -> None:
-    """O574."""
     given = operator_key(b"k")
     first = open_keyring(None, given)
     assert first is not None
@@ -70,8 +70,8 @@ def test_damaged_or_relocated_value_is_refused() -> None:
             keyring.open(wrong, place)
 
 
+@pytest.mark.spec("O571", "O576", "O577")
 def test_keyring_is_created_only_on_request_and_needs_the_operators_key() -> None:
-    """O571, O576, O577."""
     keyring = open_keyring(None, operator_key(b"right"))
     assert keyring is not None
     assert must_store(None, keyring)
@@ -107,8 +107,8 @@ def test_rotating_the_operators_key_rewraps_the_data_keys() -> None:
         open_keyring(wrapped, operator_key(b"old"))
 
 
+@pytest.mark.spec("O578")
 def test_encrypted_data_stays_readable_after_encryption_is_turned_off() -> None:
-    """O578."""
     keyring = open_keyring(None, operator_key(b"k"))
     assert keyring is not None
     for must_encrypt, is_sealing in ((True, True), (None, True), (False, False)):
@@ -135,8 +135,8 @@ def test_interrupted_data_key_rotation_resumes_with_the_same_new_key() -> None:
         done.open(old, PLACE)
 
 
+@pytest.mark.spec("O579")
 def test_exported_keys_decrypt_on_another_node() -> None:
-    """O579."""
     other, own = Keyring.new(Cipher.CHACHA), Keyring.new(Cipher.AES)
     value = sealed(other)
     joined = own.joined(other.exported())
@@ -150,8 +150,8 @@ def test_exported_keys_decrypt_on_another_node() -> None:
         received_keyring(b"no keys")
 
 
+@pytest.mark.spec("O572")
 def test_forgotten_operator_key_decrypts_nothing() -> None:
-    """O572."""
     given = operator_key(b"k")
     keyring = open_keyring(None, given)
     assert keyring is not None

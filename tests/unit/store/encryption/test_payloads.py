@@ -44,12 +44,13 @@ def begun(cipher: str = "AES", *, key: str = KEY, channel: str = "foo", last_seq
     return made
 
 
+@pytest.mark.spec("O573", "O580")
 @pytest.mark.parametrize(("name", "code", "encrypt"), [("AES", b"\x01", aes), ("CHACHA", b"\x02", chacha)])
 @pytest.mark.parametrize("channel", ["foo", "größe.9"])
 def test_encrypted_payload_has_the_original_servers_format(
     name: str, code: bytes, encrypt: Callable[[bytes, bytes, bytes], bytes], channel: str
 ) -> None:
-    """O573, O580: a payload consists of a byte that identifies the cipher, the nonce, and the ciphertext with its tag.
+    """A payload consists of a byte that identifies the cipher, the nonce, and the ciphertext with its tag.
 
     The key is derived per channel, and the nonce ends in a counter that starts at the channel's next sequence.
     """
@@ -62,8 +63,8 @@ def test_encrypted_payload_has_the_original_servers_format(
         assert PayloadCipher(KEY).open(channel, expected) == text
 
 
+@pytest.mark.spec("O580")
 def test_ciphertexts_match_the_recorded_test_vectors() -> None:
-    """O580."""
     assert (
         begun("AES", key="key").seal("foo", b"hello").hex()
         == "010a0b0c0d0000000000000001033228a19da1060299632478338dfa23e351179a9e"
@@ -74,30 +75,30 @@ def test_ciphertexts_match_the_recorded_test_vectors() -> None:
     )
 
 
+@pytest.mark.spec("O580")
 def test_nonce_counter_carries_into_the_random_prefix() -> None:
-    """O580."""
     cipher = begun(last_seq=(1 << 64) - 2)
     first, second = cipher.seal("foo", b"x"), cipher.seal("foo", b"x")
     assert first[1:13].hex() == "0a0b0c0dffffffffffffffff"
     assert second[1:13].hex() == "0a0b0c0e0000000000000000"
 
 
+@pytest.mark.spec("O570")
 def test_empty_payloads_stay_empty() -> None:
-    """O570."""
     cipher = begun()
     assert cipher.seal("foo", b"") == b""
     assert cipher.open("foo", b"") == b""
 
 
+@pytest.mark.spec("O575")
 def test_payload_without_a_cipher_byte_is_plain_text() -> None:
-    """O575."""
     assert PayloadCipher(KEY).open("foo", b"\x03plain") == b"\x03plain"
     assert PayloadCipher(KEY).open("foo", b"plain") == b"plain"
 
 
+@pytest.mark.spec("O576")
 @pytest.mark.parametrize("cipher", ["AES", "CHACHA"])
 def test_wrong_key_and_damage_are_refused(cipher: str) -> None:
-    """O576."""
     sealed = begun(cipher).seal("foo", b"hello")
     changed = sealed[:-1] + bytes([sealed[-1] ^ 1])
     with pytest.raises(DecryptionError, match="a payload of 34 bytes in channel foo"):
@@ -113,8 +114,8 @@ def test_wrong_key_and_damage_are_refused(cipher: str) -> None:
             PayloadCipher(KEY).open(channel, payload)
 
 
+@pytest.mark.spec("O572")
 def test_caller_may_overwrite_the_key_afterwards() -> None:
-    """O572."""
     key = bytearray(KEY.encode())
     cipher = PayloadCipher(key)
     key[:] = bytes(len(key))

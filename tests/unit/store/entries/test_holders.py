@@ -143,9 +143,9 @@ class HoldersMachine(RuleBasedStateMachine):
 TestHolders = pytest.mark.slow(HoldersMachine.TestCase)
 
 
+@pytest.mark.spec("B313", "B316")
 @pytest.mark.parametrize("copies", [1, 10, 300])
 def test_messages_are_reassigned_correctly_on_full_size_pages(copies):
-    """B313, B316."""
     slots = random.Random(copies).choices([0, 256, 257, SLOT_MAX] * copies + [1] * 10, k=20_000)
     held = {seq: slot for seq, slot in enumerate(slots, 1) if slot}
     holders = Holders.of(len(slots), held)
@@ -200,8 +200,8 @@ def test_pending_sequences_are_counted_across_pages():
     assert all(holders.count_below(end) == sum(seq < end for seq in held) for end in range(1300))
 
 
+@pytest.mark.spec("B394", "B415")
 def test_one_message_that_is_never_acked_does_not_make_the_state_grow():
-    """B394, B415."""
     holders = Holders(0)
     sizes = []
     for first in range(1, 2_000_000, 10_000):

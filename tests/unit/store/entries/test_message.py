@@ -25,9 +25,9 @@ def test_sequence_and_timestamp_match_what_protobuf_reads(message):
     assert timestamp_ns(data) == message.timestamp
 
 
+@pytest.mark.spec("B271", "B272")
 @given(proto, st.integers(1, 2**32 - 1))
 def test_redelivered_message_matches_what_protobuf_encodes(message, count):
-    """B271, B272."""
     marked = redelivered(message.SerializeToString(), count)
     message.redelivered = True
     message.redeliveryCount = count

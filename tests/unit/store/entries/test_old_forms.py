@@ -8,6 +8,7 @@ from tests.unit.store.builders import Machine
 MARK = b"12345678"
 
 
+@pytest.mark.spec("O696")
 @pytest.mark.parametrize(
     ("operation", "released"),
     [
@@ -17,13 +18,12 @@ MARK = b"12345678"
     ],
 )
 def test_old_forms_have_the_encoding_of_release_0_5_0(operation, released):
-    """O696."""
     assert b"".join(entry.encode([operation], [], 0)).hex() == released
     assert entry.decode(memoryview(bytes.fromhex(released))).operations == [operation]
 
 
+@pytest.mark.spec("O696")
 def test_old_and_new_forms_differ_only_in_their_feature_level():
-    """O696."""
     old = Machine(OldSetMark(MARK, is_set=True), OldRecordGroupToken("eu", "x", "c", "t")).state
     new = Machine(SetMark(MARK, is_set=True), RecordGroupToken("eu", "x")).state
     assert old.closed.pages == new.closed.pages == {1: MARK}

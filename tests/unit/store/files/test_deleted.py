@@ -63,8 +63,9 @@ def test_lock_is_lost_if_another_server_has_created_the_file(lock):
         lock.confirm()
 
 
+@pytest.mark.spec("O923")
 def test_stalled_server_does_not_create_the_lock_file(lock, monkeypatch):
-    """O923: the deleted file may be that of a successor."""
+    """The deleted file may be that of a successor."""
     (lock.directory / LOCK_FILE).unlink()
     later_ns = directory.uptime_ns() + directory.CONFIRMED_MAX_NS + 1
     monkeypatch.setattr(directory, "uptime_ns", lambda: later_ns)
@@ -74,8 +75,8 @@ def test_stalled_server_does_not_create_the_lock_file(lock, monkeypatch):
     assert not any(lock.directory.iterdir())
 
 
+@pytest.mark.spec("O924")
 def test_wiped_directory_is_not_recreated(lock):
-    """O924."""
     shutil.rmtree(lock.directory)
     with pytest.raises(FileNotFoundError):
         lock.rewrite()

@@ -24,16 +24,16 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.spec("O22")
 def test_missing_directory_is_created_with_private_permissions(tmp_path):
-    """O22."""
     made = DataDirectory(tmp_path / "a" / "b")
     assert made.store_path == tmp_path / "a" / "b" / "store"
     assert made.store_path.stat().st_mode & 0o777 == 0o700
     made.unlock()
 
 
+@pytest.mark.spec("O524", "O459")
 def test_directory_is_locked_until_its_owner_exits(tmp_path):
-    """O524, O459."""
     with subprocess.Popen(
         [sys.executable, "-c", HOLD, str(tmp_path)], cwd=REPOSITORY, stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as owner:
@@ -65,8 +65,9 @@ def test_brief_shared_lock_does_not_prevent_a_start(tmp_path, monkeypatch):
     assert len(pauses) == 1
 
 
+@pytest.mark.spec("O531")
 def test_store_uses_a_subdirectory_if_the_directory_has_the_original_servers_data(tmp_path):
-    """O531: this server's own `store` directory could collide with the original's directory for a channel "store"."""
+    """This server's own `store` directory could collide with the original's directory for a channel "store"."""
     assert own_directory(tmp_path) == tmp_path
     (tmp_path / "server.dat").touch()
     (tmp_path / "store").mkdir()

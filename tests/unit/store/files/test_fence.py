@@ -50,10 +50,10 @@ CHANGES = {
 }
 
 
+@pytest.mark.spec("O462")
 @pytest.mark.parametrize("name", CHANGES)
 @pytest.mark.parametrize("is_same_mount", [True, False])
 def test_owner_can_change_files_and_leaves_no_workspace(data, monkeypatch, name, is_same_mount):
-    """O462."""
     change, expected = CHANGES[name]
     fence = owner(data)
     if not is_same_mount:
@@ -64,9 +64,9 @@ def test_owner_can_change_files_and_leaves_no_workspace(data, monkeypatch, name,
     assert (contents(data), workspaces(data)) == (expected, [])
 
 
+@pytest.mark.spec("O462")
 @pytest.mark.parametrize("name", CHANGES)
 def test_former_owners_change_fails_even_if_its_lock_check_passed(data, name):
-    """O462."""
     former = owner(data)
     owner(data)
     with pytest.raises(FileNotFoundError):
@@ -74,9 +74,10 @@ def test_former_owners_change_fails_even_if_its_lock_check_passed(data, name):
     assert contents(data) == {"a": "old", "b": "new"}
 
 
+@pytest.mark.spec("O462")
 @pytest.mark.parametrize("name", CHANGES)
 def test_every_file_change_fails_once_the_store_lock_is_lost(data, name):
-    """O462: the server checks its lock before each change, because a successor of an older release does no fencing."""
+    """The server checks its lock before each change, because a successor of an older release does no fencing."""
     fence = owner(data)
     fence._check_lock = lost
     with pytest.raises(LockLostError):
@@ -84,8 +85,9 @@ def test_every_file_change_fails_once_the_store_lock_is_lost(data, name):
     assert contents(data) == {"a": "old", "b": "new"}
 
 
+@pytest.mark.spec("O462")
 def test_server_that_lost_the_lock_cannot_fence_off_its_successor(data):
-    """O462: the former owner was paused right after it took the lock, and resumes after another server took over."""
+    """The former owner was paused right after it took the lock, and resumes after another server took over."""
     successor = owner(data)
     with pytest.raises(LockLostError):
         NfsFence(data, lost)
@@ -109,9 +111,9 @@ def interrupt_replace(data, monkeypatch, renames, interruption):
         former.replace(data / "b", data / "a")
 
 
+@pytest.mark.spec("O462")
 @pytest.mark.parametrize(("renames", "expected"), [(1, "old"), (2, "old"), (3, "new")])
 def test_takeover_during_a_replace_leaves_one_complete_file(data, monkeypatch, renames, expected):
-    """O462."""
     found = []
 
     def take_over():
@@ -123,8 +125,9 @@ def test_takeover_during_a_replace_leaves_one_complete_file(data, monkeypatch, r
     assert len(workspaces(data)) == 1
 
 
+@pytest.mark.spec("O462")
 def test_both_files_are_kept_if_an_older_release_recreated_a_half_replaced_file(data, monkeypatch, caplog):
-    """O462: on NFS, a file is replaced in two steps: the old file is moved aside, and the new one is moved in.
+    """On NFS, a file is replaced in two steps: the old file is moved aside, and the new one is moved in.
 
     If an older release takes over in between and recreates the file, either copy may hold the messages.
     """
@@ -138,8 +141,9 @@ def test_both_files_are_kept_if_an_older_release_recreated_a_half_replaced_file(
     assert "a.displaced" in caplog.text
 
 
+@pytest.mark.spec("O462")
 def test_late_rename_by_the_former_owner_is_undone_during_a_takeover(data, monkeypatch):
-    """O462: on NFS, a server removes a file by renaming it into its own scratch directory.
+    """On NFS, a server removes a file by renaming it into its own scratch directory.
 
     If the former owner does so just before the new owner deletes that directory, the new owner must move the file back.
     """
@@ -171,8 +175,9 @@ def test_takeover_succeeds_if_the_former_owners_scratch_directory_cannot_be_remo
     assert busy.exists()
 
 
+@pytest.mark.spec("O462")
 def test_takeover_waits_until_the_former_owner_has_closed_its_data_files(data, monkeypatch):
-    """O462: a process that exits can release the directory lock before its writes have reached the file server."""
+    """A process that exits can release the directory lock before its writes have reached the file server."""
     former, is_waiting = owner(data), threading.Event()
     monkeypatch.setattr(module.logger, "info", lambda *_: is_waiting.set())
     with (data / "a").open("r+b") as first, (data / "a").open("ab"):
@@ -187,8 +192,9 @@ def test_takeover_waits_until_the_former_owner_has_closed_its_data_files(data, m
     assert not successor.is_alive()
 
 
+@pytest.mark.spec("O462")
 def test_store_lock_is_verified_after_a_data_file_is_locked_for_writing(data):
-    """O462: if the store lock were verified first, the server could lose it right after the check.
+    """If the store lock were verified first, the server could lose it right after the check.
 
     The server could then still lock the data file, and NFS would accept its writes.
     """

@@ -31,10 +31,11 @@ def without_nowait(request, monkeypatch):
         monkeypatch.delattr("os.RWF_NOWAIT", raising=False)
 
 
+@pytest.mark.spec("O970")
 @pytest.mark.linux
 @pytest.mark.usefixtures("without_nowait")
 def test_cached_pages_are_read_without_nonblocking_reads(tmp_path):
-    """O970: a hole that nobody has read is not in the page cache, on any file system."""
+    """A hole that nobody has read is not in the page cache, on any file system."""
     data = Random(0).randbytes(3 * PAGESIZE)
     (tmp_path / "file").write_bytes(data)
     os.truncate(tmp_path / "file", 2**24)
@@ -47,10 +48,11 @@ def test_cached_pages_are_read_without_nonblocking_reads(tmp_path):
     assert str(tmp_path) not in Path("/proc/self/maps").read_text()
 
 
+@pytest.mark.spec("B75")
 @pytest.mark.linux
 @pytest.mark.usefixtures("without_nowait")
 def test_file_on_a_network_file_system_is_not_mapped(tmp_path, monkeypatch):
-    """B75: the NFS client revalidates a file with its server before it maps the file."""
+    """The NFS client revalidates a file with its server before it maps the file."""
     (tmp_path / "file").write_bytes(b"data")
     monkeypatch.setattr("store.files.random_reads.mount_of", lambda _: Mount(tmp_path, "nfs4", ()))
     with closing(RandomReads(tmp_path / "file")) as file, pytest.raises(BlockingIOError):

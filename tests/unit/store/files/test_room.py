@@ -16,17 +16,17 @@ def _volume(monkeypatch):
     monkeypatch.setattr(room, "read_volume", lambda _: Volume(1024 * MIB, 200 * MIB))
 
 
+@pytest.mark.spec("O615")
 @pytest.mark.parametrize(("is_serving", "most_mib"), [(True, 120), (False, 200)])
 def test_maintenance_is_refused_only_if_it_takes_the_space_of_the_service(tmp_path, is_serving, most_mib):
-    """O615."""
     require_room(tmp_path / "new" / "store", most_mib * MIB, "the copy", "enlarge it", is_serving=is_serving)
     with pytest.raises(NoRoomError, match=r"the copy needs .* 200 MiB are free \(1 MiB are missing\): enlarge it$"):
         require_room(tmp_path, most_mib * MIB + 1, "the copy", "enlarge it", is_serving=is_serving)
 
 
+@pytest.mark.spec("O619")
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_steps_are_checked_only_while_another_process_serves_from_the_volume(tmp_path, monkeypatch):
-    """O619."""
     monkeypatch.setattr(room, "read_volume", lambda _: Volume(1024 * MIB, 80 * MIB))
     monkeypatch.setattr(room, "LOCK_FILE", name := f"{os.getpid()}.lock")  # other tests' servers must not count
     with (tmp_path / name).open("w") as lock:

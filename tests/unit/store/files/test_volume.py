@@ -21,17 +21,19 @@ me@host: /srv/far fuse.sshfs rw 0 0
 """
 
 
+@pytest.mark.spec("O600")
 @pytest.mark.parametrize(
     ("total_mib", "reserve_mib"), [(64, 16), (256, 32), (1024, 64), (4096, 256), (1024**2, 256), (0, 256)]
 )
 def test_reserved_disk_space_scales_with_the_size_of_the_volume(total_mib, reserve_mib):
-    """O600: the server keeps 1/16 of a volume free, within a lower and an upper bound.
+    """The server keeps 1/16 of a volume free, within a lower and an upper bound.
 
     The upper bound also applies to a volume that reports a size of 0.
     """
     assert Volume(total_mib * MIB, 0).reserve_bytes == reserve_mib * MIB
 
 
+@pytest.mark.spec("O600")
 @pytest.mark.parametrize(
     ("blocks", "free", "available", "expected"),
     [
@@ -49,13 +51,12 @@ def test_reserved_disk_space_scales_with_the_size_of_the_volume(total_mib, reser
     ],
 )
 def test_implausible_statvfs_values_mean_an_unknown_size(tmp_path, monkeypatch, blocks, free, available, expected):
-    """O600."""
     monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((4096, 4096, blocks, free, available, *[0] * 5)))
     assert read_volume(tmp_path) == expected
 
 
+@pytest.mark.spec("O600")
 def test_file_system_without_statvfs_is_assumed_to_have_space(tmp_path, monkeypatch):
-    """O600."""
     assert read_volume(tmp_path / "deleted" / "data").total_bytes == read_volume(tmp_path).total_bytes
     (tmp_path / "file").touch()
     with pytest.raises(NotADirectoryError):
@@ -68,6 +69,7 @@ def test_file_system_without_statvfs_is_assumed_to_have_space(tmp_path, monkeypa
     assert read_volume(tmp_path) == SIZELESS
 
 
+@pytest.mark.spec("O460")
 @pytest.mark.parametrize(
     ("directory", "point", "file_system", "is_network", "option"),
     [
@@ -82,7 +84,6 @@ def test_file_system_without_statvfs_is_assumed_to_have_space(tmp_path, monkeypa
     ],
 )
 def test_innermost_and_latest_mount_is_found(tmp_path, monkeypatch, directory, point, file_system, is_network, option):
-    """O460."""
     (tmp_path / "mounts").write_text(TABLE)
     monkeypatch.setattr(volume, "MOUNTS", tmp_path / "mounts")
     mount = mount_of(Path(directory))

@@ -56,6 +56,7 @@ def test_reading_from_an_empty_store_is_reported_as_corruption(tmp_path):
     environment.close()
 
 
+@pytest.mark.spec("O534")
 @pytest.mark.parametrize(
     "change",
     [
@@ -67,7 +68,6 @@ def test_reading_from_an_empty_store_is_reported_as_corruption(tmp_path):
     ids=["flipped bit", "cut", "very short", "zeros"],
 )
 def test_damaged_block_is_reported_and_other_blocks_stay_readable(environment, change):
-    """O534."""
     damage(environment, layout.MESSAGE_KEY.pack(2, 5), change)
     reader = CommitReader(environment)
     with pytest.raises(CorruptionError, match=r"^channel 2, sequence 7 is damaged: expected"):

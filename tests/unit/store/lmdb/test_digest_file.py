@@ -7,8 +7,8 @@ from store.encryption.keyring import Keyring
 from store.lmdb.digest_file import DigestFile, DigestRecorder
 
 
+@pytest.mark.spec("O810")
 def test_digests_match_the_transaction_that_the_store_has_committed(tmp_path):
-    """O810."""
     file = DigestFile(tmp_path, None)
     recorder, states = DigestRecorder(file, 2), {}
     for index in range(3, 8):
@@ -23,9 +23,9 @@ def test_digests_match_the_transaction_that_the_store_has_committed(tmp_path):
     assert file.read(6) == file.read() == {}
 
 
+@pytest.mark.spec("O810")
 @pytest.mark.parametrize("keyring", [None, Keyring.new(Cipher.AES)])
 def test_digests_that_are_damaged_or_of_other_data_are_not_used(tmp_path, keyring):
-    """O810."""
     file, digests = DigestFile(tmp_path, keyring, "token"), {7: bytearray(b"secret" * 4)}
     file.write(digests)
     content = file.path.read_bytes()

@@ -48,6 +48,7 @@ def test_new_store_is_empty_and_can_be_reopened(tmp_path):
         assert (state.cluster_id, state.channels, index, term) == ("", {}, 0, 0)
 
 
+@pytest.mark.spec("O20")
 @pytest.mark.parametrize(
     ("given", "text"),
     [
@@ -57,15 +58,14 @@ def test_new_store_is_empty_and_can_be_reopened(tmp_path):
     ],
 )
 def test_store_of_another_cluster_or_node_is_refused(directory, given, text):
-    """O20."""
     with pytest.raises(IdentityError) as caught:
         open_environment(directory, given, is_synced=True)
     assert str(caught.value) == text
     open_and_load(directory)
 
 
+@pytest.mark.spec("O533")
 def test_newer_format_is_refused(directory):
-    """O533."""
     newer = records.seal(layout.FORMAT_KEY, records.encode_version(STORE_FORMAT_VERSION + 1))
     change(directory, layout.META, layout.FORMAT_KEY, newer)
     with pytest.raises(
@@ -74,9 +74,9 @@ def test_newer_format_is_refused(directory):
         open_and_load(directory)
 
 
+@pytest.mark.spec("O534")
 @pytest.mark.parametrize("key", [layout.FORMAT_KEY, layout.IDENTITY_KEY, layout.APPLIED_KEY, layout.CLUSTER_KEY])
 def test_damaged_meta_record_is_reported_with_the_file_name(directory, key):
-    """O534."""
     with lmdb.open(str(directory), max_dbs=9) as handle:
         meta = handle.open_db(layout.META)
         with handle.begin(write=True, db=meta) as transaction:
@@ -212,17 +212,17 @@ def test_missing_or_empty_store_has_no_identity(tmp_path):
     assert read_store_identity(tmp_path) == IDENTITY
 
 
+@pytest.mark.spec("O533")
 def test_reading_the_identity_of_a_newer_format_fails(directory):
-    """O533."""
     newer = records.seal(layout.FORMAT_KEY, records.encode_version(STORE_FORMAT_VERSION + 1))
     change(directory, layout.META, layout.FORMAT_KEY, newer)
     with pytest.raises(FormatVersionError, match=r"data\.mdb has format version 2"):
         read_store_identity(directory)
 
 
+@pytest.mark.spec("O534")
 @pytest.mark.parametrize("key", [layout.FORMAT_KEY, layout.IDENTITY_KEY])
 def test_reading_a_damaged_identity_fails(directory, key):
-    """O534."""
     change(directory, layout.META, key, b"\0" * 40)
     with pytest.raises(CorruptionError, match=r"data\.mdb is damaged: expected checksum"):
         read_store_identity(directory)

@@ -81,9 +81,10 @@ def test_channel_can_be_deleted_during_its_recount(pair, offset):
     assert not pair.store.state.recounts
 
 
+@pytest.mark.spec("O961")
 @pytest.mark.parametrize("is_encrypted", [False, True])
 def test_lagging_member_accepts_a_damaged_snapshot_and_keeps_its_own_copies(pair, tmp_path_factory, is_encrypted):
-    """O961: only the sender has messages 121 to 140, and neither has 31 to 40."""
+    """Only the sender has messages 121 to 140, and neither has 31 to 40."""
 
     def prepare(*, may_mend):
         directory = tmp_path_factory.mktemp("snapshot")
@@ -162,10 +163,10 @@ def test_encrypted_store_survives_the_loss_of_the_page_with_its_data_keys(tmp_pa
         assert check_file(pair.file).state.channels["foo"].total_bytes == pair.expected.total_bytes
 
 
+@pytest.mark.spec("O960")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_damaged_store_never_removes_more_than_an_intact_one_and_ends_equal(pair, seed):
-    """O960."""
     random = Random(seed)
     for seq in random.sample(range(1, 111, 10), 3):
         pair.damage(seq, random.choice((COUNT, COUNT + 2, SEALED_COUNT, SIZES, PAYLOAD, None)), random.randrange(8))

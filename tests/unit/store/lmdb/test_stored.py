@@ -89,8 +89,8 @@ class Store:
         return SECRET in (self.directory / "data.mdb").read_bytes()
 
 
+@pytest.mark.spec("O575")
 def test_enabling_encryption_keeps_old_blocks_readable_and_encrypts_new_ones(tmp_path):
-    """O575."""
     store = Store(tmp_path)
     old = store.publish(1, 10)
     store.reopen(operator_key())
@@ -155,10 +155,10 @@ def test_interrupted_conversion_resumes_and_leaves_no_plain_text(tmp_path, monke
     store.environment.close()
 
 
+@pytest.mark.spec("O422", "O579")
 @pytest.mark.parametrize("receives_encrypted", [True, False])
 @pytest.mark.parametrize("sends_encrypted", [True, False, None])
 def test_snapshot_is_readable_whether_sender_or_receiver_encrypts(tmp_path, sends_encrypted, receives_encrypted):
-    """O422, O579."""
     sender = Store(tmp_path / "sender", operator_key() if sends_encrypted else None)
     content = sender.publish(1, 10)
     if sends_encrypted is None:
@@ -195,8 +195,8 @@ def test_encrypted_snapshot_without_its_keys_is_reported_as_missing_keys(tmp_pat
     assert not copy.exists()
 
 
+@pytest.mark.spec("O556")
 def test_repair_of_an_encrypted_store_needs_the_key_and_drops_only_damage(tmp_path):
-    """O556."""
     store = Store(tmp_path, operator_key())
     store.publish(1, 10)
     kept = store.publish(11, 10)

@@ -59,8 +59,8 @@ def test_copied_messages_keep_their_sequences() -> None:
     assert (channel.first_seq, channel.last_seq, state.arriving, state.homes) == (11, 20, {"moved": "eu"}, {})
 
 
+@pytest.mark.spec("O476")
 def test_moved_subscriptions_keep_everything_but_their_ids() -> None:
-    """O476."""
     machine, old = target(), source().state
     assert machine.one(moved_from(old)) is None
     state = machine.state

@@ -1,13 +1,15 @@
 """Creation and deletion of channels."""
 
+import pytest
+
 from store.entries.operations import CreateChannel, DeleteChannel
 from store.machine.refusals import UNKNOWN_CHANNEL
 from store.machine.state import Refusal
 from tests.unit.store.builders import SETUP, UNLIMITED, Machine, messages, subscribe
 
 
+@pytest.mark.spec("B200", "B202")
 def test_new_channel_is_empty():
-    """B200, B202."""
     machine = Machine()
     assert machine.one(CreateChannel(1, "foo", UNLIMITED)) is None
     channel = machine.state.channels["foo"]
@@ -26,8 +28,8 @@ def test_creating_a_channel_with_an_existing_name_or_a_used_id_is_refused():
     assert machine.state.channels == {}
 
 
+@pytest.mark.spec("B336")
 def test_deletion_removes_messages_and_subscriptions():
-    """B336."""
     machine = Machine(*SETUP)
     machine.apply(subscribe(1), subscribe(2, durable="d"))
     machine.publish(1, messages(1, 5))

@@ -1,12 +1,14 @@
 """Registering and closing clients."""
 
+import pytest
+
 from store.entries.operations import CloseClient, ConnectClient
 from store.machine.refusals import DUPLICATE_CLIENT_ID, UNKNOWN_CLIENT_ID
 from tests.unit.store.builders import SETUP, Machine, connect, subscribe
 
 
+@pytest.mark.spec("B44")
 def test_client_is_registered_with_all_its_fields():
-    """B44."""
     machine = Machine()
     assert machine.one(ConnectClient("me", b"id", "hb", 1, 5, 3)) is None
     client = machine.state.clients["me"]
@@ -15,8 +17,8 @@ def test_client_is_registered_with_all_its_fields():
     assert machine.state.clients_by_conn_id[b"id"] is client
 
 
+@pytest.mark.spec("B40.3")
 def test_duplicate_client_id_is_refused():
-    """B40.3."""
     machine = Machine(connect("me"))
     assert machine.one(connect("me", b"other")) is DUPLICATE_CLIENT_ID
     assert machine.state.clients["me"].conn_id == b"me"
@@ -30,8 +32,8 @@ def test_unknown_client_cannot_be_closed():
     assert machine.state.clients == machine.state.clients_by_conn_id == {}
 
 
+@pytest.mark.spec("B46")
 def test_shared_conn_id_finds_the_later_client_until_that_client_closes():
-    """B46."""
     machine = Machine(connect("a", b"same"), connect("b", b"same"))
     machine.apply(CloseClient("a"))
     assert machine.state.clients_by_conn_id[b"same"].client_id == "b"
@@ -39,15 +41,15 @@ def test_shared_conn_id_finds_the_later_client_until_that_client_closes():
     assert machine.state.clients_by_conn_id == {}
 
 
+@pytest.mark.spec("B45")
 def test_clients_without_a_conn_id_are_not_indexed():
-    """B45."""
     machine = Machine(ConnectClient("old", b"", "hb", 0, 0, 0))
     assert machine.state.clients_by_conn_id == {}
     assert machine.one(CloseClient("old")) is None
 
 
+@pytest.mark.spec("B345", "B350")
 def test_closing_a_client_removes_plain_and_keeps_durable_subscriptions():
-    """B345, B350."""
     machine = Machine(*SETUP, connect("you"))
     machine.apply(subscribe(1), subscribe(2, durable="d"), subscribe(3, client_id="you"))
     assert machine.one(CloseClient("me")) is None

@@ -2,14 +2,16 @@
 
 from dataclasses import replace
 
+import pytest
+
 from store.entries.operations import CloseClient, ConnectClient, SetMark
 from store.machine import clients
 from store.machine.closed_connections import DIGEST_BYTES, PAGE_BYTES, PAGES_MAX, ClosedConnections, split
 from tests.unit.store.builders import SETUP, Machine, subscribe
 
 
+@pytest.mark.spec("O790")
 def test_oldest_page_is_dropped_when_the_record_is_full() -> None:
-    """O790."""
     record, changed = ClosedConnections(), set[int]()
     digests = [number.to_bytes(DIGEST_BYTES) for number in range(PAGES_MAX * PAGE_BYTES // DIGEST_BYTES + 1)]
     record.add(digests[:-1], set())
@@ -20,8 +22,9 @@ def test_oldest_page_is_dropped_when_the_record_is_full() -> None:
     assert recent == digests[-len(recent) :]
 
 
+@pytest.mark.spec("O786")
 def test_connection_marks_are_stored_in_the_order_last_set_until_they_are_cleared() -> None:
-    """O786: a mark makes a client's pings fail, because the cluster group may have lost the client's subscriptions."""
+    """A mark makes a client's pings fail, because the cluster group may have lost the client's subscriptions."""
     mark, other = (1).to_bytes(DIGEST_BYTES), (2).to_bytes(DIGEST_BYTES)
     machine = Machine(*(SetMark(one, is_set=True) for one in (mark, other, mark)))
     assert machine.state.closed.pages == {1: other + mark}
@@ -31,8 +34,9 @@ def test_connection_marks_are_stored_in_the_order_last_set_until_they_are_cleare
     assert machine.state.closed.pages == {}
 
 
+@pytest.mark.spec("O791")
 def test_channel_move_closes_subscriptions_whose_connection_has_closed_at_the_recipient() -> None:
-    """O791: the cluster group that receives a channel may already have closed a subscriber's connection.
+    """The cluster group that receives a channel may already have closed a subscriber's connection.
 
     The subscriptions that arrive with the channel must not pass to a later connection with the same client ID.
     """

@@ -65,9 +65,10 @@ def maybe_sent(machine):
     return [machine.state.subscriptions[number].maybe_sent_to for number in (1, 2, 3)]
 
 
+@pytest.mark.spec("B394")
 @pytest.mark.parametrize(("send_ahead", "expected"), [(4, 7), (7, 10), (100, 10), (0, 0)])
 def test_new_leader_marks_messages_as_possibly_sent_after_an_unclean_stop(machine, send_ahead, expected):
-    """B394: a leader may deliver a limited number of messages before it records the deliveries in the Raft log.
+    """A leader may deliver a limited number of messages before it records the deliveries in the Raft log.
 
     After a crash, the new leader assumes that each online subscription received that many, and flags them as
     redelivered.
@@ -82,8 +83,8 @@ def test_clean_stop_marks_no_messages_as_possibly_sent(machine):
     assert maybe_sent(machine) == [0, 0, 0]
 
 
+@pytest.mark.spec("B394")
 def test_clean_stop_applies_only_to_the_next_leader(machine):
-    """B394."""
     machine.one(CleanStop())
     machine.one(BeginLeadership(100))
     machine.one(BeginLeadership(4))

@@ -13,8 +13,9 @@ from store.machine.state import Refusal
 from tests.unit.store.builders import SETUP, Machine, append, log_entry, messages, opened
 
 
+@pytest.mark.spec("O700")
 def test_extension_state_is_refused_if_the_messages_that_it_describes_are_refused():
-    """O700: extension state is key-value metadata of a channel.
+    """Extension state is key-value metadata of a channel.
 
     One value is the position up to which a JetStream stream has been copied into the channel, which must not advance
     past messages that were not stored.
@@ -27,6 +28,7 @@ def test_extension_state_is_refused_if_the_messages_that_it_describes_are_refuse
     assert machine.state.channels["foo"].extension_state == {"position": b"\2"}
 
 
+@pytest.mark.spec("O700")
 @pytest.mark.parametrize(
     ("operation", "text"),
     [
@@ -38,7 +40,6 @@ def test_extension_state_is_refused_if_the_messages_that_it_describes_are_refuse
     ],
 )
 def test_extension_state_is_limited_to_fit_a_mysql_blob(operation, text):
-    """O700."""
     keys = [f"{number:256}" for number in range(32)]
     machine = Machine(*SETUP, *(SetExtensionState(1, key, bytes(1024)) for key in keys))
     channel = machine.state.channels["foo"]
@@ -48,8 +49,9 @@ def test_extension_state_is_limited_to_fit_a_mysql_blob(operation, text):
     assert channel.extension_state == {keys[0]: b"new"} | dict.fromkeys(keys[2:], bytes(1024))
 
 
+@pytest.mark.spec("O701")
 def test_stored_format_version_includes_a_feature_level_once_its_operations_are_used(tmp_path, monkeypatch):
-    """O701: each operation belongs to a feature level, and a release supports the levels up to its own.
+    """Each operation belongs to a feature level, and a release supports the levels up to its own.
 
     The store records the highest level used, so that an earlier release refuses to open it.
     """

@@ -68,11 +68,11 @@ steps = st.lists(
 )
 
 
+@pytest.mark.spec("B326")
 @pytest.mark.slow
 @settings(max_examples=200)
 @given(limits, steps, st.booleans())
 def test_limits_match_the_reference_model(first_limits, todo, is_on_disk):
-    """B326."""
     state, reader, model, index = State(), DiskReader(), Model(first_limits), 0
 
     def apply(*operations, blocks=()):
@@ -109,17 +109,17 @@ def test_limits_match_the_reference_model(first_limits, todo, is_on_disk):
             channel.head = None
 
 
+@pytest.mark.spec("B326")
 @pytest.mark.parametrize(("excess_bytes", "first_seq"), [(0, 1), (1, 2)])
 def test_one_byte_above_max_bytes_removes_the_oldest_message(excess_bytes, first_seq):
-    """B326."""
     batch = messages(1, 3, size=10)
     machine = Machine(CreateChannel(1, "foo", Limits(0, sum(map(len, batch)) - excess_bytes, 0)))
     machine.publish(1, batch)
     assert machine.state.channels["foo"].first_seq == first_seq
 
 
+@pytest.mark.spec("B326", "O503")
 def test_newest_message_is_kept_even_if_it_exceeds_max_bytes():
-    """B326, O503."""
     machine = Machine(CreateChannel(1, "foo", Limits(0, 100, 40)))
     machine.publish(1, messages(1, 3, size=10))
     machine.publish(1, messages(4, 1, size=500))
@@ -128,8 +128,9 @@ def test_newest_message_is_kept_even_if_it_exceeds_max_bytes():
     assert channel.total_bytes == len(messages(4, 1, size=500)[0])
 
 
+@pytest.mark.spec("O511")
 def test_storage_overhead_of_each_message_counts_towards_max_bytes():
-    """O511: the FILE store counts 40 bytes per message in addition to its encoded size."""
+    """The FILE store counts 40 bytes per message in addition to its encoded size."""
     size = len(messages(1, 1)[0])
     for overhead, left in ((40, 2), (0, 4)):
         machine = Machine(CreateChannel(1, "foo", Limits(0, 2 * (size + 40), overhead)))
@@ -140,8 +141,8 @@ def test_storage_overhead_of_each_message_counts_towards_max_bytes():
         assert channel.counted_bytes == left * (size + overhead)
 
 
+@pytest.mark.spec("O508")
 def test_lowered_limits_apply_at_once_and_raising_them_restores_nothing():
-    """O508."""
     machine = Machine(CreateChannel(1, "foo", UNLIMITED))
     machine.publish(1, messages(1, 10))
     assert machine.one(SetLimits(1, Limits(4, 0, 0))) is None
@@ -150,16 +151,17 @@ def test_lowered_limits_apply_at_once_and_raising_them_restores_nothing():
     assert machine.one(SetLimits(9, UNLIMITED)) is UNKNOWN_CHANNEL
 
 
+@pytest.mark.spec("O508")
 def test_limits_are_enforced_before_the_next_operation_of_an_entry():
-    """O508: raising a limit later in the same log entry does not restore the messages that the old limit removed."""
+    """Raising a limit later in the same log entry does not restore the messages that the old limit removed."""
     machine = Machine(CreateChannel(1, "foo", Limits(4, 0, 0)))
     operation, data = append(1, 1, messages(1, 10))
     machine.apply(operation, SetLimits(1, UNLIMITED), blocks=[data])
     assert machine.state.channels["foo"].first_seq == 7
 
 
+@pytest.mark.spec("B328", "B202", "O510")
 def test_expiry_can_empty_a_channel_and_sequences_continue():
-    """B328, B202, O510."""
     machine = Machine(CreateChannel(1, "foo", UNLIMITED))
     machine.publish(1, messages(1, 4))
     channel = machine.state.channels["foo"]

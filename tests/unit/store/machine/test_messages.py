@@ -26,9 +26,9 @@ def test_append_updates_the_channels_range_size_and_timestamp():
     assert channel.tail.find(2) is created
 
 
+@pytest.mark.spec("B200")
 @pytest.mark.parametrize("first_seq", [0, 1, 3, 5])
 def test_append_must_start_at_the_next_sequence(first_seq):
-    """B200."""
     machine = Machine(*SETUP)
     machine.publish(1, messages(1, 3))
     operation, data = append(1, first_seq, messages(4, 1))
@@ -37,8 +37,8 @@ def test_append_must_start_at_the_next_sequence(first_seq):
     assert machine.state.channels["foo"].last_seq == 3
 
 
+@pytest.mark.spec("B205")
 def test_append_to_an_unknown_channel_does_not_affect_the_entrys_other_blocks():
-    """B205."""
     machine = Machine(*SETUP, CreateChannel(2, "bar", UNLIMITED))
     pairs = [append(channel_id, 1, messages(1, channel_id + 1)) for channel_id in (1, 9, 2)]
     results = machine.apply(*(operation for operation, _ in pairs), blocks=[data for _, data in pairs])
@@ -46,8 +46,8 @@ def test_append_to_an_unknown_channel_does_not_affect_the_entrys_other_blocks():
     assert [results[0].data, results[2].data] == [pairs[0][1], pairs[2][1]]
 
 
+@pytest.mark.spec("B203")
 def test_channels_last_timestamp_never_decreases():
-    """B203."""
     machine = Machine(*SETUP)
     machine.publish(1, messages(1, 3))
     data = block.encode(messages(4, 1))

@@ -50,8 +50,8 @@ def member(number, group="g", **options):
     return subscribe(number, queue_group=group, inbox=f"in{number}", **options)
 
 
+@pytest.mark.spec("B300", "B303", "B222")
 def test_first_member_sets_the_start_position_for_all(machine):
-    """B300, B303, B222."""
     machine.apply(member(1, last_sent=4), member(2, last_sent=11, client_id="you"))
     (group,) = machine.state.groups.values()
     assert (group.holders.floor, group.holders.last, group.maybe_sent_to) == (4, 4, 0)
@@ -61,8 +61,8 @@ def test_first_member_sets_the_start_position_for_all(machine):
     assert (group.holders.floor, group.holders.last, held(machine)) == (4, 8, {1: [5], 2: [6, 8]})
 
 
+@pytest.mark.spec("B300-B302")
 def test_queue_group_is_identified_by_channel_durable_name_and_group_name(machine):
-    """B300 to B302."""
     machine.apply(CreateChannel(2, "bar", UNLIMITED))
     machine.apply(
         member(1, "g"),
@@ -84,8 +84,8 @@ def test_queue_group_is_identified_by_channel_durable_name_and_group_name(machin
     assert list(machine.state.channels["foo"].group_ids) == [1, 2, 3, 6]
 
 
+@pytest.mark.spec("B245", "B310")
 def test_progress_applies_acks_reassignments_and_deliveries_together(machine):
-    """B245, B310."""
     machine.apply(member(1), member(2))
     assert machine.one(progress(6, "121212")) is None
     assert machine.one(progress(9, "021", floor=1, acked=(2, 4), moved=((3, 2),), first=7)) is None
@@ -95,6 +95,7 @@ def test_progress_applies_acks_reassignments_and_deliveries_together(machine):
     assert (machine.state.groups[1].holders.floor, held(machine)) == (12, {})
 
 
+@pytest.mark.spec("B394")
 @pytest.mark.parametrize(
     ("operation", "text"),
     [
@@ -110,7 +111,6 @@ def test_progress_applies_acks_reassignments_and_deliveries_together(machine):
     ],
 )
 def test_progress_that_would_lose_messages_is_refused(machine, operation, text):
-    """B394."""
     machine.apply(member(1), member(2))
     machine.apply(progress(6, "121212"))
     before = digest_state(machine.state)
@@ -118,8 +118,8 @@ def test_progress_that_would_lose_messages_is_refused(machine, operation, text):
     assert digest_state(machine.state) == before
 
 
+@pytest.mark.spec("B312", "B313")
 def test_pending_messages_of_a_leaving_member_are_distributed_round_robin(machine):
-    """B312, B313."""
     machine.apply(member(1), member(2), member(3), member(4))
     machine.apply(progress(10, "1323213211"))
     assert machine.one(CloseSubscription(3)) is None
@@ -133,14 +133,15 @@ def test_pending_messages_of_a_leaving_member_are_distributed_round_robin(machin
     assert held(machine) == {2: [1, 2, 3, 4, 5, 6, 8, 9, 10], 1: [7]}
 
 
+@pytest.mark.spec("B345", "B312")
 def test_closing_a_client_passes_its_members_messages_to_the_others(machine):
-    """B345, B312."""
     machine.apply(member(1), member(2), member(3, client_id="you"))
     machine.apply(progress(6, "112233"))
     machine.apply(CloseClient("me"))
     assert held(machine) == {3: [1, 2, 3, 4, 5, 6]}
 
 
+@pytest.mark.spec("B312")
 @pytest.mark.slow
 @given(
     st.lists(st.sampled_from(["me", "you"]), min_size=1, max_size=12),
@@ -149,7 +150,6 @@ def test_closing_a_client_passes_its_members_messages_to_the_others(machine):
     st.integers(0, 9),
 )
 def test_members_of_a_closing_client_leave_in_the_order_they_joined(owners, slots, durable, returning):
-    """B312."""
     slots = [slot for slot in slots if slot <= len(owners)]
     together, single = Machine(*SETUP, connect("you")), Machine(*SETUP, connect("you"))
     for machine in together, single:
@@ -166,6 +166,7 @@ def test_members_of_a_closing_client_leave_in_the_order_they_joined(owners, slot
     assert digest_state(together.state) == digest_state(single.state)
 
 
+@pytest.mark.spec("B314", "B315", "B350")
 @pytest.mark.parametrize(
     ("durable", "end", "stays"),
     [
@@ -178,7 +179,6 @@ def test_members_of_a_closing_client_leave_in_the_order_they_joined(owners, slot
     ],
 )
 def test_group_outlives_its_last_member_only_if_durable_and_not_unsubscribed(machine, durable, end, stays):
-    """B314, B315, B350."""
     machine.apply(member(1, durable=durable))
     machine.apply(progress(6, "110110"))
     machine.apply(end)
@@ -198,8 +198,8 @@ def test_group_outlives_its_last_member_only_if_durable_and_not_unsubscribed(mac
     assert (held(machine), group.holders.last, channel.offline_groups) == ({1: [1, 2, 4, 5]}, 6, 0)
 
 
+@pytest.mark.spec("B316")
 def test_first_member_to_join_an_offline_group_gets_all_pending_messages(machine):
-    """B316."""
     machine.apply(member(1, durable="d"), member(2, durable="d"))
     machine.apply(progress(4, "1221"))
     machine.apply(CloseSubscription(1), CloseSubscription(2))
@@ -208,8 +208,8 @@ def test_first_member_to_join_an_offline_group_gets_all_pending_messages(machine
     assert held(machine) == {1: [1, 2, 3, 4]}
 
 
+@pytest.mark.spec("B394")
 def test_messages_reported_for_a_departed_member_go_to_the_others(machine):
-    """B394."""
     machine.apply(member(1), member(2), member(3))
     machine.apply(progress(2, "12"))
     machine.apply(CloseSubscription(2))
@@ -217,15 +217,15 @@ def test_messages_reported_for_a_departed_member_go_to_the_others(machine):
     assert held(machine) == {1: [1, 2, 4, 6, 8], 3: [3, 5, 7]} or held(machine) == {1: [1, 2, 4, 6], 3: [3, 5, 7, 8]}
 
 
+@pytest.mark.spec("B336")
 def test_deleting_a_channel_removes_its_queue_groups(machine):
-    """B336."""
     machine.apply(member(1), member(2, "h", durable="d"))
     machine.apply(CloseSubscription(2), DeleteChannel(1))
     assert (machine.state.groups, machine.state.groups_by_key, machine.state.subscriptions) == ({}, {}, {})
 
 
+@pytest.mark.spec("B394")
 def test_unclean_stop_marks_possibly_sent_messages_of_online_groups_only(machine):
-    """B394."""
     machine.apply(member(1), member(2, "off", durable="d"), CloseSubscription(2))
     machine.apply(progress(6, "1"))
     machine.apply(BeginLeadership(9))
@@ -245,9 +245,9 @@ def test_queue_member_beyond_the_maximum_group_size_is_refused(machine, monkeypa
     assert SLOT_MAX == 2**16 - 1
 
 
+@pytest.mark.spec("O340")
 @pytest.mark.parametrize("end", [[CloseSubscription(1), CloseSubscription(2)], [CloseClient("me")]])
 def test_offline_group_remembers_its_last_member(machine, end):
-    """O340."""
     machine.apply(member(1, durable="d"), member(2, durable="d"))
     group = machine.state.groups[1]
     machine.apply(*end)
@@ -256,9 +256,9 @@ def test_offline_group_remembers_its_last_member(machine, end):
     assert group.last_member == FormerMember()
 
 
+@pytest.mark.spec("O743")
 @pytest.mark.parametrize("end", [[CloseSubscription(number) for number in (1, 2, 3)], [CloseClient("me")]])
 def test_offline_group_remembers_the_sum_of_its_members_max_inflight(machine, end):
-    """O743."""
     machine.apply(*(member(number, durable="d") for number in (1, 2, 3)))
     group = machine.state.groups[1]
     machine.apply(*end)

@@ -114,12 +114,12 @@ def test_block_cache_evicts_the_least_recently_used():
     assert disk.reads == 4
 
 
+@pytest.mark.spec("B220", "B221")
 @pytest.mark.slow
 @given(
     st.lists(st.integers(0, 30), min_size=1, max_size=30).map(sorted), st.integers(-1, 32), st.integers(0, 9), st.data()
 )
 def test_first_message_at_or_after_a_time_is_found(times, time_ns, in_memory, draw):
-    """B220, B221."""
     counts = [min(4, len(times) - begin) for begin in range(0, len(times), 4)]
     first_seq = draw.draw(st.integers(1, len(times) + 1))
     channel, _, reading = make(counts, first_seq=first_seq, in_memory=min(in_memory, len(counts)), times=times)
@@ -128,8 +128,8 @@ def test_first_message_at_or_after_a_time_is_found(times, time_ns, in_memory, dr
     assert reading.first_at_or_after(channel, time_ns) == (expected[0] if expected else len(times) + 1)
 
 
+@pytest.mark.spec("B220")
 def test_time_lookup_in_an_empty_channel_returns_the_next_sequence():
-    """B220."""
     channel, _, reading = make([1])
     channel.first_seq, channel.last_seq, channel.last_timestamp_ns = 1, 0, 0
     assert reading.first_at_or_after(channel, 0) == 1
@@ -151,8 +151,8 @@ def test_undecodable_message_is_reported_with_channel_and_sequence():
         reading.timestamp_of(channel, 1)
 
 
+@pytest.mark.spec("B238")
 def test_messages_around_an_unreadable_block_are_read():
-    """B238."""
     channel, disk, reading = make([2, 2, 2])
     disk.blocks[3] = b"damaged"
     first, messages = reading.read_messages(channel, 1, 10, 10_000)
@@ -186,6 +186,7 @@ def fail_to_read(reader: ChannelReader, channel_id: int, *seqs: int) -> Channel:
     return channel
 
 
+@pytest.mark.spec("O857")
 @pytest.mark.parametrize(
     ("error", "expected"),
     [
@@ -195,7 +196,7 @@ def fail_to_read(reader: ChannelReader, channel_id: int, *seqs: int) -> Channel:
     ],
 )
 def test_highest_unreadable_sequence_of_a_channel_is_recorded(error: StoreError, expected: dict[int, int]) -> None:
-    """O857: the server reports a channel as damaged until its unreadable messages are removed or readable again.
+    """The server reports a channel as damaged until its unreadable messages are removed or readable again.
 
     Limits remove the oldest messages first, so the highest sequence is enough to know when all have been removed.
     """
@@ -204,8 +205,8 @@ def test_highest_unreadable_sequence_of_a_channel_is_recorded(error: StoreError,
     assert reader.unreadable == expected
 
 
+@pytest.mark.spec("O857")
 def test_unreadable_messages_are_forgotten_when_removed_or_readable() -> None:
-    """O857."""
     disk = FailingDisk(CorruptionError("block", "a checksum", "another"), 1, 2, 3, 4)
     reader = ChannelReader(disk, lambda: None)
     channels = {channel_id: fail_to_read(reader, channel_id, 2) for channel_id in (1, 2, 3, 4)}
@@ -220,8 +221,8 @@ def test_unreadable_messages_are_forgotten_when_removed_or_readable() -> None:
     assert reader.unreadable == {3: 2}
 
 
+@pytest.mark.spec("O632")
 def test_deleting_an_unreadable_message_turns_it_into_a_gap():
-    """O632."""
     errors = [CorruptionError("row", "a message", "other data")]
 
     class Rows:

@@ -19,8 +19,8 @@ def machine():
     return machine
 
 
+@pytest.mark.spec("B223")
 def test_new_subscription_starts_after_last_sent(machine):
-    """B223."""
     assert machine.one(subscribe(1, last_sent=4)) is None
     subscription = machine.state.subscriptions[1]
     assert (subscription.last_sent, subscription.floor, subscription.acked) == (4, 4, Ranges())
@@ -61,8 +61,8 @@ def test_refusals_change_nothing(machine, operation, refusal):
     assert machine.state.next_subscription_id == 5
 
 
+@pytest.mark.spec("B283")
 def test_resumed_durable_keeps_its_progress_and_takes_the_new_options(machine):
-    """B283."""
     machine.apply(subscribe(1, durable="d"))
     record = machine.state.subscriptions[1]
     machine.apply(Progress(1, 8, 3, ((5, 6),)), CloseSubscription(1))
@@ -76,8 +76,8 @@ def test_resumed_durable_keeps_its_progress_and_takes_the_new_options(machine):
     assert list(machine.state.clients["me"].subscription_ids) == [1]
 
 
+@pytest.mark.spec("B282")
 def test_durable_outlives_its_client(machine):
-    """B282."""
     machine.apply(subscribe(1, durable="d"), CloseClient("me"))
     assert machine.one(subscribe(1, durable="d")) is refusals.UNKNOWN_CLIENT_ID
     machine.apply(connect("me"))
@@ -85,14 +85,15 @@ def test_durable_outlives_its_client(machine):
     assert machine.state.subscriptions[1].is_online
 
 
+@pytest.mark.spec("B280", "B281")
 def test_durables_are_identified_by_client_channel_and_name(machine):
-    """B280, B281."""
     machine.apply(CreateChannel(2, "k", UNLIMITED), connect("a"), connect("a-k-x"))
     assert machine.one(subscribe(1, channel_id=2, client_id="a", durable="x-k-y")) is None
     assert machine.one(subscribe(2, channel_id=2, client_id="a-k-x", durable="y")) is None
     assert machine.one(subscribe(3, channel_id=1, client_id="a", durable="x-k-y")) is None
 
 
+@pytest.mark.spec("B350")
 @pytest.mark.parametrize(
     ("durable", "operation", "is_left"),
     [
@@ -103,7 +104,6 @@ def test_durables_are_identified_by_client_channel_and_name(machine):
     ],
 )
 def test_only_a_closed_durable_outlives_its_subscription(machine, durable, operation, is_left):
-    """B350."""
     machine.apply(subscribe(1, durable=durable))
     assert machine.one(operation) is None
     state = machine.state
@@ -113,8 +113,8 @@ def test_only_a_closed_durable_outlives_its_subscription(machine, durable, opera
     assert all(not subscription.is_online for subscription in state.subscriptions.values())
 
 
+@pytest.mark.spec("B288")
 def test_unsubscribed_durable_loses_its_position(machine):
-    """B288."""
     machine.apply(subscribe(1, durable="d"), Progress(1, 9, 9, ()), CloseSubscription(1))
     assert machine.one(Unsubscribe(1)) is None
     assert machine.one(subscribe(2, durable="d", last_sent=2)) is None
@@ -147,8 +147,8 @@ def test_acks_that_close_a_gap_advance_the_floor():
     assert (subscription.floor, len(subscription.acked)) == (9, 0)
 
 
+@pytest.mark.spec("B286")
 def test_older_report_changes_nothing():
-    """B286."""
     machine, subscription = subscribed()
     machine.apply(Progress(1, 9, 3, ((5, 6),)))
     assert machine.one(Progress(1, 2, 1, ())) is None
@@ -181,10 +181,10 @@ def test_report_may_ack_what_an_earlier_report_marked_as_sent():
     assert (subscription.last_sent, subscription.floor) == (8, 8)
 
 
+@pytest.mark.spec("B245")
 @pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, LAST), st.sets(st.integers(1, LAST))), max_size=6))
 def test_acked_set_is_the_union_of_all_reports(reports):
-    """B245."""
     machine, subscription = subscribed()
     expected = set()
     for floor, acked in reports:

@@ -19,17 +19,18 @@ def test_exported_boltdb_file_can_be_read_back(count):
     assert list(file.items(b"other")) == [(b"key", b"value")]
 
 
+@pytest.mark.spec("O806")
 @pytest.mark.parametrize("now_ns", [0, NOW_NS])
 def test_exported_log_position_exceeds_the_imported_one_with_any_clock(now_ns):
-    """O806."""
     assert export.log_position(None, now_ns) > 10**12
     first = export.log_position(Origin(7, 10**10), NOW_NS)
     for origin in (Origin(first + 10**7, first), Origin(first, first + 10**9)):
         assert export.log_position(origin, now_ns) > max(origin.term, origin.index) + 100_000
 
 
+@pytest.mark.spec("O806")
 def test_later_export_has_a_higher_raft_index_than_an_earlier_one_can_have_reached():
-    """O806: an export converts the store to the original server's format.
+    """An export converts the store to the original server's format.
 
     A node that still has an earlier export must not win an election. The Raft index is therefore derived from the
     clock, and grows by more than 100,000 per second.

@@ -36,6 +36,7 @@ def read(*files, **options):
     return found, reader
 
 
+@pytest.mark.spec("B200", "B203", "O530")
 @given(
     st.integers(1, 2**40),
     st.lists(
@@ -44,7 +45,6 @@ def read(*files, **options):
     st.integers(0, 8),
 )
 def test_messages_are_imported_unchanged(first_seq, contents, cut):
-    """B200, B203, O530."""
     written = {
         seq: message(seq, CHANNEL, data, reply=reply, time_ns=time_ns)
         for seq, (data, reply, time_ns) in enumerate(contents, first_seq)
@@ -69,9 +69,9 @@ def test_large_messages_get_their_own_blocks():
 WHOLE = [message(seq, CHANNEL) for seq in range(1, 6)]
 
 
+@pytest.mark.spec("O534", "O556")
 @pytest.mark.parametrize("size", range(1, len(slice_of(*WHOLE))))
 def test_truncated_file_is_reported_and_can_be_salvaged(size):
-    """O534, O556."""
     data = slice_of(*WHOLE)[:size]
     ends = [len(slice_of(*WHOLE[:count])) for count in range(6)]
     whole = max((count for count, end in enumerate(ends) if end <= size), default=0)
@@ -93,9 +93,9 @@ def test_salvage_does_not_search_past_the_end_of_a_mapped_file():
     assert found == dict(enumerate(WHOLE[:-1], 1))
 
 
+@pytest.mark.spec("O534")
 @given(st.integers(4, len(slice_of(*WHOLE)) - 1), st.integers(1, 255))
 def test_flipped_byte_is_never_accepted_and_salvage_loses_only_that_message(position, change):
-    """O534."""
     data = bytearray(slice_of(*WHOLE))
     data[position] ^= change
     with pytest.raises(CorruptionError):
@@ -124,8 +124,8 @@ def test_impossible_messages_are_refused_despite_valid_checksums(encoded, text):
         read(slice_of(*encoded))
 
 
+@pytest.mark.spec("B204")
 def test_missing_slice_is_refused_or_salvaged_with_sequences_intact():
-    """B204."""
     first, last = slice_of(message(1, CHANNEL)), slice_of(message(5000, CHANNEL))
     with pytest.raises(CorruptionError, match="a gap from 2 to 4999"):
         read(first, last)
@@ -141,9 +141,9 @@ def test_import_of_damaged_files_refuses_a_sequence_gap_too_large_to_fill_with_p
         read(slice_of(message(1, CHANNEL), message(13, CHANNEL)), is_salvaging=True)
 
 
+@pytest.mark.spec("O580")
 @pytest.mark.parametrize("cipher", ["AES", "CHACHA"])
 def test_encrypted_messages_need_the_right_key(cipher):
-    """O580."""
     sealing = PayloadCipher("key", cipher)
     sealing.begin(CHANNEL, b"rand" + (1).to_bytes(8))
     plain = {seq: message(seq, CHANNEL, b"data" * (seq % 3)) for seq in range(1, 700)}

@@ -84,8 +84,8 @@ def test_damaged_msgpack_is_refused_without_allocating_the_claimed_length(data, 
         tracemalloc.stop()
 
 
+@pytest.mark.spec("O580")
 def test_encrypted_entries_need_the_right_key(tmp_path):
-    """O580."""
     plain = operation(DISCONNECT, 8, protobuf("me"))
     nonce = bytes(12)
     sealed = b"\1" + nonce + AESGCM(hashlib.sha256(b"key").digest()).encrypt(nonce, plain, None)

@@ -21,18 +21,18 @@ def read(data, *, is_typed=True, crc=zlib.crc32):
     return [(parsed.kind, parsed.payload) for parsed in read_records(data, "file", crc, is_typed=is_typed)]
 
 
+@pytest.mark.spec("O530")
 @given(payloads, st.integers(0, 40))
 def test_records_are_read_with_or_without_trailing_zeros(written, zeros):
-    """O530."""
     data = VERSION + b"".join(record(payload, kind) for kind, payload in written)
     assert read(data) == written
     if written and zeros >= 8:
         assert read(data + bytes(zeros)) == written
 
 
+@pytest.mark.spec("O534")
 @given(payloads.filter(bool), st.data())
 def test_truncation_within_a_record_is_reported_with_its_offset(written, draw):
-    """O534."""
     whole = [record(payload, kind) for kind, payload in written]
     data = VERSION + b"".join(whole)
     size = draw.draw(st.integers(1, len(data) - 1))
@@ -45,6 +45,7 @@ def test_truncation_within_a_record_is_reported_with_its_offset(written, draw):
         read(data[:size])
 
 
+@pytest.mark.spec("O533", "O534", "O547")
 @pytest.mark.parametrize(
     ("data", "text"),
     [
@@ -62,7 +63,6 @@ def test_truncation_within_a_record_is_reported_with_its_offset(written, draw):
     ids=["version", "checksum", "zeros", "polynomial"],
 )
 def test_damage_is_reported_with_offset_expected_and_actual_value(data, text):
-    """O533, O534, O547."""
     with pytest.raises(CorruptionError) as caught:
         read(data, is_typed=False)
     assert text in str(caught.value)
@@ -73,9 +73,9 @@ def test_empty_file_has_no_records():
     assert read(b"") == []
 
 
+@pytest.mark.spec("O547")
 @pytest.mark.parametrize(("polynomial", "value"), [(IEEE, 0xCBF43926), (CASTAGNOLI, 0xE3069283), (KOOPMAN, 0x2D3DD0AE)])
 def test_crc_polynomials_predefined_in_go_are_recognised(polynomial, value):
-    """O547."""
     assert checksum(polynomial)(CHECKED) == value
     assert guess(CHECKED, value) == polynomial
 

@@ -50,9 +50,9 @@ def pending(state: State, subscription):
     ]
 
 
+@pytest.mark.spec("B282", "B284")
 @given(st.sets(st.integers(1, 20)), st.booleans(), st.booleans())
 def test_pending_messages_are_kept_and_only_durables_survive_without_a_client(seqs, is_durable, is_living):
-    """B282, B284."""
     subscription = stored(1, "a" if is_living else "gone", seqs, durable_name="d" if is_durable else "")
     state, changes = recovered(subscription)
     if not is_living and not is_durable:
@@ -66,8 +66,8 @@ def test_pending_messages_are_kept_and_only_durables_survive_without_a_client(se
     assert list(state.clients) == list(LIVING)
 
 
+@pytest.mark.spec("B283")
 def test_closed_durable_of_a_connected_client_stays_offline():
-    """B283."""
     state, _ = recovered(stored(1, "a", [5], durable_name="d", is_closed=True), stored(2, "a"))
     assert [(subscription.durable_name, subscription.is_online) for subscription in state.subscriptions.values()] == [
         ("d", False),
@@ -83,11 +83,11 @@ def test_later_copy_of_a_durable_stored_twice_wins():
     assert changes == ["dropped: the same durable was stored again later"]
 
 
+@pytest.mark.spec("B303", "B312")
 @pytest.mark.slow
 @pytest.mark.parametrize("is_durable", [True, False])
 @given(holders=st.dictionaries(st.integers(FIRST, 20), st.integers(1, 2)), chunk=st.integers(1, 30))
 def test_queue_members_keep_their_pending_messages(is_durable, holders, chunk):
-    """B303, B312."""
     group = "d:g" if is_durable else "g"
     members = [
         stored(
@@ -112,8 +112,8 @@ def test_queue_members_keep_their_pending_messages(is_durable, holders, chunk):
     assert found.holders.last == max(subscription.state.last_sent for subscription in members)
 
 
+@pytest.mark.spec("B315", "B316", "O340")
 def test_durable_group_without_members_keeps_its_pending_messages():
-    """B315, B316, O340."""
     state, changes = recovered(stored(1, "", [4, 9], queue_group="d:g", is_durable=True, max_in_flight=7))
     (found,) = state.groups.values()
     assert (found.members, found.holders.held(), found.holders.last) == ({}, [4, 9], 20)
@@ -121,8 +121,9 @@ def test_durable_group_without_members_keeps_its_pending_messages():
     assert (state.subscriptions, changes, list(state.clients)) == ({}, [], list(LIVING))
 
 
+@pytest.mark.spec("B345")
 def test_import_keeps_the_pending_messages_of_durable_queue_members_without_a_client():
-    """B345: the original server deletes a client before its queue members, and may have crashed in between."""
+    """The original server deletes a client before its queue members, and may have crashed in between."""
     ghost = {"queue_group": "d:g", "is_durable": True}
     state, changes = recovered(stored(1, "gone", [4], **ghost), stored(2, "a", [5], **ghost))
     (found,) = state.groups.values()
@@ -143,19 +144,19 @@ def test_messages_of_an_offline_member_are_distributed_to_the_online_ones():
     assert {seq: found.holders.at(seq) for seq in found.holders.held()} == {4: 1, 5: 2, 6: 1, 7: 1}
 
 
+@pytest.mark.spec("B314")
 def test_non_durable_group_without_clients_is_dropped():
-    """B314."""
     state, changes = recovered(stored(1, "gone", [4], queue_group="a:b"))
     assert (state.groups, changes) == ({}, ["dropped: its client is not registered"])
 
 
+@pytest.mark.spec("B394")
 def test_import_does_not_mark_new_messages_as_redelivered():
-    """B394."""
     assert recovered(stored(1, "a"))[0].progress_is_exact
 
 
+@pytest.mark.spec("B44", "B46")
 def test_clients_are_imported_with_their_fields():
-    """B44, B46."""
     state, _ = recovered()
     found = state.clients_by_conn_id[b"b"]
     assert (found.client_id, found.heartbeat_inbox) == ("b", "hb.b")

@@ -83,6 +83,7 @@ def subscriptions(replay):
 DURABLE = subscribe("a", "i", durable="d"), progress("i", [1])
 
 
+@pytest.mark.spec("B50", "B100", "B220", "B282-B288", "B303-B316")
 @pytest.mark.parametrize(
     ("entries", "expected"),
     [
@@ -105,10 +106,10 @@ DURABLE = subscribe("a", "i", durable="d"), progress("i", [1])
     ],
 )
 def test_logged_operations_yield_the_expected_subscriptions(entries, expected):
-    """B50, B100, B220, B282 to B288, B303 to B316."""
     assert subscriptions(replayed(*entries)) == expected
 
 
+@pytest.mark.spec("O530")
 @pytest.mark.parametrize(
     "entry",
     [
@@ -130,7 +131,7 @@ def test_logged_operations_yield_the_expected_subscriptions(entries, expected):
     ],
 )
 def test_replaying_an_operation_that_the_original_refused_changes_nothing(entry):
-    """O530: the original server logs these operations, and refuses or ignores them when it applies them."""
+    """The original server logs these operations, and refuses or ignores them when it applies them."""
     before = *DURABLE, join("b", "j"), end(CLOSE, "b", "j")
     found, expected = replayed(*before, entry), replayed(*before)
     assert (found.clients, found.channels, found.deletions) == (expected.clients, expected.channels, {})
@@ -141,6 +142,7 @@ def test_durables_whose_joined_names_are_equal_collide_as_in_the_original():
     assert list(subscriptions(replayed(*entries))) == ["i"]
 
 
+@pytest.mark.spec("O530")
 @pytest.mark.parametrize(
     ("entries", "expected"),
     [
@@ -164,7 +166,7 @@ def test_durables_whose_joined_names_are_equal_collide_as_in_the_original():
     ],
 )
 def test_replay_infers_refused_subscribe_requests_from_reused_subscription_ids(entries, expected):
-    """O530: the original server's Raft log also contains the subscribe requests that it refused because of max_subs.
+    """The original server's Raft log also contains the subscribe requests that it refused because of max_subs.
 
     A refused request does not use up its subscription ID, so the next request has the same ID. A request that resumes a
     durable does not use up its ID either, and must not be taken for a refused one.
@@ -172,6 +174,7 @@ def test_replay_infers_refused_subscribe_requests_from_reused_subscription_ids(e
     assert "".join(subscriptions(replayed(*entries))) == expected
 
 
+@pytest.mark.spec("O530")
 @pytest.mark.parametrize(
     ("max_subs", "later", "expected"),
     [
@@ -185,7 +188,7 @@ def test_replay_infers_refused_subscribe_requests_from_reused_subscription_ids(e
     ],
 )
 def test_replay_applies_max_subs_only_if_the_log_does_not_show_whether_a_subscribe_failed(max_subs, later, expected):
-    """O530: the original server's Raft log records subscribe requests, but not their results.
+    """The original server's Raft log records subscribe requests, but not their results.
 
     If no later entry reveals the result of a request, the import assumes that it was refused if the channel had exactly
     max_subs subscriptions.
@@ -207,6 +210,7 @@ def test_refused_member_does_not_keep_a_queue_group_online():
     assert subscriptions(replayed(*entries)) == {"i": ("", 1, {1}), "k": ("c", 0, set())}
 
 
+@pytest.mark.spec("O530")
 @pytest.mark.parametrize(
     ("held", "entries", "pending"),
     [
@@ -233,7 +237,7 @@ def test_refused_member_does_not_keep_a_queue_group_online():
     ],
 )
 def test_replay_keeps_the_messages_of_a_departed_queue_member_pending(held, entries, pending):
-    """O530: the original server passes such messages to the remaining queue members.
+    """The original server passes such messages to the remaining queue members.
 
     Its Raft log does not say to which, so the import keeps them pending until the log shows the progress of every
     member that may have received one.

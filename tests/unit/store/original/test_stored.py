@@ -19,8 +19,8 @@ def replayed(directory, channel="foo"):
     return {number: (subscription.state.last_sent, subscription.pending) for number, subscription in found.items()}
 
 
+@pytest.mark.spec("O530")
 def test_server_file_yields_the_cluster_id_and_subjects(tmp_path):
-    """O530."""
     OriginalStore(tmp_path, "c", subject_id="Xy", node_id="n1")
     info = read_server((tmp_path / "server.dat").read_bytes(), "server.dat", zlib.crc32)
     subjects = (info.discovery, info.publish, info.subscribe, info.unsubscribe, info.close, info.close_subscription)
@@ -29,9 +29,9 @@ def test_server_file_yields_the_cluster_id_and_subjects(tmp_path):
     assert (info.cluster_id, info.node_id) == ("c", "n1")
 
 
+@pytest.mark.spec("O534")
 @pytest.mark.parametrize("data", [b"", VERSION, VERSION + record(b"")])
 def test_damaged_server_file_is_refused(data):
-    """O534."""
     with pytest.raises(CorruptionError, match=r"^server.dat, byte \d is damaged"):
         read_server(data, "server.dat", zlib.crc32)
 
@@ -68,8 +68,8 @@ def test_unknown_records_are_refused_not_skipped(tmp_path, records, text):
         replayed(tmp_path)
 
 
+@pytest.mark.spec("O530")
 def test_raft_snapshot_is_read_and_truncation_is_detected():
-    """O530."""
     subscription = protobuf(sub_state(3, "me", "in", durable="d", last_sent=9), b"\x07\x09")
     channel = protobuf("foo", 2, 9, subscription)
     content = protobuf(protobuf("me", "hb", b"conn", 1, 5, 3), channel, bytes(9))

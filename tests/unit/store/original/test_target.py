@@ -1,11 +1,14 @@
+import pytest
+
 from server.protocol.stan_pb2 import MsgProto
 from store.lmdb.environment import StoreIdentity
 from store.original.messages import Run
 from store.original.target import TargetStore
 
 
+@pytest.mark.spec("B203")
 def test_import_records_the_timestamp_of_a_channels_last_message_rather_than_the_highest(tmp_path):
-    """B203: the two differ if the original server's clock was set back."""
+    """The two differ if the original server's clock was set back."""
     target = TargetStore(tmp_path, StoreIdentity("c", "a", "i"))
     try:
         channel = target.channel("foo", 1)

@@ -19,14 +19,14 @@ def pauses(operations, interval_s=0.25):
     return found
 
 
+@pytest.mark.spec("O975")
 @pytest.mark.parametrize("operations", [11, 30])
 def test_steady_traffic_keeps_to_the_rate_of_operations(operations):
-    """O975."""
     assert operations / (0.25 + pauses(operations)[-1]) == OPERATIONS_PER_S
 
 
+@pytest.mark.spec("O975")
 def test_postponement_is_limited_and_leaves_no_debt():
-    """O975."""
     assert set(pauses(10_000)) == {POSTPONED_MAX_S}
     budget = WriteBudget()
     budget.spend(10_000, 0)
@@ -67,17 +67,18 @@ NEEDS = {
 }
 
 
+@pytest.mark.spec("O975")
 @pytest.mark.parametrize("need", NEEDS)
 def test_postponement_ends_when_a_transaction_is_needed(postponing, need):
-    """O975."""
     store, host = postponing
     assert store._writer.postponed_s > 3000
     NEEDS[need](store)
     host.run_until(lambda: store.is_written)
 
 
+@pytest.mark.spec("O975")
 def test_ordinary_traffic_stays_postponed(postponing):
-    """O975: that includes subscriptions, and a full channel's removals."""
+    """That includes subscriptions, and a full channel's removals."""
     store, _ = postponing
     apply(store, SetLimits(1, Limits(200, 0, 0)), subscribe(1))
     fill(store, 50, per_block=1, size=10_000)
@@ -85,8 +86,8 @@ def test_ordinary_traffic_stays_postponed(postponing):
     assert store._writer.postponed_s > 3000
 
 
+@pytest.mark.spec("O975")
 def test_short_lived_channel_stays_postponed_and_its_id_is_not_reused(postponing, tmp_path):
-    """O975."""
     store, _ = postponing
     apply(store, CreateChannel(2, "bar", UNLIMITED))
     apply(store, DeleteChannel(2))

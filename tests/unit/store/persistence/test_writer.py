@@ -52,8 +52,8 @@ def test_writer_pauses_after_a_transaction_unless_a_caller_waits(backend, monkey
     assert backend.load()[1] == 3
 
 
+@pytest.mark.spec("O455")
 def test_nothing_is_written_after_the_store_lock_is_lost(backend):
-    """O455."""
 
     def refuse() -> None:
         raise LockLostError("/d")

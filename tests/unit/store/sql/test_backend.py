@@ -29,10 +29,10 @@ ENTRIES = 50
 DEADLINE_S = 60.0
 
 
+@pytest.mark.spec("O567", "O568", "O569")
 @pytest.mark.parametrize("driver", DRIVERS)
 @pytest.mark.parametrize("is_caching", [True, False])
 def test_state_survives_restarts_with_any_log_and_options(driver, is_caching):
-    """O567, O568, O569."""
     random = Random(3)
     entries = RandomLog(random).extend(ENTRIES)
     with opened(None) as (model, _):
@@ -54,8 +54,9 @@ def test_state_survives_restarts_with_any_log_and_options(driver, is_caching):
     assert host.fatal == []
 
 
+@pytest.mark.spec("O701")
 def test_older_release_refuses_a_database_in_which_newer_features_were_used(monkeypatch):
-    """O701: the older release would run without the positions of JetStream sources, and copy their streams again."""
+    """The older release would run without the positions of JetStream sources, and copy their streams again."""
     tables = Tables("postgres", created("postgres"))
     for index, operations in enumerate(
         (SETUP, [SetExtensionState(1, "k", b"1")], [SetExtensionState(1, "k", b"2")]), 1
@@ -67,8 +68,9 @@ def test_older_release_refuses_a_database_in_which_newer_features_were_used(monk
         pass
 
 
+@pytest.mark.spec("O565")
 def test_writes_resume_after_a_database_outage(monkeypatch):
-    """O565: applied entries are written when the database is reachable again.
+    """Applied entries are written when the database is reachable again.
 
     Reads fail during the outage, and the caller retries them.
     """
@@ -108,8 +110,9 @@ def test_writes_resume_after_a_database_outage(monkeypatch):
         server.remove()
 
 
+@pytest.mark.spec("O565")
 def test_reads_fail_at_once_while_the_database_is_known_to_hang(monkeypatch):
-    """O565: a read blocks the event loop, so the timeouts of many readers must not add up."""
+    """A read blocks the event loop, so the timeouts of many readers must not add up."""
     server = new_server("postgres")
     try:
         with opened(Tables("postgres", f"{server.created()} readTimeout=15s connect_timeout=5"), tail_max_bytes=0) as (
@@ -148,9 +151,10 @@ def test_second_writer_is_detected_and_not_overwritten():
     store.close()
 
 
+@pytest.mark.spec("O534", "O632")
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_reader_can_continue_after_missing_rows(driver):
-    """O534, O632: on a cluster node they are damage."""
+    """On a cluster node they are damage."""
     tables = Tables(driver, created(driver), is_clustered=True)
     with opened(tables, tail_max_bytes=0) as (store, _):
         store.apply([log_entry(1, SETUP)])
@@ -185,12 +189,13 @@ def test_transaction_is_not_repeated_if_the_reply_to_its_commit_is_lost(monkeypa
         assert len(store.reads.read_messages(store.state.channels["foo"], 1, 99, 99999)[1]) == 10
 
 
+@pytest.mark.spec("O565")
 @pytest.mark.parametrize(
     ("driver", "session", "lost"),
     [("postgres", PostgresSession, psycopg.OperationalError), ("mysql", MysqlSession, pymysql.err.OperationalError)],
 )
 def test_no_data_is_lost_if_the_database_connection_breaks_repeatedly(monkeypatch, driver, session, lost):
-    """O565: the connection breaks before or after the database has received a statement, including COMMIT."""
+    """The connection breaks before or after the database has received a statement, including COMMIT."""
     calls, faults = Counter(), set()
 
     def breaking(real):

@@ -29,8 +29,9 @@ def _small_chunks(monkeypatch):
     monkeypatch.setattr("store.store.WAIT_MAX_S", 0.5)
 
 
+@pytest.mark.spec("O563", "B328")
 def test_mass_expiry_is_split_into_short_statements():
-    """O563, B328: a single statement would time out on every retry, and no further publish would be acknowledged."""
+    """A single statement would time out on every retry, and no further publish would be acknowledged."""
     tables = Tables("postgres", created("postgres"))
     database = tables.connect()
     with database.transaction() as connection:

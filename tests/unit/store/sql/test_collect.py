@@ -17,12 +17,12 @@ from tests.unit.store.random_log import RandomLog
 from tests.unit.store.sql.table_rows import begin
 
 
+@pytest.mark.spec("O561")
 @pytest.mark.slow
 @pytest.mark.parametrize("is_caching", [True, False])
 @settings(max_examples=40)
 @given(random=st.randoms(use_true_random=False), count=st.integers(1, 40))
 def test_loaded_state_equals_the_written_one_after_any_log(is_caching, random, count):
-    """O561."""
     entries = RandomLog(random).extend(count)
     rows, tables = begin(is_caching=is_caching)
     state = State()

@@ -73,8 +73,8 @@ def rows(tables, statement):
     return found
 
 
+@pytest.mark.spec("O630")
 def test_writer_and_lock_renewal_retry_after_a_conflict(conflict):
-    """O630."""
     with opened(conflict.tables) as (store, host):
         store.apply([log_entry(1, [*SETUP, subscribe(1, durable="d")])])
         fill(store, 10)
@@ -94,8 +94,8 @@ def test_writer_and_lock_renewal_retry_after_a_conflict(conflict):
         assert digest(store) == expected
 
 
+@pytest.mark.spec("O630")
 def test_snapshot_installation_retries_after_a_conflict(conflict, tmp_path):
-    """O630."""
     with opened(tmp_path / "leader") as (leader, _):
         leader.apply([log_entry(1, [*SETUP, subscribe(1, durable="d")])])
         fill(leader, 30)
@@ -136,8 +136,8 @@ def assert_only_second_is_left(tables):
     assert rows(tables, "SELECT DISTINCT subid FROM SubsPending") == [(2,)]
 
 
+@pytest.mark.spec("O630", "O525")
 def test_purge_retries_after_a_conflict_without_logging_an_error(conflict, caplog, monkeypatch):
-    """O630, O525."""
     monkeypatch.setattr(purge, "RETRY_S", 0.05)
     with opened(conflict.tables) as (store, _):
         two_channels(store)
@@ -147,9 +147,10 @@ def test_purge_retries_after_a_conflict_without_logging_an_error(conflict, caplo
     assert next(record.levelname for record in caplog.records if record.name == PURGE) == "DEBUG"
 
 
+@pytest.mark.spec("O630")
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_deleting_a_channels_rows_does_not_wait_for_row_locks_of_other_channels(driver):
-    """O630: the background deletion could deadlock with the writer if it waited for those locks."""
+    """The background deletion could deadlock with the writer if it waited for those locks."""
     tables = Tables(driver, created(driver))
     with opened(tables) as (store, _):
         two_channels(store)

@@ -82,8 +82,8 @@ def check_content(tables, given):
         assert found == [encoded for encoded in PLAIN if not is_lost(encoded)]
 
 
+@pytest.mark.spec("O574-O577", "O580")
 def test_conversion_encrypts_all_rows_with_the_new_key_or_decrypts_them(tables):
-    """O574 to O577, O580."""
     for wrong in (key(b"a"), key(b"a", must_encrypt=False)):
         before = info_of(tables), rows_of(tables)
         with pytest.raises(Exception, match=WRONG):

@@ -34,8 +34,8 @@ def sequences(database: Database) -> list[object]:
         return [seq for (seq,) in connection.rows("SELECT seq FROM Messages ORDER BY seq")]
 
 
+@pytest.mark.spec("O561")
 def test_values_of_all_column_types_round_trip(database: Database) -> None:
-    """O561."""
     data, text, large = bytes(range(256)) * 300, "a'\"\\%s\n☃", (1 << 63) - 1
     with database.transaction() as connection:
         connection.insert("Messages", MESSAGES, [(2, large, -1, 3, data), (2, 1, 0, 0, b""), (2, 2, 0, 0, None)])
@@ -85,8 +85,8 @@ def test_commit_fails_after_a_failed_statement_even_if_the_error_was_caught(data
     assert sequences(database) == []
 
 
+@pytest.mark.spec("O565")
 def test_errors_name_the_statement_but_not_its_values(database: Database) -> None:
-    """O565."""
     statement = "UPDATE Messages SET nothing=%s"
     with pytest.raises(DatabaseError) as failure, database.transaction() as connection:
         connection.execute(statement, (b"a secret",))
@@ -101,8 +101,9 @@ def test_errors_name_the_statement_but_not_its_values(database: Database) -> Non
     assert b"secret".hex() not in str(failure.value)
 
 
+@pytest.mark.spec("O565")
 def test_unquoted_password_with_a_space_is_not_leaked_in_errors() -> None:
-    """O565: the part after the space looks like an unknown parameter, which the database's error would quote."""
+    """The part after the space looks like an unknown parameter, which the database's error would quote."""
     source = created("postgres").replace("password=", "password=a hidden=")
     with pytest.raises(DatabaseError) as failure:
         Database.connect(parse_source("postgres", source.replace("password=a", f"password='{PASSWORD}'")))
@@ -155,9 +156,9 @@ def test_concurrent_updates_of_a_row_succeed_whatever_the_default_isolation(data
         assert connection.rows("SELECT tick FROM StoreLock") == [(3,)]
 
 
+@pytest.mark.spec("O71", "O569")
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_transactions_wait_when_all_connections_are_in_use(driver: str) -> None:
-    """O71, O569."""
     database = Database.connect(parse_source(driver, created(driver)), max_open_conns=1)
     begun, end = threading.Event(), threading.Event()
 

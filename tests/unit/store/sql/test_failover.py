@@ -42,8 +42,8 @@ def both(source: str, *servers: PostgresServer) -> str:
     )
 
 
+@pytest.mark.spec("O564")
 def test_writable_server_is_found_on_each_connect(primary: PostgresServer, standby: PostgresStandby) -> None:
-    """O564."""
     source = primary.created()
     standby.wait_until_equal()
     database = Database.connect(parse_source("postgres", both(source, standby, primary)))
@@ -80,10 +80,10 @@ def test_standby_can_be_imported_from_but_not_served_from(primary: PostgresServe
     database.close()
 
 
+@pytest.mark.spec("O565")
 def test_commits_lost_in_a_failover_are_not_blamed_on_another_writer(
     primary: PostgresServer, standby: PostgresStandby
 ) -> None:
-    """O565."""
     tables = Tables("postgres", both(primary.created(), primary, standby))
     host = Host()
     store = host.open(tables)
@@ -106,10 +106,11 @@ def test_commits_lost_in_a_failover_are_not_blamed_on_another_writer(
         assert store.last_applied() == (1, 1)
 
 
+@pytest.mark.spec("O566")
 def test_lock_lost_in_a_failover_is_reported_as_a_possibly_lost_commit(
     primary: PostgresServer, standby: PostgresStandby
 ) -> None:
-    """O566: the promoted standby database had not replicated the store lock, so renewing the lock detects the loss."""
+    """The promoted standby database had not replicated the store lock, so renewing the lock detects the loss."""
     database = Database.connect(parse_source("postgres", both(primary.created(), primary, standby)))
     standby.wait_until_equal()
     standby.fall_behind()

@@ -21,8 +21,8 @@ def tables(request):
     return Tables(request.param, created(request.param))
 
 
+@pytest.mark.spec("O511", "O574", "O576-O578")
 def test_old_rows_stay_readable_when_keys_and_ciphers_change(tables):
-    """O511, O574, O576 to O578."""
     with opened(tables) as (store, _):
         store.apply([log_entry(1, SETUP)])
         fill(store, 10)
@@ -57,8 +57,8 @@ def test_old_rows_stay_readable_when_keys_and_ciphers_change(tables):
     ]
 
 
+@pytest.mark.spec("O562", "O576", "O577")
 def test_database_encrypted_by_the_original_opens_with_its_key(tables):
-    """O562, O576, O577."""
     database = tables.connect()
     fill_as_original(database, "a")
     database.close()
@@ -78,8 +78,8 @@ def test_database_encrypted_by_the_original_opens_with_its_key(tables):
         assert store.reads.read_messages(channel, 1, 99, 99999) == (3, [*plain, *messages(9, 2)])
 
 
+@pytest.mark.spec("O521", "O579")
 def test_snapshots_install_across_stores_and_keys_without_plain_text_on_disk(tables, tmp_path):
-    """O521, O579."""
     places = tables._replace(operator_key=key(b"sql")), tmp_path / "file", Tables(tables.driver, created(tables.driver))
     (tmp_path / "file").mkdir()
     with ExitStack() as stack:
@@ -106,8 +106,8 @@ def test_snapshots_install_across_stores_and_keys_without_plain_text_on_disk(tab
     database.close()
 
 
+@pytest.mark.spec("O561")
 def test_largest_message_fits_its_column_when_encrypted():
-    """O561."""
     tables = Tables("mysql", created("mysql"))
     database = tables.connect()
     with database.transaction() as connection:

@@ -76,9 +76,10 @@ def test_lock_of_a_running_server_is_respected():
         database.close()
 
 
+@pytest.mark.spec("O459")
 @pytest.mark.slow
 def test_store_lock_is_exclusive_on_systems_without_proc(monkeypatch):
-    """O459: Windows and macOS have no /proc from which to identify a process."""
+    """Windows and macOS have no /proc from which to identify a process."""
     monkeypatch.setattr("store.sql.lock_keeper.process_name", lambda _pid=None: "")
     tables = Tables("postgres", created("postgres"))
     database = tables.connect()

@@ -46,8 +46,8 @@ def rows(database: Database) -> list[tuple[object, ...]]:
         return connection.rows("SELECT id, tick FROM StoreLock")
 
 
+@pytest.mark.spec("O566")
 def test_a_free_lock_is_taken_at_once(database: Database) -> None:
-    """O566."""
     first, second = (
         LockRow(database, "first", pause=Looks()),
         LockRow(database, "second", pause=(looks := Looks())),
@@ -61,8 +61,8 @@ def test_a_free_lock_is_taken_at_once(database: Database) -> None:
     assert (owner, tick) == ("second", 4)
 
 
+@pytest.mark.spec("O566")
 def test_lock_that_is_being_renewed_is_not_taken(database: Database) -> None:
-    """O566."""
     owner = LockRow(database, "owner")
     assert owner.acquire()
     looks = Looks(None, None, owner.renew)
@@ -71,10 +71,10 @@ def test_lock_that_is_being_renewed_is_not_taken(database: Database) -> None:
     owner.renew()
 
 
+@pytest.mark.spec("O566")
 def test_store_lock_is_taken_over_after_three_polls_without_a_renewal_and_its_former_owner_cannot_write(
     database: Database,
 ) -> None:
-    """O566."""
     owner = LockRow(database, "owner")
     assert owner.acquire()
     looks = Looks()
@@ -96,8 +96,8 @@ def test_store_lock_is_taken_over_after_three_polls_without_a_renewal_and_its_fo
     assert rows(database)[0][0] == "other"
 
 
+@pytest.mark.spec("O566")
 def test_lock_released_between_polls_is_taken(database: Database) -> None:
-    """O566."""
     owner = LockRow(database, "owner")
     assert owner.acquire()
     looks = Looks(owner.release)
@@ -105,9 +105,9 @@ def test_lock_released_between_polls_is_taken(database: Database) -> None:
     assert len(looks.pauses_s) == 1
 
 
+@pytest.mark.spec("O566")
 @pytest.mark.parametrize("is_new", [True, False], ids=["new", "abandoned"])
 def test_exactly_one_of_many_contenders_gets_the_lock(database: Database, is_new: bool) -> None:
-    """O566."""
 
     def pause(_: float) -> None:
         """Renew the lock for whichever running contender holds it."""
@@ -158,8 +158,9 @@ def test_database_error_is_raised_not_treated_as_a_lost_lock(database: Database)
             verb()
 
 
+@pytest.mark.spec("O566")
 def test_owner_that_hangs_in_a_mysql_transaction_is_disconnected() -> None:
-    """O566: MySQL has no timeout for idle transactions, so the owner's row locks would delay the failover."""
+    """MySQL has no timeout for idle transactions, so the owner's row locks would delay the failover."""
     source = created("mysql") + ("" if MYSQLD else "?idle_write_transaction_timeout=0")
     with (
         closing(Database.connect(parse_source("mysql", source))) as hung,

@@ -42,10 +42,10 @@ def assert_rest_is_served(store, last_seq):
     assert not store.unreadable
 
 
+@pytest.mark.spec("O632")
 @pytest.mark.slow
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_remaining_rows_are_served_copied_and_limited(driver, tmp_path, caplog):
-    """O632."""
     tables = Tables(driver, created(driver))
     with opened(tables, tail_max_bytes=0) as (store, _):
         apply(store, *CHANNELS)
@@ -81,9 +81,9 @@ def test_remaining_rows_are_served_copied_and_limited(driver, tmp_path, caplog):
             assert channel.first_seq == 11
 
 
+@pytest.mark.spec("O632")
 @pytest.mark.slow
 def test_huge_gap_takes_one_background_read():
-    """O632."""
     tables, last_seq = Tables("postgres", created("postgres")), 10**9
     with opened(tables) as (store, _):
         apply(store, *SETUP)
@@ -111,10 +111,10 @@ def written(*operations):
     return machine, rows, tables
 
 
+@pytest.mark.spec("O632")
 @pytest.mark.parametrize("recent_max", [1, 32])
 @pytest.mark.parametrize("number", GAPS)
 def test_missing_rows_are_logged_at_startup_and_refused_in_a_cluster(number, recent_max, monkeypatch, caplog):
-    """O632."""
     monkeypatch.setattr(bounds, "RECENT_MAX", recent_max)
     _, rows, _ = written()
     for seq in GAPS[number]:
@@ -133,26 +133,28 @@ def test_rows_that_the_limits_of_the_original_removed_are_not_reported(caplog):
     assert (state.channels["foo"].first_seq, state.channels["foo"].last_seq, caplog.messages) == (2, 10, [])
 
 
+@pytest.mark.spec("O861")
 def test_channel_that_the_original_has_recreated_under_the_same_id_has_no_gap(caplog):
-    """O861."""
     _, rows, _ = written()
     rows.messages = {key: row for key, row in rows.messages.items() if key[0] != 4} | {(4, 1): (START_NS + 99, b"x")}
     state, _ = load(rows.stored(), is_caching=True)
     assert (state.channels["c4"].last_seq, caplog.messages) == (1, [])
 
 
+@pytest.mark.spec("O632")
 @pytest.mark.parametrize("queue_group", ["", "workers"])
 def test_channel_without_recorded_bounds_continues_after_its_subscribers(queue_group, monkeypatch):
-    """O632: earlier releases record no bounds."""
+    """Earlier releases record no bounds."""
     monkeypatch.setattr(bounds, "collect", lambda *_: None)
     _, rows, _ = written(subscribe(1, last_sent=5, queue_group=queue_group), BeginLeadership(2))
     state, _ = load(replace(rows.stored(), message_stats={}), is_caching=True)
     assert (state.channels["foo"].first_seq, state.channels["foo"].last_seq) == (8, 7)
 
 
+@pytest.mark.spec("O632")
 @pytest.mark.parametrize("recent_max", [1, 32])
 def test_bounds_that_an_earlier_release_left_outdated_are_replaced(recent_max, monkeypatch):
-    """O632: after a rollback and a second upgrade, messages that expired meanwhile must not look missing."""
+    """After a rollback and a second upgrade, messages that expired meanwhile must not look missing."""
     monkeypatch.setattr(bounds, "RECENT_MAX", recent_max)
     machine, rows, tables = written()
     with monkeypatch.context() as patch:
@@ -167,10 +169,10 @@ def test_bounds_that_an_earlier_release_left_outdated_are_replaced(recent_max, m
         load_clustered(rows)
 
 
+@pytest.mark.spec("O909")
 @pytest.mark.slow
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_row_with_another_message_is_damage(driver):
-    """O909."""
     tables = Tables(driver, created(driver))
     with opened(tables, tail_max_bytes=0) as (store, _):
         apply(store, *SETUP)

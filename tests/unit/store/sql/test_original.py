@@ -29,8 +29,8 @@ def tables(request):
     return tables
 
 
+@pytest.mark.spec("O511")
 def test_channels_messages_clients_and_subscriptions_are_all_loaded(tables):
-    """O511."""
     with opened(tables) as (store, _):
         state = store.state
         assert store.last_applied() == (0, 0)
@@ -77,8 +77,8 @@ def test_export_to_lmdb_has_the_same_content(tables, tmp_path):
         assert digest(found) == digest(expected)
 
 
+@pytest.mark.spec("O562")
 def test_rows_stay_readable_by_the_originals_tools(tables):
-    """O562."""
     with opened(tables) as (store, _):
         store.apply([no_op(1)])
     database = tables.connect()
@@ -96,8 +96,9 @@ def test_rows_stay_readable_by_the_originals_tools(tables):
     database.close()
 
 
+@pytest.mark.spec("O562")
 def test_clients_messages_and_queue_groups_that_the_original_added_to_the_database_are_loaded(tables):
-    """O562: the original stores no queue group IDs, so groups of the same name must be distinguished by channel."""
+    """The original stores no queue group IDs, so groups of the same name must be distinguished by channel."""
     with opened(tables) as (store, _):
         store.apply([no_op(1)])
     database = tables.connect()
@@ -122,6 +123,7 @@ def test_clients_messages_and_queue_groups_that_the_original_added_to_the_databa
         assert (digest(store), store.last_applied()) == (expected, (1, 1))
 
 
+@pytest.mark.spec("O560", "O562")
 @pytest.mark.parametrize(
     ("statement", "text"),
     [
@@ -138,7 +140,6 @@ def test_clients_messages_and_queue_groups_that_the_original_added_to_the_databa
     ],
 )
 def test_unusable_database_is_refused(tables, statement, text):
-    """O560, O562."""
     database = tables.connect()
     with database.transaction() as connection:
         connection.execute(statement)
@@ -156,8 +157,9 @@ def test_database_of_another_cluster_or_node_is_refused(tables):
         pass
 
 
+@pytest.mark.spec("O561")
 def test_maximum_message_size_follows_the_type_of_the_data_column():
-    """O561: a MySQL BLOB, as in the original server's tables, holds only 64 KiB."""
+    """A MySQL BLOB, as in the original server's tables, holds only 64 KiB."""
     tables = Tables("mysql", created("mysql"))
     with opened(tables) as (store, _):
         assert store.message_max_bytes > 1 << 20
@@ -172,8 +174,9 @@ def test_maximum_message_size_follows_the_type_of_the_data_column():
         assert store.message_max_bytes == 65535 - ROW_OVERHEAD_BYTES
 
 
+@pytest.mark.spec("O560")
 def test_mysql_tables_without_transaction_support_are_refused():
-    """O560: a connection that broke between two statements would lose acknowledged data."""
+    """A connection that broke between two statements would lose acknowledged data."""
     tables = Tables("mysql", created("mysql"))
     database = tables.connect()
     with database.transaction() as connection:
@@ -222,8 +225,9 @@ def test_non_ascii_names_survive_in_a_postgres_database_without_an_encoding(enco
         assert digest(store) == expected
 
 
+@pytest.mark.spec("O562")
 def test_sequence_gaps_left_by_the_original_are_skipped(tables, caplog):
-    """O562: the original server leaves gaps in the sequences when a database write fails."""
+    """The original server leaves gaps in the sequences when a database write fails."""
 
     def without(*seqs):
         with database.transaction() as connection:
@@ -249,8 +253,8 @@ def test_sequence_gaps_left_by_the_original_are_skipped(tables, caplog):
     database.close()
 
 
+@pytest.mark.spec("O562")
 def test_only_names_that_are_not_utf8_are_skipped(tables, caplog):
-    """O562."""
     caplog.set_level("INFO")
     long = b"d" * 900
     subscriptions = [
@@ -283,8 +287,8 @@ def test_only_names_that_are_not_utf8_are_skipped(tables, caplog):
     ]
 
 
+@pytest.mark.spec("O561")
 def test_invalid_channel_name_in_a_binary_database_is_skipped(caplog):
-    """O561."""
     source = created("mysql", has_tables=False)
     tables = Tables("mysql", source)
     database = tables.connect()

@@ -61,8 +61,8 @@ def numbers(database: Database) -> list[object]:
         return [number for (number,) in connection.rows("SELECT seq FROM Messages ORDER BY seq")]
 
 
+@pytest.mark.spec("O565")
 def test_work_resumes_after_a_killed_server_restarts(server: DatabaseServer, database: Database) -> None:
-    """O565."""
     add(database, 1)
 
     def interrupted() -> None:
@@ -90,10 +90,10 @@ def test_idle_connections_closed_by_the_server_are_replaced(server: DatabaseServ
     assert numbers(database) == [1]
 
 
+@pytest.mark.spec("O563", "O564")
 def test_hanging_server_causes_a_timeout_and_work_resumes_afterwards(
     server: DatabaseServer, database: Database
 ) -> None:
-    """O563, O564."""
 
     def hanging(data: bytes) -> None:
         with database.transaction() as connection, server.paused():
@@ -109,8 +109,8 @@ def test_hanging_server_causes_a_timeout_and_work_resumes_afterwards(
     assert numbers(database) == [4]
 
 
+@pytest.mark.spec("O563", "O564")
 def test_slow_statement_times_out(database: Database) -> None:
-    """O563, O564."""
     sleep = "SELECT pg_sleep(60)" if database.driver == "postgres" else "SELECT SLEEP(60)"
     with pytest.raises(DatabaseLostError) as lost, database.transaction() as connection:  # noqa: PT012
         hurry(connection)
@@ -132,8 +132,8 @@ def test_value_above_the_mysql_packet_limit_fails_until_the_limit_is_raised() ->
     database.close()
 
 
+@pytest.mark.spec("O565")
 def test_wrong_password_does_not_appear_in_the_error(server: DatabaseServer) -> None:
-    """O565."""
     driver = "postgres" if server.account == "postgres" else "mysql"
     source = parse_source(driver, server.created().replace(PASSWORD, "s3cret"))
     with pytest.raises(DatabaseUnreachableError, match=r"password authentication failed|Access denied") as refusal:
@@ -141,8 +141,9 @@ def test_wrong_password_does_not_appear_in_the_error(server: DatabaseServer) -> 
     assert "s3cret" not in "".join(traceback.format_exception(refusal.value))
 
 
+@pytest.mark.spec("O566")
 def test_store_lock_can_be_taken_from_an_unreachable_owner(server: DatabaseServer) -> None:
-    """O566: the owner stops responding in the middle of a transaction, without closing its connection."""
+    """The owner stops responding in the middle of a transaction, without closing its connection."""
     text = server.created()
     driver = "postgres" if server.account == "postgres" else "mysql"
     silent, living = (Database(parse_source(driver, source)) for source in (text + server.impatience, text))
@@ -176,8 +177,9 @@ class Endless(list[tuple[int, int]]):
         return super().__iter__()
 
 
+@pytest.mark.spec("O566")
 def test_lock_owner_that_hangs_while_sending_rows_does_not_block_its_successor() -> None:
-    """O566: PostgreSQL waits for the rows as long as the connection seems alive, which can be hours."""
+    """PostgreSQL waits for the rows as long as the connection seems alive, which can be hours."""
     text = shared_server("postgres").created()
     silent, living = (Database.connect(parse_source("postgres", text)) for _ in range(2))
     lease, rows = LockRow(silent, "gone"), Endless()

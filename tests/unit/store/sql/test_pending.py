@@ -21,9 +21,10 @@ class Rows(dict):
         return changes
 
 
+@pytest.mark.spec("O567")
 @pytest.mark.parametrize("is_caching", [True, False])
 def test_pending_sequences_round_trip_with_and_without_sql_caching(is_caching):
-    """O567: with caching, pending sequences are stored as arrays in a few rows, and without it as one row each.
+    """With caching, pending sequences are stored as arrays in a few rows, and without it as one row each.
 
     Either mode reads the rows of the other.
     """

@@ -147,8 +147,9 @@ def statements(request, tmp_path_factory):
     return [Statement(*row) for row in log if READS_GROWING_TABLE.search(row[0])]
 
 
+@pytest.mark.spec("O563")
 def test_no_statement_examines_many_more_rows_than_it_needs(statements):
-    """O563: a statement that grows with a table would exceed `readTimeout` at every attempt."""
+    """A statement that grows with a table would exceed `readTimeout` at every attempt."""
     # A row counts twice if it passes through a temporary table.
     wasteful = [
         f"{each.rows_examined} rows: {each.text[:200]}"

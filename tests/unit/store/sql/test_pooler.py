@@ -49,8 +49,8 @@ def work(database: Database, first: int) -> None:
         assert sum(1 for _ in connection.stream("SELECT * FROM Clients")) == (first + REPEATS - 1) * 10
 
 
+@pytest.mark.spec("O564")
 def test_statements_work_through_the_pooler_across_restarts(pooler: Pooler) -> None:
-    """O564."""
     source = parse_source("postgres", pooler.created())
     for start in range(3):
         database = Database.connect(source)

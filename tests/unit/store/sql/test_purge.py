@@ -35,8 +35,8 @@ def rows(tables):
     return counts
 
 
+@pytest.mark.spec("O525")
 def test_deleted_channels_name_is_free_at_once_and_its_rows_are_purged(tables):
-    """O525."""
     with opened(tables) as (store, _):
         store.apply([log_entry(1, [*SETUP, CreateChannel(2, "bar", UNLIMITED), subscribe(1, durable="d")])])
         fill(store, 50)
@@ -47,8 +47,8 @@ def test_deleted_channels_name_is_free_at_once_and_its_rows_are_purged(tables):
         wait_for(lambda: rows(tables), [2, 3, 0, 0])
 
 
+@pytest.mark.spec("O525")
 def test_interrupted_purge_resumes_after_a_restart(tables, monkeypatch):
-    """O525."""
     with monkeypatch.context() as context:
         context.setattr(purge.Purge, "add", lambda *_: None)
         with opened(tables) as (store, _):

@@ -30,9 +30,10 @@ def _small_steps(monkeypatch):
     monkeypatch.setattr(removal, "STATEMENT_ROWS", 1)
 
 
+@pytest.mark.spec("O860")
 @pytest.mark.parametrize("seed", range(10))
 def test_every_transaction_is_bounded_and_leaves_no_gap(seed):
-    """O860: `load_clustered` ignores leftovers here, as an earlier release does, and refuses a gap."""
+    """`load_clustered` ignores leftovers here, as an earlier release does, and refuses a gap."""
     random, machine, (rows, tables) = Random(seed), Machine(*CHANNELS), begin()
     channels, index = machine.state.channels_by_id, 0
     while (index := index + 1) < 60 or tables.removals.leftovers:
@@ -84,11 +85,11 @@ def interrupted(driver, first_seq=41, **options):
     return tables
 
 
+@pytest.mark.spec("O860")
 @pytest.mark.slow
 @pytest.mark.parametrize("driver", DRIVERS)
 @pytest.mark.parametrize(("first_seq", "recent_max", "is_clustered"), [(41, 32, False), (31, 0, False), (41, 0, True)])
 def test_interrupted_removal_stays_in_effect_and_resumes(driver, first_seq, recent_max, is_clustered, monkeypatch):
-    """O860."""
     monkeypatch.setattr(bounds, "RECENT_MAX", recent_max)
     tables = interrupted(driver, first_seq, is_clustered=is_clustered)
     with opened(tables) as (store, host):
@@ -99,10 +100,10 @@ def test_interrupted_removal_stays_in_effect_and_resumes(driver, first_seq, rece
         host.run_until(lambda: stored_seqs(tables) == list(range(first_seq, 42)))
 
 
+@pytest.mark.spec("O860")
 @pytest.mark.slow
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_snapshot_omits_and_replaces_the_leftover(driver, tmp_path):
-    """O860."""
     tables = interrupted(driver, 39)
     with opened(tables) as (store, _):
         expected = digest(store)
@@ -119,10 +120,11 @@ def test_deleted_channel_takes_its_leftover_along():
         wait_for(lambda: stored_seqs(tables), [])
 
 
+@pytest.mark.spec("O860")
 @pytest.mark.slow
 @pytest.mark.parametrize(("later_ns", "first_seq"), [(0, 41), (1000, 1 + STEP_ROWS)], ids=["same", "recreated"])
 def test_removal_outlasts_the_original_unless_it_has_recreated_the_channel(later_ns, first_seq):
-    """O860: the original reuses the highest channel ID."""
+    """The original reuses the highest channel ID."""
     tables = interrupted("postgres")
     execute(tables, "INSERT INTO Channels VALUES (2, 'bar')", f"UPDATE Messages SET timestamp=timestamp+{later_ns}")
     for _ in range(2):
@@ -144,9 +146,9 @@ def test_step_that_the_database_has_lost_is_noticed():
             store.flush()
 
 
+@pytest.mark.spec("O860")
 @pytest.mark.slow
 def test_leftover_stays_hidden_if_a_start_on_encrypted_rows_of_the_original_is_interrupted():
-    """O860."""
     tables = interrupted("postgres", 31, operator_key=OperatorKey(b"secret", cipher=Cipher.AES))
     execute(tables, "INSERT INTO Channels VALUES (2, 'bar')")
     for _ in range(2):
@@ -154,9 +156,9 @@ def test_leftover_stays_hidden_if_a_start_on_encrypted_rows_of_the_original_is_i
             assert backend.load()[0].channels["foo"].first_seq == 31
 
 
+@pytest.mark.spec("O860")
 @pytest.mark.slow
 def test_import_after_the_original_has_written_omits_the_leftover():
-    """O860."""
     tables = interrupted("postgres", 31)
     execute(tables, "INSERT INTO Channels VALUES (2, 'bar')")
     with opened_for_import(SqlOptions(driver="postgres", source=SecretStr(tables.source)), ReadOptions()) as source:

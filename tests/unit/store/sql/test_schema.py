@@ -34,9 +34,9 @@ def run(connection: Connection, name: str) -> None:
             connection.execute(statement)
 
 
+@pytest.mark.spec("O560-O562")
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_schema_files_create_and_drop_the_originals_tables(driver: str) -> None:
-    """O560-O562."""
     database = Database.connect(parse_source(driver, created(driver, has_tables=False)))
     for _ in range(2):
         with database.transaction() as connection:

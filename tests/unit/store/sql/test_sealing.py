@@ -25,10 +25,10 @@ def original(seq, data, key="old"):
     return message(seq, data=cipher.seal("foo", data))
 
 
+@pytest.mark.spec("O562", "O580")
 @pytest.mark.parametrize("cipher", Cipher)
 @pytest.mark.parametrize("size", [1, 97, 98, 127, 128, 20_000])
 def test_encrypted_rows_are_readable_by_the_original(cipher, size):
-    """O562, O580."""
     plain = message(300, data=b"d" * size)
     (row,) = rows(cipher=cipher).to_rows([plain])
     found = MsgProto.FromString(row)
@@ -55,22 +55,22 @@ def test_messages_round_trip_through_encrypted_rows_that_contain_no_plaintext():
         assert not any(b"z" * 9 in row or b"y" * 9 in row for row in found)
 
 
+@pytest.mark.spec("O570")
 def test_empty_messages_are_not_encrypted():
-    """O570."""
     assert rows().to_rows([message(1, data=b"")]) == [message(1, data=b"")]
 
 
+@pytest.mark.spec("O575")
 @pytest.mark.parametrize("has_original_rows", [False, True])
 @pytest.mark.parametrize("data", [b"\1", b"\2" * 40, LOOKS, b"x", b"", ENCRYPTED])
 def test_plain_rows_are_never_mistaken_for_encrypted_ones(has_original_rows, data):
-    """O575."""
     plain = message(5, data=data)
     (row,) = rows(is_sealing=False, has_original_rows=has_original_rows).to_rows([plain])
     assert rows(has_original_rows=has_original_rows).from_rows([row]) == [plain]
 
 
+@pytest.mark.spec("O575", "O580")
 def test_originals_rows_are_read_whether_encrypted_or_plain():
-    """O575, O580."""
     cipher = rows(NEW, OLD, has_original_rows=True)
     assert cipher.from_rows([original(7, b"text")]) == [message(7, data=b"text")]
     for data in (b"plain", b"\1plain", b"\2" * 40):
@@ -82,14 +82,14 @@ def test_originals_rows_are_read_whether_encrypted_or_plain():
         cipher.from_rows([original(7, b"text", "unknown")])
 
 
+@pytest.mark.spec("O580")
 def test_rows_that_the_original_has_added_unnoticed_are_decrypted():
-    """O580."""
     foreign = original(8, b"text", "unknown")
     assert rows(NEW, OLD).from_rows([original(7, b"text"), foreign]) == [message(7, data=b"text"), foreign]
 
 
+@pytest.mark.spec("O574", "O576")
 def test_row_decrypts_with_an_older_key_but_not_with_a_wrong_one():
-    """O574, O576."""
     plain = message(1)
     (row,) = rows(OLD).to_rows([plain])
     assert rows(NEW, OLD, cipher=Cipher.CHACHA).from_rows([row]) == [plain]
@@ -97,8 +97,8 @@ def test_row_decrypts_with_an_older_key_but_not_with_a_wrong_one():
         rows(NEW).from_rows([row])
 
 
+@pytest.mark.spec("O574")
 def test_nonces_never_repeat_across_retries_or_processes():
-    """O574."""
     found = [
         MsgProto.FromString(row).data[1:13]
         for cipher in (rows(), rows())

@@ -41,9 +41,9 @@ def filled(driver):
         return tables, store.state.channels.values(), [len(encoded) for encoded in found]
 
 
+@pytest.mark.spec("O565")
 @drivers
 def test_sizes_are_loaded_at_startup_and_then_need_no_database(filled):
-    """O565."""
     tables, channels, expected = filled
     database = tables.connect()
     sizes = MessageSizes(database, channels, on_miscount=lambda: None)
@@ -70,9 +70,9 @@ def test_size_that_is_not_loaded_yet_is_read_on_demand(filled):
     database.close()
 
 
+@pytest.mark.spec("O632")
 @drivers
 def test_sizes_add_up_if_rows_are_deleted_before_they_are_read(filled):
-    """O632."""
     tables, channels, expected = filled
     database = tables.connect()
     with database.transaction() as connection:
@@ -85,9 +85,9 @@ def test_sizes_add_up_if_rows_are_deleted_before_they_are_read(filled):
     assert sum(found) == sum(expected)
 
 
+@pytest.mark.spec("B326-B328")
 @drivers
 def test_limits_remove_the_same_messages_as_in_the_file_store(driver):
-    """B326 to B328."""
     random, tables, host = Random(7), Tables(driver, created(driver)), Host()
     with opened(None) as (model, _):
         store = host.open(tables, tail_max_bytes=0)

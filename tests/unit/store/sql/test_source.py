@@ -14,6 +14,7 @@ def mysql(user: str, password: str, database: str, **address: str | int) -> dict
     return {"user": user, "password": password, "database": database, **(address or LOCAL)}
 
 
+@pytest.mark.spec("O563")
 @pytest.mark.parametrize(
     ("text", "arguments"),
     [
@@ -39,13 +40,13 @@ def mysql(user: str, password: str, database: str, **address: str | int) -> dict
     ],
 )
 def test_mysql_data_source_is_parsed(text: str, arguments: dict[str, object]) -> None:
-    """O563."""
     source = parse_source("mysql", text)
     assert source.arguments == arguments
     assert source.variables == {}
     assert (source.tls, source.read_timeout_s, source.write_timeout_s) == ("false", None, None)
 
 
+@pytest.mark.spec("O564")
 @pytest.mark.parametrize(
     ("text", "arguments"),
     [
@@ -87,13 +88,13 @@ def test_mysql_data_source_is_parsed(text: str, arguments: dict[str, object]) ->
     ],
 )  # fmt: skip
 def test_postgres_data_source_is_parsed_as_pairs_or_url(text: str, arguments: dict[str, object]) -> None:
-    """O564."""
     source = parse_source("postgres", text)
     assert source.arguments == arguments
     assert source.variables == {}
     assert (source.read_timeout_s, source.write_timeout_s) == (None, None)
 
 
+@pytest.mark.spec("O563", "O564")
 @pytest.mark.parametrize(
     ("driver", "text", "limits_s"),
     [
@@ -108,11 +109,11 @@ def test_postgres_data_source_is_parsed_as_pairs_or_url(text: str, arguments: di
 def test_timeouts_are_parsed_as_go_durations(
     driver: str, text: str, limits_s: tuple[float | None, float | None]
 ) -> None:
-    """O563, O564."""
     source = parse_source(driver, text)
     assert (source.read_timeout_s, source.write_timeout_s) == limits_s
 
 
+@pytest.mark.spec("O563", "O564")
 @pytest.mark.parametrize(
     ("driver", "text", "variables"),
     [
@@ -130,10 +131,10 @@ def test_timeouts_are_parsed_as_go_durations(
     ],
 )  # fmt: skip
 def test_unknown_parameters_become_session_variables(driver: str, text: str, variables: dict[str, str]) -> None:
-    """O563, O564."""
     assert parse_source(driver, text).variables == variables
 
 
+@pytest.mark.spec("O563")
 @pytest.mark.parametrize(
     ("value", "mode"),
     [
@@ -146,7 +147,6 @@ def test_unknown_parameters_become_session_variables(driver: str, text: str, var
     ],
 )  # fmt: skip
 def test_mysql_tls_modes_are_parsed(value: str, mode: str) -> None:
-    """O563."""
     assert parse_source("mysql", f"/nss?tls={value}").tls == mode
 
 
@@ -159,6 +159,7 @@ ESCAPE = (
 PAIRS = "invalid connection string: expected space-separated name=value pairs; quote values that contain spaces"
 
 
+@pytest.mark.spec("O68", "O563", "O564")
 @pytest.mark.parametrize(
     ("driver", "text", "error"),
     [
@@ -198,12 +199,12 @@ PAIRS = "invalid connection string: expected space-separated name=value pairs; q
     ],
 )  # fmt: skip
 def test_invalid_data_source_is_refused_without_showing_the_password(driver: str, text: str, error: str) -> None:
-    """O68, O563, O564."""
     with pytest.raises(SourceError) as failure:
         parse_source(driver, text)
     assert str(failure.value) == error
 
 
+@pytest.mark.spec("O565")
 @pytest.mark.parametrize(
     ("driver", "text", "place"),
     [
@@ -214,12 +215,12 @@ def test_invalid_data_source_is_refused_without_showing_the_password(driver: str
     ],
 )
 def test_password_appears_in_neither_the_description_nor_the_repr(driver: str, text: str, place: str) -> None:
-    """O565."""
     source = parse_source(driver, text)
     assert source.place == place
     assert SECRET not in repr(source)
 
 
+@pytest.mark.spec("O563", "O564")
 @pytest.mark.parametrize(
     ("driver", "text", "usual"),
     [
@@ -230,5 +231,4 @@ def test_password_appears_in_neither_the_description_nor_the_repr(driver: str, t
     ],
 )
 def test_alternative_spellings_of_the_go_drivers_are_accepted(driver: str, text: str, usual: str) -> None:
-    """O563, O564."""
     assert parse_source(driver, text) == parse_source(driver, usual)

@@ -65,10 +65,10 @@ def counted(monkeypatch):
     return found
 
 
+@pytest.mark.spec("O861")
 @pytest.mark.parametrize("driver", DRIVERS)
 @pytest.mark.parametrize(("is_original", "recent_max"), [(False, 0), (True, 32)])
 def test_only_what_another_writer_has_changed_is_counted(driver, is_original, recent_max, counted, monkeypatch):
-    """O861."""
     monkeypatch.setattr(bounds, "RECENT_MAX", recent_max)
     monkeypatch.setattr(chunked, "UNION_MAX", 5)
     tables, changes = Tables(driver, created(driver)), dict(enumerate(CHANGES, 2))
@@ -114,10 +114,10 @@ def _short_scan(monkeypatch):
     monkeypatch.setattr(sizes, "SCAN_DELAY_S", 0)
 
 
+@pytest.mark.spec("O862")
 @pytest.mark.usefixtures("_short_scan")
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_gap_is_found_in_the_background(driver, counted, caplog):
-    """O862."""
     tables, host = with_gap(driver), Host()
     for count in (45, 25):
         with start(tables, host) as store:
@@ -129,10 +129,11 @@ def test_gap_is_found_in_the_background(driver, counted, caplog):
             assert channel.total_bytes == 25 * SIZE
 
 
+@pytest.mark.spec("O862")
 @pytest.mark.usefixtures("_short_scan")
 @pytest.mark.parametrize("first_seq", [3, 30, 44, 46])
 def test_missing_bytes_are_subtracted_once(first_seq):
-    """O862: messages are removed before the correction, and after it."""
+    """Messages are removed before the correction, and after it."""
     with opened(with_gap("postgres")) as (store, _):
         wait_until_read()
         apply(store, Expire(1, first_seq))
@@ -141,14 +142,14 @@ def test_missing_bytes_are_subtracted_once(first_seq):
         assert store.state.channels["foo"].total_bytes == SIZE
 
 
+@pytest.mark.spec("O862")
 @pytest.mark.parametrize(("refuses", "expected"), [(False, {1: 45}), (True, {})])
 def test_channel_is_counted_before_a_lowered_limit_removes_messages(refuses, expected, counted):
-    """O862."""
     with start(with_gap("postgres"), Host(), max_bytes=30 * SIZE, refuse_when_full=refuses):
         assert counted == expected
 
 
+@pytest.mark.spec("O862")
 def test_cluster_node_with_a_gap_does_not_start():
-    """O862."""
     with pytest.raises(CorruptionError, match="expected all messages from 1 to 45"):
         Host().open(with_gap("postgres", is_clustered=True))

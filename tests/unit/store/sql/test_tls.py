@@ -62,8 +62,9 @@ def cipher(driver: str, text: str) -> object:
     return found
 
 
+@pytest.mark.spec("O563")
 def test_mysql_uses_tls_as_configured(mysql: str, authority_file: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """O563: only `tls=true` verifies the certificate, against the system's CAs."""
+    """Only `tls=true` verifies the certificate, against the system's CAs."""
     assert cipher("mysql", mysql) == ""
     assert cipher("mysql", f"{mysql}?tls=skip-verify") != ""
     assert cipher("mysql", f"{mysql}?tls=preferred") != ""
@@ -75,10 +76,10 @@ def test_mysql_uses_tls_as_configured(mysql: str, authority_file: str, monkeypat
         cipher("mysql", f"{mysql.replace(HOST, 'localhost')}?tls=true")
 
 
+@pytest.mark.spec("O564")
 def test_postgres_requires_tls_by_default_and_verifies_on_request(
     postgres: str, authority_file: str, tmp_path: Path
 ) -> None:
-    """O564."""
     assert cipher("postgres", postgres) != ""
     assert cipher("postgres", f"{postgres} sslmode=disable") == ""
     assert cipher("postgres", f"{postgres} sslmode=verify-full sslrootcert={authority_file}") != ""
@@ -87,8 +88,8 @@ def test_postgres_requires_tls_by_default_and_verifies_on_request(
         cipher("postgres", f"{postgres} sslmode=verify-ca sslrootcert={other}")
 
 
+@pytest.mark.spec("O563", "O564")
 def test_required_tls_never_falls_back_to_plain_text() -> None:
-    """O563, O564."""
     mysql, postgres = shared_server("mysql").created(), shared_server("postgres").created()
     assert cipher("mysql", f"{mysql}?tls=preferred") == ""
     for mode in ("true", "skip-verify"):

@@ -14,9 +14,9 @@ FOREVER = "messages are redelivered until they are acknowledged"
 DROPPED = "messages that reach max_deliveries are dropped"
 
 
+@pytest.mark.spec("O803")
 @pytest.mark.parametrize("is_terminal", [True, False])
 def test_progress_output_escapes_markup_and_control_sequences(monkeypatch, capsys, is_terminal):
-    """O803."""
     monkeypatch.setattr(moves, "LINE_INTERVAL_S", 0)
     for name in ("TTY_COMPATIBLE", "TTY_INTERACTIVE"):
         monkeypatch.setenv(name, str(int(is_terminal)))
@@ -34,6 +34,7 @@ def test_progress_output_escapes_markup_and_control_sequences(monkeypatch, capsy
     assert is_terminal or ": 0 of 4,000 messages" in err
 
 
+@pytest.mark.spec("O799")
 @pytest.mark.parametrize(
     ("max_deliveries", "dead_letters", "expected"),
     [
@@ -46,14 +47,14 @@ def test_progress_output_escapes_markup_and_control_sequences(monkeypatch, capsy
 def test_different_dead_letter_settings_of_the_recipient_are_reported(
     max_deliveries: int, dead_letters: str, expected: list[str]
 ) -> None:
-    """O799: a channel move warns if the destination cluster group has other dead-letter settings than the source."""
+    """A channel move warns if the destination cluster group has other dead-letter settings than the source."""
     before = DeadLetterSettings(max_deliveries=5, dead_letters="dead.a")
     after = DeadLetterSettings(max_deliveries=max_deliveries, dead_letters=dead_letters)
     assert list(differences("a", "us", before, after)) == [f'group "us" has {one}' for one in expected]
 
 
+@pytest.mark.spec("O799")
 def test_other_work_queue_settings_are_reported() -> None:
-    """O799."""
     before = DeadLetterSettings(max_deliveries=0, dead_letters="", switches=("refuse_when_full", "remove_acked"))
     after = DeadLetterSettings(max_deliveries=0, dead_letters="", switches=("remove_acked", "single_active"))
     assert list(differences("a", "us", before, after)) == [
@@ -62,8 +63,8 @@ def test_other_work_queue_settings_are_reported() -> None:
     ]
 
 
+@pytest.mark.spec("O799")
 def test_only_stricter_limits_are_reported() -> None:
-    """O799."""
     before = DeadLetterSettings(max_deliveries=0, dead_letters="", max_msgs=5, max_bytes=9, max_subs=9)
     after = DeadLetterSettings(max_deliveries=0, dead_letters="", max_msgs=6, max_subs=2, max_inactivity_ns=10**9)
     assert [one.partition(":")[0] for one in differences("a", "us", before, after)] == [
@@ -72,9 +73,10 @@ def test_only_stricter_limits_are_reported() -> None:
     ]
 
 
+@pytest.mark.spec("O799")
 @pytest.mark.parametrize(("length", "count"), [(239, 0), (240, 1)])
 def test_channel_move_warns_if_the_dead_letter_channel_name_is_too_long_for_forwarding(length: int, count: int) -> None:
-    """O799: dead letters for another cluster group wait in an internal channel.
+    """Dead letters for another cluster group wait in an internal channel.
 
     Its name is a prefix plus the name of the dead-letter channel, and must not exceed 255 bytes.
     """

@@ -33,6 +33,7 @@ def test_proposal_explains_why_no_leadership_is_transferred(state, machines, ref
     assert 'Cluster group "us" takes no part in channel moves, because its load is unknown.' in found.notes
 
 
+@pytest.mark.spec("O801")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("error", "home", "states"),
@@ -44,7 +45,6 @@ def test_proposal_explains_why_no_leadership_is_transferred(state, machines, ref
     ],
 )
 async def test_later_moves_continue_after_a_refusal_but_not_after_other_failures(monkeypatch, error, home, states):
-    """O801."""
     homes = {"x": "A", "y": "B", "z": "A"}
     moves = [PlannedMove(ChannelLoad(name, homes[name], 0.1), to) for name, to in ("xB", "yC", "zC")]
 

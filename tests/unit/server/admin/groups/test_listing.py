@@ -67,9 +67,9 @@ async def survey(replies):
     return await listing.survey(ScriptedLink(replies), "cluster", (), ())
 
 
+@pytest.mark.spec("O800")
 @pytest.mark.asyncio
 async def test_refusal_by_an_earlier_release_does_not_hide_the_other_groups():
-    """O800."""
     found = await survey(
         {"leader": [OLD], "server": [OLD, {"result": SERVER}], "group": [OLD, {"result": GROUP}], "peers": [PEERS]}
     )
@@ -80,17 +80,17 @@ async def test_refusal_by_an_earlier_release_does_not_hide_the_other_groups():
     assert any('group "old" are unknown: its leader is older' in line for line in listing.problems(found))
 
 
+@pytest.mark.spec("O800")
 @pytest.mark.asyncio
 async def test_groups_without_the_data_api_are_found_through_their_nodes():
-    """O800."""
     machines = [json.loads(machine_reply(group, "a")) for group in ("eu", "us")]
     found = await survey({"machines": machines, "eu.node.peers": [PEERS]})
     assert [(one.name, one.leader, bool(one.error)) for one in found] == [("eu", "a", False), ("us", None, True)]
 
 
+@pytest.mark.spec("O800", "O802")
 @pytest.mark.asyncio
 async def test_machine_option_may_name_nodes_of_a_group_that_does_not_respond():
-    """O800, O802."""
     link = ScriptedLink({"eu.node.peers": [PEERS]})
     found = await listing.survey(link, "cluster", ("eu", "us"), ["left=a,us/b"])
     assert [(one.machine, bool(one.error)) for one in found] == [("left", False), (None, True)]
@@ -110,9 +110,9 @@ async def test_finding_no_group_is_an_error(replies, error):
         await survey(replies)
 
 
+@pytest.mark.spec("O800")
 @pytest.mark.asyncio
 async def test_stalled_moves_unowned_channels_and_stale_copies_are_reported():
-    """O800."""
     group = GROUP | {"moves": [{"channel": "z", "donor": "us", "recipient": "eu"}], "unowned": ["u"], "stale": ["s"]}
     replies = {"leader": [OLD], "server": [{"result": SERVER}], "group": [{"result": group}], "peers": [PEERS]}
     text = "\n".join(listing.problems(await survey(replies)))
@@ -120,6 +120,7 @@ async def test_stalled_moves_unowned_channels_and_stale_copies_are_reported():
         assert part in text
 
 
+@pytest.mark.spec("O802")
 @pytest.mark.parametrize(
     ("reports", "expected"),
     [
@@ -130,7 +131,7 @@ async def test_stalled_moves_unowned_channels_and_stale_copies_are_reported():
     ],
 )
 def test_only_the_boot_id_identifies_a_machine(reports, expected):
-    """O802: containers on one machine have different host names, and different machines may have the same one."""
+    """Containers on one machine have different host names, and different machines may have the same one."""
     found = reported_machines(
         [
             MachineReport(group="eu", node_id=str(n), host=host, boot_id=boot_id)

@@ -28,6 +28,7 @@ def loads_of(channels, groups="ABC"):
     return {group: sum(one.load for one in channels if one.group == group) for group in groups}
 
 
+@pytest.mark.spec("O801")
 @pytest.mark.parametrize(
     ("groups", "channels", "moves", "note"),
     [
@@ -45,7 +46,6 @@ def loads_of(channels, groups="ABC"):
     ],
 )
 def test_plan_has_the_expected_moves_and_a_second_run_proposes_none(groups, channels, moves, note):
-    """O801."""
     plan = plan_moves(loads_of(channels, groups), channels, 10)
     assert [f"{one.channel.name} to {one.recipient}" for one in plan.moves] == moves
     assert [note in one for one in plan.notes] == ([True] if note else [])
@@ -62,8 +62,8 @@ def test_smallest_of_equally_useful_channels_moves():
     assert [one.channel.name for one in plan_moves(loads_of(channels, "AB"), channels, 10).moves] == ["y"]
 
 
+@pytest.mark.spec("O801")
 def test_refused_move_is_replanned_with_the_next_least_busy_group_or_another_channel():
-    """O801."""
     channels, refused = [ChannelLoad("x", "A", 0.3), ChannelLoad("y", "A", 0.25, 1)], []
     while moves := plan_moves({"A": 0.8, "B": 0.0, "C": 0.1}, channels, 1, refused).moves:
         refused += moves
@@ -79,10 +79,11 @@ def test_number_of_moves_is_limited():
 ROWS = st.lists(st.tuples(st.sampled_from("ABC"), st.floats(0, 0.5), st.integers(0, 9), st.booleans()), max_size=12)
 
 
+@pytest.mark.spec("O801")
 @pytest.mark.slow
 @given(ROWS)
 def test_rebalancing_never_raises_the_highest_load_and_converges(rows):
-    """O801: the test plans and applies channel moves between cluster groups until the planner proposes no more."""
+    """The test plans and applies channel moves between cluster groups until the planner proposes no more."""
     channels = [ChannelLoad(str(number), *row) for number, row in enumerate(rows)]
     seen = []
     while True:
@@ -137,9 +138,9 @@ def test_transfers_spread_the_leaders_over_the_machines(groups, expected):
     assert [(one.group, one.successor) for one in plan_transfers(placements_of(*groups))] == expected
 
 
+@pytest.mark.spec("O801")
 @given(st.lists(st.lists(st.sampled_from("abcd"), min_size=1, max_size=3, unique=True), max_size=5))
 def test_transfers_spread_the_leaders_as_evenly_as_possible(groups):
-    """O801."""
 
     def spread(machines):
         return sorted(Counter(machines).values(), reverse=True)

@@ -11,6 +11,7 @@ SOURCE = MIRROR.model_copy(update={"direction": "from"})
 EU, US = (ServerInfo(name=n, group=n, is_partitioned=True, known_groups=[], has_jetstream=True) for n in ("eu", "us"))
 
 
+@pytest.mark.spec("O750")
 @pytest.mark.parametrize(
     ("eu", "us", "rows", "reason"),
     [
@@ -29,7 +30,6 @@ EU, US = (ServerInfo(name=n, group=n, is_partitioned=True, known_groups=[], has_
     ],
 )
 def test_mirror_and_source_entries_that_no_server_runs_are_reported(eu, us, rows, reason) -> None:
-    """O750."""
     errors, warnings = not_running([Inventory(EU, **eu), Inventory(US, channels=["a"], **us)], rows)
     found, others = (warnings, errors) if eu == {"mirror": ["*"]} else (errors, warnings)
     assert others == []

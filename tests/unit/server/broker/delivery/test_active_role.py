@@ -3,6 +3,8 @@
 from contextlib import contextmanager
 from dataclasses import replace
 
+import pytest
+
 from server.config.model import StoreLimits
 from tests.support.leader_harness import leading
 
@@ -19,8 +21,8 @@ def reload(leader, *, single_active):
     leader.leadership.adopt_limits(leader.options.limits.model_copy(update={"single_active": single_active}))
 
 
+@pytest.mark.spec("B481")
 def test_an_unreachable_next_active_member_gets_the_pending_messages_first_when_it_returns():
-    """B481."""
     with leading(limits=StoreLimits(single_active=True), hb_interval_ns=10**15) as leader:
         first, publisher = leader.client("a"), leader.client("publisher")
         first.subscribe("foo", "a", group="g", max_in_flight=600)
@@ -37,8 +39,9 @@ def test_an_unreachable_next_active_member_gets_the_pending_messages_first_when_
         assert [int(str(one).partition("r")[0]) for one in leader.seqs("b")] == list(range(1, 603))
 
 
+@pytest.mark.spec("B482")
 def test_messages_are_redelivered_if_a_reload_disables_single_active_during_a_failover():
-    """B482: with `single_active`, one queue member gets all messages. Here both members have stopped responding."""
+    """With `single_active`, one queue member gets all messages. Here both members have stopped responding."""
     with two_members(StoreLimits(single_active=True, max_deliveries=5), ack_wait_s=2) as (leader, clients, _):
         (dispatcher,) = leader.leadership.components.delivery.dispatchers.values()
         leader.silent |= {"hb.a", "hb.b"}
@@ -51,8 +54,9 @@ def test_messages_are_redelivered_if_a_reload_disables_single_active_during_a_fa
         assert "1r1" in leader.seqs("a") + leader.seqs("b")
 
 
+@pytest.mark.spec("B483")
 def test_standby_queue_member_gets_nothing_right_after_a_reload_enables_single_active_again():
-    """B483: with `single_active`, one queue member gets all messages and the others are standbys.
+    """With `single_active`, one queue member gets all messages and the others are standbys.
 
     The server remembers the active member while the option is off, so no message reaches a standby while a new one is
     being chosen.
@@ -71,8 +75,9 @@ def test_standby_queue_member_gets_nothing_right_after_a_reload_enables_single_a
         assert (leader.seqs("a"), leader.seqs("b")) == ([3], [])
 
 
+@pytest.mark.spec("B480")
 def test_first_queue_member_stays_active_through_a_crash_although_the_write_buffer_was_full():
-    """B480: the choice of the active member must be stored even while nothing can be sent to NATS.
+    """The choice of the active member must be stored even while nothing can be sent to NATS.
 
     The first member ignores heartbeats, so a leader that chose again would prefer the second.
     """
@@ -88,8 +93,8 @@ def test_first_queue_member_stays_active_through_a_crash_although_the_write_buff
         assert leader.seqs("a") == [1]
 
 
+@pytest.mark.spec("B482")
 def test_unresponsive_active_queue_member_is_replaced_after_its_ack_wait_despite_a_longer_backoff():
-    """B482."""
     limits = StoreLimits(single_active=True, redelivery_backoff_ns=(60 * 10**9,))
     with two_members(limits, ack_wait_s=1) as (leader, clients, _):
         clients[0].publish("foo")

@@ -13,8 +13,8 @@ def leader():
         yield leader
 
 
+@pytest.mark.spec("B458")
 def test_redelivery_to_a_queue_member_busy_with_an_older_message_does_not_count_towards_max_deliveries(leader):
-    """B458."""
     me = leader.client()
     me.subscribe("foo", "slow", group="g", ack_wait_s=30)
     me.publish("foo")
@@ -27,12 +27,13 @@ def test_redelivery_to_a_queue_member_busy_with_an_older_message_does_not_count_
     assert attempts(leader, 2) == 1
 
 
+@pytest.mark.spec("B458")
 @KINDS
 @pytest.mark.parametrize("older", ["new", "restarted", "in progress"])
 def test_backoff_that_expires_during_the_ack_wait_of_an_older_message_does_not_count_towards_max_deliveries(
     leader, group, older
 ):
-    """B458: the subscriber may still be processing the older message."""
+    """The subscriber may still be processing the older message."""
     me = leader.client()
     sub = me.subscribe("foo", "in", group=group, ack_wait_s=10)
     me.publish("foo", 3)
@@ -47,9 +48,10 @@ def test_backoff_that_expires_during_the_ack_wait_of_an_older_message_does_not_c
     assert attempts(leader, 3) == 1
 
 
+@pytest.mark.spec("B458")
 @KINDS
 def test_backoff_does_not_count_towards_max_deliveries_if_an_older_message_times_out_in_the_same_check(leader, group):
-    """B458: a full write buffer delays the check until message 2's backoff and message 1's ack wait have expired."""
+    """A full write buffer delays the check until message 2's backoff and message 1's ack wait have expired."""
     me = leader.client()
     me.subscribe("foo", "in", group=group, ack_wait_s=10)
     me.publish("foo", 2)
@@ -62,9 +64,9 @@ def test_backoff_does_not_count_towards_max_deliveries_if_an_older_message_times
     assert (attempts(leader, 1), attempts(leader, 2)) == (1, 1)
 
 
+@pytest.mark.spec("B458")
 @KINDS
 def test_expired_backoff_counts_towards_max_deliveries_if_all_older_messages_are_in_a_nak_delay(leader, group):
-    """B458."""
     me = leader.client()
     me.subscribe("foo", "in", group=group, ack_wait_s=10)
     me.publish("foo", 300)
@@ -75,12 +77,13 @@ def test_expired_backoff_counts_towards_max_deliveries_if_all_older_messages_are
     assert given_up(leader) == [299]
 
 
+@pytest.mark.spec("B440", "B458")
 @KINDS
 @pytest.mark.parametrize(("count", "expected"), [(3, 2), (4, 1)])
 def test_at_the_search_limit_a_backoff_counts_towards_max_deliveries_only_if_nothing_else_is_in_flight(
     leader, group, count, expected, monkeypatch
 ):
-    """B440, B458: the server checks only a few older messages to see whether the subscriber is busy with one."""
+    """The server checks only a few older messages to see whether the subscriber is busy with one."""
     monkeypatch.setattr("server.broker.delivery.retries.SEARCH_MAX", 2)
     me = leader.client()
     me.subscribe("foo", "in", group=group, ack_wait_s=10)
@@ -92,8 +95,8 @@ def test_at_the_search_limit_a_backoff_counts_towards_max_deliveries_only_if_not
     assert attempts(leader, count) == expected
 
 
+@pytest.mark.spec("B458")
 def test_short_backoff_is_an_attempt_if_another_queue_member_holds_the_older_message(leader):
-    """B458."""
     leader.client("you").subscribe("foo", "other", group="g", ack_wait_s=30, max_in_flight=1)
     me = leader.client()
     me.publish("foo")
@@ -104,10 +107,11 @@ def test_short_backoff_is_an_attempt_if_another_queue_member_holds_the_older_mes
     assert given_up(leader) == [2]
 
 
+@pytest.mark.spec("B458", "B461")
 @KINDS
 @pytest.mark.parametrize("is_extended", [False, True])
 def test_expired_ack_wait_is_not_an_attempt_while_an_older_message_waits_behind_a_job_in_progress(group, is_extended):
-    """B458, B461: the redelivery of message 1 is behind message 3, whose request restarts only that ack wait."""
+    """The redelivery of message 1 is behind message 3, whose request restarts only that ack wait."""
     with leading(limits=limits(3), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", group=group, ack_wait_s=10)

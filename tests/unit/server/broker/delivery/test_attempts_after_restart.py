@@ -20,8 +20,9 @@ def restart(leader):
     leader.restart()
 
 
+@pytest.mark.spec("B279", "B458")
 def test_ack_of_a_departed_queue_member_does_not_count_the_messages_of_another_as_failed_after_a_restart(leader):
-    """B279, B458: the remaining member has skipped no message, so only its oldest one reaches `max_deliveries`."""
+    """The remaining member has skipped no message, so only its oldest one reaches `max_deliveries`."""
     me = leader.client()
     me.subscribe("foo", "stays", group="g", ack_wait_s=1, max_in_flight=3)
     me.publish("foo", 3)
@@ -34,9 +35,9 @@ def test_ack_of_a_departed_queue_member_does_not_count_the_messages_of_another_a
     assert given_up(leader) == [1]
 
 
+@pytest.mark.spec("B279", "B458")
 @KINDS
 def test_ack_before_a_durable_was_resumed_does_not_count_against_the_new_subscriber(leader, group):
-    """B279, B458."""
     me = leader.client()
     old = me.subscribe("foo", "old", group=group, durable="d")
     me.publish("foo", 4)
@@ -48,10 +49,11 @@ def test_ack_before_a_durable_was_resumed_does_not_count_against_the_new_subscri
     assert given_up(leader) == [1]
 
 
+@pytest.mark.spec("B279", "B458")
 @KINDS
 @pytest.mark.parametrize(("is_busy", "expected"), [(False, {1: 3, 2: 6, 3: 9}), (True, {1: 3, 2: 3, 3: 3})])
 def test_skipped_messages_become_dead_letters_after_a_restart(group, is_busy, expected):
-    """B279, B458: only the oldest message's deliveries count as failed, until the subscriber acks a new message."""
+    """Only the oldest message's deliveries count as failed, until the subscriber acks a new message."""
     with leading(limits=limits(3), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", group=group, ack_wait_s=1)
@@ -67,8 +69,9 @@ def test_skipped_messages_become_dead_letters_after_a_restart(group, is_busy, ex
         assert given_up(leader) == [1, 2, 3]
 
 
+@pytest.mark.spec("B458")
 def test_acks_of_deliveries_from_before_a_restart_restart_the_ack_wait_of_a_reassigned_message(leader):
-    """B458: message 1 is reassigned to a queue member that must first process messages 2 to 4 from its buffer."""
+    """Message 1 is reassigned to a queue member that must first process messages 2 to 4 from its buffer."""
     me = leader.client()
     me.subscribe("foo", "leaves", group="g", max_in_flight=1)
     me.publish("foo")
@@ -83,8 +86,9 @@ def test_acks_of_deliveries_from_before_a_restart_restart_the_ack_wait_of_a_reas
     assert given_up(leader) == []
 
 
+@pytest.mark.spec("B248", "B458")
 def test_delivery_counts_as_failed_only_a_full_ack_wait_after_another_queue_member_acks_the_older_message(leader):
-    """B248, B458: the second member holds messages 1 and 3, and the first member acks message 1 after a restart."""
+    """The second member holds messages 1 and 3, and the first member acks message 1 after a restart."""
     me = leader.client()
     first = me.subscribe("foo", "first", group="g", ack_wait_s=1, max_in_flight=1)
     me.publish("foo")

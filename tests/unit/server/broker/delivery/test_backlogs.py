@@ -57,12 +57,13 @@ def numbers(leader, inbox):
     return [message.sequence for message in leader.received(inbox)]
 
 
+@pytest.mark.spec("B284", "B455")
 @pytest.mark.parametrize("group", ["", "workers"])
 @pytest.mark.parametrize("runs", [1, 2], ids=["interrupted", "suspects"])
 @pytest.mark.parametrize("load_s", [0.01, 0.7])
 @pytest.mark.parametrize("max_deliveries", [0, 5])
 def test_resumed_durable_gets_cold_messages_in_order(monkeypatch, max_deliveries, load_s, runs, group):
-    """B284, B455: also if a read takes longer than a sign of life is valid."""
+    """Also if a read takes longer than a sign of life is valid."""
     with leading(limits=StoreLimits(max_deliveries=max_deliveries)) as leader:
         me, options = leader.client(), {"durable": "d", "group": group, "ack_wait_s": 100}
         me.publish("jobs", 12, JOB)
@@ -83,9 +84,10 @@ def test_resumed_durable_gets_cold_messages_in_order(monkeypatch, max_deliveries
         assert found == list(range(1, 13))
 
 
+@pytest.mark.spec("B284")
 @pytest.mark.parametrize("is_cold", [False, True])
 def test_new_messages_wait_for_those_that_were_parked_behind_a_suspect(monkeypatch, is_cold):
-    """B284: they are more than one step can send."""
+    """They are more than one step can send."""
     with leading(limits=StoreLimits(max_deliveries=5)) as leader:
         me, found = leader.client(), []
         me.publish("jobs", 70, JOB)
@@ -173,8 +175,9 @@ def test_reader_that_a_limit_overtakes_in_the_queue_keeps_its_place(monkeypatch)
         assert (numbers(leader, "in4"), numbers(leader, "in5"), leader.store.unreadable) == ([3], [4], {})
 
 
+@pytest.mark.spec("B278", "B284")
 def test_message_that_cannot_be_given_up_keeps_its_place_while_it_is_read(monkeypatch):
-    """B278, B284: only the first message has had its attempts, and only the second is in memory."""
+    """Only the first message has had its attempts, and only the second is in memory."""
     with leading(limits=StoreLimits(max_deliveries=1, dead_letters="jobs")) as leader:
         me = leader.client()
         me.publish("jobs", 1, JOB)
@@ -190,8 +193,9 @@ def test_message_that_cannot_be_given_up_keeps_its_place_while_it_is_read(monkey
         assert numbers(leader, "in") == [1, 2]
 
 
+@pytest.mark.spec("B278")
 def test_step_can_read_a_load_twice_that_exceeds_every_cache(monkeypatch):
-    """B278: a message that cannot be given up is read for that attempt, and again for its redelivery."""
+    """A message that cannot be given up is read for that attempt, and again for its redelivery."""
     with leading(limits=StoreLimits(max_deliveries=1, dead_letters="jobs")) as leader:
         me = leader.client()
         me.publish("jobs", 2, JOB)
@@ -226,10 +230,11 @@ def test_request_that_needs_two_loads_keeps_the_first_while_it_waits_for_the_sec
         assert [answer["result"]["first"] for answer in answers(leader)] == [4]
 
 
+@pytest.mark.spec("B273", "B284")
 @pytest.mark.parametrize("group", ["", "workers"])
 @pytest.mark.parametrize("runs", [1, 2], ids=["interrupted", "suspects"])
 def test_resumed_durable_keeps_its_order_through_a_database_outage(monkeypatch, runs, group):
-    """B273, B284: the new messages are in memory, and the pending ones cannot be read for a while."""
+    """The new messages are in memory, and the pending ones cannot be read for a while."""
     with leading(limits=StoreLimits(max_deliveries=5)) as leader:
         me, options = leader.client(), {"durable": "d", "group": group, "ack_wait_s": 100}
         me.publish("jobs", 3, JOB)

@@ -31,9 +31,9 @@ def holder(leader):
     return Client(leader, names[-1])
 
 
+@pytest.mark.spec("B455")
 @pytest.mark.parametrize("verb", ["close", "subclose", "unsub"])
 def test_scaling_down_costs_a_job_no_attempt(single_active, verb):
-    """B455."""
     with pool(7, single_active) as leader:
         for _ in range(6):
             worker = holder(leader)
@@ -45,9 +45,9 @@ def test_scaling_down_costs_a_job_no_attempt(single_active, verb):
         assert attempts(leader, 1) == 0
 
 
+@pytest.mark.spec("B455")
 @pytest.mark.parametrize(("is_restarted", "expected"), [(False, 1), (True, 0)])
 def test_scaling_up_and_down_costs_a_suspect_at_most_one_attempt(single_active, is_restarted, expected):
-    """B455."""
     with pool(2, single_active) as leader:
         for _ in range(2):
             holder(leader).close()
@@ -64,8 +64,8 @@ def test_scaling_up_and_down_costs_a_suspect_at_most_one_attempt(single_active, 
         assert attempts(leader, 1) == expected
 
 
+@pytest.mark.spec("B455")
 def test_crashes_of_old_members_count(single_active):
-    """B455."""
     with pool(7, single_active) as leader:
         for _ in range(5):
             leader.leadership.components.clients.time_out(holder(leader).client_id)
@@ -73,9 +73,10 @@ def test_crashes_of_old_members_count(single_active):
         assert given_up(leader) == [1]
 
 
+@pytest.mark.spec("B455")
 @pytest.mark.parametrize(("size", "closes"), [(1, 5), (2, 8), (7, 8)])
 def test_workers_that_fail_close_and_restart_reach_max_deliveries(single_active, size, closes):
-    """B455: in a pool, the job has always moved on by the time that its worker is back."""
+    """In a pool, the job has always moved on by the time that its worker is back."""
     with pool(size, single_active) as leader:
         for _ in range(closes):
             worker = holder(leader)

@@ -1,12 +1,15 @@
 """Redelivery to a queue group whose paced client has just caught up."""
 
+import pytest
+
 from server.broker.delivery.pacing import LIMIT_MIN_BYTES
 from server.broker.delivery.probes import PROBE, Probes
 from tests.support.leader_harness import leading
 
 
+@pytest.mark.spec("B465")
 def test_due_message_is_redelivered_if_the_queue_group_runs_before_it_is_notified(monkeypatch):
-    """B465: the end of a congestion reaches the dispatchers in a later loop iteration."""
+    """The end of a congestion reaches the dispatchers in a later loop iteration."""
     handle = Probes.handle
     monkeypatch.setattr(Probes, "handle", lambda *_, **__: None)  # the client is slow to answer
     with leading(pacing="always") as leader:

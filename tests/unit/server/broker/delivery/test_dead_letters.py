@@ -19,10 +19,10 @@ def _every_delivery_is_an_attempt(monkeypatch):
     monkeypatch.setattr("server.broker.delivery.attempts.SubscriberBuffer.is_attempt", lambda *_: True)
 
 
+@pytest.mark.spec("B276")
 @pytest.mark.parametrize("group", ["", "g"])
 @pytest.mark.parametrize("durable", ["", "d"])
 def test_an_unacked_message_is_dead_lettered_with_its_origin_after_max_deliveries(group, durable):
-    """B276."""
     with leading(limits=limits(), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", ack_wait_s=1, group=group, durable=durable)
@@ -38,9 +38,9 @@ def test_an_unacked_message_is_dead_lettered_with_its_origin_after_max_deliverie
         assert (delivery.totals.dead_letters, delivery.totals.dropped, delivery.totals.lost) == (1, 0, 0)
 
 
+@pytest.mark.spec("B276")
 @pytest.mark.parametrize(("target", "outcome"), [("dead", 'is moved to "dead"'), ("", "is dropped")])
 def test_dead_letters_are_logged_once_per_minute_for_each_subscription(target, outcome, caplog):
-    """B276."""
     caplog.set_level("INFO", "server.broker.delivery")
     with leading(limits=limits(2, target), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
@@ -51,9 +51,9 @@ def test_dead_letters_are_logged_once_per_minute_for_each_subscription(target, o
         assert [one.getMessage() for one in caplog.records if one.name.startswith("server.broker.delivery")] == [text]
 
 
+@pytest.mark.spec("B277")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_a_dead_letter_and_the_ack_of_its_original_share_one_log_entry(group):
-    """B277."""
     with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", ack_wait_s=1, group=group)
@@ -83,9 +83,9 @@ def test_a_dead_letter_and_the_ack_of_its_original_share_one_log_entry(group):
         assert len(letters(leader)) == 3
 
 
+@pytest.mark.spec("B276")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_many_messages_are_dead_lettered_in_order_over_several_time_slices(group):
-    """B276."""
     with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=1, group=group, max_in_flight=5000)
@@ -123,8 +123,8 @@ def acked(entry):
 # ---- messages that are not dead-lettered
 
 
+@pytest.mark.spec("B276")
 def test_without_a_dead_letter_channel_the_message_is_dropped_and_counted():
-    """B276."""
     with leading(limits=limits(2, ""), hb_interval_ns=NEVER_NS) as leader:
         sub = leader.client().subscribe("foo", "in", ack_wait_s=1, max_in_flight=1)
         leader.client("you").publish("foo", 2)
@@ -135,10 +135,11 @@ def test_without_a_dead_letter_channel_the_message_is_dropped_and_counted():
         assert set(leader.store.state.channels) == {"foo"}
 
 
+@pytest.mark.spec("B278")
 @pytest.mark.parametrize("group", ["", "g"])
 @pytest.mark.parametrize("dead_letters", ["dead.{channel}", ""])
 def test_max_deliveries_does_not_apply_to_dead_letters(group, dead_letters):
-    """B278: if it applied, a dead letter could be dropped, or circulate between channels."""
+    """If it applied, a dead letter could be dropped, or circulate between channels."""
     policies = {
         "foo": ChannelLimits(dead_letters="dead.foo"),
         "dead.>": ChannelLimits(dead_letters=dead_letters or None),
@@ -155,8 +156,8 @@ def test_max_deliveries_does_not_apply_to_dead_letters(group, dead_letters):
         assert set(leader.store.state.channels) == {"foo", "dead.foo"}
 
 
+@pytest.mark.spec("B278")
 def test_a_channel_that_is_its_own_dead_letter_channel_keeps_redelivering():
-    """B278."""
     with leading(limits=limits(1, "foo"), hb_interval_ns=NEVER_NS) as leader:
         leader.client().subscribe("foo", "in", ack_wait_s=1)
         leader.client("you").publish("foo")
@@ -165,9 +166,10 @@ def test_a_channel_that_is_its_own_dead_letter_channel_keeps_redelivering():
         assert leader.channel("foo").last_seq == 1
 
 
+@pytest.mark.spec("B278")
 @pytest.mark.parametrize("reason", ["too many channels", "disk", "name", "size"])
 def test_a_message_that_cannot_be_dead_lettered_waits_and_the_reason_is_logged(reason, caplog):
-    """B278: the reason is logged once for all messages. They are dead-lettered as soon as that becomes possible."""
+    """The reason is logged once for all messages. They are dead-lettered as soon as that becomes possible."""
     target = "x" * 252 + ".{channel}" if reason == "name" else "dead.{channel}"
     data = b"x" * (1024 * 1024 - 64) if reason == "size" else b"data"
     everywhere = limits(2, target, max_channels=1 if reason == "too many channels" else 100)
@@ -200,10 +202,10 @@ def test_a_message_that_cannot_be_dead_lettered_waits_and_the_reason_is_logged(r
 # ---- while a dead letter is being committed
 
 
+@pytest.mark.spec("B277", "B239")
 @pytest.mark.parametrize("group", ["", "g"])
 @pytest.mark.parametrize("durable", ["", "d"])
 def test_a_resumed_durable_does_not_get_the_messages_that_are_being_dead_lettered(group, durable):
-    """B277, B239."""
     with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", ack_wait_s=1, group=group, durable=durable, max_in_flight=2)
@@ -222,8 +224,8 @@ def test_a_resumed_durable_does_not_get_the_messages_that_are_being_dead_lettere
         assert [letter.sequence for letter, _ in letters(leader)] == [1, 2]
 
 
+@pytest.mark.spec("B277", "B312")
 def test_messages_being_dead_lettered_are_not_reassigned_when_their_member_leaves():
-    """B277, B312."""
     with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "a", ack_wait_s=1, group="g")
@@ -243,10 +245,10 @@ def test_messages_being_dead_lettered_are_not_reassigned_when_their_member_leave
 # ---- restarts
 
 
+@pytest.mark.spec("B277", "B279")
 @pytest.mark.parametrize("group", ["", "g"])
 @pytest.mark.parametrize("is_committed", [False, True])
 def test_a_crash_during_dead_lettering_neither_loses_nor_duplicates_a_dead_letter(group, is_committed):
-    """B277, B279."""
     with leading(limits=limits(2), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=1, group=group)
@@ -266,10 +268,11 @@ def test_a_crash_during_dead_lettering_neither_loses_nor_duplicates_a_dead_lette
         assert [letter.sequence for letter, _ in letters(leader)] == [1, 2, 3]
 
 
+@pytest.mark.spec("B279")
 @pytest.mark.parametrize("group", ["", "g"])
 @pytest.mark.parametrize("is_clean", [False, True])
 def test_a_new_leader_redelivers_a_message_once_before_dropping_it_for_max_deliveries(group, is_clean):
-    """B279: the previous leader's delivery may never have arrived, or its ack may have been lost."""
+    """The previous leader's delivery may never have arrived, or its ack may have been lost."""
     with leading(limits=limits(1, ""), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=1, group=group)
@@ -283,9 +286,10 @@ def test_a_new_leader_redelivers_a_message_once_before_dropping_it_for_max_deliv
         assert leader.leadership.components.delivery.context.totals.dropped == 2
 
 
+@pytest.mark.spec("O795")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_detaching_a_channel_for_a_move_replicates_the_delivery_attempts_of_all_pending_messages(group, monkeypatch):
-    """O795: the test lowers a limit so that the attempt counts do not fit into one log operation."""
+    """The test lowers a limit so that the attempt counts do not fit into one log operation."""
     monkeypatch.setattr("server.broker.delivery.dispatcher.TALLIES_MAX", 2)
     with leading(limits=limits(5), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()

@@ -10,9 +10,9 @@ from tests.support.effort import seeds
 from tests.support.leader_harness import leading
 
 
+@pytest.mark.spec("B230", "B232", "B260", "B394", "B451", "B465")
 @seeds(quick=10, slow=60)
 def test_fan_out_delivers_the_same_as_serving_each_subscription_separately(seed, monkeypatch):
-    """B230, B232, B260, B394, B451, B465."""
     together = transcript(seed)
     monkeypatch.setattr(fan_out, "DELIVERIES_MAX", 0)
     assert together == transcript(seed)
@@ -40,8 +40,8 @@ def test_fan_out_stops_exactly_at_each_limit(owner, field, passes, stops):
         assert list(waiting) == [second, third]
 
 
+@pytest.mark.spec("B260")
 def test_message_sent_just_after_the_timer_found_nothing_pending_is_still_redelivered():
-    """B260."""
     with leading() as leader:
         me = leader.client()
         records = [me.subscribe("foo", inbox, ack_wait_s=1) for inbox in "ab"]
@@ -54,11 +54,11 @@ def test_message_sent_just_after_the_timer_found_nothing_pending_is_still_redeli
         assert leader.seqs("b") == [1, 2, 3, "3r1"]
 
 
+@pytest.mark.spec("B440")
 @pytest.mark.parametrize(
     ("name", "limit", "reads"), [("DELIVERIES_MAX", 256, 1), ("DELIVERIES_MAX", 4, 2), ("STEP_MAX_BYTES", 1100, 5)]
 )
 def test_one_read_serves_a_bounded_number_of_subscriptions(monkeypatch, name, limit, reads):
-    """B440."""
     monkeypatch.setattr(fan_out, name, limit)
     with leading() as leader:
         me = leader.client()
@@ -73,9 +73,10 @@ def test_one_read_serves_a_bounded_number_of_subscriptions(monkeypatch, name, li
         assert len(calls) == reads
 
 
+@pytest.mark.spec("B363", "B394")
 @pytest.mark.parametrize(("end", "expected"), [("crash", ["1r1", "2r1", 3]), ("stop", ["2r1", 3])])
 def test_a_new_leader_sends_pending_messages_as_redeliveries_before_new_messages(end, expected):
-    """B363, B394: the new message is published before the leader has sent anything to the recovered subscriptions."""
+    """The new message is published before the leader has sent anything to the recovered subscriptions."""
     with leading() as leader:
         me = leader.client()
         first, second = (me.subscribe("foo", inbox, ack_wait_s=1) for inbox in "ab")

@@ -31,8 +31,8 @@ def seqs_in_order(leader, *inboxes):
 # ---- NATS is disconnected, or the write buffer is full
 
 
+@pytest.mark.spec("B236")
 def test_messages_are_held_while_nats_is_disconnected_and_then_sent_unflagged(leader):
-    """B236."""
     me = leader.client()
     sub = me.subscribe("foo", "in")
     leader.log.is_applying_at_once = False
@@ -48,8 +48,8 @@ def test_messages_are_held_while_nats_is_disconnected_and_then_sent_unflagged(le
     assert sub.last_sent == 0
 
 
+@pytest.mark.spec("B236")
 def test_a_redelivery_that_is_due_while_nats_is_disconnected_is_sent_on_reconnect(leader):
-    """B236."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo", 2)
@@ -64,8 +64,8 @@ def test_a_redelivery_that_is_due_while_nats_is_disconnected_is_sent_on_reconnec
     assert leader.seqs("in") == ["1r2", "2r2"]
 
 
+@pytest.mark.spec("B236")
 def test_redelivery_continues_without_duplicates_when_the_write_buffer_drains(leader, monkeypatch):
-    """B236."""
     monkeypatch.setattr(context_module, "FLUSH_BYTES", 100)
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
@@ -84,8 +84,8 @@ def test_redelivery_continues_without_duplicates_when_the_write_buffer_drains(le
     assert got + leader.seqs("in") == ["1r1", "2r1", "3r1", "4r1"]
 
 
+@pytest.mark.spec("B236")
 def test_a_full_write_buffer_stops_delivery_until_it_drains(leader):
-    """B236."""
     me = leader.client()
     me.subscribe("foo", "in")
     leader.nats.is_writable = False
@@ -109,8 +109,8 @@ def test_size_of_one_write_to_nats_is_bounded_however_many_subscriptions_there_a
     assert sum(map(len, writes)) > 40 * 8 * 120 * KIB
 
 
+@pytest.mark.spec("B241")
 def test_a_nearly_full_write_buffer_starves_no_subscription(leader, monkeypatch):
-    """B241."""
     monkeypatch.setattr(dispatcher_module, "STEP_MAX_BYTES", 5 * KIB)
     monkeypatch.setattr(context_module, "FLUSH_BYTES", 5 * KIB)
     me = leader.client()
@@ -164,8 +164,8 @@ def count_looks(leader):
 # ---- fairness
 
 
+@pytest.mark.spec("B241")
 def test_subscriptions_with_long_backlogs_are_served_in_alternating_time_slices(leader, monkeypatch):
-    """B241."""
     monkeypatch.setattr(dispatcher_module, "STEP_MAX_BYTES", 3 * KIB)
     monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
     me = leader.client()
@@ -184,8 +184,8 @@ def test_subscriptions_with_long_backlogs_are_served_in_alternating_time_slices(
     assert len(runs) >= 14
 
 
+@pytest.mark.spec("B241")
 def test_one_time_slice_sends_at_most_step_max_bytes_to_a_subscription(leader, monkeypatch):
-    """B241."""
     monkeypatch.setattr(dispatcher_module, "STEP_MAX_BYTES", 3 * KIB)
     monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
     me = leader.client()
@@ -204,8 +204,8 @@ def test_one_time_slice_sends_at_most_step_max_bytes_to_a_subscription(leader, m
     assert max(counts) <= 4
 
 
+@pytest.mark.spec("B253")
 def test_delivery_progress_is_replicated_even_when_no_client_request_follows(leader, monkeypatch):
-    """B253."""
     monkeypatch.setattr(dispatcher_module, "STEP_MAX_BYTES", 3 * KIB)
     monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
     me = leader.client()
@@ -218,8 +218,8 @@ def test_delivery_progress_is_replicated_even_when_no_client_request_follows(lea
 # ---- the bound of what may be sent before it is replicated
 
 
+@pytest.mark.spec("B394")
 def test_delivery_runs_at_most_send_ahead_max_messages_ahead_of_the_replicated_position(leader, monkeypatch):
-    """B394."""
     monkeypatch.setattr(dispatcher_module, "SEND_AHEAD_MAX", 10)
     me = leader.client()
     me.publish("foo", 25)
@@ -233,9 +233,10 @@ def test_delivery_runs_at_most_send_ahead_max_messages_ahead_of_the_replicated_p
     assert sent[:3] == [list(range(1, 11)), list(range(11, 21)), list(range(21, 26))]
 
 
+@pytest.mark.spec("B394", "B420", "O522")
 @pytest.mark.parametrize("group", ["", "workers"])
 def test_delivery_pauses_until_the_record_of_earlier_deliveries_is_known_to_be_committed(leader, monkeypatch, group):
-    """B394, B420, O522: the leader may send only a limited number of messages beyond those recorded as sent.
+    """The leader may send only a limited number of messages beyond those recorded as sent.
 
     With an SQL store, such a record is visible before it is committed, and must not count yet because a crash would
     lose it.
@@ -253,8 +254,9 @@ def test_delivery_pauses_until_the_record_of_earlier_deliveries_is_known_to_be_c
     assert (leader.seqs("in"), leader.leadership.components.watchdog.found) == ([], 0)
 
 
+@pytest.mark.spec("B394")
 def test_delivery_waits_for_replication_after_it_skips_many_removed_messages(monkeypatch):
-    """B394: the leader may send only a limited range of sequences beyond a subscription's replicated position.
+    """The leader may send only a limited range of sequences beyond a subscription's replicated position.
 
     The next leader flags only those as redelivered. Skipping messages that `max_msgs` removed can exceed that limit.
     """
@@ -274,9 +276,10 @@ def test_delivery_waits_for_replication_after_it_skips_many_removed_messages(mon
         assert leader.seqs("in") == [96, 97, 98, 99, 100]
 
 
+@pytest.mark.spec("O545")
 @pytest.mark.parametrize("read_buffer_size", [0, 1, 50, 10**6])
 def test_read_buffer_size_limits_each_read_but_does_not_affect_delivery(read_buffer_size, monkeypatch):
-    """O545: a size of 0 means one message per read."""
+    """A size of 0 means one message per read."""
     counts = []
     read = StoreReader.read_messages
 

@@ -33,8 +33,8 @@ def got(leader, inboxes):
 # ---- distribution
 
 
+@pytest.mark.spec("B305")
 def test_equally_loaded_members_are_served_round_robin(leader):
-    """B305."""
     me = leader.client()
     join(me, "a b c")
     me.publish("foo", 12)
@@ -44,8 +44,8 @@ def test_equally_loaded_members_are_served_round_robin(leader):
     assert got(leader, "a b c") == [[13], [14], [15]]
 
 
+@pytest.mark.spec("B305")
 def test_round_robin_order_is_kept_when_a_member_leaves(leader):
-    """B305."""
     me = leader.client()
     join(me, "a b c d")
     me.end("subclose", "foo", "b")
@@ -53,8 +53,8 @@ def test_round_robin_order_is_kept_when_a_member_leaves(leader):
     assert got(leader, "a c d") == [[1], [2], [3]]
 
 
+@pytest.mark.spec("B319")
 def test_deliveries_to_all_members_are_written_in_sequence_order(leader):
-    """B319."""
     me = leader.client()
     join(me, "a b c")
     leader.take()
@@ -64,8 +64,8 @@ def test_deliveries_to_all_members_are_written_in_sequence_order(leader):
     assert [frame.subject for frame in frames] == ["a", "b", "c"] * 3
 
 
+@pytest.mark.spec("B300-B302")
 def test_every_queue_group_and_every_plain_subscription_gets_all_messages(leader):
-    """B300 to B302."""
     me, you = leader.client("me"), leader.client("you")
     join(me, "a b")
     join(you, "c d", durable="d")
@@ -75,8 +75,8 @@ def test_every_queue_group_and_every_plain_subscription_gets_all_messages(leader
     assert got(leader, "a b c d e plain") == [[1, 3], [2, 4], [1, 3], [2, 4], [1, 2, 3, 4], [1, 2, 3, 4]]
 
 
+@pytest.mark.spec("B303", "B222")
 def test_the_start_position_of_a_later_member_is_ignored(leader):
-    """B303, B222."""
     me = leader.client()
     me.publish("foo", 4)
     join(me, "a", fields={"startPosition": pb.SequenceStart, "startSequence": 3})
@@ -84,8 +84,8 @@ def test_the_start_position_of_a_later_member_is_ignored(leader):
     assert got(leader, "a b") == [[3, 4], []]
 
 
+@pytest.mark.spec("B305")
 def test_the_member_with_the_fewest_pending_messages_is_served_first(leader):
-    """B305."""
     me = leader.client()
     a, _ = join(me, "a b")
     me.publish("foo", 6)
@@ -95,8 +95,8 @@ def test_the_member_with_the_fewest_pending_messages_is_served_first(leader):
     assert got(leader, "a b") == [[7, 8, 9], [10]]
 
 
+@pytest.mark.spec("B307", "B304")
 def test_a_queue_group_stalls_only_when_every_member_is_at_max_in_flight(leader):
-    """B307, B304."""
     me = leader.client()
     a, b = [join(me, inbox, max_in_flight=room)[0] for inbox, room in (("a", 1), ("b", 3))]
     me.publish("foo", 9)
@@ -111,8 +111,8 @@ def test_a_queue_group_stalls_only_when_every_member_is_at_max_in_flight(leader)
     assert leader.delivery().waiting == 0
 
 
+@pytest.mark.spec("B305", "B306")
 def test_members_with_failing_heartbeats_are_avoided_unless_all_are_failing():
-    """B305, B306."""
     with leading(hb_interval_ns=10**9, hb_timeout_ns=10**8, hb_fail_count=100) as leader:
         me, you = leader.client("me"), leader.client("you")
         join(me, "a")
@@ -129,8 +129,8 @@ def test_members_with_failing_heartbeats_are_avoided_unless_all_are_failing():
         assert sorted(leader.seqs("a") + leader.seqs("b")) == [5, 6, 7, 8]
 
 
+@pytest.mark.spec("B305")
 def test_members_with_failing_heartbeats_are_also_avoided_during_shutdown():
-    """B305."""
     with leading(hb_interval_ns=10**9, hb_timeout_ns=10**8, hb_fail_count=100) as leader:
         me, you = leader.client("me"), leader.client("you")
         join(you, "b")
@@ -144,8 +144,8 @@ def test_members_with_failing_heartbeats_are_also_avoided_during_shutdown():
         assert got(leader, "a b") == [[1], []]
 
 
+@pytest.mark.spec("B235")
 def test_messages_removed_by_a_limit_are_skipped():
-    """B235."""
     with leading(limits=StoreLimits(max_msgs=3)) as leader:
         me = leader.client()
         (a,) = join(me, "a", max_in_flight=1)
@@ -161,8 +161,8 @@ def test_messages_removed_by_a_limit_are_skipped():
 # ---- acks and redelivery
 
 
+@pytest.mark.spec("B275", "B310")
 def test_a_message_keeps_its_redelivery_count_and_backoff_when_it_changes_members():
-    """B275, B310."""
     with leading(limits=StoreLimits(redelivery_backoff_ns=(5 * NS, 7 * NS)), hb_interval_ns=10**18) as leader:
         me = leader.client()
         join(me, "a", ack_wait_s=1)
@@ -177,8 +177,8 @@ def test_a_message_keeps_its_redelivery_count_and_backoff_when_it_changes_member
         assert {one[-1] for one in sent} == {"a", "b"}
 
 
+@pytest.mark.spec("B248", "B249")
 def test_an_ack_through_another_member_frees_the_window_of_the_holder(leader):
-    """B248, B249."""
     me = leader.client()
     _, b = join(me, "a b", max_in_flight=2)
     me.publish("foo", 6)
@@ -190,8 +190,9 @@ def test_an_ack_through_another_member_frees_the_window_of_the_holder(leader):
     assert leader.delivery().pending == 4
 
 
+@pytest.mark.spec("B309-B311", "B271")
 def test_an_overdue_message_moves_to_the_least_loaded_queue_member_and_uses_its_ack_wait(leader):
-    """B309 to B311, B271: the redelivery count belongs to the queue group, so it continues across members."""
+    """The redelivery count belongs to the queue group, so it continues across members."""
     me, you = leader.client("me"), leader.client("you")
     (a,) = join(me, "a", ack_wait_s=1, max_in_flight=3)
     me.publish("foo", 3)
@@ -214,8 +215,8 @@ def test_an_overdue_message_moves_to_the_least_loaded_queue_member_and_uses_its_
     assert leader.delivery().pending == 0
 
 
+@pytest.mark.spec("B269")
 def test_redelivery_is_not_paused_by_failing_heartbeats():
-    """B269."""
     with leading(hb_interval_ns=10**9, hb_timeout_ns=10**8, hb_fail_count=100) as leader:
         me = leader.client()
         join(me, "a", ack_wait_s=3)
@@ -226,8 +227,8 @@ def test_redelivery_is_not_paused_by_failing_heartbeats():
         assert leader.seqs("a") == ["1r1"]
 
 
+@pytest.mark.spec("B442")
 def test_redelivery_pauses_until_many_reassignments_between_queue_members_are_replicated(leader, monkeypatch):
-    """B442."""
     monkeypatch.setattr(dispatcher_module, "UNREPORTED_MAX", 100)
     me = leader.client()
     join(me, "a", ack_wait_s=1)
@@ -248,11 +249,12 @@ def test_redelivery_pauses_until_many_reassignments_between_queue_members_are_re
 # ---- leaving and joining
 
 
+@pytest.mark.spec("B312", "B313", "B440")
 @seeds(quick=2, slow=10)
 def test_each_pending_message_is_redelivered_once_per_ack_wait_after_rapid_queue_member_changes(
     leader, monkeypatch, seed
 ):
-    """B312, B313, B440: queue members join and leave faster than their messages are reassigned."""
+    """Queue members join and leave faster than their messages are reassigned."""
     monkeypatch.setattr("store.entries.holders.PAGE", 4)
     monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
     chance, me = random.Random(seed), leader.client()
@@ -290,9 +292,10 @@ def test_each_pending_message_is_redelivered_once_per_ack_wait_after_rapid_queue
     assert leader.delivery().pending == len(pending)
 
 
+@pytest.mark.spec("B312")
 @pytest.mark.parametrize("verb", ["subclose", "unsub"])
 def test_pending_messages_of_a_leaving_member_go_to_the_others(leader, verb):
-    """B312: the messages are redelivered about 100 ms later. An ack that arrives with the close still counts."""
+    """The messages are redelivered about 100 ms later. An ack that arrives with the close still counts."""
     me = leader.client()
     a, b, c = join(me, "a b c")
     me.publish("foo", 9)
@@ -311,8 +314,8 @@ def test_pending_messages_of_a_leaving_member_go_to_the_others(leader, verb):
     assert leader.delivery().pending == 0
 
 
+@pytest.mark.spec("B345", "B312")
 def test_closing_a_client_reassigns_the_messages_of_all_its_members(leader):
-    """B345, B312."""
     me, you = leader.client("me"), leader.client("you")
     join(me, "a b")
     (c,) = join(you, "c")
@@ -331,8 +334,8 @@ def test_closing_a_client_reassigns_the_messages_of_all_its_members(leader):
     assert leader.delivery().pending == 0
 
 
+@pytest.mark.spec("B312", "B313", "B394")
 def test_no_message_is_lost_if_queue_members_leave_one_after_another_while_commits_are_slow(leader):
-    """B312, B313, B394."""
     me = leader.client()
     a, b, _ = join(me, "a b c", ack_wait_s=1)
     leader.log.is_applying_at_once = False
@@ -357,8 +360,9 @@ def test_no_message_is_lost_if_queue_members_leave_one_after_another_while_commi
     assert leader.delivery().pending == 0
 
 
+@pytest.mark.spec("B239", "B345")
 def test_queue_members_of_a_closing_client_receive_no_more_messages(leader):
-    """B239, B345: acks that arrive together with the close request would otherwise allow further deliveries."""
+    """Acks that arrive together with the close request would otherwise allow further deliveries."""
     me, you = leader.client("me"), leader.client("you")
     a, b = join(me, "a b", max_in_flight=1)
     join(you, "c", max_in_flight=1)
@@ -369,8 +373,8 @@ def test_queue_members_of_a_closing_client_receive_no_more_messages(leader):
     assert got(leader, "a b") == [[], []]
 
 
+@pytest.mark.spec("B220", "B222", "B315")
 def test_the_start_position_applies_if_an_earlier_request_in_the_read_removes_the_group(leader):
-    """B220, B222, B315."""
     me = leader.client()
     join(me, "a", durable="d")
     me.end("subclose", "foo", "a")
@@ -386,8 +390,9 @@ def test_the_start_position_applies_if_an_earlier_request_in_the_read_removes_th
     assert got(leader, "c") == [[6]]
 
 
+@pytest.mark.spec("B316", "B318")
 def test_a_member_that_joins_as_the_last_one_closes_resumes_the_durable_group(leader):
-    """B316, B318: the new member gets all pending messages first, regardless of its maxInFlight."""
+    """The new member gets all pending messages first, regardless of its maxInFlight."""
     me, you = leader.client("me"), leader.client("you")
     join(me, "a", durable="d")
     me.publish("foo", 4)
@@ -404,8 +409,8 @@ def test_a_member_that_joins_as_the_last_one_closes_resumes_the_durable_group(le
     assert leader.seqs("a") == []
 
 
+@pytest.mark.spec("B315-B317", "B271")
 def test_another_client_resumes_an_offline_durable_group_with_its_redelivery_counts(leader):
-    """B315 to B317, B271."""
     me, you = leader.client("me"), leader.client("you")
     (a,) = join(me, "a", durable="d", ack_wait_s=1)
     me.publish("foo", 3)
@@ -420,11 +425,11 @@ def test_another_client_resumes_an_offline_durable_group_with_its_redelivery_cou
     assert leader.seqs("b") == ["1r2", "3r2", 4, 5]
 
 
+@pytest.mark.spec("B314", "B315")
 @pytest.mark.parametrize(
     ("durable", "verb", "starts_anew"), [("", "subclose", True), ("d", "unsub", True), ("d", "subclose", False)]
 )
 def test_a_group_is_removed_with_its_last_member_unless_it_is_a_closed_durable(leader, durable, verb, starts_anew):
-    """B314, B315."""
     me = leader.client()
     join(me, "a", durable=durable)
     me.publish("foo", 2)
@@ -434,8 +439,8 @@ def test_a_group_is_removed_with_its_last_member_unless_it_is_a_closed_durable(l
     assert leader.seqs("b") == ([1, 2] if starts_anew else ["1r1", "2r1"])
 
 
+@pytest.mark.spec("B330")
 def test_max_subs_counts_each_member_and_each_offline_queue_group():
-    """B330."""
     with leading(limits=StoreLimits(max_subs=3)) as leader:
         me = leader.client()
         join(me, "a b")
@@ -455,9 +460,9 @@ def test_max_subs_counts_each_member_and_each_offline_queue_group():
 # ---- restarts
 
 
+@pytest.mark.spec("B363", "B394")
 @pytest.mark.parametrize("is_clean", [True, False])
 def test_after_a_restart_overdue_messages_are_redelivered_to_the_same_member(leader, is_clean):
-    """B363, B394."""
     me = leader.client()
     a, b = join(me, "a b", ack_wait_s=1)
     me.publish("foo", 6)
@@ -478,8 +483,8 @@ def test_after_a_restart_overdue_messages_are_redelivered_to_the_same_member(lea
     assert leader.delivery().pending == 0
 
 
+@pytest.mark.spec("B363")
 def test_after_a_restart_new_messages_wait_for_the_overdue_ones_of_every_member(leader, monkeypatch):
-    """B363."""
     monkeypatch.setattr(dispatcher_module, "STEP_MAX_BYTES", 40)
     monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
     me = leader.client()
@@ -497,8 +502,8 @@ def test_after_a_restart_new_messages_wait_for_the_overdue_ones_of_every_member(
     assert [one.redelivered for one in frames] == [True] * 9 + [False] * 4
 
 
+@pytest.mark.spec("B394")
 def test_messages_that_may_have_been_sent_are_flagged_after_a_crash(leader):
-    """B394."""
     me = leader.client()
     join(me, "a b")
     me.publish("foo", 4)
@@ -509,8 +514,8 @@ def test_messages_that_may_have_been_sent_are_flagged_after_a_crash(leader):
     assert sorted((one.sequence, one.redelivered) for one in found) == [(seq, True) for seq in range(1, 5)]
 
 
+@pytest.mark.spec("B368")
 def test_an_offline_group_gets_nothing_after_a_restart_until_a_member_joins(leader):
-    """B368."""
     me = leader.client()
     join(me, "a", durable="d")
     me.publish("foo", 2)
@@ -524,8 +529,9 @@ def test_an_offline_group_gets_nothing_after_a_restart_until_a_member_joins(lead
     assert leader.seqs("b") == ["1r1", "2r1"]
 
 
+@pytest.mark.spec("B395")
 def test_queue_member_that_closes_during_shutdown_triggers_no_delivery(leader):
-    """B395: such a delivery would not be recorded, so a restart would repeat it without the redelivered flag."""
+    """Such a delivery would not be recorded, so a restart would repeat it without the redelivered flag."""
     me = leader.client()
     leaving, _ = join(me, "a b")
     leader.nats.is_writable = False
@@ -537,8 +543,8 @@ def test_queue_member_that_closes_during_shutdown_triggers_no_delivery(leader):
     assert got(leader, "a b") == [[], []]
 
 
+@pytest.mark.spec("B442", "B267")
 def test_queue_group_does_not_stall_after_a_restart_if_it_acks_messages_that_a_limit_removed(monkeypatch):
-    """B442, B267."""
     monkeypatch.setattr(dispatcher_module, "UNREPORTED_MAX", 10)
     with leading(limits=StoreLimits(max_msgs=20)) as leader:
         me = leader.client()
@@ -557,8 +563,9 @@ def test_queue_group_does_not_stall_after_a_restart_if_it_acks_messages_that_a_l
         assert leader.seqs("a") == list(range(21, 41))
 
 
+@pytest.mark.spec("B312")
 def test_messages_of_a_queue_member_that_left_are_redelivered_as_soon_as_the_write_buffer_drains(leader):
-    """B312: the redelivery delay of 100 ms counts from when the member left, even if the buffer was full then."""
+    """The redelivery delay of 100 ms counts from when the member left, even if the buffer was full then."""
     me = leader.client()
     join(me, "a b")
     me.publish("foo", 2)

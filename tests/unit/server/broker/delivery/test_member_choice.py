@@ -3,6 +3,7 @@
 from collections import defaultdict
 from dataclasses import dataclass
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -61,9 +62,9 @@ kinds = st.sampled_from(["new", "new", "new", "again", "ack", "level", "health",
 steps = st.tuples(kinds, st.integers(1, 40), specs)
 
 
+@pytest.mark.spec("B305-B309")
 @given(st.lists(specs, min_size=1, max_size=6), st.lists(steps, min_size=1, max_size=30), st.booleans())
 def test_assigning_messages_to_queue_members_in_batches_equals_assigning_them_one_at_a_time(members, steps, are_alike):
-    """B305 to B309."""
     alike = (members[0][0], 0, False)
     group = Group([alike] * len(members) if are_alike else members)
     choice = group.choice
@@ -96,13 +97,13 @@ def test_assigning_messages_to_queue_members_in_batches_equals_assigning_them_on
         assert [(slot, group.held[slot]) for slot in choice.members] == [(one.slot, one.pending) for one in group.order]
 
 
+@pytest.mark.spec("B305")
 def test_equally_loaded_members_are_served_round_robin():
-    """B305."""
     assert Group([(100, 0, False)] * 3).distribute(12) == [1, 2, 3] * 4
 
 
+@pytest.mark.spec("B306")
 def test_failing_members_are_chosen_only_when_no_healthy_one_has_room():
-    """B306."""
     group = Group([(10, 0, True), (3, 1, False), (10, 9, True)])
     assert group.choice.capacity() == 2
     assert group.distribute(2) == [2, 2]

@@ -48,9 +48,10 @@ def publish(leader: Leader, count: int = COUNT) -> None:
         publisher.publish("foo", data=PAYLOAD)
 
 
+@pytest.mark.spec("B485")
 @pytest.mark.parametrize(("used_mib", "pacing"), [(192, "auto"), (230, "auto"), (250, "auto"), (256, "never")])
 def test_backlog_is_sent_if_it_fits_or_pacing_is_off(used_mib, pacing, caplog):
-    """B485: a server that always uses most of its memory does not pace a client whose backlog fits the rest."""
+    """A server that always uses most of its memory does not pace a client whose backlog fits the rest."""
     with leading_with(FakeMemory(used_mib), pacing=pacing) as leader:
         leader.client("slow").subscribe("foo", "slow")
         publish(leader)
@@ -58,26 +59,26 @@ def test_backlog_is_sent_if_it_fits_or_pacing_is_off(used_mib, pacing, caplog):
         assert "nearly exhausted" not in caplog.text
 
 
+@pytest.mark.spec("B485")
 @pytest.mark.parametrize(("clients", "share"), [(0, MIB), (1, MIB), (4, MIB // 4), (100, LIMIT_MIN_BYTES)])
 def test_memory_that_stays_full_leaves_enough_for_a_distant_client(clients, share):
-    """B485."""
     assert memory_share(64 * MIB, 64 * MIB, clients, MIB) == share
 
 
+@pytest.mark.spec("B485")
 @pytest.mark.parametrize(
     ("limit_mib", "clients", "step_mib", "margin_mib"),
     [(64, 0, 1, 16), (1024, 0, 1, 32), (1024, 8, 1, 56), (1024, 8, 8, 224), (1024, 1000, 1, 256)],
 )
 def test_shares_begin_while_each_clients_next_delivery_still_fits(limit_mib, clients, step_mib, margin_mib):
-    """B485."""
     used_bytes = (limit_mib - margin_mib) * MIB
     assert not memory_share(limit_mib * MIB, used_bytes, clients, step_mib * MIB)
     assert memory_share(limit_mib * MIB, used_bytes + 1, clients, step_mib * MIB)
 
 
+@pytest.mark.spec("B485")
 @either_kind
 def test_only_the_client_with_a_backlog_waits_and_it_resumes_when_memory_is_free(group, caplog):
-    """B485."""
     with leading_with(memory := FakeMemory(256)) as leader:
         leader.client("fast").subscribe("foo", "fast")
         leader.client("slow").subscribe("foo", "slow", group=group)
@@ -92,9 +93,9 @@ def test_only_the_client_with_a_backlog_waits_and_it_resumes_when_memory_is_free
         assert leader.seqs("slow") == ALL[2:]
 
 
+@pytest.mark.spec("B485")
 @either_kind
 def test_client_that_answers_no_probes_continues_as_it_acknowledges(group):
-    """B485."""
     with leading_with(FakeMemory(256)) as leader:
         slow, received = leader.client("slow"), []
         subscription = slow.subscribe("foo", "slow", group=group)
@@ -105,8 +106,8 @@ def test_client_that_answers_no_probes_continues_as_it_acknowledges(group):
         assert received == ALL
 
 
+@pytest.mark.spec("B485")
 def test_client_that_stops_reading_gets_no_more_redeliveries_than_its_share():
-    """B485."""
     with leading_with(memory := FakeMemory(100)) as leader:
         slow = leader.client("slow")
         slow.subscribe("foo", "slow", ack_wait_s=1)
@@ -128,9 +129,10 @@ def deliver_mib(leader: Leader, mib: int, inbox: str = "slow", channel: str = "f
     return len(leader.seqs(inbox)) / 2
 
 
+@pytest.mark.spec("B485", "B486")
 @pytest.mark.parametrize("is_follower", [False, True])
 def test_burst_is_sent_while_a_fifth_of_a_large_limit_is_free(is_follower):
-    """B485, B486: channel limits could remove the messages that are held back."""
+    """Channel limits could remove the messages that are held back."""
     memory = FakeMemory(819, 1024 * MIB)
     with leading_with(None, memory) if is_follower else leading_with(memory) as leader:
         for number in range(8):
@@ -139,8 +141,9 @@ def test_burst_is_sent_while_a_fifth_of_a_large_limit_is_free(is_follower):
         assert deliver_mib(leader, 10, "slow7") == 10
 
 
+@pytest.mark.spec("B485")
 def test_many_clients_with_large_messages_wait_earlier():
-    """B485: they could exhaust 40 MiB before all of them wait."""
+    """They could exhaust 40 MiB before all of them wait."""
     with leading_with(FakeMemory(984, 1024 * MIB)) as leader:
         for number in range(20):
             leader.silent.add(f"hb.slow{number}")
@@ -148,8 +151,9 @@ def test_many_clients_with_large_messages_wait_earlier():
         assert deliver_mib(leader, 3, "slow19") < 3
 
 
+@pytest.mark.spec("B486")
 def test_burst_counts_against_a_follower_until_its_report_can_include_it():
-    """B486: 12 MiB are left until only a quarter is free. The report never changes, so the client is elsewhere."""
+    """12 MiB are left until only a quarter is free. The report never changes, so the client is elsewhere."""
     with leading_with(None, FakeMemory(10), FakeMemory(36, 64 * MIB)) as leader:
         leader.client("slow").subscribe("foo", "slow")
         assert deliver_mib(leader, 20) == 13.5
@@ -157,8 +161,8 @@ def test_burst_counts_against_a_follower_until_its_report_can_include_it():
         assert leader.seqs("slow")[-1] == 2 * 20
 
 
+@pytest.mark.spec("B486")
 def test_backlog_that_a_report_includes_is_not_counted_again():
-    """B486."""
     with leading_with(None, follower := FakeMemory(200)) as leader:
         leader.client("slow").subscribe("foo", "slow")
         assert deliver_mib(leader, 12) == 12
@@ -167,8 +171,8 @@ def test_backlog_that_a_report_includes_is_not_counted_again():
         assert deliver_mib(leader, 8) == 8
 
 
+@pytest.mark.spec("B486")
 def test_full_follower_delays_only_a_client_with_a_large_backlog():
-    """B486."""
     with leading_with(None, FakeMemory(256)) as leader:
         leader.client("slow").subscribe("foo", "slow")
         leader.client("fast").subscribe("foo", "fast")
@@ -177,8 +181,8 @@ def test_full_follower_delays_only_a_client_with_a_large_backlog():
         assert len(leader.seqs("slow")) == 2 * 9.5
 
 
+@pytest.mark.spec("B486")
 def test_backlog_of_a_closed_client_no_longer_counts():
-    """B486."""
     with leading_with(None, FakeMemory(256)) as leader:
         (slow := leader.client("slow")).subscribe("foo", "slow")
         assert deliver_mib(leader, 12) == 9.5

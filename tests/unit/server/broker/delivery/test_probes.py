@@ -17,9 +17,9 @@ def leader():
         yield leader
 
 
+@pytest.mark.spec("B450")
 @KINDS
 def test_a_subscriber_that_acks_promptly_or_holds_nothing_is_never_probed(leader, group):
-    """B450."""
     me = leader.client()
     sub = me.subscribe("foo", "in", group=group)
     for seq in range(1, 30):
@@ -30,9 +30,9 @@ def test_a_subscriber_that_acks_promptly_or_holds_nothing_is_never_probed(leader
     assert leader.probes == []
 
 
+@pytest.mark.spec("B450", "B452")
 @KINDS
 def test_slow_subscriber_is_probed_once_and_keeps_its_messages(leader, group):
-    """B450, B452."""
     me = leader.client()
     me.subscribe("foo", "in", group=group)
     me.publish("foo", 2)
@@ -41,8 +41,9 @@ def test_slow_subscriber_is_probed_once_and_keeps_its_messages(leader, group):
     assert leader.seqs("in") == [1, 2]
 
 
+@pytest.mark.spec("B451", "B452")
 def test_unreachable_queue_member_stays_registered_but_is_skipped_until_it_is_reachable_again(leader):
-    """B451, B452: one message is still tried on the unreachable member when the live one reaches its maxInFlight.
+    """One message is still tried on the unreachable member when the live one reaches its maxInFlight.
 
     That message is reassigned when NATS reports no responders.
     """
@@ -67,9 +68,9 @@ def test_unreachable_queue_member_stays_registered_but_is_skipped_until_it_is_re
     assert leader.seqs("b") == [6]
 
 
+@pytest.mark.spec("B451", "B452")
 @KINDS
 def test_reconnecting_client_gets_the_undeliverable_messages_as_soon_as_it_returns(leader, group):
-    """B451, B452."""
     leader.client().subscribe("foo", "in", group=group)
     app = leader.client("app")
     leader.absent |= {"hb.me", "in"}
@@ -82,11 +83,12 @@ def test_reconnecting_client_gets_the_undeliverable_messages_as_soon_as_it_retur
     assert leader.seqs("in") == ["2r1", 3]
 
 
+@pytest.mark.spec("B451")
 @KINDS
 @pytest.mark.parametrize("max_deliveries", [0, 3])
 @pytest.mark.parametrize("is_acking", [False, True])
 def test_client_without_a_heartbeat_subscription_still_gets_new_messages(group, max_deliveries, is_acking):
-    """B451: NATS reports no responders for heartbeats to the client, but not for deliveries."""
+    """NATS reports no responders for heartbeats to the client, but not for deliveries."""
     with leading(limits=StoreLimits(max_deliveries=max_deliveries), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", group=group, max_in_flight=1 if is_acking else 5)
@@ -98,8 +100,9 @@ def test_client_without_a_heartbeat_subscription_still_gets_new_messages(group, 
             me.ack(sub, *[seq] * is_acking)
 
 
+@pytest.mark.spec("B450")
 def test_client_that_acks_messages_is_not_closed_for_missed_heartbeats():
-    """B450: its heartbeats may be queued behind a long backlog. It also keeps getting redeliveries."""
+    """Its heartbeats may be queued behind a long backlog. It also keeps getting redeliveries."""
     with leading(hb_interval_ns=10**9, hb_timeout_ns=10**9, hb_fail_count=2) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", ack_wait_s=25)
@@ -114,11 +117,12 @@ def test_client_that_acks_messages_is_not_closed_for_missed_heartbeats():
         assert "me" not in leader.store.state.clients
 
 
+@pytest.mark.spec("B452")
 @pytest.mark.parametrize("max_deliveries", [0, 3])
 @pytest.mark.parametrize("state", ["absent", "silent"])
 @KINDS
 def test_a_lost_liveness_probe_does_not_cause_an_early_redelivery(group, state, max_deliveries):
-    """B452: NATS drops the server's extra heartbeat to a subscriber that is still processing the message."""
+    """NATS drops the server's extra heartbeat to a subscriber that is still processing the message."""
     with leading(limits=StoreLimits(max_deliveries=max_deliveries), hb_interval_ns=NEVER_NS) as leader:
         leader.client("far").subscribe("foo", "a", group=group)
         near = leader.client("near")
@@ -133,9 +137,10 @@ def test_a_lost_liveness_probe_does_not_cause_an_early_redelivery(group, state, 
         assert leader.seqs("a") + leader.seqs("b") == ["1r1"]
 
 
+@pytest.mark.spec("B452")
 @pytest.mark.parametrize(("received", "moved"), [(0, ["1r1", "2r1"]), (1, [])])
 def test_message_is_reassigned_early_only_with_proof_that_it_never_arrived(received, moved):
-    """B452: the proof is a no-responders status for every delivery since the queue member last responded."""
+    """The proof is a no-responders status for every delivery since the queue member last responded."""
     with leading(limits=StoreLimits(max_deliveries=3), hb_interval_ns=NEVER_NS) as leader:
         leader.client("dead").subscribe("foo", "a", group="g")
         live = leader.client("live")
@@ -147,9 +152,9 @@ def test_message_is_reassigned_early_only_with_proof_that_it_never_arrived(recei
         assert leader.seqs("b") == moved
 
 
+@pytest.mark.spec("B268")
 @KINDS
 def test_overdue_messages_are_redelivered_once_as_soon_as_the_client_answers_a_probe(leader, group):
-    """B268."""
     me = leader.client()
     me.subscribe("foo", "in", group=group, max_in_flight=2)
     leader.absent |= {"hb.me", "in"}
@@ -166,9 +171,9 @@ def test_overdue_messages_are_redelivered_once_as_soon_as_the_client_answers_a_p
     assert leader.seqs("in") == [f"1r{count + 1}", f"2r{count + 1}"]
 
 
+@pytest.mark.spec("B452")
 @KINDS
 def test_client_that_answers_heartbeats_15_seconds_late_gets_no_duplicates(leader, group):
-    """B452."""
     me = leader.client()
     me.subscribe("foo", "in", group=group)
     leader.silent.add("hb.me")
@@ -180,8 +185,9 @@ def test_client_that_answers_heartbeats_15_seconds_late_gets_no_duplicates(leade
     assert leader.seqs("in") == [1, 2]
 
 
+@pytest.mark.spec("B450", "B451")
 def test_new_messages_go_to_other_queue_members_once_a_member_has_exceeded_the_heartbeat_timeout(leader):
-    """B450, B451: an older NATS server does not report no responders, so only the timeout detects a dead client."""
+    """An older NATS server does not report no responders, so only the timeout detects a dead client."""
     live, dead = leader.client("live"), leader.client("dead")
     live.subscribe("foo", "a", group="g")
     dead.subscribe("foo", "b", group="g")
@@ -192,8 +198,9 @@ def test_new_messages_go_to_other_queue_members_once_a_member_has_exceeded_the_h
     assert (leader.seqs("a"), leader.seqs("b")) == ([1, 3, 4, 5], [2])
 
 
+@pytest.mark.spec("B401", "B450")
 def test_time_without_a_leader_lease_does_not_count_towards_a_client_heartbeat_timeout(leader):
-    """B401, B450: the leader cannot read the client's reply while its lease has lapsed."""
+    """The leader cannot read the client's reply while its lease has lapsed."""
     live, slow = leader.client("live"), leader.client("slow")
     live.subscribe("foo", "a", group="g")
     sub = slow.subscribe("foo", "b", group="g")
@@ -210,8 +217,9 @@ def test_time_without_a_leader_lease_does_not_count_towards_a_client_heartbeat_t
     assert contact.failed_ns is not None
 
 
+@pytest.mark.spec("B450")
 def test_client_heartbeat_timeout_starts_only_when_a_liveness_probe_is_actually_sent():
-    """B450: a probe that was due while NATS was disconnected gave the client no chance to answer."""
+    """A probe that was due while NATS was disconnected gave the client no chance to answer."""
     with leading(hb_interval_ns=NEVER_NS, hb_timeout_ns=400_000_000) as leader:
         client = leader.client("slow")
         sub = client.subscribe("foo", "a", group="g")
@@ -228,9 +236,9 @@ def test_client_heartbeat_timeout_starts_only_when_a_liveness_probe_is_actually_
         assert contact.failed_ns is not None
 
 
+@pytest.mark.spec("B450")
 @pytest.mark.slow
 def test_repeated_probes_are_rate_limited_however_many_clients_are_dead(leader):
-    """B450."""
     for number in range(1500):
         leader.client(f"c{number}").subscribe(f"foo{number % 2}", f"in{number}")
         leader.absent.add(f"hb.c{number}")
@@ -245,8 +253,9 @@ def test_repeated_probes_are_rate_limited_however_many_clients_are_dead(leader):
     assert len({probe.subject for probe in leader.probes}) == 1500
 
 
+@pytest.mark.spec("B450")
 def test_500_replies_to_liveness_probes_are_parsed_in_one_loop_iteration(leader):
-    """B450: when many clients die together, the no-responders replies must not delay a publish for long."""
+    """When many clients die together, the no-responders replies must not delay a publish for long."""
     subject = f"{leader.leadership.components.requests.inbox_prefix}.p1-1"
     leader.feed_once(leader.message(subject, b"", "") * 500)
     assert leader.parser._rest == b""

@@ -36,9 +36,10 @@ def assert_redelivered_after(leader, seconds, inbox):
     assert leader.seqs(inbox) == ["1r1"]
 
 
+@pytest.mark.spec("B464", "B363")
 @KINDS
 def test_closing_a_durable_cancels_its_in_progress_extension_even_if_the_leader_crashes_after_the_resume(leader, group):
-    """B464, B363: after a crash, a message reported as in progress would get `hb_timeout` on top of its ack wait."""
+    """After a crash, a message reported as in progress would get `hb_timeout` on top of its ack wait."""
     me = start_job(leader, group)
     me.end("subclose", "foo", "old")
     leader.nats.is_writable = False
@@ -47,8 +48,8 @@ def test_closing_a_durable_cancels_its_in_progress_extension_even_if_the_leader_
     assert_redelivered_after(leader, 2, "new")
 
 
+@pytest.mark.spec("B464", "B363")
 def test_closing_a_queue_member_cancels_its_in_progress_extension_even_if_the_leader_then_crashes(leader):
-    """B464, B363."""
     me = start_job(leader, "g")
     leader.client("you").subscribe("foo", "new", group="g", durable="d", ack_wait_s=2)
     leader.nats.is_writable = False
@@ -57,9 +58,10 @@ def test_closing_a_queue_member_cancels_its_in_progress_extension_even_if_the_le
     assert_redelivered_after(leader, 2, "new")
 
 
+@pytest.mark.spec("B464")
 @KINDS
 def test_in_progress_request_of_a_resumed_durable_extends_the_ack_wait_after_a_crash(leader, group):
-    """B464: the request precedes the redelivery. The new leader adds `hb_timeout` (10 s) to the ack wait."""
+    """The request precedes the redelivery. The new leader adds `hb_timeout` (10 s) to the ack wait."""
     me = start_job(leader, group)
     me.end("subclose", "foo", "old")
     leader.nats.is_writable = False
@@ -69,9 +71,9 @@ def test_in_progress_request_of_a_resumed_durable_extends_the_ack_wait_after_a_c
     assert_redelivered_after(leader, 10 + 2, "new")
 
 
+@pytest.mark.spec("B275", "B464")
 @KINDS
 def test_message_in_progress_when_its_durable_closes_is_redelivered_without_a_backoff(group):
-    """B275, B464."""
     with leading(limits=StoreLimits(redelivery_backoff_ns=(600 * 10**9,)), hb_interval_ns=NEVER_NS) as leader:
         me = start_job(leader, group)
         me.end("subclose", "foo", "old")

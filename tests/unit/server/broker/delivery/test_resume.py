@@ -17,8 +17,8 @@ def leader():
 # ---- restart
 
 
+@pytest.mark.spec("B394", "B272")
 def test_messages_that_may_have_been_sent_before_a_crash_count_as_redeliveries():
-    """B394, B272."""
     with leading() as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=2)
@@ -37,8 +37,8 @@ def test_messages_that_may_have_been_sent_before_a_crash_count_as_redeliveries()
         assert leader.seqs("in") == ["1r2", "2r2", "3r2", "4r1"]
 
 
+@pytest.mark.spec("B394", "B243")
 def test_only_messages_that_the_previous_leader_may_have_sent_are_flagged():
-    """B394, B243."""
     with leading() as leader:
         me = leader.client()
         me.subscribe("foo", "in")
@@ -58,8 +58,8 @@ def test_only_messages_that_the_previous_leader_may_have_sent_are_flagged():
         assert leader.seqs("in") == ["1r1", "2r1", "3r1", 4, 5, 6]
 
 
+@pytest.mark.spec("B394")
 def test_unsent_messages_are_not_flagged_after_a_clean_stop():
-    """B394."""
     with leading() as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", ack_wait_s=30, max_in_flight=3)
@@ -77,8 +77,9 @@ def test_unsent_messages_are_not_flagged_after_a_clean_stop():
         assert leader.seqs("in") == ["3r1", "4r1", "5r1"]
 
 
+@pytest.mark.spec("B363", "B364")
 def test_restart_sends_overdue_messages_before_new_ones():
-    """B363, B364: after a restart, a pending message is due at its timestamp plus the ack wait."""
+    """After a restart, a pending message is due at its timestamp plus the ack wait."""
     with leading() as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", ack_wait_s=30, max_in_flight=4)
@@ -101,8 +102,8 @@ def test_restart_sends_overdue_messages_before_new_ones():
         assert leader.seqs("in") == ["4r1", "5r1"]
 
 
+@pytest.mark.spec("B363")
 def test_new_messages_wait_for_overdue_ones_that_take_several_time_slices(monkeypatch):
-    """B363."""
     monkeypatch.setattr(dispatcher_module, "STEP_MAX_BYTES", 3 * KIB)
     monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
     with leading() as leader:
@@ -118,8 +119,9 @@ def test_new_messages_wait_for_overdue_ones_that_take_several_time_slices(monkey
         assert leader.seqs("in") == [f"{seq}r1" for seq in range(1, 11)] + [11]
 
 
+@pytest.mark.spec("B264")
 def test_long_overdue_message_is_redelivered_only_once_after_a_reboot():
-    """B264: several ack waits have passed since the delivery, which was before the monotonic clock started.
+    """Several ack waits have passed since the delivery, which was before the monotonic clock started.
 
     The server must not send one redelivery for each of them.
     """
@@ -137,8 +139,8 @@ def test_long_overdue_message_is_redelivered_only_once_after_a_reboot():
         assert leader.seqs("in") == []
 
 
+@pytest.mark.spec("B291", "B368")
 def test_an_offline_durable_gets_nothing_after_a_restart_and_keeps_its_position():
-    """B291, B368."""
     with leading() as leader:
         me = leader.client()
         me.subscribe("foo", "in", durable="d")
@@ -157,8 +159,9 @@ def test_an_offline_durable_gets_nothing_after_a_restart_and_keeps_its_position(
 # ---- resumed durables
 
 
+@pytest.mark.spec("B284")
 def test_resumed_durable_gets_all_pending_messages_before_new_ones(leader):
-    """B284: the pending messages are sent in order and flagged as redelivered, although their ack wait is not over."""
+    """The pending messages are sent in order and flagged as redelivered, although their ack wait is not over."""
     me = leader.client()
     sub = me.subscribe("foo", "in", durable="d")
     me.publish("foo", 5)
@@ -170,8 +173,8 @@ def test_resumed_durable_gets_all_pending_messages_before_new_ones(leader):
     assert leader.seqs("in2") == ["1r1", "3r1", "4r1", "5r1", 6]
 
 
+@pytest.mark.spec("B284")
 def test_new_messages_wait_while_a_resume_takes_several_time_slices(leader, monkeypatch):
-    """B284."""
     monkeypatch.setattr(dispatcher_module, "STEP_MAX_BYTES", 3 * KIB)
     monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
     me = leader.client()
@@ -184,8 +187,8 @@ def test_new_messages_wait_while_a_resume_takes_several_time_slices(leader, monk
     assert leader.seqs("in2") == [f"{seq}r1" for seq in range(1, 11)] + [11, 12, 13, 14, 15]
 
 
+@pytest.mark.spec("B285")
 def test_resume_with_a_smaller_max_in_flight_holds_new_messages_until_enough_are_acked(leader):
-    """B285."""
     me = leader.client()
     me.subscribe("foo", "in", durable="d")
     me.publish("foo", 6)
@@ -201,8 +204,8 @@ def test_resume_with_a_smaller_max_in_flight_holds_new_messages_until_enough_are
     assert released == [[], [], [], [], [7], []]
 
 
+@pytest.mark.spec("B271")
 def test_redelivery_counts_survive_a_close_but_not_an_unsubscribe(leader):
-    """B271."""
     me = leader.client()
     me.subscribe("foo", "in", durable="d", ack_wait_s=1)
     me.publish("foo")
@@ -220,8 +223,9 @@ def test_redelivery_counts_survive_a_close_but_not_an_unsubscribe(leader):
     assert leader.seqs("in") == [1]
 
 
+@pytest.mark.spec("B264")
 def test_resuming_a_durable_restarts_the_ack_wait_of_its_pending_messages(leader):
-    """B264: the new ack wait applies in full, even if it is longer than the monotonic clock has been running."""
+    """The new ack wait applies in full, even if it is longer than the monotonic clock has been running."""
     me = leader.client()
     me.subscribe("foo", "in", durable="d")
     me.publish("foo")
@@ -236,8 +240,8 @@ def test_resuming_a_durable_restarts_the_ack_wait_of_its_pending_messages(leader
     assert leader.seqs("in") == ["1r2"]
 
 
+@pytest.mark.spec("B293")
 def test_resume_sends_pending_messages_even_if_the_client_missed_a_heartbeat(leader):
-    """B293."""
     me = leader.client()
     me.subscribe("foo", "in", durable="d")
     me.publish("foo")
@@ -248,8 +252,8 @@ def test_resume_sends_pending_messages_even_if_the_client_missed_a_heartbeat(lea
     assert leader.seqs("in") == ["1r1"]
 
 
+@pytest.mark.spec("B286")
 def test_out_of_order_acks_survive_a_close_and_resume(leader):
-    """B286."""
     me = leader.client()
     sub = me.subscribe("foo", "in", durable="d")
     me.publish("foo", 300)
@@ -263,10 +267,11 @@ def test_out_of_order_acks_survive_a_close_and_resume(leader):
     assert (sub.floor, len(sub.acked)) == (300, 0)
 
 
+@pytest.mark.spec("B363", "B203", "B422")
 @pytest.mark.parametrize("group", ["", "g"])
 @pytest.mark.parametrize("is_clean", [True, False])
 def test_setting_the_clock_back_does_not_delay_redelivery_after_a_restart(group, is_clean):
-    """B363, B203, B422: a pending message with a future timestamp is due at most one ack wait after the start."""
+    """A pending message with a future timestamp is due at most one ack wait after the start."""
     with leading() as leader:
         me = leader.client()
         me.subscribe("foo", "in", group=group, ack_wait_s=5)
@@ -282,8 +287,9 @@ def test_setting_the_clock_back_does_not_delay_redelivery_after_a_restart(group,
         assert leader.seqs("in") == ["1r1", "2r1"]
 
 
+@pytest.mark.spec("B363")
 def test_recovering_many_pending_messages_does_not_delay_other_subscriptions(leader, monkeypatch):
-    """B363: the leader must read the timestamps of thousands of messages to find their deadlines."""
+    """The leader must read the timestamps of thousands of messages to find their deadlines."""
     me = leader.client()
     me.subscribe("foo", "much", max_in_flight=4000)
     me.subscribe("bar", "little")
@@ -298,10 +304,10 @@ def test_recovering_many_pending_messages_does_not_delay_other_subscriptions(lea
     assert inboxes == ["little"] + 4000 * ["much"]
 
 
+@pytest.mark.spec("B239", "B420")
 def test_durable_that_is_closed_and_resumed_during_a_fan_out_gets_the_message_only_at_its_new_inbox(
     leader, monkeypatch
 ):
-    """B239, B420."""
     me = leader.client()
     for number in range(20):
         me.subscribe("foo", f"other{number}")
@@ -315,8 +321,9 @@ def test_durable_that_is_closed_and_resumed_during_a_fan_out_gets_the_message_on
     assert (leader.seqs("old"), leader.seqs("new")) == ([], [1])
 
 
+@pytest.mark.spec("B440", "B363")
 def test_pending_messages_with_gaps_share_a_few_redelivery_deadlines_after_a_restart(leader):
-    """B440, B363: some operations scan the whole redelivery schedule, so it must stay small."""
+    """Some operations scan the whole redelivery schedule, so it must stay small."""
     me = leader.client()
     record = me.subscribe("foo", "in", ack_wait_s=2)
     me.publish("foo", 1000)

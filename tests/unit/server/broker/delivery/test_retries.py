@@ -30,10 +30,10 @@ def interrupt_twice(leader, count, **options):
     return me
 
 
+@pytest.mark.spec("B453")
 @KINDS
 @pytest.mark.parametrize("state", ["absent", "silent"])
 def test_deliveries_to_an_unreachable_client_do_not_count_as_attempts(leader, group, state):
-    """B453."""
     me = leader.client()
     me.subscribe("foo", "in", group=group, ack_wait_s=1)
     getattr(leader, state).add("hb.me")
@@ -47,9 +47,10 @@ def test_deliveries_to_an_unreachable_client_do_not_count_as_attempts(leader, gr
     assert given_up(leader) == [1]
 
 
+@pytest.mark.spec("B453")
 @KINDS
 def test_delivery_to_an_inbox_without_a_listener_does_not_count_towards_max_deliveries(leader, group):
-    """B453: the client still answers heartbeats, but has dropped this subscription."""
+    """The client still answers heartbeats, but has dropped this subscription."""
     me = leader.client()
     me.subscribe("foo", "in", group=group, ack_wait_s=1)
     leader.absent.add("in")
@@ -58,9 +59,9 @@ def test_delivery_to_an_inbox_without_a_listener_does_not_count_towards_max_deli
     assert given_up(leader) == []
 
 
+@pytest.mark.spec("B453")
 @KINDS
 def test_delivery_before_the_server_reconnects_to_nats_is_not_an_attempt(leader, group):
-    """B453."""
     me = leader.client()
     me.subscribe("foo", "in", group=group, ack_wait_s=1)
     me.publish("foo")
@@ -70,11 +71,12 @@ def test_delivery_before_the_server_reconnects_to_nats_is_not_an_attempt(leader,
     assert leader.seqs("in") == [1, "1r1", "1r2", "1r3"]
 
 
+@pytest.mark.spec("B454", "B455", "B279")
 @pytest.mark.parametrize(("group", "is_new_id"), [("", False), ("g", False), ("g", True)])
 @pytest.mark.parametrize("poison", [{50}, *slow([{1}, {100}, {7, 8, 90}])])
 @pytest.mark.parametrize("is_restarted", [False, True])
 def test_only_the_poison_messages_are_dead_lettered(leader, group, is_new_id, poison, is_restarted):
-    """B454, B455, B279: the worker crashes on a poison message, and loses the acks of the neighbouring messages."""
+    """The worker crashes on a poison message, and loses the acks of the neighbouring messages."""
     leader.client("app").publish("foo", 100)
     done, crashes, life = set(), Counter(), 0
     while len(done) + len(given_up(leader)) < 100:
@@ -99,10 +101,11 @@ def test_only_the_poison_messages_are_dead_lettered(leader, group, is_new_id, po
     assert set(crashes.values()) == {5}
 
 
+@pytest.mark.spec("B458")
 @KINDS
 @pytest.mark.parametrize("window", [1, 50])
 def test_messages_waiting_in_the_client_buffer_do_not_count_towards_max_deliveries(leader, group, window):
-    """B458: a slow worker takes many ack waits for its backlog. Only the one message that it never acks is repeated."""
+    """A slow worker takes many ack waits for its backlog. Only the one message that it never acks is repeated."""
     me = leader.client()
     sub = me.subscribe("foo", "in", group=group, ack_wait_s=1, max_in_flight=window)
     me.publish("foo", 120)
@@ -117,11 +120,11 @@ def test_messages_waiting_in_the_client_buffer_do_not_count_towards_max_deliveri
     assert Counter(buffer) == dict.fromkeys(range(1, 121), 1) | {30: 3}
 
 
+@pytest.mark.spec("B458")
 @KINDS
 @pytest.mark.parametrize("window", [1, 1024])
 @pytest.mark.parametrize("is_resumed", [False, True])
 def test_neighbouring_poison_messages_are_delivered_as_often_as_allowed(leader, group, window, is_resumed):
-    """B458."""
     me, seen = leader.client(), Counter()
     me.publish("foo", 5)
     if is_resumed:
@@ -137,9 +140,10 @@ def test_neighbouring_poison_messages_are_delivered_as_often_as_allowed(leader, 
     assert [(letter.sequence, letter.deliveries) for letter, _ in letters(leader)] == [(2, 3), (3, 3), (4, 3)]
 
 
+@pytest.mark.spec("B458")
 @KINDS
 def test_slowly_handled_messages_are_not_redelivered_although_later_ones_are_acked_first(leader, group):
-    """B458: the worker handles some messages at once and the others slowly, but keeps acknowledging both kinds."""
+    """The worker handles some messages at once and the others slowly, but keeps acknowledging both kinds."""
     me = leader.client()
     sub = me.subscribe("foo", "in", group=group, ack_wait_s=1)
     me.publish("foo", 40)
@@ -150,10 +154,10 @@ def test_slowly_handled_messages_are_not_redelivered_although_later_ones_are_ack
     assert leader.seqs("in") == list(range(1, 41))
 
 
+@pytest.mark.spec("B458")
 @KINDS
 @pytest.mark.parametrize("acked", [(), (1,)])
 def test_hung_handler_costs_one_dead_letter_per_max_deliveries_ack_waits(leader, group, acked):
-    """B458."""
     me = leader.client()
     sub = me.subscribe("foo", "in", group=group, ack_wait_s=1)
     me.publish("foo", 600)
@@ -162,9 +166,10 @@ def test_hung_handler_costs_one_dead_letter_per_max_deliveries_ack_waits(leader,
     assert given_up(leader) == [seq + len(acked) for seq in (1, 2, 3)]
 
 
+@pytest.mark.spec("B458")
 @KINDS
 def test_expired_ack_wait_counts_towards_max_deliveries_only_for_the_oldest_pending_message(leader, group):
-    """B458: later messages may just be waiting in the client's buffer, so the messages are dead-lettered one by one."""
+    """Later messages may just be waiting in the client's buffer, so the messages are dead-lettered one by one."""
     me = leader.client()
     me.subscribe("foo", "in", group=group, ack_wait_s=1)
     for pause_s in (0.5, 0.7, 6):
@@ -173,9 +178,10 @@ def test_expired_ack_wait_counts_towards_max_deliveries_only_for_the_oldest_pend
     assert given_up(leader) == [1, 2]
 
 
+@pytest.mark.spec("B458")
 @KINDS
 def test_ack_of_a_later_message_right_after_a_restart_does_not_count_the_earlier_ones_as_failed(group):
-    """B458: the new leader has not redelivered them yet, so the ack does not show that the subscriber skipped them."""
+    """The new leader has not redelivered them yet, so the ack does not show that the subscriber skipped them."""
     with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", group=group, ack_wait_s=1)
@@ -187,8 +193,9 @@ def test_ack_of_a_later_message_right_after_a_restart_does_not_count_the_earlier
         assert given_up(leader) == [1]
 
 
+@pytest.mark.spec("B458")
 def test_time_spent_behind_an_older_pending_message_does_not_count_towards_max_deliveries():
-    """B458: a delivery counts as failed only if the message was the oldest pending one for a whole ack wait."""
+    """A delivery counts as failed only if the message was the oldest pending one for a whole ack wait."""
     with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         holder = me.subscribe("foo", "a", group="g", ack_wait_s=1)
@@ -201,9 +208,10 @@ def test_time_spent_behind_an_older_pending_message_does_not_count_towards_max_d
         assert given_up(leader) == [1]
 
 
+@pytest.mark.spec("B462", "B464")
 @KINDS
 def test_message_whose_last_allowed_delivery_got_a_nak_is_dead_lettered_after_a_leader_crash(group):
-    """B462, B464: the leader dies before the dead letter is stored, and its successor redelivers nothing."""
+    """The leader dies before the dead letter is stored, and its successor redelivers nothing."""
     with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", group=group, ack_wait_s=1)
@@ -221,8 +229,9 @@ def test_message_whose_last_allowed_delivery_got_a_nak_is_dead_lettered_after_a_
         assert (leader.seqs("in"), given_up(leader)) == ([], [1])
 
 
+@pytest.mark.spec("B402")
 def test_nak_is_answered_with_outcome_unknown_if_leadership_is_lost_before_it_is_proposed(leader):
-    """B402: the leader has already acted on the NAK, so the error must not claim that it had no effect."""
+    """The leader has already acted on the NAK, so the error must not claim that it had no effect."""
     me = leader.client()
     me.subscribe("foo", "in")
     me.publish("foo")
@@ -234,8 +243,8 @@ def test_nak_is_answered_with_outcome_unknown_if_leadership_is_lost_before_it_is
     assert [json.loads(frame.payload) for frame in leader.take("reply")] == [{"error": OUTCOME_UNKNOWN}]
 
 
+@pytest.mark.spec("B458")
 def test_only_the_oldest_message_is_charged_an_attempt_after_a_full_write_buffer():
-    """B458."""
     with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=1)
@@ -251,8 +260,8 @@ def test_only_the_oldest_message_is_charged_an_attempt_after_a_full_write_buffer
         assert given_up(leader) == [1]
 
 
+@pytest.mark.spec("B363", "B464")
 def test_nak_delay_that_ends_during_a_restart_keeps_the_sequence_order(leader):
-    """B363, B464."""
     me = leader.client()
     me.subscribe("bar", "in", ack_wait_s=2)
     me.publish("bar", 3)
@@ -265,6 +274,7 @@ def test_nak_delay_that_ends_during_a_restart_keeps_the_sequence_order(leader):
     assert leader.seqs("in") == ["1r1", "2r1", "3r1"]
 
 
+@pytest.mark.spec("B422", "B462")
 def test_ack_wait_starts_when_a_redelivery_delayed_by_backpressure_is_sent(leader):
     """The NAK delay expires while the server's write buffer to NATS is full (B422, B462)."""
     me = leader.client()
@@ -280,8 +290,9 @@ def test_ack_wait_starts_when_a_redelivery_delayed_by_backpressure_is_sent(leade
     assert leader.seqs("in") == [1, "1r1"]
 
 
+@pytest.mark.spec("B458")
 def test_acks_of_one_queue_member_do_not_count_the_messages_of_another_as_failed(leader):
-    """B458: only the subscriber's own ack of a later message shows that it has skipped the earlier ones."""
+    """Only the subscriber's own ack of a later message shows that it has skipped the earlier ones."""
     me = leader.client()
     me.subscribe("foo", "a", group="g", ack_wait_s=1, max_in_flight=20)
     me.publish("foo", 20)
@@ -292,8 +303,9 @@ def test_acks_of_one_queue_member_do_not_count_the_messages_of_another_as_failed
     assert 0 < len(given_up(leader)) <= 4
 
 
+@pytest.mark.spec("B453")
 def test_message_is_not_redelivered_while_its_client_works_through_another_subscription(leader):
-    """B453: like stan.js, the client has one thread, and handles messages and heartbeats in order of arrival."""
+    """Like stan.js, the client has one thread, and handles messages and heartbeats in order of arrival."""
     me = leader.client()
     subs = {name: me.subscribe(name, name, ack_wait_s=1) for name in ("bar", "foo")}
     leader.silent.add("hb.me")
@@ -309,10 +321,10 @@ def test_message_is_not_redelivered_while_its_client_works_through_another_subsc
     assert leader.seqs("foo") == [1]
 
 
+@pytest.mark.spec("B275")
 @KINDS
 @pytest.mark.parametrize("max_deliveries", [0, 5])
 def test_messages_that_waited_in_the_client_buffer_go_to_the_next_worker_without_backoff(group, max_deliveries):
-    """B275."""
     with leading(
         limits=limits(max_deliveries, redelivery_backoff_ns=(600 * 10**9,)), hb_interval_ns=NEVER_NS
     ) as leader:
@@ -327,8 +339,8 @@ def test_messages_that_waited_in_the_client_buffer_go_to_the_next_worker_without
         assert leader.seqs("new") == [f"{seq}r1" for seq in range(11, 21)]
 
 
+@pytest.mark.spec("B275")
 def test_messages_of_a_dead_member_start_no_backoff():
-    """B275."""
     with leading(limits=limits(0, redelivery_backoff_ns=(600 * 10**9,)), hb_interval_ns=NEVER_NS) as leader:
         leader.client("dead").subscribe("foo", "a", group="g", ack_wait_s=1)
         me = leader.client()
@@ -342,9 +354,9 @@ def test_messages_of_a_dead_member_start_no_backoff():
         assert (leader.seqs("b"), len(leader.seqs("c"))) == (["1r1"], 1)
 
 
+@pytest.mark.spec("B455")
 @pytest.mark.parametrize("pause_s", [0.3, 1])
 def test_rolling_replacement_of_workers_does_not_count_towards_max_deliveries_of_a_long_job(leader, pause_s):
-    """B455."""
     workers = [leader.client(f"old{number}") for number in range(12)]
     for number, worker in enumerate(workers):
         worker.subscribe("foo", f"old{number}", group="g", durable="d", ack_wait_s=600)
@@ -358,9 +370,10 @@ def test_rolling_replacement_of_workers_does_not_count_towards_max_deliveries_of
     assert (group.holders.held(), group.tallies.at(1) // 4) == ([1], 0)
 
 
+@pytest.mark.spec("B275", "B279")
 @KINDS
 def test_failed_delivery_counts_towards_max_deliveries_despite_a_restart_during_the_backoff(group):
-    """B275, B279: the restart does not end the backoff early either."""
+    """The restart does not end the backoff early either."""
     with leading(limits=limits(3, redelivery_backoff_ns=(100 * 10**9,)), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", group=group, ack_wait_s=1)
@@ -375,8 +388,9 @@ def test_failed_delivery_counts_towards_max_deliveries_despite_a_restart_during_
         assert (leader.seqs("in"), given_up(leader)) == (["1r3"], [1])
 
 
+@pytest.mark.spec("B455")
 def test_poison_retries_neither_delay_nor_wait_for_a_channel_without_max_deliveries(leader):
-    """B455: a suspected poison message is normally retried only while its client has no other unacked messages.
+    """A suspected poison message is normally retried only while its client has no other unacked messages.
 
     Messages of channels without `max_deliveries` are exempt from that rule.
     """
@@ -389,8 +403,8 @@ def test_poison_retries_neither_delay_nor_wait_for_a_channel_without_max_deliver
     assert (leader.seqs("in"), leader.seqs("reports")) == (["1r2"], [1, 2])
 
 
+@pytest.mark.spec("B363", "B455")
 def test_suspected_poison_message_does_not_stall_a_queue_group_of_its_client_after_a_restart(leader):
-    """B363, B455."""
     me = interrupt_twice(leader, 1, ack_wait_s=1)
     member = me.subscribe("foo", "member", group="g", ack_wait_s=1)
     me.subscribe("foo", "busy", ack_wait_s=1)
@@ -404,8 +418,9 @@ def test_suspected_poison_message_does_not_stall_a_queue_group_of_its_client_aft
     assert "1001r1" in leader.seqs(member.inbox)
 
 
+@pytest.mark.spec("B455")
 def test_other_queue_members_get_new_messages_once_every_suspected_poison_message_has_been_resent(leader):
-    """B455: messages suspected of crashing a subscriber are retried one per member, and one retry is still pending."""
+    """Messages suspected of crashing a subscriber are retried one per member, and one retry is still pending."""
     me = interrupt_twice(leader, 2, group="g")
     me.subscribe("foo", "a", group="g", durable="d")
     me.publish("foo", 2)
@@ -418,9 +433,10 @@ def test_other_queue_members_get_new_messages_once_every_suspected_poison_messag
     assert (leader.seqs("a"), leader.seqs("b")) == ([], [3, 4])
 
 
+@pytest.mark.spec("B456")
 @KINDS
 def test_subscriber_that_acks_nothing_still_gets_all_suspected_poison_messages(leader, group):
-    """B456: messages that were in flight during repeated subscriber failures are retried one at a time.
+    """Messages that were in flight during repeated subscriber failures are retried one at a time.
 
     After one ack wait without an ack, the server sends the rest.
     """
@@ -430,9 +446,9 @@ def test_subscriber_that_acks_nothing_still_gets_all_suspected_poison_messages(l
     assert {one.sequence for one in leader.received("in")} == set(range(1, 601))
 
 
+@pytest.mark.spec("B456")
 @KINDS
 def test_slow_handlers_get_more_suspects_at_once(leader, group):
-    """B456."""
     me = interrupt_twice(leader, 20, group=group)
     sub = me.subscribe("foo", "in", group=group, durable="d")
     leader.loop.move(0.6)
@@ -444,9 +460,9 @@ def test_slow_handlers_get_more_suspects_at_once(leader, group):
     assert sizes == [1, 2, 4, 8, 5]
 
 
+@pytest.mark.spec("B455")
 @KINDS
 def test_reload_that_removes_max_deliveries_releases_suspects(leader, group):
-    """B455."""
     me = interrupt_twice(leader, 3, group=group)
     sub = me.subscribe("foo", "in", group=group, durable="d")
     leader.loop.move(0.6)
@@ -456,9 +472,9 @@ def test_reload_that_removes_max_deliveries_releases_suspects(leader, group):
     assert leader.seqs("in") == ["1r2", "2r2", "3r2", 4]
 
 
+@pytest.mark.spec("B275")
 @KINDS
 def test_reload_that_removes_the_backoff_releases_messages_within_one_ack_wait(group):
-    """B275."""
     with leading(limits=StoreLimits(redelivery_backoff_ns=(3600 * 10**9,)), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", group=group, ack_wait_s=1)
@@ -469,9 +485,9 @@ def test_reload_that_removes_the_backoff_releases_messages_within_one_ack_wait(g
         assert leader.seqs("in") == [1, "1r1", "1r2"]
 
 
+@pytest.mark.spec("B279")
 @KINDS
 def test_attempt_counts_survive_a_change_of_leader(group):
-    """B279."""
     with leading(limits=limits(5), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", group=group, ack_wait_s=1)
@@ -485,9 +501,9 @@ def test_attempt_counts_survive_a_change_of_leader(group):
         assert [letter.deliveries for letter, _ in letters(leader)] == [5]
 
 
+@pytest.mark.spec("B279")
 @KINDS
 def test_count_of_lost_messages_survives_a_close_and_a_restart(group):
-    """B279."""
     with leading(limits=StoreLimits(max_msgs=2), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", group=group, durable="d", max_in_flight=1)
@@ -501,13 +517,14 @@ def test_count_of_lost_messages_survives_a_close_and_a_restart(group):
         assert [one.lost_total() for one in leader.leadership.components.delivery.dispatchers.values()] == [7]
 
 
+@pytest.mark.spec("B455")
 @pytest.mark.parametrize(
     ("first", "second", "expected"),
     [(("foo", "g"), ("foo", "g"), [1]), (("foo", ""), ("foo", "g"), [1, 1]), (("bar", ""), ("foo", ""), [])],
 )
 @pytest.mark.parametrize("order", [1, -1])
 def test_a_poison_message_does_not_dead_letter_messages_of_other_subscriptions(leader, first, second, expected, order):
-    """B455: one worker has two subscriptions, and crashes whenever it receives a certain message on one of them."""
+    """One worker has two subscriptions, and crashes whenever it receives a certain message on one of them."""
     app = leader.client("app")
     app.publish("foo", 5)
     app.publish("bar", 5)
@@ -528,9 +545,9 @@ def test_a_poison_message_does_not_dead_letter_messages_of_other_subscriptions(l
     assert given_up(leader) == expected
 
 
+@pytest.mark.spec("B455")
 @pytest.mark.parametrize("is_late_ack", [False, True])
 def test_member_gets_new_messages_again_once_its_suspected_poison_message_is_acked_or_moved(leader, is_late_ack):
-    """B455."""
     me = interrupt_twice(leader, 1, group="g")
     leader.client("tried").subscribe("foo", "a", group="g", durable="d", ack_wait_s=1)
     other = me.subscribe("foo", "b", group="g", durable="d")
@@ -541,8 +558,9 @@ def test_member_gets_new_messages_again_once_its_suspected_poison_message_is_ack
     assert (len(leader.seqs("a")), len(leader.seqs("b"))) == (2, 2)
 
 
+@pytest.mark.spec("B454")
 def test_message_sent_to_two_already_dead_queue_members_is_not_suspected_to_be_poison(leader):
-    """B454: a suspected message is retried alone, so it would wait until the live member had acked message 1."""
+    """A suspected message is retried alone, so it would wait until the live member had acked message 1."""
     for name in ("live", "dead1", "dead2"):
         leader.client(name).subscribe("foo", name, group="g", ack_wait_s=300)
     app = leader.client("app")
@@ -555,8 +573,8 @@ def test_message_sent_to_two_already_dead_queue_members_is_not_suspected_to_be_p
     assert leader.seqs("live") == [1, "2r2", 3]
 
 
+@pytest.mark.spec("B242", "B451")
 def test_idle_client_that_missed_a_heartbeat_gets_new_messages():
-    """B242, B451."""
     with leading(limits=limits(3)) as leader:
         leader.client().subscribe("foo", "in")
         leader.loop.move(41)
@@ -564,8 +582,9 @@ def test_idle_client_that_missed_a_heartbeat_gets_new_messages():
         assert leader.seqs("in") == [1]
 
 
+@pytest.mark.spec("B305", "B455")
 def test_new_queue_member_gets_new_messages_at_once_if_the_suspected_poison_message_is_acked_before_its_retry(leader):
-    """B305, B455: the server had kept the member idle, to retry that message in isolation 0.5 s after it joined."""
+    """The server had kept the member idle, to retry that message in isolation 0.5 s after it joined."""
     me = interrupt_twice(leader, 1, group="g")
     first = me.subscribe("foo", "a", group="g", durable="d")
     me.subscribe("foo", "b", group="g", durable="d")

@@ -30,8 +30,8 @@ def leader():
 # ---- interval and slack
 
 
+@pytest.mark.spec("B260")
 def test_each_message_is_redelivered_exactly_one_ack_wait_after_it_was_last_sent(leader):
-    """B260."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     timeline = Timeline(leader)
@@ -42,8 +42,8 @@ def test_each_message_is_redelivered_exactly_one_ack_wait_after_it_was_last_sent
     assert timeline.sent("in") == [(300, 1), (800, 2), (1300, "1r1"), (1800, "2r1"), (2300, "1r2"), (2800, "2r2")]
 
 
+@pytest.mark.spec("B260")
 def test_redelivery_has_no_limit_and_no_backoff_by_default(leader):
-    """B260."""
     leader.client().subscribe("foo", "in", ack_wait_s=1)
     timeline = Timeline(leader)
     leader.client("you").publish("foo")
@@ -51,8 +51,9 @@ def test_redelivery_has_no_limit_and_no_backoff_by_default(leader):
     assert timeline.sent("in") == [(0, 1)] + [(1000 * count, f"1r{count}") for count in range(1, 101)]
 
 
+@pytest.mark.spec("B260")
 def test_a_late_redelivery_does_not_shift_the_next_one(leader):
-    """B260: NATS is disconnected at the deadline, and the next deadline still counts from the missed one."""
+    """NATS is disconnected at the deadline, and the next deadline still counts from the missed one."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     timeline = Timeline(leader)
@@ -66,9 +67,9 @@ def test_a_late_redelivery_does_not_shift_the_next_one(leader):
     assert timeline.sent("in") == [(0, 1), (1600, "1r1"), (2000, "1r2"), (3000, "1r3")]
 
 
+@pytest.mark.spec("B261")
 @pytest.mark.parametrize("ack_wait_s", [1, 7])
 def test_messages_due_within_15_ms_of_each_other_are_redelivered_together(leader, ack_wait_s):
-    """B261."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=ack_wait_s)
     timeline = Timeline(leader)
@@ -86,8 +87,8 @@ def test_messages_due_within_15_ms_of_each_other_are_redelivered_together(leader
     ]
 
 
+@pytest.mark.spec("B261", "B422")
 def test_redelivery_is_never_more_than_15_ms_early(leader):
-    """B261, B422."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     timeline = Timeline(leader)
@@ -102,8 +103,8 @@ def test_redelivery_is_never_more_than_15_ms_early(leader):
     assert all(first[seq] + 985 <= again[seq] <= first[seq] + 1005 for seq in first)
 
 
+@pytest.mark.spec("B234", "B263")
 def test_ack_wait_counts_from_the_delivery_of_a_message_and_not_from_its_publish(leader):
-    """B234, B263."""
     me = leader.client()
     me.publish("foo", 2)
     leader.loop.move(100)
@@ -115,8 +116,9 @@ def test_ack_wait_counts_from_the_delivery_of_a_message_and_not_from_its_publish
     assert timeline.sent("in") == [(0, 1), (600, 2), (1600, "2r1"), (2600, "2r2")]
 
 
+@pytest.mark.spec("B263")
 def test_redelivery_timer_stops_when_nothing_is_pending(leader):
-    """B263: once everything is acked, the old deadline does not fire and the next message gets a full ack wait."""
+    """Once everything is acked, the old deadline does not fire and the next message gets a full ack wait."""
     me = leader.client()
     idle = len(leader.loop.timers())
     sub = me.subscribe("foo", "in", ack_wait_s=1)
@@ -131,8 +133,8 @@ def test_redelivery_timer_stops_when_nothing_is_pending(leader):
     assert timeline.sent("in") == [(0, 1, 2, 3), (1500, 4), (2500, "4r1")]
 
 
+@pytest.mark.spec("B263")
 def test_timer_moves_to_the_next_deadline_when_the_earliest_message_is_acked(leader):
-    """B263."""
     me = leader.client()
     sub = me.subscribe("foo", "in", ack_wait_s=1)
     timeline = Timeline(leader)
@@ -147,8 +149,8 @@ def test_timer_moves_to_the_next_deadline_when_the_earliest_message_is_acked(lea
 # ---- backoff
 
 
+@pytest.mark.spec("B275")
 def test_backoff_starts_with_the_second_redelivery_and_repeats_its_last_value():
-    """B275."""
     with leading(
         limits=StoreLimits(redelivery_backoff_ns=(3 * NS, NS // 2, 10 * NS)), hb_interval_ns=NEVER_NS
     ) as leader:
@@ -168,8 +170,9 @@ def test_backoff_starts_with_the_second_redelivery_and_repeats_its_last_value():
         assert timeline.sent("in") == []
 
 
+@pytest.mark.spec("B275", "B271", "B464")
 def test_each_message_keeps_its_own_redelivery_backoff_when_a_durable_is_resumed():
-    """B275, B271, B464: resuming a durable neither ends a backoff, nor starts one for a message that has not failed."""
+    """Resuming a durable neither ends a backoff, nor starts one for a message that has not failed."""
     with leading(limits=StoreLimits(redelivery_backoff_ns=(3 * NS, 5 * NS)), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "old", durable="d", ack_wait_s=1)
@@ -185,8 +188,9 @@ def test_each_message_keeps_its_own_redelivery_backoff_when_a_durable_is_resumed
         ]  # fmt: skip
 
 
+@pytest.mark.spec("B275", "O227")
 def test_reloaded_backoff_applies_from_the_next_redelivery():
-    """B275, O227: one reload adds a redelivery backoff and a second one removes it.
+    """One reload adds a redelivery backoff and a second one removes it.
 
     A message that is waiting out the removed backoff is redelivered within one ack wait.
     """
@@ -208,8 +212,8 @@ def test_reloaded_backoff_applies_from_the_next_redelivery():
 # ---- order
 
 
+@pytest.mark.spec("B262")
 def test_redeliveries_are_ordered_by_deadline_before_sequence():
-    """B262."""
     with leading(hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=1)
@@ -223,8 +227,8 @@ def test_redeliveries_are_ordered_by_deadline_before_sequence():
         assert timeline.sent("in") == [(0, 1), (1992, 2), (2992, "2r1", "1r1")]
 
 
+@pytest.mark.spec("B262")
 def test_redeliveries_with_equal_deadlines_are_ordered_by_sequence(leader):
-    """B262."""
     me = leader.client()
     sub = me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo", 9)
@@ -237,8 +241,8 @@ def test_redeliveries_with_equal_deadlines_are_ordered_by_sequence(leader):
 # ---- after a long pause
 
 
+@pytest.mark.spec("B264", "B284")
 def test_a_durable_that_was_offline_for_long_gets_one_redelivery_per_ack_wait(leader):
-    """B264, B284."""
     me = leader.client()
     me.subscribe("foo", "old", durable="d", ack_wait_s=1)
     me.publish("foo", 2)
@@ -250,8 +254,8 @@ def test_a_durable_that_was_offline_for_long_gets_one_redelivery_per_ack_wait(le
     assert timeline.sent("in") == [(3000 * n, f"1r{n + 1}", f"2r{n + 1}") for n in range(4)]
 
 
+@pytest.mark.spec("B264", "B363", "B365")
 def test_a_long_downtime_causes_one_redelivery_per_ack_wait_and_resets_the_count(leader):
-    """B264, B363, B365."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo")
@@ -267,8 +271,8 @@ def test_a_long_downtime_causes_one_redelivery_per_ack_wait_and_resets_the_count
     assert (second - first, third - second) == (1000, 1000)
 
 
+@pytest.mark.spec("B363")
 def test_restart_computes_deadlines_from_message_timestamps(leader):
-    """B363."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=10)
     timeline = Timeline(leader)
@@ -285,8 +289,9 @@ def test_restart_computes_deadlines_from_message_timestamps(leader):
     assert sent[7:] == [(23_000, "2r2"), (26_000, "3r2")]
 
 
+@pytest.mark.spec("B364")
 def test_a_recently_sent_old_message_is_redelivered_immediately_after_a_restart(leader):
-    """B364: this is intended, because a recovered deadline counts from the publish time and not from the delivery."""
+    """This is intended, because a recovered deadline counts from the publish time and not from the delivery."""
     me = leader.client()
     me.publish("foo")
     leader.loop.move(60)
@@ -301,8 +306,8 @@ def test_a_recently_sent_old_message_is_redelivered_immediately_after_a_restart(
 # ---- full subscriptions, limits
 
 
+@pytest.mark.spec("B265", "B266")
 def test_a_full_subscription_gets_only_redeliveries_until_an_ack_makes_room(leader):
-    """B265, B266."""
     me = leader.client()
     sub = me.subscribe("foo", "in", max_in_flight=2, ack_wait_s=1)
     timeline = Timeline(leader)
@@ -315,8 +320,8 @@ def test_a_full_subscription_gets_only_redeliveries_until_an_ack_makes_room(lead
     assert timeline.sent("in") == [(2100, 3), (3000, "1r3"), (3100, "3r1")]
 
 
+@pytest.mark.spec("B267")
 def test_pending_messages_that_a_limit_removed_free_the_window_when_they_are_due():
-    """B267."""
     with leading(limits=StoreLimits(max_msgs=3), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", max_in_flight=3, ack_wait_s=1)
@@ -335,8 +340,8 @@ def test_pending_messages_that_a_limit_removed_free_the_window_when_they_are_due
 # ---- paused clients
 
 
+@pytest.mark.spec("B268")
 def test_a_vanished_client_gets_redeliveries_only_until_its_first_heartbeat_fails():
-    """B268."""
     with leading() as leader:
         me = leader.client()
         timeline = Timeline(leader)
@@ -352,8 +357,8 @@ def test_a_vanished_client_gets_redeliveries_only_until_its_first_heartbeat_fail
         assert timeline.sent("in") == []
 
 
+@pytest.mark.spec("B268", "B342")
 def test_paused_redelivery_resumes_as_soon_as_a_heartbeat_is_answered():
-    """B268, B342."""
     with leading(hb_interval_ns=10 * NS, hb_timeout_ns=NS, hb_fail_count=100) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=3)
@@ -371,8 +376,8 @@ def test_paused_redelivery_resumes_as_soon_as_a_heartbeat_is_answered():
         assert timeline.sent("in") == [(20_002, "1r1"), (23_002, "1r2")]
 
 
+@pytest.mark.spec("B268")
 def test_redelivery_is_paused_only_for_the_client_that_misses_heartbeats():
-    """B268."""
     with leading(hb_interval_ns=10 * NS, hb_timeout_ns=NS, hb_fail_count=100) as leader:
         me, you = leader.client("me"), leader.client("you")
         me.subscribe("foo", "mine", ack_wait_s=2)
@@ -390,8 +395,8 @@ def test_redelivery_is_paused_only_for_the_client_that_misses_heartbeats():
 # ---- acks and counts
 
 
+@pytest.mark.spec("B270")
 def test_a_redelivery_round_skips_messages_that_are_acked_between_its_time_slices(leader, monkeypatch):
-    """B270."""
     monkeypatch.setattr(dispatcher_module, "STEP_MAX_BYTES", 3 * KIB)
     monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
     me = leader.client()
@@ -411,8 +416,8 @@ def test_a_redelivery_round_skips_messages_that_are_acked_between_its_time_slice
     assert sorted(got, key=lambda name: int(name[:-2])) == [f"{seq}r1" for seq in (1, 2, 3, 4, 5, 6, 8, 9, 10, 11)]
 
 
+@pytest.mark.spec("B271", "B272")
 def test_redelivery_count_wraps_to_one_and_not_to_zero(leader):
-    """B271, B272."""
     me = leader.client()
     sub = me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo")
@@ -422,8 +427,8 @@ def test_redelivery_count_wraps_to_one_and_not_to_zero(leader):
     assert leader.seqs("in") == [f"1r{2**32 - 1}", "1r1", "1r2"]
 
 
+@pytest.mark.spec("B271", "B243")
 def test_redelivery_counts_are_per_subscription(leader):
-    """B271, B243."""
     me = leader.client()
     me.subscribe("foo", "one", ack_wait_s=1)
     me.publish("foo")
@@ -433,8 +438,8 @@ def test_redelivery_counts_are_per_subscription(leader):
     assert (leader.seqs("one"), leader.seqs("two")) == ([1, "1r1", "1r2", "1r3", "1r4"], [1, "1r1"])
 
 
+@pytest.mark.spec("B272")
 def test_redelivered_flag_is_set_exactly_when_the_count_is_positive(leader):
-    """B272."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1, durable="d")
     me.publish("foo", 3)
@@ -455,8 +460,8 @@ def test_redelivered_flag_is_set_exactly_when_the_count_is_positive(leader):
 # ---- failing reads
 
 
+@pytest.mark.spec("B273")
 def test_a_failed_read_skips_one_redelivery_without_counting_it(leader):
-    """B273."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=4)
     timeline = Timeline(leader)
@@ -472,10 +477,11 @@ def test_a_failed_read_skips_one_redelivery_without_counting_it(leader):
 # ---- any traffic
 
 
+@pytest.mark.spec("B260", "B261", "B270")
 @settings(max_examples=40)
 @given(data=st.data())
 def test_every_message_keeps_its_own_redelivery_schedule_under_random_traffic(data):
-    """B260, B261, B270: a redelivery may be 15 ms early, or 5 ms late because nearby sends share a deadline."""
+    """A redelivery may be 15 ms early, or 5 ms late because nearby sends share a deadline."""
     steps = data.draw(st.lists(st.tuples(st.integers(0, 400), st.integers(0, 3), st.integers(0, 30)), max_size=40))
     wait_s = data.draw(st.sampled_from((1, 2)))
     with leading(hb_interval_ns=NEVER_NS) as leader:

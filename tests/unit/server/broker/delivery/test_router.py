@@ -20,8 +20,8 @@ def leader():
 # ---- new messages and maxInFlight
 
 
+@pytest.mark.spec("B230", "B243", "B240")
 def test_new_messages_go_out_once_and_in_order(leader):
-    """B230, B243, B240."""
     me = leader.client()
     me.publish("foo", 3)
     me.subscribe("foo", "one")
@@ -31,8 +31,8 @@ def test_new_messages_go_out_once_and_in_order(leader):
     assert leader.seqs("two") == [4, 5]
 
 
+@pytest.mark.spec("B80")
 def test_subscribe_response_precedes_the_first_message(leader):
-    """B80."""
     me = leader.client()
     me.publish("foo", 2)
     leader.take()
@@ -40,8 +40,8 @@ def test_subscribe_response_precedes_the_first_message(leader):
     assert [frame.subject for frame in leader.take()] == ["r.sub.in", "in", "in"]
 
 
+@pytest.mark.spec("B232")
 def test_one_ack_releases_one_message_to_a_subscription_at_max_in_flight(leader):
-    """B232."""
     me = leader.client()
     sub = me.subscribe("foo", "in", max_in_flight=2)
     me.publish("foo", 5)
@@ -58,8 +58,8 @@ def test_one_ack_releases_one_message_to_a_subscription_at_max_in_flight(leader)
     assert leader.delivery().stalled == 0
 
 
+@pytest.mark.spec("B233")
 def test_stalled_subscription_reads_nothing(leader):
-    """B233."""
     me = leader.client()
     me.subscribe("foo", "in", max_in_flight=1)
     me.publish("foo")
@@ -68,8 +68,8 @@ def test_stalled_subscription_reads_nothing(leader):
     assert calls == []
 
 
+@pytest.mark.spec("B235")
 def test_messages_that_a_limit_removed_before_delivery_are_skipped():
-    """B235."""
     with leading(limits=StoreLimits(max_msgs=3)) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", max_in_flight=1)
@@ -86,8 +86,8 @@ def test_messages_that_a_limit_removed_before_delivery_are_skipped():
         assert (sub.last_sent, sub.floor) == (10, 10)
 
 
+@pytest.mark.spec("B247")
 def test_ack_of_another_subscription_does_not_count(leader):
-    """B247."""
     me = leader.client()
     one, two = me.subscribe("foo", "one", max_in_flight=1), me.subscribe("foo", "two", max_in_flight=1)
     me.publish("foo", 2)
@@ -99,8 +99,8 @@ def test_ack_of_another_subscription_does_not_count(leader):
 # ---- redelivery
 
 
+@pytest.mark.spec("B234", "B260", "B271")
 def test_a_message_is_redelivered_every_ack_wait_until_it_is_acked(leader):
-    """B234, B260, B271."""
     me = leader.client()
     sub = me.subscribe("foo", "in", ack_wait_s=2)
     me.publish("foo")
@@ -118,8 +118,8 @@ def test_a_message_is_redelivered_every_ack_wait_until_it_is_acked(leader):
     assert leader.seqs("in") == []
 
 
+@pytest.mark.spec("B422")
 def test_redelivery_is_at_most_15_ms_early(leader):
-    """B422."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo")
@@ -130,8 +130,8 @@ def test_redelivery_is_at_most_15_ms_early(leader):
     assert leader.seqs("in") == ["1r1"]
 
 
+@pytest.mark.spec("B265", "B266")
 def test_redelivery_ignores_max_in_flight_and_new_ones_wait(leader):
-    """B265, B266."""
     me = leader.client()
     me.subscribe("foo", "in", max_in_flight=3, ack_wait_s=1)
     me.publish("foo", 5)
@@ -141,8 +141,8 @@ def test_redelivery_ignores_max_in_flight_and_new_ones_wait(leader):
     assert leader.delivery().pending == 3
 
 
+@pytest.mark.spec("B250", "B270")
 def test_an_ack_stops_the_redelivery_of_that_message_only(leader):
-    """B250, B270."""
     me = leader.client()
     sub = me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo", 3)
@@ -153,8 +153,8 @@ def test_an_ack_stops_the_redelivery_of_that_message_only(leader):
     assert leader.seqs("in") == ["1r2", "3r2"]
 
 
+@pytest.mark.spec("B267")
 def test_a_pending_message_that_a_limit_removed_counts_as_acked_when_due():
-    """B267."""
     with leading(limits=StoreLimits(max_msgs=2)) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", max_in_flight=2, ack_wait_s=1)
@@ -168,8 +168,8 @@ def test_a_pending_message_that_a_limit_removed_counts_as_acked_when_due():
         assert (sub.last_sent, sub.floor) == (5, 3)
 
 
+@pytest.mark.spec("B242", "B268")
 def test_a_failed_heartbeat_pauses_redeliveries_but_not_new_messages(leader):
-    """B242, B268."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=7)
     leader.loop.move(30)
@@ -184,8 +184,8 @@ def test_a_failed_heartbeat_pauses_redeliveries_but_not_new_messages(leader):
     assert leader.seqs("in") == ["1r1"]
 
 
+@pytest.mark.spec("B239")
 def test_close_stops_delivery_and_leaves_no_timer(leader):
-    """B239."""
     me = leader.client()
     timers = len(leader.loop.timers())
     me.subscribe("foo", "in", ack_wait_s=1)

@@ -45,26 +45,26 @@ class Group:
         return self.schedule.take_due(now_ns, by_deadline=False)
 
 
+@pytest.mark.spec("B234", "B261")
 def test_message_is_due_one_ack_wait_after_sending():
-    """B234, B261."""
     plain = Plain()
     plain.send(2, S)
     assert plain.schedule.take_due(S - SLACK_NS - 1, by_deadline=True) == []
     assert plain.due(S - SLACK_NS) == [(1, S), (2, S)]
 
 
+@pytest.mark.spec("B260")
 def test_a_late_redelivery_does_not_shift_the_next_deadline():
-    """B260."""
     assert next_periodic_deadline(S, S, S + 9_000_000) == 2 * S
 
 
+@pytest.mark.spec("B264")
 def test_a_deadline_long_past_causes_no_burst_of_redeliveries():
-    """B264."""
     assert next_periodic_deadline(5 * S, S, 100 * S) == 101 * S
 
 
+@pytest.mark.spec("B262")
 def test_round_is_ordered_by_deadline_then_sequence():
-    """B262."""
     plain = Plain()
     plain.send(4, 5 * S)
     for due_ns, seq in ((30, 3), (10, 4), (10, 2), (20, 1)):
@@ -72,8 +72,8 @@ def test_round_is_ordered_by_deadline_then_sequence():
     assert plain.due(9 * S) == [(2, 10), (4, 10), (1, 20), (3, 30)]
 
 
+@pytest.mark.spec("B251", "B260", "B275")
 def test_steady_traffic_shares_schedule_entries_without_moving_a_deadline():
-    """B251, B260, B275."""
     plain = Plain()
     plain.send(1, 0)
     plain.schedule.postpone([1], 3600 * S)
@@ -86,8 +86,8 @@ def test_steady_traffic_shares_schedule_entries_without_moving_a_deadline():
     assert plain.due(3600 * S) == [(1, 3600 * S)]
 
 
+@pytest.mark.spec("B263")
 def test_acked_messages_need_no_timer():
-    """B263."""
     plain = Plain()
     plain.send(2, S)
     plain.send(1, 2 * S)
@@ -96,8 +96,8 @@ def test_acked_messages_need_no_timer():
     assert plain.schedule.next_due_ns == NEVER_NS
 
 
+@pytest.mark.spec("B263")
 def test_acked_entries_are_pruned_even_after_an_unacked_one():
-    """B263."""
     group = Group()
     group.send([1], S)
     for number in range(10 * PRUNE_MIN):
@@ -107,8 +107,8 @@ def test_acked_entries_are_pruned_even_after_an_unacked_one():
     assert group.due(2 * S) == [(1, 1, S)]
 
 
+@pytest.mark.spec("B270", "B440")
 def test_due_messages_come_in_steps_without_the_acked_ones():
-    """B270, B440."""
     group = Group()
     group.send([1, 2] * RANGE_MAX, S)
     assert group.due(S) == [(seq, 2 - seq % 2, S) for seq in range(1, RANGE_MAX + 1)]
@@ -117,8 +117,8 @@ def test_due_messages_come_in_steps_without_the_acked_ones():
     assert group.schedule.next_due_ns == NEVER_NS
 
 
+@pytest.mark.spec("B312")
 def test_redelivery_deadlines_of_a_queue_member_that_left_do_not_apply_to_its_replacement():
-    """B312."""
     group = Group()
     group.send([1, 2], S)
     group.send([1, 2], 2 * S)
@@ -130,14 +130,15 @@ def test_redelivery_deadlines_of_a_queue_member_that_left_do_not_apply_to_its_re
     assert group.due(4 * S) == [(1, 1, 4 * S), (3, 1, 3 * S)]
 
 
+@pytest.mark.spec("B275")
 @pytest.mark.parametrize(
     ("backoff", "waits"), [((), [0, 0, 0, 0]), ((5,), [0, 5, 5, 5]), ((5, 7), [0, 5, 7, 7]), ((7, 5, 9), [0, 7, 5, 9])]
 )
 def test_backoff_begins_after_the_first_redelivery_and_repeats_its_last_value(backoff, waits):
-    """B275."""
     assert [backoff_ns([wait * S for wait in backoff], count) / S for count in range(4)] == waits
 
 
+@pytest.mark.spec("B275")
 def test_a_tiny_redelivery_backoff_is_raised_above_the_timer_tolerance():
-    """B275: a redelivery may be 15 ms early, so a shorter backoff would be over immediately."""
+    """A redelivery may be 15 ms early, so a shorter backoff would be over immediately."""
     assert backoff_ns([1], 1) > SLACK_NS

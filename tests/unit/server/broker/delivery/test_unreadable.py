@@ -14,8 +14,8 @@ def leader():
         yield leader
 
 
+@pytest.mark.spec("B97")
 def test_a_message_above_the_max_payload_of_nats_is_skipped_and_counts_as_acked(leader):
-    """B97."""
     me = leader.client()
     for size in (10, 900, 20, 2000, 30):
         me.publish("foo", 1, b"x" * size)
@@ -29,8 +29,9 @@ def test_a_message_above_the_max_payload_of_nats_is_skipped_and_counts_as_acked(
     assert leader.delivery().pending == 0
 
 
+@pytest.mark.spec("B97", "B394")
 def test_a_message_is_not_sent_if_the_redelivery_fields_push_it_over_the_max_payload(caplog):
-    """B97, B394: NATS closes the connection of a server that exceeds max_payload."""
+    """NATS closes the connection of a server that exceeds max_payload."""
     with leading() as leader:
         me = leader.client()
         me.subscribe("foo", "in", max_in_flight=1)
@@ -44,8 +45,8 @@ def test_a_message_is_not_sent_if_the_redelivery_fields_push_it_over_the_max_pay
         assert "larger than NATS allows, skipped: channel=foo seq=1 " in caplog.text
 
 
+@pytest.mark.spec("B97")
 def test_a_pending_message_above_the_max_payload_counts_as_acked(leader):
-    """B97."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo", 1, b"x" * 900)
@@ -58,8 +59,8 @@ def test_a_pending_message_above_the_max_payload_counts_as_acked(leader):
     assert leader.delivery().pending == 1
 
 
+@pytest.mark.spec("B238")
 def test_failed_read_is_retried_every_second_and_skips_nothing(leader):
-    """B238."""
     me = leader.client()
     me.publish("foo", 3)
     _, repair = damage(leader)
@@ -72,8 +73,8 @@ def test_failed_read_is_retried_every_second_and_skips_nothing(leader):
     assert leader.seqs("in") == [1, 2, 3]
 
 
+@pytest.mark.spec("B238")
 def test_failed_reads_keep_only_one_retry_timer_per_subscription(leader):
-    """B238."""
     me = leader.client()
     me.publish("foo", 3)
     timers = len(leader.loop.timers())
@@ -89,8 +90,8 @@ def test_failed_reads_keep_only_one_retry_timer_per_subscription(leader):
     assert len(calls) == 5
 
 
+@pytest.mark.spec("B239")
 def test_retry_ends_with_the_subscription(leader):
-    """B239."""
     me = leader.client()
     me.publish("foo", 3)
     timers = len(leader.loop.timers())
@@ -101,8 +102,8 @@ def test_retry_ends_with_the_subscription(leader):
     assert len(leader.loop.timers()) == timers
 
 
+@pytest.mark.spec("B273")
 def test_a_failed_read_postpones_the_redelivery_but_not_new_messages(leader):
-    """B273."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=2)
     me.publish("foo")
@@ -116,8 +117,8 @@ def test_a_failed_read_postpones_the_redelivery_but_not_new_messages(leader):
     assert leader.seqs("in") == ["1r1", "2r1"]
 
 
+@pytest.mark.spec("B238")
 def test_an_unreadable_pending_message_does_not_keep_the_node_from_leading():
-    """B238."""
     with leading(hb_interval_ns=10**15) as leader:
         me = leader.client()
         me.subscribe("foo", "foo.in")
@@ -138,8 +139,8 @@ def test_an_unreadable_pending_message_does_not_keep_the_node_from_leading():
         ]  # the unreadable message is due one ack wait after the failed read
 
 
+@pytest.mark.spec("B238")
 def test_good_messages_before_a_damaged_one_arrive(leader, caplog):
-    """B238."""
     me = leader.client()
     me.publish("foo", 5)
     _, repair = damage(leader, (4,))
@@ -151,9 +152,9 @@ def test_good_messages_before_a_damaged_one_arrive(leader, caplog):
     assert leader.seqs("in") == [4, 5]
 
 
+@pytest.mark.spec("B273")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_damaged_pending_message_holds_back_no_other(leader, group):
-    """B273."""
     me = leader.client()
     me.subscribe("foo", "in", group=group, ack_wait_s=1)
     me.publish("foo", 3)
@@ -166,9 +167,9 @@ def test_damaged_pending_message_holds_back_no_other(leader, group):
     assert leader.seqs("in") == ["1r3", "2r1", "3r3"]
 
 
+@pytest.mark.spec("B97")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_skipping_a_pending_message_above_the_max_payload_is_logged(leader, caplog, group):
-    """B97."""
     me = leader.client()
     me.subscribe("foo", "in", group=group, ack_wait_s=1)
     me.publish("foo", 1, b"x" * 900)
@@ -178,8 +179,9 @@ def test_skipping_a_pending_message_above_the_max_payload_is_logged(leader, capl
     assert [record.message for record in caplog.records if "skipped: channel=foo seq=1" in record.message]
 
 
+@pytest.mark.spec("B83.4", "B124")
 def test_unreadable_start_position_fails_the_subscribe_request(leader, monkeypatch):
-    """B83.4, B124: the error reveals no file path, and no subscription is left behind."""
+    """The error reveals no file path, and no subscription is left behind."""
 
     def unreadable(channel, _time_ns):
         raise CorruptionError(f"channel {channel.name}, sequence 1", "a block", "none")

@@ -63,8 +63,9 @@ def test_stall_watchdog_does_not_report_a_subscription_that_waits_for_a_legitima
         assert leader.leadership.components.watchdog.found == 0
 
 
+@pytest.mark.spec("B401")
 def test_stall_watchdog_does_not_report_deliveries_that_wait_for_the_leader_lease():
-    """B401: an ack allows the next delivery just as the lease lapses. The message is sent once the lease is renewed."""
+    """An ack allows the next delivery just as the lease lapses. The message is sent once the lease is renewed."""
     with leading() as leader:
         me = leader.client()
         subscription = me.subscribe("foo", "in", max_in_flight=1)
@@ -78,15 +79,15 @@ def test_stall_watchdog_does_not_report_deliveries_that_wait_for_the_leader_leas
         assert leader.seqs("in") == [1, 2]
 
 
+@pytest.mark.spec("B395")
 def test_no_timer_remains_after_the_leadership_ends(deaf):
-    """B395."""
     leader, _ = deaf
     leader.stop()
     assert leader.loop.timers() == []
 
 
+@pytest.mark.spec("O311")
 def test_delivery_statistics_come_from_the_last_complete_pass_over_all_subscriptions(monkeypatch):
-    """O311."""
     monkeypatch.setattr(watchdog_module, "CHECK_MAX", 2)
     with leading() as leader:
         watchdog = leader.leadership.components.watchdog

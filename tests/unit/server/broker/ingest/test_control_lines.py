@@ -18,8 +18,9 @@ from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
 CHANNELS = ("a", "b.x", "b.y", "moved")
 
 
+@pytest.mark.spec("B345")
 def test_client_and_channel_changes_invalidate_only_the_cached_checks_of_affected_publishers() -> None:
-    """B345: all other publishers stay on the fast path, which skips the validation of client and channel."""
+    """All other publishers stay on the fast path, which skips the validation of client and channel."""
     with leading() as leader:
         clients = [leader.client("one"), leader.client("two")]
 

@@ -50,9 +50,10 @@ def rise(messages: list[MsgProto]) -> bool:
     return all(float(earlier.timestamp) < float(later.timestamp) for earlier, later in pairwise(messages))
 
 
+@pytest.mark.spec("B203")
 @pytest.mark.parametrize("past_double_ns", [0, 128])
 def test_timestamps_rise_in_the_order_of_arrival_across_channels_and_reads(past_double_ns: int) -> None:
-    """B203: the clock does not advance here. Halfway between two doubles, a step of 256 ns would be too small."""
+    """The clock does not advance here. Halfway between two doubles, a step of 256 ns would be too small."""
     with leading() as leader:
         me = leader.client()
         for name in "abc":
@@ -66,9 +67,9 @@ def test_timestamps_rise_in_the_order_of_arrival_across_channels_and_reads(past_
         assert received[199].timestamp == leader.wall_ns() + 199 * TIMESTAMP_STEP_NS
 
 
+@pytest.mark.spec("B203")
 @pytest.mark.parametrize("step_ns", [1, 60 * NS])
 def test_clock_that_is_set_back_dates_only_channels_without_later_messages(step_ns: int) -> None:
-    """B203."""
     with leading() as leader:
         me, components = leader.client(), leader.leadership.components
         me.subscribe("foo", "in")

@@ -46,6 +46,7 @@ messages = st.builds(
 repeated = st.lists(st.tuples(messages, st.one_of(st.integers(1, 6), st.integers(7, 40))), max_size=12)
 
 
+@pytest.mark.spec("B98", "B99", "B203")
 @settings(max_examples=150)
 @given(
     repeated,
@@ -54,7 +55,7 @@ repeated = st.lists(st.tuples(messages, st.one_of(st.integers(1, 6), st.integers
     st.sampled_from([1, 50, 2**62]),
 )
 def test_stored_messages_and_pub_acks_equal_what_the_protobuf_library_produces(runs, sizes, first_seq, effort_max):
-    """B98, B99, B203: the input is a random mix of publishes, split into socket reads at random bytes."""
+    """The input is a random mix of publishes, split into socket reads at random bytes."""
     parser, gate = parser_and_gate(first_seq)
     parser.work_budget = effort_max
     stream, expected, accepted, refused = [], {}, [], []
@@ -183,9 +184,10 @@ def test_publish_with_a_repeated_or_unknown_field_is_decoded_as_the_protobuf_lib
         assert len(pub_acks(parser.take_replies())) == 2
 
 
+@pytest.mark.spec("B29")
 @pytest.mark.parametrize("field", [b"\x28\x07", b"\x2ddata", b"\x29the data", b"\x20\x01", b"\x30\x01"], ids=bytes.hex)
 def test_publish_with_a_field_of_the_wrong_wire_type_is_refused(field):
-    """B29: it would be acknowledged, and stored without that field."""
+    """It would be acknowledged, and stored without that field."""
     parser, gate = parser_and_gate()
     base = PubMsg(clientID="a", guid="g", subject="foo")
     parser.feed(publish(base, reply=b"r") + msg(PREFIX + b"foo", 1, b"r", base.SerializeToString() + field), NOW)
@@ -193,11 +195,11 @@ def test_publish_with_a_field_of_the_wrong_wire_type_is_refused(field):
     assert len(gate.channels["foo"].messages) == parser.received_count == 1
 
 
+@pytest.mark.spec("B29")
 @pytest.mark.parametrize(
     ("count", "data", "error"), [(128, b"", ""), (129, b"z", ""), (129, b"", responses.INVALID_PUBLISH)]
 )
 def test_publish_with_too_many_unknown_fields_to_examine_needs_data(count, data, error):
-    """B29."""
     parser, _ = parser_and_gate()
     payload = PubMsg(guid="g", subject="foo", data=data).SerializeToString() + b"\x78\x01" * count
     parser.feed(msg(PREFIX + b"foo", 1, b"r", payload), NOW)
@@ -219,8 +221,8 @@ def test_publish_with_a_padded_length_varint_is_stored_in_canonical_encoding():
     )
 
 
+@pytest.mark.spec("B18")
 def test_publish_without_reply_is_stored():
-    """B18."""
     parser, gate = parser_and_gate()
     parser.feed(publish(PubMsg(clientID="a", guid="g", subject="foo", data=b"z"), reply=b"") * 3, NOW)
     assert len(gate.channels["foo"].messages) == 3
@@ -237,17 +239,17 @@ def test_publishers_to_one_channel_get_their_own_acks(monkeypatch):
     assert (gate.calls, gate.channels["foo"].seq) == (1, 12)
 
 
+@pytest.mark.spec("B25")
 def test_undecodable_publish_gets_an_error_and_the_next_one_is_served():
-    """B25."""
     parser, gate = parser_and_gate()
     parser.feed(msg(PREFIX + b"foo", 1, b"r", b"dummy") + publish(PubMsg(guid="g", subject="foo", data=b"1")), NOW)
     assert pub_acks(parser.take_replies()) == [(b"r", PubAck(error=responses.INVALID_PUBLISH))]
     assert len(gate.channels["foo"].messages) == 1
 
 
+@pytest.mark.spec("B97")
 @pytest.mark.parametrize("size", [900, 1000, 1020, 1100])
 def test_a_publish_near_the_max_payload_never_takes_the_fast_path(size):
-    """B97."""
     parser, gate = parser_and_gate(max_payload=1024)
     small = PubMsg(guid="g", subject="foo", data=b"z", connID=b"c")
     large = PubMsg(guid="g", subject="foo", data=b"z" * size, connID=b"c")
@@ -255,9 +257,10 @@ def test_a_publish_near_the_max_payload_never_takes_the_fast_path(size):
     assert gate.calls == (1 if size == 900 else 2)
 
 
+@pytest.mark.spec("B97")
 @given(st.text(max_size=5), st.binary(max_size=200), st.sampled_from([1, 127, 128, 2**40]))
 def test_computed_message_size_equals_the_encoded_size_with_the_largest_redelivery_count(reply, data, seq):
-    """B97: the server compares this size with the max_payload of NATS before it accepts a publish."""
+    """The server compares this size with the max_payload of NATS before it accepts a publish."""
     message = PubMsg(subject="foo", reply=reply, data=data)
     stored = MsgProto(
         sequence=seq, subject="foo", reply=reply, data=data, timestamp=NOW, redelivered=True, redeliveryCount=2**32 - 1
@@ -265,8 +268,8 @@ def test_computed_message_size_equals_the_encoded_size_with_the_largest_redelive
     assert stored_bytes(message, seq) == stored.ByteSize()
 
 
+@pytest.mark.spec("B127")
 def test_a_request_sees_exactly_the_publishes_that_precede_it():
-    """B127."""
     seen: list[int] = []
     gate = Gate()
     parser = bare_parser(gate.admit, lambda _message: seen.append(gate.channels["foo"].seq), 1024)
@@ -287,8 +290,8 @@ def test_parser_keeps_reading_a_partial_message_even_if_its_work_budget_was_used
     assert parser.work_left > 0
 
 
+@pytest.mark.spec("B203")
 def test_timestamps_never_go_back():
-    """B203."""
     parser, gate = parser_and_gate()
     for now in (NOW, NOW - 10**9, NOW + 5000):
         parser.feed(publish(PubMsg(guid="g", subject="foo", data=b"z")), now)
@@ -383,6 +386,7 @@ def ack(seq: int, channel: str = "foo") -> bytes:
     return msg(b"_INBOX.a.s", 2, b"", Ack(subject=channel, sequence=seq).SerializeToString())
 
 
+@pytest.mark.spec("B245", "B246")
 @settings(max_examples=200)
 @given(
     st.sampled_from([1, 100, 120, 16380, 2**21 - 4, 2**28 - 3, 2**35]),
@@ -391,7 +395,6 @@ def ack(seq: int, channel: str = "foo") -> bytes:
     st.lists(st.integers(1, 6000), max_size=4),
 )
 def test_ack_window_behaves_like_a_set_for_any_order_of_valid_and_invalid_acks(first, sent, runs, sizes):
-    """B245, B246."""
     offsets = [offset for begin, count in runs for offset in range(begin, begin + count)]
     parser, _ = parser_and_gate()
     sub = subscription(parser, first, sent)
@@ -409,8 +412,8 @@ def test_ack_window_behaves_like_a_set_for_any_order_of_valid_and_invalid_acks(f
     assert all(sub.is_any_pending(seq, seq) == (seq in pending) for seq in range(first, first + sent + 3))
 
 
+@pytest.mark.spec("B110", "B111")
 def test_ack_of_another_channel_or_inbox_is_ignored():
-    """B110, B111."""
     parser, gate = parser_and_gate()
     sub = subscription(parser, 1, 3)
     parser.feed(ack(1, "bar") + msg(b"_INBOX.a.other", 2, b"", Ack(subject="foo", sequence=1).SerializeToString()), NOW)
@@ -427,8 +430,9 @@ def test_ack_with_reordered_or_unknown_fields_counts():
     assert sub.pending(1, 3) == [3]
 
 
+@pytest.mark.spec("B235")
 def test_skipped_sequences_are_not_pending():
-    """B235: sequences are skipped when a limit has removed their messages before delivery."""
+    """Sequences are skipped when a limit has removed their messages before delivery."""
     parser, _ = parser_and_gate()
     sub = subscription(parser, 1, 2)
     sub.skip_to(10)
@@ -454,9 +458,9 @@ def test_ack_window_keeps_only_the_sequences_above_the_ack_floor():
 # ---- frames and blocks
 
 
+@pytest.mark.spec("B9")
 @given(st.lists(st.binary(max_size=40), min_size=1, max_size=9), st.booleans())
 def test_each_delivery_is_one_pub_frame(payloads, equal):
-    """B9."""
     if equal:
         payloads = [payloads[0]] * len(payloads)
     out: list[bytes] = []
@@ -464,9 +468,9 @@ def test_each_delivery_is_one_pub_frame(payloads, equal):
     assert b"".join(out) == b"".join(b"PUB _INBOX.s %d\r\n%b\r\n" % (len(p), p) for p in payloads)
 
 
+@pytest.mark.spec("O770")
 @pytest.mark.parametrize("position", [1, 2, 20, 39])
 def test_a_publish_with_a_known_duplicate_guid_leaves_the_fast_path_at_any_position(position: int) -> None:
-    """O770."""
     parser, gate = parser_and_gate()
     frames = [publish(PubMsg(clientID="a", guid=f"{number:02d}", subject="foo", data=b"x")) for number in range(40)]
     parser.feed(frames[0], NOW)

@@ -33,15 +33,16 @@ def errors(leader, reply="acks"):
     return [ack.error for ack in leader.pub_acks(reply)]
 
 
+@pytest.mark.spec("B216")
 def test_refusal_is_immediate_if_no_pub_ack_is_outstanding(leader):
-    """B216: the entry in flight has no publishes."""
+    """The entry in flight has no publishes."""
     leader.feed(Client(leader, "you").connect_bytes())
     publish(leader, "full", "foo")
     assert errors(leader) == [FULL_CHANNEL]
 
 
+@pytest.mark.spec("B216")
 def test_refusals_keep_their_place_between_pub_acks(leader):
-    """B216."""
     publish(leader, "foo", "foo", "full", "foo")
     publish(leader, "new", "foo", "full")
     leader.loop.move(5)
@@ -52,9 +53,9 @@ def test_refusals_keep_their_place_between_pub_acks(leader):
     assert errors(leader) == ["", FULL_CHANNEL]
 
 
+@pytest.mark.spec("B216", "B212")
 @pytest.mark.parametrize("text", [responses.LOW_DISK_SPACE, responses.FULL_STORE])
 def test_refusal_waits_for_an_applied_entry_and_needs_none_itself(leader, text):
-    """B216, B212."""
     publish(leader, "foo")
     leader.log.apply_next(runs=False)
     leader.leadership.refuse_publishes(text)
@@ -63,9 +64,9 @@ def test_refusal_waits_for_an_applied_entry_and_needs_none_itself(leader, text):
     assert leader.log.proposed == []
 
 
+@pytest.mark.spec("B216")
 @pytest.mark.parametrize("leader", [True], indirect=True)
 def test_refusal_of_a_channel_move_waits_too(leader):
-    """B216."""
     leadership = leader.leadership
     transfer = leadership.components._port(leadership._services, leadership.listener).transfer
     publish(leader, "foo")
@@ -75,8 +76,9 @@ def test_refusal_of_a_channel_move_waits_too(leader):
     assert errors(leader) == ["", NOT_LEADER]
 
 
+@pytest.mark.spec("B216")
 def test_refusal_waits_only_briefly_for_pub_acks_on_other_reply_subjects(leader):
-    """B216: it may be the same connection, because some clients use a new reply subject for each publish."""
+    """It may be the same connection, because some clients use a new reply subject for each publish."""
     for waiting, other in (("a", "b"), ("b", "a")):
         publish(leader, "foo", "foo", "full", reply=waiting)
         publish(leader, "full", reply=other)
@@ -88,8 +90,9 @@ def test_refusal_waits_only_briefly_for_pub_acks_on_other_reply_subjects(leader)
         assert errors(leader, waiting) == ["", "", FULL_CHANNEL]
 
 
+@pytest.mark.spec("B216")
 def test_refusals_do_not_wait_for_publishes_that_have_timed_out(leader):
-    """B216: during a long outage, a publisher should fail at once rather than time out each time."""
+    """During a long outage, a publisher should fail at once rather than time out each time."""
     publish(leader, "foo", "full")
     leader.loop.move(29)
     assert errors(leader) == []
@@ -98,8 +101,8 @@ def test_refusals_do_not_wait_for_publishes_that_have_timed_out(leader):
     assert errors(leader) == [FULL_CHANNEL] * 2
 
 
+@pytest.mark.spec("B216")
 def test_refusals_beyond_the_memory_limit_are_sent_at_once(leader, monkeypatch):
-    """B216."""
     monkeypatch.setattr(pub_acks, "REFUSALS_MAX_BYTES", 1000)
     for _ in range(2):
         publish(leader, "foo", *["full"] * 5)
@@ -108,9 +111,9 @@ def test_refusals_beyond_the_memory_limit_are_sent_at_once(leader, monkeypatch):
         assert errors(leader) == ["", FULL_CHANNEL, FULL_CHANNEL]
 
 
+@pytest.mark.spec("B216", "B400", "B402")
 @pytest.mark.parametrize("is_told_first", [False, True])
 def test_refusals_keep_their_place_and_text_when_the_leadership_ends(leader, is_told_first):
-    """B216, B400, B402."""
     publish(leader, "foo", "full")
     publish(leader, "foo", "full")
     leader.lose(is_told_first=is_told_first)
@@ -122,8 +125,8 @@ def test_refusals_keep_their_place_and_text_when_the_leadership_ends(leader, is_
     assert errors(leader) == [FULL_CHANNEL, "", FULL_CHANNEL]
 
 
+@pytest.mark.spec("B216", "B400")
 def test_failed_proposal_does_not_overtake_the_entry_that_was_just_committed(leader):
-    """B216, B400."""
     publish(leader, "foo")
     publish(leader, "foo", "full")
     leader.log.is_leader = False
@@ -131,8 +134,9 @@ def test_failed_proposal_does_not_overtake_the_entry_that_was_just_committed(lea
     assert errors(leader) == ["", NOT_LEADER, FULL_CHANNEL]
 
 
+@pytest.mark.spec("B216", "B401")
 def test_publish_that_arrives_after_the_lease_has_lapsed_is_not_refused(leader):
-    """B216, B401: another leader may have accepted it."""
+    """Another leader may have accepted it."""
     publish(leader, "foo", "full")
     leader.is_confirmed = False
     publish(leader, "full", "foo", "full")
@@ -141,8 +145,9 @@ def test_publish_that_arrives_after_the_lease_has_lapsed_is_not_refused(leader):
     assert errors(leader) == ["", FULL_CHANNEL]
 
 
+@pytest.mark.spec("B216")
 def test_bridge_that_stops_at_its_first_error_stores_each_message_once():
-    """B216: nats-replicator then starts again with every message that had no PubAck."""
+    """nats-replicator then starts again with every message that had no PubAck."""
     with leading(limits=StoreLimits(max_msgs=20, refuse_when_full=True)) as leader:
         me = leader.client()
         worker = me.subscribe("jobs", "in", durable="d")

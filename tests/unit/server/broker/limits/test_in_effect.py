@@ -52,8 +52,8 @@ WAITS = [
 """A channel's earlier limits, its state under a leader with lower ones, and the evidence that the leader needs."""
 
 
+@pytest.mark.spec("O984", "B478")
 def test_only_the_awaited_evidence_ends_a_protection_that_keeps_something():
-    """O984, B478."""
     ends = {
         (state, event)
         for state, row in TRANSITIONS.items()
@@ -92,10 +92,10 @@ def test_every_transition_of_the_table_occurs_and_no_other(monkeypatch):
     assert fired == {(state, event) for state, row in TRANSITIONS.items() for event in row}
 
 
+@pytest.mark.spec("O984", "B478")
 @pytest.mark.parametrize("answers", list(product((False, True), repeat=3)))
 @pytest.mark.parametrize(("earlier", "state", "needed"), WAITS)
 def test_a_lowered_limit_applies_exactly_when_its_evidence_has_arrived(earlier, state, needed, answers):
-    """O984, B478."""
     evidence = Evidence()
     limits = leader(LOWERED, evidence)
     limits.found(stored(earlier))

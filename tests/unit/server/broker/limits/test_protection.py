@@ -19,9 +19,10 @@ def in_effect(leader):
     return leader.leadership.components.channels.limits.of("foo")
 
 
+@pytest.mark.spec("B478")
 @pytest.mark.parametrize("is_reloaded", [False, True])
 def test_a_queue_keeps_its_settings_through_elections_until_the_new_ones_are_confirmed(caplog, is_reloaded):
-    """B478: other channels get the new leader's limits."""
+    """Other channels get the new leader's limits."""
     with leading(limits=StoreLimits() if is_reloaded else QUEUE) as leader:
         me = leader.client()
         me.publish("foo", 3)
@@ -40,8 +41,8 @@ def test_a_queue_keeps_its_settings_through_elections_until_the_new_ones_are_con
         assert (leader.channel("foo").count, dict(leader.channel("foo").extension_state)) == (0, {})
 
 
+@pytest.mark.spec("B478")
 def test_an_unconfirmed_reload_takes_effect_where_it_keeps_more():
-    """B478."""
     with leading(limits=QUEUE) as leader:
         me = leader.client()
         me.publish("foo", 3)
@@ -53,8 +54,9 @@ def test_an_unconfirmed_reload_takes_effect_where_it_keeps_more():
             assert (leader.channel("foo").first_seq, leader.channel("foo").last_seq) == (1, last_seq)
 
 
+@pytest.mark.spec("B478")
 def test_an_unlimited_channel_gets_the_new_limits_once_no_member_disputes_them():
-    """B478: that needs no confirmation."""
+    """That needs no confirmation."""
     with leading(limits=StoreLimits(max_msgs=0, max_bytes=0)) as leader:
         leader.client().publish("foo", 3)
         leader.are_limits_disputed = True
@@ -66,11 +68,11 @@ def test_an_unlimited_channel_gets_the_new_limits_once_no_member_disputes_them()
         assert leader.channel("foo").count == 0
 
 
+@pytest.mark.spec("O984")
 @pytest.mark.parametrize(
     "tighter", [{"max_msgs": 1}, {"max_bytes": 1}, {"max_age_ns": 1}, {"max_inactivity_ns": 1}, {"remove_acked": True}]
 )
 def test_a_tighter_limit_waits_for_a_quorum_through_elections(tighter):
-    """O984."""
     with leading(limits=StoreLimits(max_msgs=3, max_age_ns=10**12)) as leader:
         me = leader.client()
         me.publish("foo", 3)
@@ -89,9 +91,9 @@ def test_a_tighter_limit_waits_for_a_quorum_through_elections(tighter):
         assert sum(channel.count for channel in leader.store.state.channels.values()) <= 1
 
 
+@pytest.mark.spec("O984")
 @pytest.mark.parametrize("remove_acked", [False, True])
 def test_a_new_channel_keeps_the_default_limits_until_there_is_a_quorum(remove_acked):
-    """O984."""
     with leading() as leader:
         leader.is_clustered, leader.may_tighten_limits = True, False
         elect(leader, StoreLimits(max_msgs=2, remove_acked=remove_acked))
@@ -104,8 +106,8 @@ def test_a_new_channel_keeps_the_default_limits_until_there_is_a_quorum(remove_a
         assert leader.channel("foo").count == 2
 
 
+@pytest.mark.spec("O984")
 def test_a_looser_limit_applies_while_a_tighter_one_waits():
-    """O984."""
     with leading(limits=StoreLimits(max_msgs=3)) as leader:
         me = leader.client()
         me.publish("foo", 3)
@@ -115,8 +117,9 @@ def test_a_looser_limit_applies_while_a_tighter_one_waits():
         assert leader.channel("foo").count == 5
 
 
+@pytest.mark.spec("B478")
 def test_a_disputed_channel_keeps_the_settings_that_its_move_brings():
-    """B478: the recipient's leader changes before the record arrives."""
+    """The recipient's leader changes before the record arrives."""
     with leading(limits=StoreLimits(max_msgs=0, max_bytes=0)) as leader:
         leader.client().publish("foo", 3)
         leader.are_limits_disputed = True
@@ -135,8 +138,8 @@ def test_a_disputed_channel_keeps_the_settings_that_its_move_brings():
         assert in_effect(leader).refuse_when_full
 
 
+@pytest.mark.spec("B478", "O891")
 def test_the_longest_settings_fit_into_the_log():
-    """B478, O891."""
     sizes = dict.fromkeys(("max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns", "min_age_ns"), 10**18)
     names = ("n" * (KEEP_FOR_MAX_BYTES - len('[""]')),)
     limits = StoreLimits(remove_acked=True, max_deliveries=1000, dead_letters="d" * 255, keep_for=names, **sizes)
@@ -147,8 +150,8 @@ def test_the_longest_settings_fit_into_the_log():
         assert (in_effect(leader).keep_for, in_effect(leader).remove_acked) == (names, True)
 
 
+@pytest.mark.spec("B478")
 def test_jobs_stay_for_names_that_do_not_fit_into_the_record():
-    """B478."""
     first, second = (StoreLimits(remove_acked=True, keep_for=(letter * 500,)) for letter in "ab")
     with leading(limits=first) as leader:
         leader.client().publish("foo")
@@ -161,8 +164,9 @@ def test_jobs_stay_for_names_that_do_not_fit_into_the_record():
         assert in_effect(leader) == first.rules().global_limits
 
 
+@pytest.mark.spec("B478")
 def test_a_queue_without_limits_accepts_every_publish():
-    """B478: no configuration can have `refuse_when_full` without a limit, but a combination can."""
+    """No configuration can have `refuse_when_full` without a limit, but a combination can."""
     with leading(limits=QUEUE) as leader:
         me = leader.client()
         me.publish("foo", 3)
@@ -171,8 +175,8 @@ def test_a_queue_without_limits_accepts_every_publish():
         assert leader.channel("foo").count == 23
 
 
+@pytest.mark.spec("B478")
 def test_an_unlimited_channel_gets_the_limits_of_a_new_leader():
-    """B478."""
     with leading(limits=StoreLimits(max_msgs=0, max_bytes=0)) as leader:
         leader.is_clustered = True
         leader.client().publish("foo", 3)
@@ -180,8 +184,8 @@ def test_an_unlimited_channel_gets_the_limits_of_a_new_leader():
         assert leader.channel("foo").count == 1
 
 
+@pytest.mark.spec("B478")
 def test_a_reload_during_a_promotion_does_not_confirm_the_limits_that_it_replaces(monkeypatch):
-    """B478."""
     recover = Channels.recover
 
     def reload_and_recover(channels):
@@ -196,9 +200,9 @@ def test_a_reload_during_a_promotion_does_not_confirm_the_limits_that_it_replace
         assert leader.channel("foo").count == 3
 
 
+@pytest.mark.spec("B478")
 @pytest.mark.parametrize("elected", [[(), ("audit",)], [("audit",), ()], [(), ("audit",), ("audit",)]])
 def test_every_durable_is_a_service_if_either_side_lists_none(elected):
-    """B478."""
     first, *later = (StoreLimits(remove_acked=True, keep_for=names) for names in elected)
     with leading(limits=first) as leader:
         me = leader.client()
@@ -214,8 +218,8 @@ def test_every_durable_is_a_service_if_either_side_lists_none(elected):
         assert leader.channel("foo").count == 2
 
 
+@pytest.mark.spec("B478")
 def test_an_unlisted_service_of_combined_settings_holds_the_mark():
-    """B478."""
     with leading(limits=StoreLimits(remove_acked=True)) as leader:
         me = leader.client()
         audit = me.subscribe("foo", "in.audit", durable="audit")

@@ -73,8 +73,9 @@ def is_limited(limits):
     return bool(limits.max_msgs or limits.max_age_ns)
 
 
+@pytest.mark.spec("B478")
 def test_a_combination_keeps_the_jobs_of_both_sides_and_a_limit():
-    """B478: that still holds if either side leads next, and with a quorum."""
+    """That still holds if either side leads next, and with a quorum."""
     for own, earlier in product(SETTINGS, [one for one in SETTINGS if one.is_work_queue]):
         combined = protection.combine(own, earlier)
         agreed = protection.without_history(own, combined)
@@ -134,9 +135,9 @@ class Cluster(NamedTuple):
                 yield "election", Cluster(nodes[index:] + nodes[:index], self.record, decode(self.record))
 
 
+@pytest.mark.spec("B478")
 @pytest.mark.parametrize("is_ft", [False, True])
 def test_only_the_operator_gives_up_jobs_and_can_always_do_so(is_ft):
-    """B478."""
     pending = [Cluster((0, 0) if is_ft else (0, 0, 0))]
     seen = set(pending)
     while pending:

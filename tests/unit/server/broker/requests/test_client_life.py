@@ -31,8 +31,8 @@ def fail_a_beat(leader):
 # ---- timing
 
 
+@pytest.mark.spec("B340")
 def test_a_repeated_answer_does_not_count_for_the_next_heartbeat(leader):
-    """B340."""
     leader.client()
     leader.loop.move(10)
     (beat,) = leader.take("hb.me")
@@ -50,8 +50,8 @@ def test_a_repeated_answer_does_not_count_for_the_next_heartbeat(leader):
 # ---- failed heartbeats
 
 
+@pytest.mark.spec("B293")
 def test_redelivery_is_not_paused_after_a_failing_client_is_replaced(leader):
-    """B293."""
     me = leader.client()
     me.subscribe("foo", "in", durable="d", ack_wait_s=100)
     me.publish("foo")
@@ -69,8 +69,8 @@ def test_redelivery_is_not_paused_after_a_failing_client_is_replaced(leader):
 # ---- pings
 
 
+@pytest.mark.spec("B74")
 def test_a_ping_triggers_a_heartbeat_whose_answer_resumes_redelivery(leader):
-    """B74."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     fail_a_beat(leader)
@@ -90,8 +90,8 @@ def test_a_ping_triggers_a_heartbeat_whose_answer_resumes_redelivery(leader):
 # ---- timeout
 
 
+@pytest.mark.spec("B345")
 def test_acks_received_before_a_client_times_out_are_kept():
-    """B345."""
     with leading(hb_interval_ns=10 * NS, hb_timeout_ns=NS, hb_fail_count=0) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", durable="d")
@@ -108,8 +108,8 @@ def test_acks_received_before_a_client_times_out_are_kept():
         assert leader.seqs("again") == ["3r1", "5r1"]
 
 
+@pytest.mark.spec("B346")
 def test_publishes_received_before_the_timeout_are_stored_and_acked():
-    """B346."""
     with leading(hb_interval_ns=10 * NS, hb_timeout_ns=NS, hb_fail_count=0) as leader:
         me = leader.client()
         leader.loop.move(10.9)
@@ -124,6 +124,7 @@ def test_publishes_received_before_the_timeout_are_stored_and_acked():
         assert leader.channel("foo").last_seq == 3
 
 
+@pytest.mark.spec("O522")
 def test_client_that_closes_before_its_connect_is_answered_gets_no_heartbeats(leader):
     """With an SQL store, the client is registered before the leader receives the result of the connect.
 

@@ -48,8 +48,8 @@ def inboxes(leader: Leader) -> list[str]:
     return [one.heartbeat_inbox for one in leader.store.state.clients.values()]
 
 
+@pytest.mark.spec("O790")
 def test_a_late_connect_is_answered_if_its_connection_is_open_and_ignored_if_closed(leader: Leader) -> None:
-    """O790."""
     me = leader.client()
     index = leader.store.last_applied()
     assert (me.connect().error, leader.store.last_applied()) == ("", index)
@@ -58,15 +58,15 @@ def test_a_late_connect_is_answered_if_its_connection_is_open_and_ignored_if_clo
     assert (leader.take(), inboxes(leader), leader.store.state.used_level) == ([], [], 0)
 
 
+@pytest.mark.spec("O790")
 def test_connect_close_and_connect_in_one_read_register_the_second_connection(leader: Leader) -> None:
-    """O790."""
     first, second = Client(leader, "me", "first"), Client(leader, "me", "second")
     leader.feed(first.connect_bytes() + first.close_bytes() + second.connect_bytes())
     assert inboxes(leader) == ["second"]
 
 
+@pytest.mark.spec("O791")
 def test_merge_closes_what_either_side_has_closed_and_registers_the_rest(leader: Leader) -> None:
-    """O791."""
     closed_there, closed_here, unseen = leader.client("there"), leader.client("here"), Client(leader, "unseen")
     closed_here.close()
     new = tuple(Client(leader, f"new{number}") for number in range(300))
@@ -76,11 +76,12 @@ def test_merge_closes_what_either_side_has_closed_and_registers_the_rest(leader:
         assert inboxes(leader) == [one.heartbeat_inbox for one in new]
 
 
+@pytest.mark.spec("O791")
 @pytest.mark.parametrize(("replying", "kept"), [("ours", "ours"), ("theirs", "theirs"), ("", "theirs")])
 def test_merging_the_clients_of_another_cluster_group_keeps_one_connection_per_client_id(
     leader: Leader, replying: str, kept: str
 ) -> None:
-    """O791: two cluster groups know different connections with the same client ID.
+    """Two cluster groups know different connections with the same client ID.
 
     The connection that answers a heartbeat is kept, or the other cluster group's if neither answers. Late connect
     requests do not change that.
@@ -96,11 +97,12 @@ def test_merging_the_clients_of_another_cluster_group_keeps_one_connection_per_c
     assert (results, inboxes(leader)) == ([None], [kept])
 
 
+@pytest.mark.spec("O792")
 @pytest.mark.parametrize("is_late", [True, False])
 def test_close_of_a_client_learned_from_another_cluster_group_is_ignored_if_its_connect_follows(
     leader: Leader, is_late: bool
 ) -> None:
-    """O792: a close request names only a client ID, so it may come from an earlier connection with that ID.
+    """A close request names only a client ID, so it may come from an earlier connection with that ID.
 
     The server therefore waits a few seconds for a connect request before it closes an unreachable client.
     """
@@ -114,8 +116,8 @@ def test_close_of_a_client_learned_from_another_cluster_group_is_ignored_if_its_
     assert inboxes(leader) == ["new"] * is_late
 
 
+@pytest.mark.spec("O793")
 def test_a_subscribe_that_waits_for_a_heartbeat_misses_no_publish(leader: Leader) -> None:
-    """O793."""
     me = leader.client()
     for seq, inbox in enumerate(("answered", "busy"), 1):
         leader.loop.move(2)
@@ -129,8 +131,8 @@ def test_a_subscribe_that_waits_for_a_heartbeat_misses_no_publish(leader: Leader
         assert leader.seqs(inbox) == [seq]
 
 
+@pytest.mark.spec("O793")
 def test_a_waiting_subscribe_is_not_inherited_by_the_next_connection(leader: Leader) -> None:
-    """O793."""
     old, new = leader.client(), Client(leader, "me", "new")
     leader.loop.move(2)
     leader.feed(old.subscribe_bytes("foo", "inbox") + old.close_bytes() + new.connect_bytes())
@@ -138,8 +140,9 @@ def test_a_waiting_subscribe_is_not_inherited_by_the_next_connection(leader: Lea
     assert (inboxes(leader), leader.store.state.subscriptions) == (["new"], {})
 
 
+@pytest.mark.spec("O793")
 def test_subscribe_fails_if_the_client_does_not_answer_after_a_leader_change(leader: Leader) -> None:
-    """O793: the request may come from a new connection that reused the client ID while there was no leader.
+    """The request may come from a new connection that reused the client ID while there was no leader.
 
     The new leader sends a heartbeat to the connection that it knows, and must not attach the subscription to a dead
     one.
@@ -152,8 +155,9 @@ def test_subscribe_fails_if_the_client_does_not_answer_after_a_leader_change(lea
     assert leader.answer("r.sub.inbox", pb.SubscriptionResponse).error
 
 
+@pytest.mark.spec("O786")
 def test_new_leader_does_not_replay_a_missed_connect_if_that_could_drop_a_subscription(leader: Leader) -> None:
-    """O786: the leader missed a client's reconnect, and attached its new subscription to its old connection.
+    """The leader missed a client's reconnect, and attached its new subscription to its old connection.
 
     Replaying the connect request would close the old connection, and silently drop that subscription.
     """
@@ -173,8 +177,9 @@ def test_new_leader_does_not_replay_a_missed_connect_if_that_could_drop_a_subscr
     assert (inboxes(leader), leader.store.state.used_level) == ([earlier.heartbeat_inbox], 0)
 
 
+@pytest.mark.spec("O696")
 def test_client_flag_set_in_the_old_log_format_can_be_cleared_in_the_new_format(leader: Leader) -> None:
-    """O696: the SetMark operation flags a client that may have lost subscriptions.
+    """The SetMark operation flags a client that may have lost subscriptions.
 
     It has two encodings, and a cluster can switch to the new one between setting and clearing a flag.
     """
@@ -190,8 +195,9 @@ def test_client_flag_set_in_the_old_log_format_can_be_cleared_in_the_new_format(
     assert mark not in leader.store.state.closed
 
 
+@pytest.mark.spec("O786")
 def test_merging_clients_does_not_copy_the_flag_that_a_connection_may_have_lost_subscriptions(leader: Leader) -> None:
-    """O786: if it did, a flag that this cluster group has cleared could return from another cluster group."""
+    """If it did, a flag that this cluster group has cleared could return from another cluster group."""
     me, parts = leader.client(), leader.leadership.components
     view = b"".join(subscribers.encode_view(Machine(SetMark(doubtful(me.conn_id), is_set=True)).state))
     ClientMerge(leader.store.state, parts.shell, parts.clients).merge(view, lambda _result: None)
@@ -200,10 +206,10 @@ def test_merging_clients_does_not_copy_the_flag_that_a_connection_may_have_lost_
     assert inboxes(leader) == [me.heartbeat_inbox]
 
 
+@pytest.mark.spec("O794")
 def test_live_connection_is_kept_if_another_cluster_group_knows_a_different_one_for_its_client_id(
     leader: Leader,
 ) -> None:
-    """O794."""
     ours, theirs = leader.client(), Client(leader, "me", "theirs")
     leader.feed(theirs.ping_bytes())
     leader.loop.move(LOOKUP_DELAY_S)

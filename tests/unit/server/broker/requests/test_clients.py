@@ -21,8 +21,8 @@ def connect_answer(leader, client_id="me"):
 # ---- connect
 
 
+@pytest.mark.spec("B42")
 def test_connect_response_has_ping_settings_only_from_protocol_1_on(leader):
-    """B42."""
     me = Client(leader, "me")
     leader.feed(me.connect_bytes(pingInterval=7, pingMaxOut=3))
     answer = connect_answer(leader)
@@ -43,8 +43,8 @@ def test_connect_response_has_ping_settings_only_from_protocol_1_on(leader):
     assert (answer.pingRequests, answer.pingInterval, answer.protocol) == ("", 0, 1)
 
 
+@pytest.mark.spec("O475")
 def test_connects_missed_before_this_leadership_are_registered_once_without_an_answer(leader):
-    """O475."""
     leader.feed(Client(leader, "me").connect_bytes())
 
     def late(client_id):
@@ -64,8 +64,8 @@ def test_connects_missed_before_this_leadership_are_registered_once_without_an_a
     assert set(leader.store.state.clients) == {"me", "late"}
 
 
+@pytest.mark.spec("R21")
 def test_connects_that_keep_arriving_do_not_prolong_the_replay_of_missed_ones(leader):
-    """R21."""
     clients = leader.leadership.components.clients
     clients.missed = MissedConnects(lambda: 0)
 
@@ -78,8 +78,9 @@ def test_connects_that_keep_arriving_do_not_prolong_the_replay_of_missed_ones(le
     assert len(steps) == 1
 
 
+@pytest.mark.spec("O475")
 def test_connect_that_a_new_leader_has_already_replayed_is_not_refused_as_a_duplicate(leader):
-    """O475: a leader replays connects that it saved as a follower, and the replay can overtake the request itself."""
+    """A leader replays connects that it saved as a follower, and the replay can overtake the request itself."""
     clients = leader.leadership.components.clients
     clients.missed = MissedConnects(lambda: 0)
     request = pb.ConnectRequest(clientID="me", heartbeatInbox="hb.me", connID=b"1")
@@ -89,6 +90,7 @@ def test_connect_that_a_new_leader_has_already_replayed_is_not_refused_as_a_dupl
     assert connect_answer(leader).error == ""
 
 
+@pytest.mark.spec("B40", "B41", "B60")
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
@@ -102,7 +104,6 @@ def test_connect_that_a_new_leader_has_already_replayed_is_not_refused_as_a_dupl
     ],
 )
 def test_invalid_connect_gets_the_first_error_and_proposes_nothing(leader, fields, text):
-    """B40, B41, B60."""
     entries = len(leader.log.applied)
     leader.feed(Client(leader, "me").connect_bytes(**fields))
     assert connect_answer(leader) == pb.ConnectResponse(error=text)
@@ -112,8 +113,8 @@ def test_invalid_connect_gets_the_first_error_and_proposes_nothing(leader, field
 # ---- a client id that is in use
 
 
+@pytest.mark.spec("B50")
 def test_new_client_is_registered_if_the_old_one_closes_while_it_is_probed(leader):
-    """B50."""
     old = leader.client()
     leader.feed(Client(leader, "me", "hb.new").connect_bytes())
     assert old.close().error == ""
@@ -122,8 +123,8 @@ def test_new_client_is_registered_if_the_old_one_closes_while_it_is_probed(leade
     assert leader.store.state.clients["me"].heartbeat_inbox == "hb.new"
 
 
+@pytest.mark.spec("B52")
 def test_refusing_a_duplicate_client_id_does_not_affect_later_connects(leader):
-    """B52."""
     old = leader.client()
     for _ in range(3):
         leader.feed(Client(leader, "me", "hb.new").connect_bytes())
@@ -140,8 +141,8 @@ def test_refusing_a_duplicate_client_id_does_not_affect_later_connects(leader):
 # ---- ping
 
 
+@pytest.mark.spec("B72")
 def test_undecodable_or_empty_ping_is_dropped(leader):
-    """B72."""
     for payload in (b"", b"\xff", b"dummy"):
         leader.feed(leader.message(f"_STAN.discover.{CLUSTER_ID}.pings", payload, "r.ping"))
     assert leader.take("r.ping") == []

@@ -43,8 +43,9 @@ def operations(leader, *kinds):
     return [type(one) for entry in leader.log.applied for one in entry if isinstance(one, kinds)]
 
 
+@pytest.mark.spec("B345")
 def test_a_connect_with_the_id_of_a_closing_client_waits_for_the_close(busy):
-    """B345: the old client is not probed, and the new one inherits none of its subscriptions."""
+    """The old client is not probed, and the new one inherits none of its subscriptions."""
     leader, me, _ = busy
     leader.log.applied.clear()
     new = Client(leader, "me", "hb.new")
@@ -62,8 +63,8 @@ def test_a_connect_with_the_id_of_a_closing_client_waits_for_the_close(busy):
     assert leader.seqs("new") == [1]
 
 
+@pytest.mark.spec("B50", "B345")
 def test_an_unresponsive_client_is_closed_before_its_replacement_is_registered(busy):
-    """B50, B345."""
     leader, _, _ = busy
     leader.log.applied.clear()
     new = Client(leader, "me", "hb.new")
@@ -74,8 +75,8 @@ def test_an_unresponsive_client_is_closed_before_its_replacement_is_registered(b
     assert leader.delivery().subscriptions == 0
 
 
+@pytest.mark.spec("B345")
 def test_requests_of_a_closing_client_are_refused_immediately(busy):
-    """B345."""
     leader, me, _ = busy
     interrupt(leader, me.close_bytes())
     leader.feed(
@@ -92,8 +93,9 @@ def test_requests_of_a_closing_client_are_refused_immediately(busy):
     assert closed(leader) == ""
 
 
+@pytest.mark.spec("B312", "B345")
 def test_other_queue_members_get_all_messages_of_a_closing_client(busy):
-    """B312, B345: the closing client receives nothing after the reply to its close request."""
+    """The closing client receives nothing after the reply to its close request."""
     leader, me, you = busy
     you.subscribe("foo", "yours", group="g")
     you.publish("foo", 8)
@@ -117,8 +119,8 @@ def test_other_queue_members_get_all_messages_of_a_closing_client(busy):
     assert leader.delivery().pending == 0
 
 
+@pytest.mark.spec("B303", "B312")
 def test_a_member_that_joins_during_the_close_gets_the_pending_messages_once(busy):
-    """B303, B312."""
     leader, me, you = busy
     leader.log.applied.clear()
     you.publish("foo", 3)
@@ -133,8 +135,8 @@ def test_a_member_that_joins_during_the_close_gets_the_pending_messages_once(bus
     assert leader.seqs("yours") == [4]
 
 
+@pytest.mark.spec("B314")
 def test_a_queue_group_name_that_is_reused_right_after_the_close_starts_a_new_group(busy):
-    """B314."""
     leader, me, you = busy
     you.publish("foo", 3)
     leader.feed(me.close_bytes(), runs=False)
@@ -146,8 +148,8 @@ def test_a_queue_group_name_that_is_reused_right_after_the_close_starts_a_new_gr
     assert leader.seqs("yours") == [4]
 
 
+@pytest.mark.spec("B400")
 def test_losing_leadership_during_a_close_leaves_the_client_registered(busy):
-    """B400."""
     leader, me, _ = busy
     interrupt(leader, me.close_bytes() + Client(leader, "me", "hb.new").connect_bytes())
     leader.lose()
@@ -162,8 +164,8 @@ def test_losing_leadership_during_a_close_leaves_the_client_registered(busy):
     assert me.close().error == ""
 
 
+@pytest.mark.spec("O234")
 def test_shutdown_completes_a_close_that_is_in_progress(busy):
-    """O234."""
     leader, me, _ = busy
     interrupt(leader, me.close_bytes())
     leader.stop()

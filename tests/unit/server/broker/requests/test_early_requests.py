@@ -43,8 +43,9 @@ def room():
     return Room()
 
 
+@pytest.mark.spec("B143")
 def test_requests_that_arrive_before_their_client_connects_are_processed_in_order_once_it_does(room):
-    """B143: a request may identify its client by client ID or by connection ID."""
+    """A request may identify its client by client ID or by connection ID."""
     room.hold("a", b"conn")
     room.hold("b", "me")
     room.hold("c", "other")
@@ -56,8 +57,9 @@ def test_requests_that_arrive_before_their_client_connects_are_processed_in_orde
     assert room.loop.timers() == []
 
 
+@pytest.mark.spec("O473")
 def test_request_of_an_unknown_client_is_refused_after_waiting_one_second_for_its_connect(room):
-    """O473: later requests of the same client, except for a close, are then refused without waiting."""
+    """Later requests of the same client, except for a close, are then refused without waiting."""
     room.hold("a", "a")
     room.loop.move(0.5)
     room.hold("b", "b")
@@ -77,8 +79,8 @@ def test_request_of_an_unknown_client_is_refused_after_waiting_one_second_for_it
     assert room.take() == []
 
 
+@pytest.mark.spec("B143")
 def test_only_the_most_recently_refused_clients_are_remembered(room):
-    """B143."""
     for number in range(REFUSED_MAX + 1):
         room.hold("x", str(number))
     room.hold("x", "long" * 100)
@@ -99,8 +101,8 @@ def test_a_request_is_refused_immediately_while_the_queue_is_full(room):
     assert room.take() == ["large goes on"]
 
 
+@pytest.mark.spec("B401")
 def test_no_request_is_refused_while_the_lease_has_lapsed(room):
-    """B401."""
     room.hold("a", "a")
     room.is_confirmed = False
     room.loop.move(WAIT_S * 2)
@@ -110,8 +112,8 @@ def test_no_request_is_refused_while_the_lease_has_lapsed(room):
     assert room.take() == ["a is refused"]
 
 
+@pytest.mark.spec("B396")
 def test_losing_leadership_drops_the_held_requests_and_their_timers(room):
-    """B396."""
     room.hold("a", "a")
     room.shell.end()
     room.early.registered("a", b"")

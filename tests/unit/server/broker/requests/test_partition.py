@@ -25,8 +25,8 @@ def leader():
         yield leader
 
 
+@pytest.mark.spec("B140", "B141")
 def test_server_subscribes_to_each_configured_channel_pattern_that_no_other_includes(leader):
-    """B140, B141."""
     subjects = set(leader.nats.subjects.values())
     prefix = f"_STAN.pub.{CLUSTER_ID}."
     assert {one for one in subjects if one.startswith(prefix)} == {
@@ -39,8 +39,9 @@ def test_server_subscribes_to_each_configured_channel_pattern_that_no_other_incl
     } < subjects
 
 
+@pytest.mark.spec("B146")
 def test_partitioned_server_does_not_check_for_a_duplicate_cluster_id_at_startup():
-    """B146: other servers legitimately share the cluster ID and would answer."""
+    """Other servers legitimately share the cluster ID and would answer."""
     leader = Leader(limits=limits("foo"), partitioning=True)
     try:
         leader.begin()
@@ -49,8 +50,8 @@ def test_partitioned_server_does_not_check_for_a_duplicate_cluster_id_at_startup
         leader.store.close()
 
 
+@pytest.mark.spec("O466", "B82", "B101")
 def test_requests_for_other_channels_get_no_answer_and_no_log_line(leader, caplog):
-    """O466, B82, B101."""
     known, unknown = leader.client(), Client(leader, "nobody")
     caplog.clear()
     for client in (known, unknown):
@@ -64,8 +65,8 @@ def test_requests_for_other_channels_get_no_answer_and_no_log_line(leader, caplo
     assert leader.store.state.channels == {}
 
 
+@pytest.mark.spec("B82", "B101")
 def test_errors_that_do_not_depend_on_the_channel_are_answered_by_every_server(leader):
-    """B82, B101."""
     client = leader.client()
     leader.feed(client.subscribe_bytes("other", "in", ack_wait_s=0))
     assert leader.answer("r.sub.in", pb.SubscriptionResponse).error == responses.INVALID_ACK_WAIT
@@ -74,8 +75,8 @@ def test_errors_that_do_not_depend_on_the_channel_are_answered_by_every_server(l
     assert client.end("unsub", "foo", "in").error == responses.UNKNOWN_CHANNEL
 
 
+@pytest.mark.spec("O465")
 def test_channels_configured_by_name_or_by_pattern_are_served(leader):
-    """O465."""
     client = leader.client()
     for number, channel in enumerate(("foo", "bar.a", "deep.a.b")):
         client.subscribe(channel, f"in{number}")
@@ -103,8 +104,8 @@ def test_publish_that_arrives_twice_is_stored_once(leader):
     assert leader.parser.received_count - before == 3
 
 
+@pytest.mark.spec("B143", "O473")
 def test_publishes_wait_for_the_connect_and_are_then_stored_in_order(leader):
-    """B143, O473."""
     client = Client(leader, "me")
     for guid in ("g1", "g2"):
         leader.feed(client.publish_bytes("foo", guid=guid))
@@ -121,8 +122,9 @@ def test_publishes_wait_for_the_connect_and_are_then_stored_in_order(leader):
     assert leader.parser.received_count == 4
 
 
+@pytest.mark.spec("B143")
 def test_publish_of_an_unknown_client_is_refused_after_waiting_a_second_for_its_connect(leader):
-    """B143: further publishes are refused immediately until the client connects."""
+    """Further publishes are refused immediately until the client connects."""
     client = Client(leader, "me")
     leader.feed(client.publish_bytes("foo", guid="g1"))
     leader.loop.move(0.9)
@@ -137,8 +139,9 @@ def test_publish_of_an_unknown_client_is_refused_after_waiting_a_second_for_its_
     assert [(ack.guid, ack.error) for ack in leader.pub_acks()] == [("g3", "")]
 
 
+@pytest.mark.spec("B76", "B143")
 def test_ping_of_an_unknown_client_waits_up_to_a_second_for_its_connect(leader):
-    """B76, B143: another server may already have answered the connect, and an error would make the client give up."""
+    """Another server may already have answered the connect, and an error would make the client give up."""
     me, stranger = Client(leader, "me"), Client(leader, "stranger")
     leader.feed(me.ping_bytes() + stranger.ping_bytes())
     assert leader.take("r.ping") == []
@@ -150,8 +153,8 @@ def test_ping_of_an_unknown_client_waits_up_to_a_second_for_its_connect(leader):
     assert leader.answer("r.ping.stranger", pb.PingResponse).error == responses.CLIENT_REPLACED
 
 
+@pytest.mark.spec("B143")
 def test_subscribe_waits_for_the_connect_in_order_with_publishes(leader):
-    """B143."""
     client = Client(leader, "me")
     leader.feed(client.publish_bytes("foo"))
     leader.feed(client.subscribe_bytes("foo", "new", start=pb.NewOnly))
@@ -163,9 +166,10 @@ def test_subscribe_waits_for_the_connect_in_order_with_publishes(leader):
     assert (leader.seqs("new"), leader.seqs("all")) == ([], [1])
 
 
+@pytest.mark.spec("B50", "B143")
 @pytest.mark.parametrize("is_old_there", [False, True])
 def test_subscribe_waits_while_a_duplicate_client_id_is_being_resolved(leader, is_old_there):
-    """B50, B143: a subscription that was created immediately would be closed with the client that is replaced."""
+    """A subscription that was created immediately would be closed with the client that is replaced."""
     assert Client(leader, "me").connect().error == ""
     client = Client(leader, "me", "hb.new")
     leader.feed(client.connect_bytes() + client.subscribe_bytes("foo", "in"))
@@ -177,8 +181,8 @@ def test_subscribe_waits_while_a_duplicate_client_id_is_being_resolved(leader, i
     assert leader.seqs("in") == [1]
 
 
+@pytest.mark.spec("B82", "B143")
 def test_subscribe_without_a_connect_is_refused_after_a_second(leader):
-    """B82, B143."""
     leader.feed(Client(leader, "me").subscribe_bytes("foo", "in"))
     leader.loop.move(0.9)
     assert leader.take() == []
@@ -186,8 +190,9 @@ def test_subscribe_without_a_connect_is_refused_after_a_second(leader):
     assert leader.answer("r.sub.in", pb.SubscriptionResponse).error == responses.INVALID_SUBSCRIPTION_REQUEST
 
 
+@pytest.mark.spec("B141")
 def test_close_before_the_connect_is_applied_leaves_no_client(leader):
-    """B141: the client can close that early because another server has answered its connect."""
+    """The client can close that early because another server has answered its connect."""
     client = Client(leader, "me")
     leader.log.is_applying_at_once = False
     leader.feed(client.connect_bytes())
@@ -199,8 +204,8 @@ def test_close_before_the_connect_is_applied_leaves_no_client(leader):
     assert leader.store.state.clients == {}
 
 
+@pytest.mark.spec("B141")
 def test_close_of_an_unknown_client_does_not_end_its_next_connection(leader):
-    """B141."""
     client = Client(leader, "me")
     leader.feed(client.close_bytes())
     assert client.connect().error == ""
@@ -209,8 +214,9 @@ def test_close_of_an_unknown_client_does_not_end_its_next_connection(leader):
     assert [ack.error for ack in leader.pub_acks()] == [""]
 
 
+@pytest.mark.spec("B141")
 def test_close_of_an_unknown_client_is_refused_only_after_a_second(leader):
-    """B141: the delay lets the server that knows the client answer first."""
+    """The delay lets the server that knows the client answer first."""
     leader.feed(Client(leader, "me").close_bytes())
     leader.loop.move(0.9)
     assert leader.take() == []
@@ -218,15 +224,15 @@ def test_close_of_an_unknown_client_is_refused_only_after_a_second(leader):
     assert leader.answer("r.close.me", pb.CloseResponse).error == responses.UNKNOWN_CLIENT_ID
 
 
+@pytest.mark.spec("B143")
 def test_a_waiting_request_does_not_delay_other_clients(leader):
-    """B143."""
     client = leader.client()
     leader.feed(Client(leader, "nobody").publish_bytes("foo") + client.publish_bytes("foo", guid="mine"))
     assert [ack.guid for ack in leader.pub_acks()] == ["mine"]
 
 
+@pytest.mark.spec("O465")
 def test_a_stored_channel_that_is_no_longer_configured_is_logged_and_still_delivered(leader, caplog):
-    """O465."""
     client = leader.client()
     client.subscribe("foo", "in", max_in_flight=1)
     client.publish("foo", 2)
@@ -244,9 +250,9 @@ def test_a_stored_channel_that_is_no_longer_configured_is_logged_and_still_deliv
     assert [message.sequence for message in leader.received("in")] == [2]
 
 
+@pytest.mark.spec("B396")
 @pytest.mark.parametrize("is_orderly", [True, False])
 def test_no_request_waits_after_the_leadership_ends(leader, is_orderly):
-    """B396."""
     leader.feed(Client(leader, "me").publish_bytes("foo"))
     if is_orderly:
         leader.stop()
@@ -255,8 +261,9 @@ def test_no_request_waits_after_the_leadership_ends(leader, is_orderly):
     assert_ended(leader)
 
 
+@pytest.mark.spec("O476", "O473")
 def test_requests_that_wait_for_a_connect_are_forwarded_when_a_channel_move_begins(leader):
-    """O476, O473: if they kept waiting, the client's later requests would reach the channel's new owner first."""
+    """If they kept waiting, the client's later requests would reach the channel's new owner first."""
     partition, taken, client = leader.leadership.components.partition, [], Client(leader, "new")
     leader.feed(client.publish_bytes("foo") + client.publish_bytes("bar.a") + client.subscribe_bytes("foo", "in"))
     partition.divert("foo", SimpleNamespace(take=lambda request: taken.append(request.kind) or True))
@@ -267,9 +274,10 @@ def test_requests_that_wait_for_a_connect_are_forwarded_when_a_channel_move_begi
     assert len(taken) == 2
 
 
+@pytest.mark.spec("O475")
 @pytest.mark.parametrize("subscribes", [True, False])
 def test_clients_that_connected_while_nats_was_unreachable_are_registered(leader, subscribes):
-    """O475: another cluster group's leader accepted the connect while this leader was disconnected from NATS.
+    """Another cluster group's leader accepted the connect while this leader was disconnected from NATS.
 
     This leader processes the connect request late, and keeps a subscription that the client requests in the meantime.
     """

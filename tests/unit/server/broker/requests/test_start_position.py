@@ -18,6 +18,7 @@ def first_message(position, first_seq, last_seq, **fields):
     return 1 + last_sent_for(request, first_seq=first_seq, last_seq=last_seq, now_ns=NOW, first_at_or_after=at_or_after)
 
 
+@pytest.mark.spec("B220", "B221")
 @pytest.mark.parametrize(
     ("position", "fields", "with_messages", "empty", "all_removed"),
     [
@@ -38,7 +39,6 @@ def first_message(position, first_seq, last_seq, **fields):
     ],
 )
 def test_start_position_selects_the_first_sequence_to_deliver(position, fields, with_messages, empty, all_removed):
-    """B220, B221."""
     assert first_message(position, 3, 10, **fields) == with_messages
     assert first_message(position, 1, 0, **fields) == empty
     assert first_message(position, 11, 10, **fields) == all_removed

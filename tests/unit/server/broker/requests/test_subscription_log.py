@@ -27,8 +27,8 @@ def lines(caplog):
     return take
 
 
+@pytest.mark.spec("O217")
 def test_lifecycle_of_plain_and_durable_subscriptions_is_logged(leader, lines):
-    """O217."""
     me = leader.client()
     me.publish("foo", 3)
     lines()
@@ -53,9 +53,9 @@ def test_lifecycle_of_plain_and_durable_subscriptions_is_logged(leader, lines):
     ]
 
 
+@pytest.mark.spec("O217")
 @pytest.mark.parametrize(("durable", "kind", "name"), [("", "queue", "g"), ("d", "durable queue", "d:g")])
 def test_lifecycle_of_queue_groups_is_logged(leader, lines, durable, kind, name):
-    """O217."""
     me = leader.client()
     me.publish("foo", 2)
     lines()
@@ -81,9 +81,9 @@ def test_lifecycle_of_queue_groups_is_logged(leader, lines, durable, kind, name)
     ]
 
 
+@pytest.mark.spec("O216", "O217")
 @pytest.mark.parametrize("is_timed_out", [False, True])
 def test_closing_a_client_logs_its_subscriptions_and_then_the_client(leader, lines, is_timed_out):
-    """O216, O217."""
     me, you = leader.client(), leader.client("you")
     you.subscribe("foo", "in.0", group="g")
     me.subscribe("foo", "in.1")
@@ -108,8 +108,8 @@ def test_closing_a_client_logs_its_subscriptions_and_then_the_client(leader, lin
     ]
 
 
+@pytest.mark.spec("O216")
 def test_replacing_a_client_is_logged(leader, lines):
-    """O216."""
     leader.client()
     new = Client(leader, "me", "hb.new")
     lines()
@@ -123,8 +123,8 @@ def test_replacing_a_client_is_logged(leader, lines):
     ]
 
 
+@pytest.mark.spec("O217", "B268")
 def test_redelivery_skipped_for_a_missed_heartbeat_is_logged(lines):
-    """O217, B268."""
     with leading(hb_interval_ns=10**9, hb_timeout_ns=10**8, hb_fail_count=100) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=3)

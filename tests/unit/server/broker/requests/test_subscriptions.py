@@ -30,10 +30,11 @@ def apply_all(leader):
     leader.log.is_applying_at_once = True
 
 
+@pytest.mark.spec("B80")
 @pytest.mark.parametrize("group", ["", "g"])
 @pytest.mark.parametrize("is_resumed", [False, True])
 def test_first_messages_are_sent_in_the_same_write_as_the_subscribe_response(leader, group, is_resumed):
-    """B80: a client that checks its buffer as soon as `subscribe` returns must find the messages there."""
+    """A client that checks its buffer as soon as `subscribe` returns must find the messages there."""
     me = leader.client()
     me.publish("foo", 3)
     options = {"durable": "d", "group": group, "start": pb.First}
@@ -45,8 +46,9 @@ def test_first_messages_are_sent_in_the_same_write_as_the_subscribe_response(lea
     assert write.partition(b"PUB r.sub.in ")[2].count(b"PUB in ") == 3
 
 
+@pytest.mark.spec("B440")
 def test_slow_first_delivery_to_one_subscription_does_not_delay_the_responses_to_other_subscribes(leader, monkeypatch):
-    """B440: once the time budget of the loop iteration is used up, the others get their messages in later writes."""
+    """Once the time budget of the loop iteration is used up, the others get their messages in later writes."""
     me, serve = leader.client(), Dispatcher.serve
     me.publish("foo")
 
@@ -63,8 +65,9 @@ def test_slow_first_delivery_to_one_subscription_does_not_delay_the_responses_to
 # ---- checks
 
 
+@pytest.mark.spec("B87", "B88")
 def test_extreme_values_in_a_subscribe_request_are_accepted(leader):
-    """B87, B88: the test uses the largest maxInFlight, ack wait, start sequence and start time delta."""
+    """The test uses the largest maxInFlight, ack wait, start sequence and start time delta."""
     me = leader.client()
     me.publish("foo", 2)
     me.subscribe(
@@ -83,8 +86,8 @@ def test_extreme_values_in_a_subscribe_request_are_accepted(leader):
 # ---- limits
 
 
+@pytest.mark.spec("B330")
 def test_simultaneous_subscribes_cannot_exceed_max_subs():
-    """B330."""
     with leading(limits=StoreLimits(max_subs=2)) as leader:
         me = leader.client()
         leader.feed(b"".join(me.subscribe_bytes("foo", f"in{number}") for number in range(4)))
@@ -93,8 +96,8 @@ def test_simultaneous_subscribes_cannot_exceed_max_subs():
         assert len(leader.store.state.subscriptions) == 2
 
 
+@pytest.mark.spec("B330")
 def test_a_resuming_durable_counts_once_towards_max_subs():
-    """B330."""
     with leading(limits=StoreLimits(max_subs=2)) as leader:
         me = leader.client()
         me.subscribe("foo", "in", durable="d")
@@ -108,8 +111,8 @@ def test_a_resuming_durable_counts_once_towards_max_subs():
 # ---- durables
 
 
+@pytest.mark.spec("B288")
 def test_durable_that_is_unsubscribed_and_subscribed_in_one_read_starts_at_the_requested_position(leader):
-    """B288."""
     me = leader.client()
     me.subscribe("foo", "in", durable="d")
     me.publish("foo", 3)
@@ -122,8 +125,9 @@ def test_durable_that_is_unsubscribed_and_subscribed_in_one_read_starts_at_the_r
     assert leader.seqs("in2") == [3]
 
 
+@pytest.mark.spec("B292")
 def test_with_replace_durable_a_second_subscribe_takes_over_an_online_durable():
-    """B292: a later close request for the replaced subscription is refused as invalid."""
+    """A later close request for the replaced subscription is refused as invalid."""
     with leading(replace_durable=True) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", durable="d")
@@ -141,9 +145,10 @@ def test_with_replace_durable_a_second_subscribe_takes_over_an_online_durable():
 # ---- unsubscribe and close
 
 
+@pytest.mark.spec("B101")
 @pytest.mark.parametrize("verb", ["unsub", "subclose"])
 def test_unsubscribe_and_close_report_the_first_failing_check(leader, verb):
-    """B101: the checks are decoding, channel, subscription and client, in that order."""
+    """The checks are decoding, channel, subscription and client, in that order."""
     me, you = leader.client(), leader.client("you")
     me.subscribe("foo", "in")
     leader.feed(leader.message(f"_STAN.{verb}.{CLUSTER_ID}", b"\xff", "r"))
@@ -156,8 +161,9 @@ def test_unsubscribe_and_close_report_the_first_failing_check(leader, verb):
     assert me.end(verb, "foo", "in").error == responses.INVALID_SUBSCRIPTION
 
 
+@pytest.mark.spec("B100", "B127")
 def test_close_ends_a_subscription_that_is_not_applied_yet(leader):
-    """B100, B127: a client whose subscribe request timed out closes the subscription by its inbox."""
+    """A client whose subscribe request timed out closes the subscription by its inbox."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     leader.feed(me.subscribe_bytes("foo", "in", ack_wait_s=1))
@@ -171,8 +177,8 @@ def test_close_ends_a_subscription_that_is_not_applied_yet(leader):
     assert leader.parser.ack_subjects == {}
 
 
+@pytest.mark.spec("B81")
 def test_a_subscribe_that_waited_past_the_client_timeout_is_refused_without_effect(leader):
-    """B81."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     me.publish("foo")
@@ -186,8 +192,9 @@ def test_a_subscribe_that_waited_past_the_client_timeout_is_refused_without_effe
     me.subscribe("foo", "in3", durable="d")
 
 
+@pytest.mark.spec("B81", "B283")
 def test_a_retried_durable_subscribe_succeeds_while_the_first_one_is_not_committed_yet(leader):
-    """B81, B283: the client closes the first subscription by its inbox, and then subscribes again."""
+    """The client closes the first subscription by its inbox, and then subscribes again."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     me.publish("foo")
@@ -202,8 +209,9 @@ def test_a_retried_durable_subscribe_succeeds_while_the_first_one_is_not_committ
     assert (leader.seqs("in"), leader.seqs("in2")) == ([], [2])
 
 
+@pytest.mark.spec("B18", "B100")
 def test_close_without_a_reply_subject_is_executed(leader):
-    """B18, B100: stan.go sends such a request after a subscribe timeout."""
+    """stan.go sends such a request after a subscribe timeout."""
     me = leader.client()
     me.subscribe("foo", "in")
     request = pb.UnsubscribeRequest(clientID="me", subject="foo", inbox="in")
@@ -230,12 +238,12 @@ def test_subscribes_and_closes_of_one_loop_iteration_share_an_entry(leader):
     assert all(not one.is_online for one in leader.store.state.subscriptions.values())
 
 
+@pytest.mark.spec("B220", "B221", "B127")
 @pytest.mark.parametrize(("delta_ns", "last_sent"), [(-1, 2), (500_000_000, 1), (1_500_000_000, 0)])
 @pytest.mark.parametrize("batch_max_bytes", [1, BATCH_MAX_BYTES])
 def test_start_time_also_considers_publishes_that_are_not_applied_yet(
     delta_ns, last_sent, batch_max_bytes, monkeypatch
 ):
-    """B220, B221, B127."""
     monkeypatch.setattr("server.node.leader.proposer.BATCH_MAX_BYTES", batch_max_bytes)
     with leading() as leader:
         me = leader.client()
@@ -252,6 +260,7 @@ def test_start_time_also_considers_publishes_that_are_not_applied_yet(
         assert [one.last_sent for one in operations if isinstance(one, Subscribe)] == [last_sent]
 
 
+@pytest.mark.spec("B127", "B330")
 @pytest.mark.parametrize(
     ("first", "verb", "accepted"),
     [
@@ -265,7 +274,6 @@ def test_start_time_also_considers_publishes_that_are_not_applied_yet(
     ],
 )
 def test_an_unsubscribe_frees_its_place_under_max_subs_for_the_next_request_in_the_read(first, verb, accepted):
-    """B127, B330."""
     with leading(limits=StoreLimits(max_subs=2)) as leader:
         me = leader.client()
         me.subscribe("foo", "stays")
@@ -275,8 +283,8 @@ def test_an_unsubscribe_frees_its_place_under_max_subs_for_the_next_request_in_t
         assert answer.error == ("" if accepted else responses.TOO_MANY_SUBSCRIPTIONS)
 
 
+@pytest.mark.spec("B81", "B102")
 def test_a_delayed_resume_is_still_proposed_if_an_unsubscribe_depends_on_it():
-    """B81, B102."""
     with leading() as leader:
         me = leader.client()
         me.subscribe("foo", "first", durable="d")

@@ -39,8 +39,8 @@ def remove(leader, durable):
     )
 
 
+@pytest.mark.spec("B470")
 def test_a_subscription_that_is_not_applied_holds_its_start(queue):
-    """B470."""
     me = finish(queue)
     queue.log.is_applying_at_once = False
     queue.feed(me.subscribe_bytes("foo", "replay"))
@@ -49,8 +49,8 @@ def test_a_subscription_that_is_not_applied_holds_its_start(queue):
     assert (queue.seqs("replay"), queue.channel("foo").first_seq) == ([1, 2, 3], 1)
 
 
+@pytest.mark.spec("B470")
 def test_a_subscription_starts_after_a_removal_that_is_not_applied(queue):
-    """B470."""
     me = finish(queue)
     queue.log.is_applying_at_once = False
     queue.loop.move(0.2)
@@ -62,9 +62,9 @@ def test_a_subscription_starts_after_a_removal_that_is_not_applied(queue):
     assert (queue.seqs("replay"), queue.leadership.components.delivery.context.totals.lost) == ([4], 0)
 
 
+@pytest.mark.spec("B477")
 @pytest.mark.parametrize("closes", ["subscription", "client"])
 def test_a_member_that_joins_while_the_last_one_unsubscribes_gets_the_jobs(queue, closes):
-    """B477."""
     first, last = queue.client("first"), queue.client("last")
     first.subscribe("foo", "a", **WORKER)
     last.subscribe("foo", "b", **WORKER)
@@ -75,8 +75,8 @@ def test_a_member_that_joins_while_the_last_one_unsubscribes_gets_the_jobs(queue
     assert (queue.seqs("new"), queue.channel("foo").count) == (["1r1", "2r1"], 5)
 
 
+@pytest.mark.spec("B473")
 def test_a_member_that_joins_while_an_operator_removes_its_queue_group_gets_the_jobs(queue):
-    """B473."""
     me = queue.client()
     group = queue.store.state.groups[me.subscribe("foo", "old", **WORKER).group_id]
     me.end("subclose", "foo", "old")
@@ -87,8 +87,8 @@ def test_a_member_that_joins_while_an_operator_removes_its_queue_group_gets_the_
     assert (queue.seqs("new"), queue.channel("foo").count) == ([1], 5)
 
 
+@pytest.mark.spec("B473")
 def test_a_durable_starts_where_it_asks_while_a_queue_group_goes_offline(queue):
-    """B473."""
     me = queue.client()
     me.subscribe("foo", "old", **WORKER)
     me.publish("foo", 5)
@@ -97,23 +97,23 @@ def test_a_durable_starts_where_it_asks_while_a_queue_group_goes_offline(queue):
     assert queue.seqs("new") == [6]
 
 
+@pytest.mark.spec("B473")
 def test_a_durable_that_is_recreated_in_the_entry_of_its_removal_repeats_nothing(queue):
-    """B473."""
     me = finish(queue)
     again = me.subscribe_bytes("foo", "new", durable="d", start=pb.NewOnly)
     queue.feed(me.end_bytes("unsub", "foo", "in") + me.publish_bytes("foo") + again)
     assert queue.seqs("new") == [4]
 
 
+@pytest.mark.spec("B477")
 def test_a_publish_that_is_not_applied_keeps_a_durable_that_unsubscribes(queue):
-    """B477."""
     me = finish(queue)
     queue.feed(me.publish_bytes("foo") + me.end_bytes("unsub", "foo", "in"))
     assert [one.durable_name for one in queue.store.state.subscriptions.values()] == ["d"]
 
 
+@pytest.mark.spec("B471")
 def test_a_mirror_and_a_move_hold_messages(queue):
-    """B471."""
     bridge, channels = ChannelBridge(), queue.leadership.components.channels
     bridge.uncopied, channels.bridge = lambda _channel: Uncopied("stream", 3), bridge
     finish(queue)
@@ -143,8 +143,8 @@ def test_a_large_removal_takes_several_entries(queue):
     assert queue.channel("foo").count == 1
 
 
+@pytest.mark.spec("B474")
 def test_a_reload_that_is_not_applied_does_not_let_the_old_limit_remove_messages():
-    """B474."""
     with leading(limits=StoreLimits(max_msgs=2)) as leader:
         me = leader.client()
         me.publish("foo")
@@ -159,8 +159,8 @@ def test_a_reload_that_is_not_applied_does_not_let_the_old_limit_remove_messages
         assert (leader.channel("foo").first_seq, leader.channel("foo").last_seq) == (1, 3)
 
 
+@pytest.mark.spec("B473")
 def test_finished_jobs_that_return_after_a_slower_durable_is_removed_are_flagged(queue):
-    """B473."""
     other = queue.client("other")
     slow = other.subscribe("foo", "slow", durable="slow")
     other.end("subclose", "foo", "slow")
@@ -172,8 +172,8 @@ def test_finished_jobs_that_return_after_a_slower_durable_is_removed_are_flagged
     assert (returned.floor, returned.maybe_sent_to) == (0, 3)
 
 
+@pytest.mark.spec("B470", "B476")
 def test_an_observer_leaves_no_position_that_would_remove_the_jobs_of_keep_for():
-    """B470, B476."""
     with leading(limits=StoreLimits(remove_acked=True, keep_for=("worker",))) as leader:
         finish(leader).end("unsub", "foo", "in")
         leader.leadership.adopt_limits(StoreLimits(remove_acked=True))

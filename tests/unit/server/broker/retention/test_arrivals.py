@@ -28,9 +28,9 @@ def stamps(leader, name):
     return [leader.store.reads.timestamp_of(channel, seq) for seq in range(channel.first_seq, channel.last_seq + 1)]
 
 
+@pytest.mark.spec("B203", "B206")
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_future_timestamp_is_followed_only_in_its_own_channel_and_logged_once(leader, caplog, restarts):
-    """B203, B206."""
     if restarts:
         leader.stop()
         leader.restart()
@@ -45,8 +45,8 @@ def test_a_future_timestamp_is_followed_only_in_its_own_channel_and_logged_once(
     assert caplog.text.count("in the future") == caplog.text.count('The newest timestamp of channel "foo" is 87') == 1
 
 
+@pytest.mark.spec("B203")
 def test_future_timestamps_of_a_moved_channel_affect_no_other_channel(leader):
-    """B203."""
     components = leader.leadership.components
     (ahead_ns,) = stamps(leader, "foo")
     copy, other = map(components.channels.find_or_create, ("copy", "bar"))
@@ -58,9 +58,10 @@ def test_future_timestamps_of_a_moved_channel_affect_no_other_channel(leader):
     assert stamps(leader, "bar") == [leader.channel("bar").last_timestamp_ns] == [leader.wall_ns() + TIMESTAMP_STEP_NS]
 
 
+@pytest.mark.spec("B206")
 @pytest.mark.parametrize(("samples_max", "late_s"), [(256, 1), (4, 8)])
 def test_messages_with_future_timestamps_expire_by_their_time_of_arrival(leader, monkeypatch, samples_max, late_s):
-    """B206: a message never expires early, and is late by at most the resolution of the recorded arrival times."""
+    """A message never expires early, and is late by at most the resolution of the recorded arrival times."""
     monkeypatch.setattr(arrivals, "SAMPLES_MAX", samples_max)
     for _ in range(45):
         leader.me.publish("foo")
@@ -71,8 +72,9 @@ def test_messages_with_future_timestamps_expire_by_their_time_of_arrival(leader,
     assert leader.channel("foo").count == 0
 
 
+@pytest.mark.spec("B206", "O504")
 def test_correcting_a_clock_that_was_behind_expires_no_messages(leader):
-    """B206, O504: message 1 is stored, the clock goes back a year, and message 2 is stored.
+    """Message 1 is stored, the clock goes back a year, and message 2 is stored.
 
     Moving the clock forward again must expire neither.
     """
@@ -83,6 +85,7 @@ def test_correcting_a_clock_that_was_behind_expires_no_messages(leader):
     assert leader.channel("foo").count == 2
 
 
+@pytest.mark.spec("B206", "B221")
 @pytest.mark.parametrize(
     ("delta_s", "later_ns", "expected"),
     [(100, 0, [1, 2, 3, 4]), (7, 0, [3, 4]), (1, 0, []), (-100, 0, [1, 2, 3, 4]), (7, YEAR - 5 * S, [1, 2, 3, 4])],
@@ -90,7 +93,7 @@ def test_correcting_a_clock_that_was_behind_expires_no_messages(leader):
 def test_start_time_of_a_subscription_uses_the_arrival_time_of_messages_with_future_timestamps(
     leader, delta_s, later_ns, expected
 ):
-    """B206, B221: the messages were stamped a year ahead, so "the last 7 s" must select them by arrival time.
+    """The messages were stamped a year ahead, so "the last 7 s" must select them by arrival time.
 
     Timestamps are used only if the start time is in the future, or the clock has caught up with them.
     """

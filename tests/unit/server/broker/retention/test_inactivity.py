@@ -33,8 +33,8 @@ def restart_with(leader, **limits):
     leader.restart()
 
 
+@pytest.mark.spec("B337")
 def test_an_active_channel_is_checked_once_per_interval_and_not_per_publish(idling, monkeypatch):
-    """B337."""
     me = idling.client()
     me.subscribe("foo", "in")
     inactivity = idling.leadership.components.sweeper.inactivity
@@ -48,8 +48,8 @@ def test_an_active_channel_is_checked_once_per_interval_and_not_per_publish(idli
     assert 4 <= len(looks) <= 5
 
 
+@pytest.mark.spec("B338")
 def test_a_channel_created_by_a_refused_subscribe_is_also_deleted(idling):
-    """B338."""
     me = idling.client()
     idling.feed(me.subscribe_bytes("foo", "in", fields={"qGroup": "g", "durableName": "a:b"}))
     assert "foo" in idling.store.state.channels
@@ -57,8 +57,8 @@ def test_a_channel_created_by_a_refused_subscribe_is_also_deleted(idling):
     assert "foo" not in idling.store.state.channels
 
 
+@pytest.mark.spec("B336")
 def test_an_uncommitted_publish_prevents_the_deletion(idling):
-    """B336."""
     me = idling.client()
     me.publish("foo")
     idling.loop.move(9.9)
@@ -73,8 +73,9 @@ def test_an_uncommitted_publish_prevents_the_deletion(idling):
     assert idling.channel("foo").last_seq == 3
 
 
+@pytest.mark.spec("B339")
 def test_publishes_and_subscribes_are_refused_while_an_inactive_channel_is_being_deleted(idling):
-    """B339: a publish that was acknowledged at that point would be deleted with the channel."""
+    """A publish that was acknowledged at that point would be deleted with the channel."""
     me = idling.client()
     for _ in range(3):
         me.publish("foo")  # the next one takes the fast path
@@ -94,8 +95,8 @@ def test_publishes_and_subscribes_are_refused_while_an_inactive_channel_is_being
     assert held(idling.channel("foo")) == (1, 1)
 
 
+@pytest.mark.spec("B338")
 def test_an_uncommitted_subscribe_prevents_the_deletion(idling):
-    """B338."""
     me = idling.client()
     me.subscribe("foo", "in", durable="d")
     me.publish("foo")
@@ -111,8 +112,8 @@ def test_an_uncommitted_subscribe_prevents_the_deletion(idling):
     assert "foo" in idling.store.state.channels
 
 
+@pytest.mark.spec("B338")
 def test_a_subscription_that_is_closed_before_it_is_applied_counts_as_activity(idling):
-    """B338."""
     me = idling.client()
     me.publish("foo")
     idling.loop.move(9)
@@ -127,8 +128,8 @@ def test_a_subscription_that_is_closed_before_it_is_applied_counts_as_activity(i
     assert "foo" not in idling.store.state.channels
 
 
+@pytest.mark.spec("B338")
 def test_a_restart_resets_the_inactivity_timers(idling):
-    """B338."""
     idling.client().publish("foo")
     idling.loop.move(9)
     idling.stop()
@@ -139,8 +140,8 @@ def test_a_restart_resets_the_inactivity_timers(idling):
     assert "foo" not in idling.store.state.channels
 
 
+@pytest.mark.spec("B336", "B333")
 def test_per_channel_max_inactivity_overrides_the_global_one():
-    """B336, B333."""
     channels = {
         "short.>": ChannelLimits(max_inactivity_ns=5 * S),
         "long": ChannelLimits(max_inactivity_ns=60 * S),
@@ -164,8 +165,8 @@ def test_per_channel_max_inactivity_overrides_the_global_one():
         assert list(leader.store.state.channels) == ["short.never"]
 
 
+@pytest.mark.spec("B338", "O509")
 def test_inactivity_timer_starts_when_the_last_subscriber_times_out():
-    """B338, O509."""
     with leading(
         limits=StoreLimits(max_inactivity_ns=10 * S), hb_interval_ns=30 * S, hb_timeout_ns=S, hb_fail_count=0
     ) as leader:
@@ -180,9 +181,10 @@ def test_inactivity_timer_starts_when_the_last_subscriber_times_out():
         assert "foo" not in leader.store.state.channels
 
 
+@pytest.mark.spec("B395", "O509")
 @pytest.mark.parametrize("is_told_first", [True, False])
 def test_uncommitted_deletion_of_an_inactive_channel_is_retried_by_the_next_leader(idling, caplog, is_told_first):
-    """B395, O509: the next leader first waits for a whole max_inactivity, and no error is logged."""
+    """The next leader first waits for a whole max_inactivity, and no error is logged."""
     me = idling.client()
     me.publish("foo", 3)
     idling.log.is_applying_at_once = False
@@ -199,8 +201,8 @@ def test_uncommitted_deletion_of_an_inactive_channel_is_retried_by_the_next_lead
     assert "foo" not in idling.store.state.channels
 
 
+@pytest.mark.spec("O509", "B339")
 def test_a_refused_deletion_is_logged_and_retried_after_the_same_interval(idling, caplog):
-    """O509, B339."""
     me = idling.client()
     me.publish("foo", 3)
     idling.log.is_applying_at_once = False
@@ -216,8 +218,8 @@ def test_a_refused_deletion_is_logged_and_retried_after_the_same_interval(idling
     assert "foo" not in idling.store.state.channels
 
 
+@pytest.mark.spec("B339")
 def test_a_channel_is_usable_again_after_its_deletion_was_refused(idling):
-    """B339."""
     me = idling.client()
     me.publish("foo", 3)
     idling.log.is_applying_at_once = False
@@ -233,8 +235,8 @@ def test_a_channel_is_usable_again_after_its_deletion_was_refused(idling):
     assert held(idling.channel("foo")) == (1, 4)
 
 
+@pytest.mark.spec("O215", "B336")
 def test_a_recreated_channel_can_warn_about_its_limits_again():
-    """O215, B336."""
     with leading(limits=StoreLimits(max_msgs=2, max_inactivity_ns=10 * S), hb_interval_ns=10**15) as leader:
         me = leader.client()
         me.publish("foo", 3)
@@ -246,8 +248,8 @@ def test_a_recreated_channel_can_warn_about_its_limits_again():
         assert warnings.appended(first) is not None
 
 
+@pytest.mark.spec("B336")
 def test_a_deleted_channel_leaves_no_expiry_check_and_no_limits_behind():
-    """B336."""
     with leading(limits=StoreLimits(max_age_ns=HOUR_NS, max_inactivity_ns=10 * S), hb_interval_ns=10**15) as leader:
         leader.client().publish("foo", 3)
         leader.loop.move(10.3)
@@ -284,8 +286,9 @@ def store(leader, name, *replies, data=b"data"):
     leader.client(f"publisher-{name}").publish(name)
 
 
+@pytest.mark.spec("O680")
 def test_an_inactive_channel_with_dead_letters_is_not_deleted():
-    """O680: this holds even after a subscriber has read them, and after a restart without dead-letter settings."""
+    """This holds even after a subscriber has read them, and after a restart without dead-letter settings."""
     with leading(limits=DEAD_LETTERS, hb_interval_ns=10**15) as leader:
         give_up_one(leader)
         leader.loop.move(35)
@@ -298,8 +301,8 @@ def test_an_inactive_channel_with_dead_letters_is_not_deleted():
         assert held(leader.channel("dead.foo")) == (1, 1)
 
 
+@pytest.mark.spec("O680")
 def test_channel_is_deleted_once_its_dead_letters_have_expired():
-    """O680."""
     with leading(limits=DEAD_LETTERS.model_copy(update={"max_age_ns": 30 * S}), hb_interval_ns=10**15) as leader:
         give_up_one(leader)
         leader.loop.move(25)
@@ -308,8 +311,9 @@ def test_channel_is_deleted_once_its_dead_letters_have_expired():
         assert leader.store.state.channels == {}
 
 
+@pytest.mark.spec("O680")
 def test_inactive_channel_is_searched_for_dead_letters_in_bounded_reads_and_kept_if_it_has_one(idling):
-    """O680: the next check needs only one read. Messages that merely resemble dead letters do not count."""
+    """The next check needs only one read. Messages that merely resemble dead letters do not count."""
     others = [""] * (2 * SEARCH_MAX_COUNT + 1)
     store(idling, "mixed", *others, LETTER, *others)
     store(idling, "plain", *others, "_STAN.dead?", data=LETTER.encode())
@@ -329,8 +333,9 @@ def test_inactive_channel_is_searched_for_dead_letters_in_bounded_reads_and_kept
     assert len(counts) == 1
 
 
+@pytest.mark.spec("O680")
 def test_inactive_channel_is_not_deleted_while_it_is_unreadable(idling, caplog):
-    """O680: the channel may hold dead letters. It is deleted once it can be read and holds none."""
+    """The channel may hold dead letters. It is deleted once it can be read and holds none."""
     idling.client().publish("foo")
     _, repair = damage(idling)
     idling.loop.move(11)
@@ -341,8 +346,9 @@ def test_inactive_channel_is_not_deleted_while_it_is_unreadable(idling, caplog):
     assert idling.store.state.channels == {}
 
 
+@pytest.mark.spec("B338", "B401")
 def test_inactivity_check_interrupted_by_a_lapsed_lease_spares_a_channel_with_an_unread_publish(idling, monkeypatch):
-    """B338, B401: a leader does not process client requests while its lease has lapsed.
+    """A leader does not process client requests while its lease has lapsed.
 
     A channel may then only seem inactive, so after the lease is renewed, the leader must process the waiting publishes
     before it deletes a channel.
@@ -364,8 +370,9 @@ def test_inactivity_check_interrupted_by_a_lapsed_lease_spares_a_channel_with_an
     assert {name: held(one) for name, one in idling.store.state.channels.items()} == {"bar": (1, 2)}
 
 
+@pytest.mark.spec("O509")
 def test_no_channel_is_deleted_during_a_reload_that_removes_max_inactivity(idling, monkeypatch):
-    """O509: a check that was scheduled under the old limit can become due before the reload has cancelled it."""
+    """A check that was scheduled under the old limit can become due before the reload has cancelled it."""
     me = idling.client()
     me.subscribe("foo", "in")
     me.publish("foo")

@@ -13,8 +13,8 @@ def channel(first_seq, last_seq):
     return Channel(1, "foo", Limits(10, 2048, 0), first_seq=first_seq, last_seq=last_seq, total_bytes=1024)
 
 
+@pytest.mark.spec("O215")
 def test_dropping_old_messages_is_logged_once_per_channel():
-    """O215."""
     warnings = LimitWarnings()
     assert warnings.appended(channel(2, 11)) == (
         'Reached limits for store "foo" (msgs=10/10 bytes=1.00 KB/2.00 KB), '
@@ -37,8 +37,8 @@ def test_messages_removed_by_expiry_or_before_startup_cause_no_limit_warning(cap
         assert "Reached limits" in caplog.text
 
 
+@pytest.mark.spec("O215")
 def test_deleted_channel_is_forgotten():
-    """O215."""
     warnings = LimitWarnings()
     assert warnings.appended(channel(6, 11)) is not None
     warnings.forget(1)
@@ -76,6 +76,7 @@ def test_warning_about_changed_limits_includes_max_age_and_max_inactivity():
     assert limits_replaced([(Channel(1, "foo", Limits(5, 0, 40)), limits)]) is None
 
 
+@pytest.mark.spec("O508")
 @pytest.mark.parametrize(
     ("count", "limits", "shown"),
     [
@@ -87,6 +88,5 @@ def test_warning_about_changed_limits_includes_max_age_and_max_inactivity():
     ],
 )
 def test_new_limits_cause_a_warning_only_if_they_remove_messages(count, limits, shown):
-    """O508."""
     warning = limits_exceeded(channel(1, count), limits)
     assert (warning and warning[warning.index("(") :]) == shown

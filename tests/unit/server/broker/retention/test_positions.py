@@ -54,8 +54,8 @@ def given_up(caplog):
     return [message for message in caplog.messages if "gave up" in message]
 
 
+@pytest.mark.spec("B477")
 def test_a_client_that_returns_within_an_hour_gets_its_own_jobs():
-    """B477."""
     with leading(limits=limits()) as leader:
         billing, *_ = share(leader)
         billing.end("unsub", "foo", "billing")
@@ -66,9 +66,9 @@ def test_a_client_that_returns_within_an_hour_gets_its_own_jobs():
         assert not Departures.decode(leader.channel("foo").extension_state[DEPARTURES_KEY]).positions
 
 
+@pytest.mark.spec("B470", "B477")
 @pytest.mark.parametrize("clock_step_s", [0, -86400])
 def test_a_position_delays_removal_for_an_hour_across_restarts(clock_step_s, caplog):
-    """B470, B477."""
     with leading(limits=limits()) as leader:
         share(leader)[0].end("unsub", "foo", "billing")
         wait(leader, clock_step_s)
@@ -85,8 +85,8 @@ def test_a_position_delays_removal_for_an_hour_across_restarts(clock_step_s, cap
         ]
 
 
+@pytest.mark.spec("B477")
 def test_a_position_outlasts_its_hour_while_its_jobs_are_stored():
-    """B477."""
     with leading(limits=limits(remove_acked=False)) as leader:
         billing, *_ = share(leader)
         billing.end("unsub", "foo", "billing")
@@ -94,8 +94,8 @@ def test_a_position_outlasts_its_hour_while_its_jobs_are_stored():
         assert receives(leader, billing) == ["2r1", "3r1"]
 
 
+@pytest.mark.spec("B475", "B477")
 def test_a_publish_displaces_the_jobs_of_a_position(caplog):
-    """B475, B477."""
     with leading(limits=limits(max_msgs=3)) as leader:
         billing, mail, _ = share(leader)
         billing.end("unsub", "foo", "billing")
@@ -110,8 +110,8 @@ def test_a_publish_displaces_the_jobs_of_a_position(caplog):
         ]
 
 
+@pytest.mark.spec("B477")
 def test_the_oldest_position_makes_room_for_a_new_one(caplog):
-    """B477."""
     with leading(limits=limits()) as leader:
         billing, *_ = share(leader)
         billing.end("unsub", "foo", "billing")
@@ -149,8 +149,8 @@ def test_a_position_survives_a_subscribe_that_is_dropped_for_waiting():
         assert receives(leader, billing) == ["2r1", "3r1", "4r1"]
 
 
+@pytest.mark.spec("B477")
 def test_a_returning_client_does_not_inherit_the_acks_of_the_durable_that_it_replaces():
-    """B477."""
     with leading(limits=limits()) as leader:
         billing, mail, durable = share(leader)
         mail.publish("foo", 2)
@@ -161,8 +161,8 @@ def test_a_returning_client_does_not_inherit_the_acks_of_the_durable_that_it_rep
         assert receives(leader, mail) == ["4r1", "5r1"]
 
 
+@pytest.mark.spec("B477")
 def test_listed_clients_that_leave_without_jobs_get_those_that_arrive_before_they_return():
-    """B477."""
     with leading(limits=limits("d")) as leader:
         billing, mail = clients = [leader.client("billing"), leader.client("mail")]
         for one in clients:
@@ -190,9 +190,9 @@ def test_a_position_beyond_the_end_of_a_repaired_channel_is_lowered():
         assert receives(leader, me) == [1]
 
 
+@pytest.mark.spec("B473")
 @pytest.mark.parametrize("verb", ["unsub", "subclose"])
 def test_a_closed_durable_does_not_make_the_next_client_repeat_finished_jobs(verb):
-    """B473."""
     with leading(limits=limits()) as leader:
         crashed, worker, _ = share(leader)
         crashed.close()
@@ -203,15 +203,15 @@ def test_a_closed_durable_does_not_make_the_next_client_repeat_finished_jobs(ver
         assert leader.channel("foo").first_seq <= 2
 
 
+@pytest.mark.spec("B473")
 def test_a_new_client_gets_the_jobs_of_an_online_namesake_that_it_may_replace():
-    """B473."""
     with leading(limits=limits()) as leader:
         share(leader)
         assert receives(leader, leader.client("billing2")) == ["2r1", "3r1"]
 
 
+@pytest.mark.spec("B473")
 def test_a_namesake_that_skipped_jobs_under_an_earlier_release_is_not_the_furthest_position(monkeypatch):
-    """B473."""
     with leading(limits=limits()) as leader:
         old = leader.client("old")
         old.subscribe("foo", "in.old", **SERVICE)
@@ -236,9 +236,9 @@ def test_a_reset_rewinds_the_next_client_of_the_name():
         assert receives(leader, leader.client("new")) == ["1r1", "2r1", "3r1"]
 
 
+@pytest.mark.spec("B473")
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_a_renamed_service_gets_the_flag_on_the_jobs_of_its_former_name(is_removed):
-    """B473."""
     with leading(limits=limits("d:old", "report")) as leader:
         me = leader.client()
         me.subscribe("foo", "in.report", durable="report")
@@ -255,10 +255,10 @@ def test_a_renamed_service_gets_the_flag_on_the_jobs_of_its_former_name(is_remov
         assert receives(leader, me, group="new") == ["1r1", "2r1", 3]
 
 
+@pytest.mark.spec("B477")
 @pytest.mark.parametrize("start", [pb.First, pb.LastReceived])
 @pytest.mark.parametrize("options", [{}, {"durable": "other"}, {"durable": "", "group": "g"}])
 def test_a_position_keeps_finished_jobs_for_no_other_worker(start, options):
-    """B477."""
     with leading(limits=limits()) as leader:
         billing, *_ = share(leader)
         billing.end("unsub", "foo", "billing")
@@ -267,8 +267,8 @@ def test_a_position_keeps_finished_jobs_for_no_other_worker(start, options):
         assert receives(leader, billing, start=start) == ["2r1", "3r1"]
 
 
+@pytest.mark.spec("B477")
 def test_a_position_hides_neither_unfinished_jobs_nor_those_within_min_age():
-    """B477."""
     with leading(limits=limits(min_age_ns=60 * 10**9)) as leader:
         billing, mail, durable = share(leader)
         billing.end("unsub", "foo", "billing")
@@ -282,8 +282,8 @@ def test_a_position_hides_neither_unfinished_jobs_nor_those_within_min_age():
         assert receives(leader, leader.client("late"), durable="", group="g", start=pb.First) == [5]
 
 
+@pytest.mark.spec("B477")
 def test_finished_jobs_stay_hidden_between_the_end_of_the_hour_and_their_removal():
-    """B477."""
     with leading(limits=limits()) as leader:
         billing, *_ = share(leader)
         billing.end("unsub", "foo", "billing")
@@ -292,8 +292,8 @@ def test_finished_jobs_stay_hidden_between_the_end_of_the_hour_and_their_removal
         assert receives(leader, leader.client("next"), start=pb.First) == []
 
 
+@pytest.mark.spec("B477")
 def test_a_plain_subscription_reads_the_jobs_of_a_position():
-    """B477."""
     with leading(limits=limits()) as leader:
         share(leader)[0].end("unsub", "foo", "billing")
         wait(leader)

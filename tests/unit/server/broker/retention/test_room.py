@@ -32,9 +32,10 @@ def errors(leader):
     return [answer.error for answer in leader.pub_acks()]
 
 
+@pytest.mark.spec("B475")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_a_publish_shares_its_log_entry_with_the_removal_and_the_acks(group):
-    """B475: the next leader must not take the displaced message for a lost one."""
+    """The next leader must not take the displaced message for a lost one."""
     with history(2, group, max_msgs=2) as (leader, me):
         leader.log.is_applying_at_once = False
         me.publish("foo")
@@ -44,17 +45,17 @@ def test_a_publish_shares_its_log_entry_with_the_removal_and_the_acks(group):
         assert (leader.channel("foo").first_seq, (record.holders if group else record).floor, record.lost) == (2, 2, 0)
 
 
+@pytest.mark.spec("B475")
 def test_a_publish_displaces_a_small_share_in_advance():
-    """B475."""
     with history(256, max_msgs=256) as (leader, me):
         for count in (254, 255, 256, 254):
             me.publish("foo")
             assert leader.channel("foo").count == count
 
 
+@pytest.mark.spec("B474", "B475")
 @pytest.mark.parametrize("limits", [{"max_msgs": 3}, {"max_bytes": 3500}])
 def test_removals_that_are_not_applied_free_their_room_only_once(limits):
-    """B474, B475."""
     with history(3, **limits) as (leader, me):
         leader.log.is_applying_at_once = False
         for _ in range(5):
@@ -63,24 +64,24 @@ def test_removals_that_are_not_applied_free_their_room_only_once(limits):
         assert (leader.channel("foo").first_seq, leader.channel("foo").last_seq) == (4, 6)
 
 
+@pytest.mark.spec("B475")
 @pytest.mark.parametrize(("durable", "error"), [("late", FULL_CHANNEL), ("", "")])
 def test_a_subscription_that_is_not_applied_prevents_displacement_only_if_it_is_durable(durable, error):
-    """B475."""
     with history(2, max_msgs=2) as (leader, me):
         leader.feed(me.subscribe_bytes("foo", "late", durable=durable) + me.publish_bytes("foo"))
         assert errors(leader) == [error]
 
 
+@pytest.mark.spec("B475")
 def test_a_member_that_joins_causes_no_refusal():
-    """B475."""
     with history(2, "g", max_msgs=2) as (leader, me):
         leader.feed(me.subscribe_bytes("foo", "late", durable="d", group="g") + me.publish_bytes("foo"))
         assert errors(leader) == [""]
 
 
+@pytest.mark.spec("B475")
 @pytest.mark.parametrize(("step", "lowered"), [("STEP_MESSAGES", {"max_msgs": 2}), ("STEP_BYTES", {"max_bytes": 2500})])
 def test_a_channel_far_above_a_lowered_limit_refuses_until_it_has_shrunk(monkeypatch, step, lowered):
-    """B475."""
     monkeypatch.setattr(room, step, 3)
     with history(10) as (leader, me):
         leader.leadership.adopt_limits(StoreLimits(refuse_when_full=True, **lowered))
@@ -91,8 +92,8 @@ def test_a_channel_far_above_a_lowered_limit_refuses_until_it_has_shrunk(monkeyp
         assert (errors(leader), leader.channel("foo").count) == ([FULL_CHANNEL, ""], 2)
 
 
+@pytest.mark.spec("B475")
 def test_a_publish_is_refused_while_the_sizes_of_the_oldest_messages_cannot_be_read():
-    """B475."""
     with history(3, max_bytes=3500) as (leader, me):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(

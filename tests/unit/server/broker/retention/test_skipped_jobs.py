@@ -31,8 +31,8 @@ def warnings(caplog):
     return [message for message in caplog.messages if "unfinished job(s)" in message]
 
 
+@pytest.mark.spec("B487")
 def test_the_skipped_jobs_are_logged_with_the_command_that_delivers_them(caplog):
-    """B487."""
     with leading(limits=QUEUE) as leader:
         leave_backlog(leader, "old")
         subscribe(leader, "new")
@@ -45,6 +45,7 @@ def test_the_skipped_jobs_are_logged_with_the_command_that_delivers_them(caplog)
     )
 
 
+@pytest.mark.spec("B487")
 @pytest.mark.parametrize(
     ("limits", "backlog", "new"),
     [
@@ -59,15 +60,14 @@ def test_the_skipped_jobs_are_logged_with_the_command_that_delivers_them(caplog)
     ],
 )
 def test_nothing_is_logged_unless_a_work_queues_jobs_are_skipped(limits, backlog, new, caplog):
-    """B487."""
     with leading(limits=limits) as leader:
         leave_backlog(leader, "old", **backlog)
         subscribe(leader, "new", **new)
     assert warnings(caplog) == []
 
 
+@pytest.mark.spec("B487")
 def test_nothing_is_logged_for_a_durable_that_resumes_or_gets_the_backlog(caplog):
-    """B487."""
     with leading(limits=QUEUE) as leader:
         leave_backlog(leader, "old", "older")
         subscribe(leader, "old")
@@ -79,8 +79,8 @@ def test_nothing_is_logged_for_a_durable_that_resumes_or_gets_the_backlog(caplog
     assert warnings(caplog) == []
 
 
+@pytest.mark.spec("B487")
 def test_many_closed_durables_and_restarts_cause_one_line_a_minute(caplog):
-    """B487."""
     with leading(limits=QUEUE) as leader:
         leave_backlog(leader, *(f"old{number}" for number in range(30)))
         for number in range(20):
@@ -94,9 +94,9 @@ def test_many_closed_durables_and_restarts_cause_one_line_a_minute(caplog):
     assert "--client=last" in line
 
 
+@pytest.mark.spec("B487")
 @pytest.mark.parametrize(("name", "client_id"), [("d\0\n", "new"), ("d", "n" * 1000)], ids=["NUL", "long"])
 def test_no_command_is_offered_for_a_name_that_it_cannot_carry(name, client_id, caplog):
-    """B487."""
     with leading(limits=QUEUE) as leader:
         leave_backlog(leader, "old", durable=name)
         leader.client(client_id).subscribe("foo", "inbox", durable=name, start=pb.NewOnly)

@@ -42,8 +42,8 @@ def restart_with(leader, **limits):
 # ---- age
 
 
+@pytest.mark.spec("B328")
 def test_messages_expire_without_any_traffic(aging):
-    """B328."""
     me = aging.client()
     me.publish("foo", 2)
     aging.loop.move(4)
@@ -59,8 +59,8 @@ def test_messages_expire_without_any_traffic(aging):
     assert held(foo) == (4, 3)
 
 
+@pytest.mark.spec("B328")
 def test_messages_expire_under_traffic(aging):
-    """B328."""
     me = aging.client()
     for _ in range(300):
         me.publish("foo")
@@ -70,8 +70,8 @@ def test_messages_expire_under_traffic(aging):
     assert foo.last_seq - foo.first_seq + 1 in range(98, 103)
 
 
+@pytest.mark.spec("B328")
 def test_a_message_expires_exactly_at_max_age(aging):
-    """B328."""
     aging.client().publish("foo")
     foo = aging.channel("foo")
     aging.loop.move(9.999)
@@ -80,8 +80,8 @@ def test_a_message_expires_exactly_at_max_age(aging):
     assert held(foo) == (2, 1)
 
 
+@pytest.mark.spec("B396")
 def test_a_sweep_over_several_time_slices_leaves_no_timer_when_leadership_ends(monkeypatch):
-    """B396."""
     monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
     with leading(limits=StoreLimits(max_age_ns=10 * S, max_msgs=1), hb_interval_ns=10**15) as leader:
         me = leader.client()
@@ -93,8 +93,8 @@ def test_a_sweep_over_several_time_slices_leaves_no_timer_when_leadership_ends(m
         assert_ended(leader)
 
 
+@pytest.mark.spec("B326", "B328")
 def test_expiry_is_rescheduled_when_another_limit_removes_the_oldest_message():
-    """B326, B328."""
     with leading(limits=StoreLimits(max_age_ns=10 * S, max_msgs=1), hb_interval_ns=10**15) as leader:
         me = leader.client()
         me.publish("foo")
@@ -106,8 +106,8 @@ def test_expiry_is_rescheduled_when_another_limit_removes_the_oldest_message():
         assert held(leader.channel("foo")) == (3, 2)
 
 
+@pytest.mark.spec("B328")
 def test_a_large_expiry_takes_several_entries_and_precedes_serving_clients(aging, monkeypatch):
-    """B328."""
     monkeypatch.setattr("server.broker.removal_steps.STEP_MESSAGES", 2)
     me = aging.client()
     me.publish("foo", 5)
@@ -123,8 +123,8 @@ def test_a_large_expiry_takes_several_entries_and_precedes_serving_clients(aging
     assert aging.seqs("in") == [6]
 
 
+@pytest.mark.spec("B328")
 def test_a_new_leader_proposes_the_expiry_before_anything_else(aging):
-    """B328."""
     aging.client().publish("foo", 3)
     aging.stop()
     aging.wall_offset_ns += 60 * S
@@ -136,8 +136,9 @@ def test_a_new_leader_proposes_the_expiry_before_anything_else(aging):
     assert beginning.done()
 
 
+@pytest.mark.spec("B328")
 def test_restarted_server_serves_no_clients_until_expired_messages_are_removed(aging):
-    """B328: messages that expired during the downtime are not delivered, however long their removal takes to commit."""
+    """Messages that expired during the downtime are not delivered, however long their removal takes to commit."""
     me = aging.client()
     me.subscribe("foo", "in", max_in_flight=1)
     me.publish("foo", 3)
@@ -161,8 +162,8 @@ def test_restarted_server_serves_no_clients_until_expired_messages_are_removed(a
     assert aging.seqs("in") == []
 
 
+@pytest.mark.spec("B328", "R21")
 def test_new_leader_serves_during_a_long_removal_but_withholds_the_expired_messages(aging, monkeypatch):
-    """B328, R21."""
     monkeypatch.setattr("server.broker.removal_steps.STEP_MESSAGES", 1)
     me = aging.client()
     me.subscribe("foo", "in", max_in_flight=2, ack_wait_s=1)
@@ -183,8 +184,9 @@ def test_new_leader_serves_during_a_long_removal_but_withholds_the_expired_messa
     assert aging.seqs("in") == [51, "51r1", "51r2"]
 
 
+@pytest.mark.spec("R21")
 def test_expiry_of_many_channels_queues_no_entries_ahead_of_publishes(monkeypatch):
-    """R21: each channel expires a message during every commit, and all of them still get their turn."""
+    """Each channel expires a message during every commit, and all of them still get their turn."""
     monkeypatch.setattr("server.broker.ingest.batches.REQUESTS_MAX", 2)
     monkeypatch.setattr("server.broker.retention.expiry.REMOVALS_MAX", 4)
     with leading(limits=StoreLimits(max_age_ns=10 * S), hb_interval_ns=10**15) as leader:
@@ -200,8 +202,9 @@ def test_expiry_of_many_channels_queues_no_entries_ahead_of_publishes(monkeypatc
         assert min(leader.channel(name).first_seq for name in names) > 5
 
 
+@pytest.mark.spec("R21")
 def test_new_leader_does_not_wait_for_the_retries_of_unreadable_channels(aging):
-    """R21: the disk is so slow that one of the two channels is always being read."""
+    """The disk is so slow that one of the two channels is always being read."""
     for name in ("bad", "worse"):
         aging.client(name).publish(name)
     aging.stop()
@@ -220,8 +223,8 @@ def test_new_leader_does_not_wait_for_the_retries_of_unreadable_channels(aging):
     assert aging.leadership.is_serving
 
 
+@pytest.mark.spec("B328")
 def test_messages_that_arrive_while_an_expiry_is_uncommitted_expire_on_time(aging):
-    """B328."""
     me = aging.client()
     me.publish("foo")
     aging.loop.move(10.05)
@@ -237,8 +240,8 @@ def test_messages_that_arrive_while_an_expiry_is_uncommitted_expire_on_time(agin
     assert held(aging.channel("foo")) == (3, 2)
 
 
+@pytest.mark.spec("B328")
 def test_an_expiry_is_not_proposed_again_while_it_is_uncommitted(aging):
-    """B328."""
     me = aging.client()
     me.publish("foo")
     aging.loop.move(9.95)
@@ -314,8 +317,8 @@ def test_nothing_is_read_or_proposed_while_no_message_is_due_to_expire(aging):
     assert (reads, len(aging.log.applied)) == ([], entries)
 
 
+@pytest.mark.spec("B328", "B333", "O506")
 def test_per_channel_max_age_overrides_the_global_one():
-    """B328, B333, O506."""
     channels = {
         "short.*": ChannelLimits(max_age_ns=5 * S),
         "long": ChannelLimits(max_age_ns=60 * S),
@@ -335,8 +338,8 @@ def test_per_channel_max_age_overrides_the_global_one():
         assert held(leader.channel("never")) == (1, 2)
 
 
+@pytest.mark.spec("B328", "B332")
 def test_per_channel_max_age_works_without_a_global_one():
-    """B328, B332."""
     with leading(limits=StoreLimits(channels={"foo": ChannelLimits(max_age_ns=S)}), hb_interval_ns=10**15) as leader:
         me = leader.client()
         me.publish("foo")
@@ -345,8 +348,8 @@ def test_per_channel_max_age_works_without_a_global_one():
         assert ranges(leader) == {"foo": (2, 1), "bar": (1, 1)}
 
 
+@pytest.mark.spec("O215")
 def test_expired_messages_are_not_logged_as_dropped_for_a_limit(caplog):
-    """O215."""
     with leading(limits=StoreLimits(max_age_ns=10 * S, max_msgs=3), hb_interval_ns=10**15) as leader:
         me = leader.client()
         me.publish("foo", 2)
@@ -362,9 +365,10 @@ def test_expired_messages_are_not_logged_as_dropped_for_a_limit(caplog):
         assert caplog.text.count('Reached limits for store "foo" (msgs=3/3 ') == 1
 
 
+@pytest.mark.spec("O504", "B206")
 @pytest.mark.parametrize("restarts", [False, True])
 def test_setting_the_clock_back_expires_no_message_early(aging, restarts):
-    """O504, B206: after the clock is set back, stored messages have timestamps in the future.
+    """After the clock is set back, stored messages have timestamps in the future.
 
     Their age then counts from the moment at which the leader notices the clock change.
     """
@@ -383,8 +387,8 @@ def test_setting_the_clock_back_expires_no_message_early(aging, restarts):
     assert held(aging.channel("foo")) == (3, 2)
 
 
+@pytest.mark.spec("B202", "O510")
 def test_an_emptied_channel_keeps_its_sequence_across_restarts(aging):
-    """B202, O510."""
     me = aging.client()
     me.publish("foo", 3)
     aging.loop.move(10.3)
@@ -398,8 +402,8 @@ def test_an_emptied_channel_keeps_its_sequence_across_restarts(aging):
     assert aging.seqs("in") == [4]
 
 
+@pytest.mark.spec("B328")
 def test_sweeper_does_not_wake_up_while_all_channels_are_empty(aging):
-    """B328."""
     me = aging.client()
     me.publish("foo", 3)
     aging.loop.move(11)
@@ -415,8 +419,8 @@ def test_sweeper_does_not_wake_up_while_all_channels_are_empty(aging):
 # ---- age and inactivity
 
 
+@pytest.mark.spec("B328", "B336")
 def test_simultaneous_expiry_and_deletion_of_a_channel_do_not_conflict():
-    """B328, B336."""
     with leading(limits=StoreLimits(max_age_ns=10 * S, max_inactivity_ns=10 * S), hb_interval_ns=10**15) as leader:
         me = leader.client()
         for _ in range(3):
@@ -433,11 +437,11 @@ def test_simultaneous_expiry_and_deletion_of_a_channel_do_not_conflict():
             leader.loop.move(20)
 
 
+@pytest.mark.spec("B396")
 @pytest.mark.parametrize("end", ["end", "stop"])
 @pytest.mark.parametrize("is_waiting", [False, True])
 @pytest.mark.parametrize("limit", ["max_age_ns", "max_inactivity_ns"])
 def test_no_sweep_timer_remains_after_the_leadership_ends(limit, is_waiting, end):
-    """B396."""
     with leading(limits=StoreLimits(**{limit: 10 * S})) as leader:
         me = leader.client()
         if is_waiting:

@@ -38,9 +38,10 @@ def owners(leader):
     return [one.client_id for one in leader.store.state.subscriptions.values()]
 
 
+@pytest.mark.spec("B477")
 @pytest.mark.parametrize("shares_entry", [False, True])
 def test_another_client_resumes_with_the_acks_and_counts_of_an_unsubscribed_durable(shares_entry):
-    """B477: it also takes its place under max_subs."""
+    """It also takes its place under max_subs."""
     with leading(limits=limits(max_subs=1)) as leader:
         old, new = leader.client("old"), leader.client("new")
         durable = old.subscribe("foo", "in.old", ack_wait_s=1, **SERVICE)
@@ -52,8 +53,8 @@ def test_another_client_resumes_with_the_acks_and_counts_of_an_unsubscribed_dura
         assert owners(leader) == ["new"]
 
 
+@pytest.mark.spec("B477")
 def test_attempts_and_delays_pass_to_the_other_client():
-    """B477."""
     with leading(limits=limits()) as leader:
         old = leader.client("old")
         former = old.subscribe("foo", "in.old", **SERVICE)
@@ -80,8 +81,8 @@ def test_two_clients_that_resume_at_once_both_get_the_jobs():
         assert owners(leader) == ["a", "b"]
 
 
+@pytest.mark.spec("B473")
 def test_a_closed_durable_stays_with_its_client():
-    """B473."""
     with leading(limits=limits()) as leader:
         old = leader.client("old")
         old.subscribe("foo", "in.old", **SERVICE)
@@ -110,8 +111,8 @@ def test_a_reset_durable_still_resumes_for_any_client():
         assert owners(leader) == ["new"]
 
 
+@pytest.mark.spec("B477")
 def test_a_subscribe_on_which_an_unsubscribe_relies_is_not_dropped_for_waiting():
-    """B477."""
     with leading(limits=limits()) as leader:
         old, new = leader.client("old"), leader.client("new")
         old.subscribe("foo", "in.old", **SERVICE)
@@ -125,8 +126,8 @@ def test_a_subscribe_on_which_an_unsubscribe_relies_is_not_dropped_for_waiting()
         assert owners(leader) == ["new"]
 
 
+@pytest.mark.spec("B477")
 def test_jobs_that_a_namesake_skipped_under_an_earlier_release_survive_an_unsubscribe(monkeypatch):
-    """B477."""
     with leading(limits=limits()) as leader:
         old = leader.client("old")
         old.subscribe("foo", "in.old", **SERVICE)
@@ -140,9 +141,9 @@ def test_jobs_that_a_namesake_skipped_under_an_earlier_release_survive_an_unsubs
         assert [job.sequence for job in leader.received("in.new")] == [1, 2]
 
 
+@pytest.mark.spec("B476")
 @pytest.mark.parametrize(("keep_for", "expected"), [((), ["3r1", 4]), (("d", "e"), ["1r1", "2r1", "3r1", 4])])
 def test_the_position_of_an_earlier_release_is_the_mark_unless_a_name_was_awaited(keep_for, expected):
-    """B476."""
     with leading(limits=limits(*keep_for)) as leader:
         me = leader.client()
         me.publish("foo", 4)
@@ -194,10 +195,11 @@ def test_any_number_of_names_fits_into_the_store_and_stays_flagged():
     )
 
 
+@pytest.mark.spec("B477")
 @pytest.mark.parametrize("is_recorded", [True, False])
 @pytest.mark.parametrize("listed", [(), ("d:old",)])
 def test_a_rolling_rename_keeps_the_jobs_that_the_new_workers_skipped(listed, is_recorded):
-    """B477: later jobs do not keep the old queue group. Release 0.8.0 and low feature levels record no rename."""
+    """Later jobs do not keep the old queue group. Release 0.8.0 and low feature levels record no rename."""
     with leading(limits=limits(*listed, remove_acked=True)) as leader:
         me = leader.client()
         me.subscribe("foo", "in.old", group="old", **SERVICE)
@@ -218,8 +220,8 @@ def test_a_rolling_rename_keeps_the_jobs_that_the_new_workers_skipped(listed, is
         assert [group.name for group in leader.store.state.groups.values()] == ["new"]
 
 
+@pytest.mark.spec("B476")
 def test_a_misspelled_name_and_the_jobs_that_are_given_up_are_logged(caplog):
-    """B476."""
     with leading(limits=limits("typo")) as leader:
         me = leader.client()
         me.publish("foo", 5)
@@ -233,8 +235,8 @@ def test_a_misspelled_name_and_the_jobs_that_are_given_up_are_logged(caplog):
         ]
 
 
+@pytest.mark.spec("B473", "B477")
 def test_another_client_resumes_with_the_flag_on_what_a_deleted_namesake_had_received():
-    """B473, B477."""
     with leading(limits=limits()) as leader:
         fast, slow = leader.client("fast"), leader.client("slow")
         fast.subscribe("foo", "in.fast", **SERVICE)
@@ -246,8 +248,8 @@ def test_another_client_resumes_with_the_flag_on_what_a_deleted_namesake_had_rec
         assert leader.seqs("in.new") == ["1r1", "2r1"]
 
 
+@pytest.mark.spec("B477")
 def test_a_queue_group_and_a_durable_with_its_full_name_do_not_leave_their_jobs_to_each_other():
-    """B477."""
     with leading(limits=limits()) as leader:
         me = leader.client()
         me.subscribe("foo", "in.other", durable="other")
@@ -259,8 +261,8 @@ def test_a_queue_group_and_a_durable_with_its_full_name_do_not_leave_their_jobs_
         assert leader.seqs("in.again") == ["1r1"]
 
 
+@pytest.mark.spec("B477")
 def test_jobs_that_a_namesake_skipped_while_the_channel_was_not_a_queue_survive_an_unsubscribe():
-    """B477."""
     with leading(limits=limits()) as leader:
         old = leader.client("old")
         old.subscribe("foo", "in.old", **SERVICE)
@@ -273,8 +275,8 @@ def test_jobs_that_a_namesake_skipped_while_the_channel_was_not_a_queue_survive_
         assert owners(leader) == ["old", "skips"]
 
 
+@pytest.mark.spec("B477")
 def test_a_durable_stays_unsubscribed_if_its_resume_is_dropped_for_waiting():
-    """B477."""
     with leading(limits=limits()) as leader:
         old = leader.client("old")
         old.subscribe("foo", "in.old", **SERVICE)
@@ -314,8 +316,8 @@ def test_a_request_does_not_read_the_acks_of_every_other_service():
         assert queues.flush_acks.call_count <= 3
 
 
+@pytest.mark.spec("B473")
 def test_a_request_finds_the_slowest_and_the_fastest_namesake_without_reading_the_acks_of_all():
-    """B473."""
     with leading(limits=limits()) as leader:
         clients = [leader.client(f"c{number}") for number in range(30)]
         clients[0].publish("foo", 9)

@@ -41,9 +41,9 @@ def damage(node, seq):
     node.open()
 
 
+@pytest.mark.spec("O980")
 @pytest.mark.parametrize(("own_key", "their_key"), [(b"", b""), (b"one", b"two"), (b"", b"two"), (b"one", b"")])
 async def test_member_fetches_only_missing_messages_also_across_a_restart(site, own_key, their_key):
-    """O980."""
     leader, member = site(100, key=their_key), site(62, key=own_key)
     await member.copy_from(leader, replies=5)
     member.restart()
@@ -59,9 +59,9 @@ async def test_member_fetches_only_missing_messages_also_across_a_restart(site, 
     assert (bytes([99]) * SIZE in (member.directory / "store/data.mdb").read_bytes()) == (not own_key)
 
 
+@pytest.mark.spec("O980")
 @pytest.mark.parametrize("seed", range(12))
 async def test_interrupted_copies_from_leaders_of_any_age_end_equal_to_the_last(site, seed):
-    """O980."""
     random = Random(seed)
     entries = RandomLog(random, message_max_bytes=3000).extend(120)
     member, *leaders = (site() for _ in range(4))
@@ -125,8 +125,8 @@ async def test_lost_replies_are_requested_again(site, monkeypatch):
     assert_equal(member, leader)
 
 
+@pytest.mark.spec("O980")
 async def test_removed_messages_are_archived_once(site, tmp_path):
-    """O980."""
     slices = []
     leader, member = site(80), site(25, archiver=Archiver(tmp_path, lambda _: SliceBounds(10, 0, 0), slices.append))
     leader.apply(Expire(1, 41))
@@ -137,8 +137,8 @@ async def test_removed_messages_are_archived_once(site, tmp_path):
     assert [archived.count(bytes([seq]) * SIZE) for seq in range(1, 61)] == [1] * 25 + [0] * 15 + [1] * 20
 
 
+@pytest.mark.spec("O961")
 async def test_only_a_lagging_member_continues_without_the_leaders_damaged_messages(site):
-    """O961."""
     leader, member = site(40), site(22)
     damage(leader, 22)
     member.begin_copy(leader)
@@ -151,8 +151,8 @@ async def test_only_a_lagging_member_continues_without_the_leaders_damaged_messa
     assert member.damages() == ['messages 23 to 25 of channel "foo" are missing']
 
 
+@pytest.mark.spec("O912")
 async def test_damaged_store_is_kept_until_its_replacement_is_complete(site):
-    """O912."""
     leader, member = site(40), site(30, key=b"own")
     member.is_replacing_store = True
     before = digest(member.store)
@@ -191,8 +191,8 @@ async def test_damaged_record_that_a_start_tolerates_does_not_block_a_copy(site,
     assert_equal(member, leader)
 
 
+@pytest.mark.spec("O604")
 async def test_member_without_space_keeps_its_store_intact_and_waits(site, monkeypatch):
-    """O604."""
     leader, member = site(10), site(10)
     leader.apply(DeleteChannel(1), CreateChannel(2, "bar", UNLIMITED))
     fill(leader.store, 150, size=SIZE, channel_id=2)
@@ -244,8 +244,8 @@ async def test_misplaced_or_damaged_block_is_refused(site, data):
     assert (state.channels["foo"].last_seq, state.changes.splices) == (10, [])
 
 
+@pytest.mark.spec("O982")
 async def test_salvage_keeps_the_journals_messages_after_a_partly_copied_block(site):
-    """O982."""
     store = site(12, size=7).store
     operation, data = append(1, 11, messages(11, 5))
     assert prepare_for(store, log_entry(9, [operation], [data]))
@@ -253,11 +253,12 @@ async def test_salvage_keeps_the_journals_messages_after_a_partly_copied_block(s
     assert not prepare_for(store, log_entry(10, [CreateChannel(1, "never committed", UNLIMITED)]))
 
 
+@pytest.mark.spec("O980")
 @pytest.mark.parametrize(("wants_max", "sizes"), [(4096, [300, 300]), (0, [256, 44, 256, 44])])
 async def test_many_small_channels_are_compared_and_copied_once_in_calls_as_large_as_the_leader_allows(
     site, monkeypatch, wants_max, sizes
 ):
-    """O980: a leader that announces no limit would read all channels of a call together."""
+    """A leader that announces no limit would read all channels of a call together."""
     monkeypatch.setattr("server.cluster.catch_up.supplier.RANGES_MAX", wants_max)
     monkeypatch.setattr("server.cluster.catch_up.supplier.REPLY_BYTES", 50_000)
     leader, member, ids, calls = site(), site(), range(2, 302), []

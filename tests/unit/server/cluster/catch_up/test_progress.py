@@ -8,6 +8,7 @@ MIB = 2**20
 COPYING = "it is copying messages from the leader"
 
 
+@pytest.mark.spec("O983")
 @pytest.mark.parametrize(
     ("traffic_mib_s", "text"),
     [
@@ -18,7 +19,6 @@ COPYING = "it is copying messages from the leader"
     ],
 )
 def test_estimate_allows_for_traffic(traffic_mib_s, text):
-    """O983."""
     meter = CatchUpMeter()
     assert meter.progress(0).describe() == COPYING
     for now_s in range(0, 61, 5):

@@ -61,9 +61,10 @@ def channel(first_seq=1, last_seq=300, differing=()):
     return {seq: (b"y" if seq in differing else b"x") * SIZE for seq in range(first_seq, last_seq + 1)}
 
 
+@pytest.mark.spec("O810")
 @pytest.mark.parametrize("keys", [(b"", b""), (b"one", b"two")])
 async def test_only_the_range_with_a_difference_is_fetched(imported, caplog, keys):
-    """O810: the nodes have found the channels in different orders, and their newest messages are equal."""
+    """The nodes have found the channels in different orders, and their newest messages are equal."""
     leader = imported({"a": channel(), "b": channel()}, is_leader=True, key=keys[0])
     member = imported({"b": channel(differing=[150]), "a": channel()}, key=keys[1], per_block=5)
     await member.copy_from(leader)
@@ -77,8 +78,9 @@ async def test_only_the_range_with_a_difference_is_fetched(imported, caplog, key
     assert_equal(late, leader)
 
 
+@pytest.mark.spec("O810")
 async def test_last_range_of_a_channel_that_has_grown_is_kept_unless_it_differs(imported, monkeypatch):
-    """O810: each channel is a single range."""
+    """Each channel is a single range."""
     monkeypatch.setattr("store.machine.range_digests.RANGE_BYTES", 1 << 30)
     leader = imported({"a": channel(), "b": channel(1, 10)}, is_leader=True)
     member = imported({"a": channel(1, 299), "b": channel(1, 9, [5])})
@@ -87,8 +89,8 @@ async def test_last_range_of_a_channel_that_has_grown_is_kept_unless_it_differs(
     assert_equal(member, leader)
 
 
+@pytest.mark.spec("O810")
 async def test_only_the_clusters_messages_are_archived(imported, tmp_path):
-    """O810."""
     (archive := tmp_path / "archive").mkdir()
     archiver = Archiver(archive, lambda _name: SliceBounds(max_msgs=20), lambda _slice: None)
     leader = imported({"a": channel()}, is_leader=True)
@@ -98,17 +100,17 @@ async def test_only_the_clusters_messages_are_archived(imported, tmp_path):
     assert [path.read_bytes().count(b"x" * SIZE) for path in archive.rglob("*.dat.bak")] == [20]
 
 
+@pytest.mark.spec("O810")
 @pytest.mark.parametrize("loser", [0, 1])
 async def test_nothing_is_kept_without_digests(imported, loser):
-    """O810."""
     leader, member = nodes = imported({"a": channel(1, 30)}, is_leader=True), imported({"a": channel(1, 30, [15])})
     digest_files(nodes[loser].directory / "store")[0].unlink()
     await member.copy_from(leader)
     assert_equal(member, leader)
 
 
+@pytest.mark.spec("O810")
 async def test_own_messages_are_not_kept_in_place_of_the_leaders_damaged_ones(imported, monkeypatch):
-    """O810."""
     leader, member = imported({"a": channel(1, 30)}, is_leader=True), imported({"a": channel(1, 30, [15])})
     monkeypatch.setattr(
         "server.cluster.catch_up.supplier.read_parts", lambda *_: [(0, FetchedPart(PartKind.DAMAGED, 1))]
@@ -123,9 +125,10 @@ async def test_own_messages_are_not_kept_in_place_of_the_leaders_damaged_ones(im
     assert_equal(member, leader)
 
 
+@pytest.mark.spec("O810")
 @pytest.mark.parametrize("seed", range(12))
 async def test_random_replicas_become_equal_despite_restarts_and_removals(imported, monkeypatch, seed):
-    """O810: with five IDs, the channels' names often collide."""
+    """With five IDs, the channels' names often collide."""
     random = Random(seed)
     monkeypatch.setattr("store.original.target.NAMED_IDS", random.choice([5, 1 << 24]))
 

@@ -49,8 +49,8 @@ def serving(monkeypatch):
     assert server.loop.errors == []
 
 
+@pytest.mark.spec("O452")
 def test_active_server_sends_a_heartbeat_every_second_until_it_stops(serving):
-    """O452."""
     serving.loop.move(2)
     serving.active.serve("x")
     serving.loop.move(1)
@@ -63,8 +63,8 @@ def test_active_server_sends_a_heartbeat_every_second_until_it_stops(serving):
     assert serving.sent[-1] == Heartbeat(server_id="me", activated_ns=5, store_id="x", is_last=True)
 
 
+@pytest.mark.spec("O457")
 def test_failure_to_send_a_heartbeat_is_logged_with_backoff_and_is_not_fatal(serving, caplog):
-    """O457."""
     serving.is_connected = False
     serving.loop.move(100)
     assert {record.message for record in caplog.records} == {
@@ -74,8 +74,8 @@ def test_failure_to_send_a_heartbeat_is_logged_with_backoff_and_is_not_fatal(ser
     assert serving.lost == []
 
 
+@pytest.mark.spec("O456")
 def test_later_of_two_active_servers_exits_and_the_earlier_one_logs_an_error(serving, caplog):
-    """O456."""
     serving.active.on_heartbeat(Heartbeat(server_id="other", activated_ns=6))
     assert serving.lost == []
     assert [(record.levelname, record.message) for record in caplog.records] == [
@@ -85,8 +85,9 @@ def test_later_of_two_active_servers_exits_and_the_earlier_one_logs_an_error(ser
     assert serving.lost == ['ft: serverID "other" claims to be active, aborting']
 
 
+@pytest.mark.spec("O456")
 def test_active_server_keeps_running_after_a_late_heartbeat_of_its_dead_predecessor(serving, caplog):
-    """O456: NATS may deliver the old server's last heartbeat after the failover.
+    """NATS may deliver the old server's last heartbeat after the failover.
 
     The new active server therefore answers the heartbeat, and assumes a conflict only if the sender responds.
     """
@@ -98,8 +99,9 @@ def test_active_server_keeps_running_after_a_late_heartbeat_of_its_dead_predeces
     assert caplog.records == []
 
 
+@pytest.mark.spec("O456", "O458")
 def test_stopping_server_does_not_answer_the_heartbeat_of_the_new_active_server(serving, caplog):
-    """O456, O458: an answer would look like a second active server, and make the new one exit."""
+    """An answer would look like a second active server, and make the new one exit."""
     serving.active.stop_heartbeats()
     serving.active.on_heartbeat(Heartbeat(server_id="next", activated_ns=6))
     assert [heartbeat.rival_id for heartbeat in serving.sent] == [""]
@@ -107,8 +109,9 @@ def test_stopping_server_does_not_answer_the_heartbeat_of_the_new_active_server(
     assert caplog.records == []
 
 
+@pytest.mark.spec("O566")
 def test_lease_holder_keeps_running_when_its_predecessor_claims_to_be_active(serving, caplog):
-    """O566: if two FT servers are active, the newer one normally exits.
+    """If two FT servers are active, the newer one normally exits.
 
     If it holds a lease on the store, however, its predecessor's lease must have expired, so it only logs the conflict.
     """
@@ -129,16 +132,16 @@ def test_own_heartbeats_and_those_of_a_leaving_server_are_ignored(serving, heart
     assert caplog.records == []
 
 
+@pytest.mark.spec("O566")
 def test_losing_the_lock_stops_the_server_immediately(serving, caplog):
-    """O566."""
     serving.lock.renewal = LockLostError("/d")
     serving.loop.move(1)
     assert serving.lost == [LOST]
     assert caplog.messages == ['lost the lock on store "/d"']
 
 
+@pytest.mark.spec("O566")
 def test_third_consecutive_failed_renewal_stops_the_server(serving, caplog):
-    """O566."""
     serving.lock.renewal = OSError("gone away")
     serving.loop.move(2)
     serving.lock.renewal = None
@@ -152,9 +155,10 @@ def test_third_consecutive_failed_renewal_stops_the_server(serving, caplog):
     ]
 
 
+@pytest.mark.spec("O566")
 @pytest.mark.parametrize(("expires", "lost"), [(True, [LOST]), (False, [])], ids=["lease", "kernel's lock"])
 def test_hanging_lock_renewal_stops_the_server_only_if_the_lock_can_expire(serving, expires, lost):
-    """O566: a database lease expires, but a file lock does not, so the server can wait for the shared file system."""
+    """A database lease expires, but a file lock does not, so the server can wait for the shared file system."""
     serving.lock.expires = expires
     serving.threads.hangs = True
     serving.loop.move(10)
@@ -163,9 +167,9 @@ def test_hanging_lock_renewal_stops_the_server_only_if_the_lock_can_expire(servi
     serving.loop.run()
 
 
+@pytest.mark.spec("O566")
 @pytest.mark.parametrize("then", ["unlocked", "taken", "failing", "unreachable", "hung"])
 def test_server_waits_without_serving_only_while_the_database_reports_locked_tables(serving, then):
-    """O566."""
     lock = serving.lock
     lock.expires, lock.blocked, lock.renewal = True, True, OSError("timed out")
     serving.loop.move(600)
@@ -198,8 +202,9 @@ def test_failed_renewal_is_ignored_while_the_store_is_being_closed(serving, capl
     assert caplog.records == []
 
 
+@pytest.mark.spec("O566")
 def test_server_that_hung_does_not_serve_until_it_has_renewed_the_lock(serving):
-    """O566: another server may have taken the lock in the meantime."""
+    """Another server may have taken the lock in the meantime."""
     serving.loop.move(3)
     assert serving.active.is_certain
     serving.loop.now_ns += 4_000_000_000  # and no timer has run yet
@@ -208,8 +213,9 @@ def test_server_that_hung_does_not_serve_until_it_has_renewed_the_lock(serving):
     assert serving.active.is_certain
 
 
+@pytest.mark.spec("O566")
 def test_server_does_not_serve_after_a_machine_suspend_until_it_has_renewed_the_lock(serving):
-    """O566: the monotonic clock stops during a suspend, but the lock can still expire."""
+    """The monotonic clock stops during a suspend, but the lock can still expire."""
     serving.loop.move(3)
     serving.suspended_ns = 60_000_000_000
     assert not serving.active.is_certain
@@ -217,8 +223,8 @@ def test_server_does_not_serve_after_a_machine_suspend_until_it_has_renewed_the_
     assert serving.active.is_certain
 
 
+@pytest.mark.spec("O456")
 def test_server_that_hung_does_not_challenge_a_rival_before_it_has_checked_its_lock(serving, caplog):
-    """O456."""
     serving.loop.move(1)
     sent = len(serving.sent)
     serving.loop.now_ns += 10_000_000_000
@@ -227,8 +233,9 @@ def test_server_that_hung_does_not_challenge_a_rival_before_it_has_checked_its_l
     assert caplog.records == []
 
 
+@pytest.mark.spec("O566")
 def test_lease_counts_from_the_start_of_its_renewal(serving):
-    """O566: the server cannot know at which moment the database or file server performed the renewal."""
+    """The server cannot know at which moment the database or file server performed the renewal."""
     serving.threads.hangs = True
     serving.loop.move(1)
     serving.loop.now_ns += 2_500_000_000

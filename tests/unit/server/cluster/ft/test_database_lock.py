@@ -31,9 +31,9 @@ def database(options: SqlOptions) -> Iterator[Database]:
     database.close()
 
 
+@pytest.mark.spec("O566")
 @pytest.mark.slow
 def test_renewal_fails_after_another_server_has_taken_the_lock(options: SqlOptions, database: Database) -> None:
-    """O566."""
     lock, other = DatabaseLock(options), LockRow(database, "other", pause=lambda _seconds: None)
     assert lock.acquire()
     lock.renew()
@@ -49,6 +49,7 @@ def test_renewal_fails_after_another_server_has_taken_the_lock(options: SqlOptio
     locked.database.close()
 
 
+@pytest.mark.spec("O566")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "is_blocked"),
@@ -59,7 +60,7 @@ def test_renewal_fails_after_another_server_has_taken_the_lock(options: SqlOptio
     ],
 )
 def test_only_a_table_lock_counts_as_blocking_every_server(statement: str, is_blocked: bool) -> None:
-    """O566: a session whose client has timed out also stops waiting for the table, and frees its connection."""
+    """A session whose client has timed out also stops waiting for the table, and frees its connection."""
     options = SqlOptions.model_validate({"driver": "mysql", "source": f"{created('mysql')}?readTimeout=500ms"})
     with closing(connect(options)) as database, closing(MysqlSession(options.data_source())) as other:
         row, lock = LockRow(database, "owner"), DatabaseLock(options)
@@ -73,8 +74,8 @@ def test_only_a_table_lock_counts_as_blocking_every_server(statement: str, is_bl
         wait_until(lambda: not lock.is_blocked())
 
 
+@pytest.mark.spec("O453")
 def test_every_attempt_to_lock_raises_while_the_database_is_down() -> None:
-    """O453."""
     lock = DatabaseLock(
         SqlOptions.model_validate({"driver": "mysql", "source": f"u:p@tcp(127.0.0.1:{free_port()})/nss"})
     )

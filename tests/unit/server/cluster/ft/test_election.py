@@ -23,8 +23,9 @@ def beat(**fields):
     return Heartbeat(**{"server_id": "a", "activated_ns": 1, **fields})
 
 
+@pytest.mark.spec("O452")
 def test_longest_heartbeat_interval_is_shorter_than_the_shortest_timeout():
-    """O452: the interval is 1 s and the timeout 1.25 s, each with 10 % jitter."""
+    """The interval is 1 s and the timeout 1.25 s, each with 10 % jitter."""
     assert [jittered(HEARTBEAT_NS, chance) / SECOND_NS for chance in (0, 0.5, ALMOST_ONE)] == [0.9, 1.0, 1.1]
     assert [jittered(HEARTBEAT_TIMEOUT_NS, chance) / SECOND_NS for chance in (0, 0.5, ALMOST_ONE)] == [
         1.125,
@@ -34,17 +35,18 @@ def test_longest_heartbeat_interval_is_shorter_than_the_shortest_timeout():
     assert jittered(HEARTBEAT_NS, ALMOST_ONE) < jittered(HEARTBEAT_TIMEOUT_NS, 0)
 
 
+@pytest.mark.spec("O456")
 @given(HEARTBEATS, HEARTBEATS)
 def test_exactly_one_of_two_active_servers_exits(own, other):
-    """O456: the server that became active later exits, and the server IDs break a tie."""
+    """The server that became active later exits, and the server IDs break a tie."""
     if own.server_id != other.server_id:
         assert is_later(own, other) is not is_later(other, own)
     if own.activated_ns > other.activated_ns:
         assert is_later(own, other)
 
 
+@pytest.mark.spec("O452")
 def test_standby_tries_the_lock_1250_ms_after_the_last_heartbeat():
-    """O452."""
     watch = Watch(due_ns=0)
     for heartbeat in (beat(), None):
         watch.on_heartbeat(heartbeat, 10 * SECOND_NS, 0.5)
@@ -60,6 +62,7 @@ def test_standby_tries_the_lock_immediately_after_a_final_heartbeat():
     assert watch.is_due(10 * SECOND_NS)
 
 
+@pytest.mark.spec("O460")
 @pytest.mark.parametrize(
     ("told", "seen", "is_other"),
     [
@@ -73,15 +76,15 @@ def test_standby_tries_the_lock_immediately_after_a_final_heartbeat():
     ],
 )
 def test_standby_detects_a_store_that_differs_from_that_of_the_active_server(told, seen, is_other):
-    """O460: an unmounted share looks like an empty store, so the standby compares the store ID in the heartbeats."""
+    """An unmounted share looks like an empty store, so the standby compares the store ID in the heartbeats."""
     watch = Watch(due_ns=0)
     for store_id in told:
         watch.on_heartbeat(beat(store_id=store_id), 0, 0.5)
     assert watch.is_other_store(seen) is is_other
 
 
+@pytest.mark.spec("O452")
 def test_repeated_log_line_backs_off_from_one_second_to_one_minute():
-    """O452."""
     repeats = LogBackoff()
     moments = [second for second in range(200) if repeats.admit("x", second * SECOND_NS)]
     assert moments == [0, 1, 3, 7, 15, 31, 63, 123, 183]

@@ -52,8 +52,8 @@ def waiting(monkeypatch, caplog):
         assert server.loop.errors == []
 
 
+@pytest.mark.spec("O452")
 def test_standby_takes_the_lock_only_after_the_heartbeat_timeout(waiting):
-    """O452."""
     server = waiting(StubLock(answer=True))
     server.loop.move(1.2)
     assert server.lock.tries == 0
@@ -61,8 +61,8 @@ def test_standby_takes_the_lock_only_after_the_heartbeat_timeout(waiting):
     assert server.won.result() is True
 
 
+@pytest.mark.spec("O452")
 def test_standby_does_not_try_the_lock_while_heartbeats_arrive(waiting):
-    """O452."""
     server = waiting(StubLock(answer=True))
     for _ in range(20):
         server.loop.move(1)
@@ -73,8 +73,8 @@ def test_standby_does_not_try_the_lock_while_heartbeats_arrive(waiting):
     assert server.won.result() is True
 
 
+@pytest.mark.spec("O452")
 def test_held_lock_is_retried_at_every_interval_and_logged_with_backoff(waiting, caplog):
-    """O452."""
     server = waiting(StubLock())
     server.loop.move(100)
     assert server.lock.tries == 80
@@ -86,8 +86,8 @@ def test_held_lock_is_retried_at_every_interval_and_logged_with_backoff(waiting,
     assert server.won.result() is True
 
 
+@pytest.mark.spec("O453")
 def test_lock_error_is_logged_and_retried(waiting, caplog):
-    """O453."""
     server = waiting(StubLock(answer=PermissionError("not yours")))
     server.loop.move(1.3)
     assert [(record.levelname, record.message) for record in caplog.records] == [
@@ -132,9 +132,9 @@ def test_losing_the_lock_to_a_faster_standby_is_not_logged(waiting, caplog):
     assert caplog.records == []
 
 
+@pytest.mark.spec("O458")
 @pytest.mark.parametrize(("answer", "releases"), [(True, 1), (False, 0)])
 def test_cancel_returns_while_the_lock_attempt_hangs_and_releases_a_late_lock(waiting, answer, releases):
-    """O458."""
     server = waiting(StubLock(answer=answer))
     server.threads.hangs = True
     server.loop.move(1.3)
@@ -146,8 +146,9 @@ def test_cancel_returns_while_the_lock_attempt_hangs_and_releases_a_late_lock(wa
     assert server.lock.releases == releases
 
 
+@pytest.mark.spec("O460", "O928")
 def test_standby_does_not_activate_on_an_unmounted_share(waiting, caplog):
-    """O460, O928: it logs an error at the first heartbeat, and activates once the shared file system is mounted."""
+    """It logs an error at the first heartbeat, and activates once the shared file system is mounted."""
     server = waiting(StubLock(answer=True, store_id=""))
     server.heard(BEAT)
     assert [record.levelname for record in caplog.records] == ["ERROR"]

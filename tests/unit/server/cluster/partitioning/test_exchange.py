@@ -82,9 +82,9 @@ async def listening(nats: NatsProcess) -> AsyncIterator[tuple[RawNats, "asyncio.
         yield connection, questions
 
 
+@pytest.mark.spec("O467")
 @pytest.mark.asyncio
 async def test_channel_conflict_stops_the_server_that_started_later(nats):
-    """O467."""
     async with begun(nats, "first", "foo.*") as first:
         late = Side(nats, "late", "other", "*.bar")
         try:
@@ -99,18 +99,18 @@ async def test_channel_conflict_stops_the_server_that_started_later(nats):
         assert first.fatal.empty()
 
 
+@pytest.mark.spec("O467")
 @pytest.mark.asyncio
 async def test_reply_to_a_channel_list_names_the_shared_channel_if_any(nats):
-    """O467."""
     async with begun(nats, "first", "foo.*"), listening(nats) as (connection, _):
         for channels, common in ((["bar"], b""), (["bar", "foo.a"], b"foo.a")):
             (question,) = lists.requests(OTHER, channels, 1024)
             assert lists.decode((await connection.request(SUBJECT, question)).data) == ("first", common)
 
 
+@pytest.mark.spec("O467", "O469", "O470")
 @pytest.mark.asyncio
 async def test_late_objection_is_fatal_unless_it_is_about_a_foreign_channel(nats):
-    """O467, O469, O470."""
     async with listening(nats) as (connection, questions), begun(nats, "first", "foo") as first:
         question = await questions.get()
         connection.publish(question.reply, lists.answer(OTHER, "bar"))
@@ -122,9 +122,10 @@ async def test_late_objection_is_fatal_unless_it_is_about_a_foreign_channel(nats
         assert first.fatal.empty()
 
 
+@pytest.mark.spec("O467")
 @pytest.mark.asyncio
 async def test_servers_that_start_at_the_same_time_detect_that_they_own_the_same_channel(nats):
-    """O467: each may send its channel list before the other has subscribed, so the list is sent a second time."""
+    """Each may send its channel list before the other has subscribed, so the list is sent a second time."""
     async with listening(nats) as (_, questions):
         first = Side(nats, "first", "foo")
         steady_loop().is_clock_stopped = True
@@ -138,10 +139,11 @@ async def test_servers_that_start_at_the_same_time_detect_that_they_own_the_same
         await first.exchange.close()
 
 
+@pytest.mark.spec("O476")
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_channel_list_that_spans_two_messages_causes_no_false_ownership_conflict(nats):
-    """O476: servers exchange lists of the channels that they own, to detect overlaps.
+    """Servers exchange lists of the channels that they own, to detect overlaps.
 
     Here the first message claims all channels with `>`, and the list of channels that have moved to another owner
     continues in the second.
@@ -153,9 +155,10 @@ async def test_channel_list_that_spans_two_messages_causes_no_false_ownership_co
             await asyncio.wait_for(first.fatal.get(), 2)
 
 
+@pytest.mark.spec("O474")
 @pytest.mark.asyncio
 async def test_resending_the_channel_list_detects_an_ownership_conflict_that_a_follower_missed(nats):
-    """O474: servers exchange lists of the channels that they own, and only leaders check them.
+    """Servers exchange lists of the channels that they own, and only leaders check them.
 
     A conflict can therefore go unnoticed while a cluster group has no leader.
     """
@@ -171,9 +174,10 @@ async def test_resending_the_channel_list_detects_an_ownership_conflict_that_a_f
     await follower.exchange.close()
 
 
+@pytest.mark.spec("O469")
 @pytest.mark.asyncio
 async def test_channel_list_is_sent_to_other_servers_again_after_a_reconnect():
-    """O469: servers that started while this one was disconnected have not received the list."""
+    """Servers that started while this one was disconnected have not received the list."""
     with NatsProcess() as nats:
         async with begun(nats, "first", "foo"):
             question = None

@@ -1,5 +1,7 @@
 """Connect requests that arrived while a node was not the leader."""
 
+import pytest
+
 from server.cluster.partitioning.missed_connects import KEPT_MAX, KEPT_NS, MissedConnects
 from server.protocol.stan_pb2 import CloseRequest, ConnectRequest
 
@@ -12,8 +14,8 @@ def taken(missed: MissedConnects) -> list[tuple[bytes, bytes]]:
     return [found for client_id in missed.client_ids() if (found := missed.take_one(client_id))]
 
 
+@pytest.mark.spec("O475")
 def test_last_connect_of_each_unclosed_client_is_kept_in_order() -> None:
-    """O475."""
     missed = MissedConnects(lambda: 0)
     for payload, reply in (
         (connect("a"), b"1"),

@@ -17,8 +17,8 @@ def announced(ownership: Ownership) -> list[str]:
     return [*ownership.configured(), *ownership.moved_here()]
 
 
+@pytest.mark.spec("O476")
 def test_moved_channels_belong_to_their_recipient_regardless_of_the_configured_list() -> None:
-    """O476."""
     eu, us = of("eu", "orders.>"), of("us", "stock", "bills")
     assert [eu.has(name) for name in ("orders.eu", "orders.us", "stock", "bills")] == [False, True, True, False]
     assert [us.has(name) for name in ("orders.eu", "orders.us", "stock", "bills")] == [True, False, False, True]
@@ -32,6 +32,7 @@ def test_entries_cover_all_owned_channels_without_overlap() -> None:
     assert of("us", "stock", "bills").entries == ("bills", "orders.eu")
 
 
+@pytest.mark.spec("O467")
 @pytest.mark.parametrize(
     ("other", "common"),
     [
@@ -43,7 +44,6 @@ def test_entries_cover_all_owned_channels_without_overlap() -> None:
     ],
 )
 def test_moved_channel_conflicts_only_with_servers_that_never_gave_it_up(other: Ownership, common: str | None) -> None:
-    """O467."""
     assert of("eu", "orders.>").common_with(announced(other)) == common
 
 
@@ -67,7 +67,7 @@ def test_outdated_channel_list_of_a_starting_node_causes_no_ownership_conflict(e
     assert ours.common_with(told) is not None
 
 
+@pytest.mark.spec("O467")
 def test_starting_node_that_lists_an_unmoved_channel_of_another_group_conflicts() -> None:
-    """O467."""
     ours = Ownership(["stock", "bills.*"], "us", lambda: {"stock": "us"})
     assert ours.common_with(["bills.eu"], may_lag=True) == "bills.eu"

@@ -13,10 +13,10 @@ def backlog(leader, to):
     return found["consumers"], [tuple(one.values()) for one in found["largest"]]
 
 
+@pytest.mark.spec("O947")
 @pytest.mark.parametrize("group", ["", "g"])
 @pytest.mark.parametrize(("durable", "state"), [("", "online"), ("d", "online"), ("d", "offline")])
 def test_pending_and_unsent_messages_within_the_removal_are_counted(group, durable, state):
-    """O947."""
     with leading(allow_data_requests=True) as leader:
         me = leader.client()
         me.publish("foo", 600)
@@ -34,8 +34,8 @@ def test_pending_and_unsent_messages_within_the_removal_are_counted(group, durab
                 assert backlog(leader, to) == (len(expected), expected), (first, to)
 
 
+@pytest.mark.spec("O947")
 def test_reply_has_only_the_largest_backlogs_and_truncates_names():
-    """O947."""
     with leading(allow_data_requests=True) as leader:
         me = leader.client()
         me.publish("foo", 2)
@@ -48,9 +48,9 @@ def test_reply_has_only_the_largest_backlogs_and_truncates_names():
     assert largest[0] == ("", "c" * NAME_MAX_CHARS, "", "online", 2)
 
 
+@pytest.mark.spec("O947")
 @pytest.mark.parametrize("keep_for", [(), ("billing",)])
 def test_work_queue_names_the_durable_that_it_keeps_jobs_for(keep_for):
-    """O947."""
     with leading(allow_data_requests=True, limits=StoreLimits(remove_acked=True, keep_for=keep_for)) as leader:
         leader.client().publish("foo", 5)
         assert backlog(leader, 3) == (1, [("".join(keep_for), "", "", "awaited", 3)])

@@ -151,8 +151,8 @@ def test_time_lookup_in_a_damaged_channel_names_the_channel(leader):
 # ---- delete
 
 
+@pytest.mark.spec("O582", "B336", "B339")
 def test_deleting_a_channel_ends_its_subscriptions_and_the_next_use_recreates_it(leader):
-    """O582, B336, B339."""
     me = leader.client()
     me.publish("foo", 5)
     me.subscribe("foo", "plain")
@@ -173,8 +173,8 @@ def test_deleting_a_channel_ends_its_subscriptions_and_the_next_use_recreates_it
     assert leader.seqs("durable") == [1, 2]
 
 
+@pytest.mark.spec("O582", "B339")
 def test_operations_before_a_deletion_succeed_and_those_after_it_are_refused(leader):
-    """O582, B339."""
     me = leader.client()
     for _ in range(3):
         me.publish("foo")
@@ -198,8 +198,8 @@ def test_operations_before_a_deletion_succeed_and_those_after_it_are_refused(lea
     assert leader.store.state.channels == {}
 
 
+@pytest.mark.spec("O582")
 def test_subscribes_in_flight_at_a_deletion_are_answered_but_receive_nothing(leader):
-    """O582."""
     me = leader.client()
     me.publish("foo", 2)
     leader.log.is_applying_at_once = False
@@ -214,8 +214,9 @@ def test_subscribes_in_flight_at_a_deletion_are_answered_but_receive_nothing(lea
     assert answers(leader) == [{"result": {"messages": 2, "subscriptions": 0}}]
 
 
+@pytest.mark.spec("O661")
 def test_channel_deletion_is_refused_if_messages_arrived_after_the_confirmed_last_sequence(leader):
-    """O661: a message counts as soon as the leader has accepted it, even before its entry is applied."""
+    """A message counts as soon as the leader has accepted it, even before its entry is applied."""
     me = leader.client()
     me.publish("foo", 2)
     leader.log.is_applying_at_once = False
@@ -298,8 +299,8 @@ def test_deleted_channel_is_no_longer_checked_for_expiry_or_inactivity():
 # ---- purge
 
 
+@pytest.mark.spec("O583")
 def test_purged_messages_count_as_acked_and_delivery_continues(leader):
-    """O583."""
     me = leader.client()
     subscription = me.subscribe("foo", "in", max_in_flight=2)
     me.publish("foo", 5)
@@ -312,8 +313,9 @@ def test_purged_messages_count_as_acked_and_delivery_continues(leader):
     assert held(leader) == (6, 6)
 
 
+@pytest.mark.spec("O583")
 def test_large_purge_is_split_into_several_log_entries_and_can_be_continued(leader):
-    """O583: one log entry removes at most 16 MB.
+    """One log entry removes at most 16 MB.
 
     If the purge takes over a second, the server replies with the sequence that it has reached, and the caller repeats
     the request.

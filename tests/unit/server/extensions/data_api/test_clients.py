@@ -1,13 +1,16 @@
 """Operators close clients."""
 
+import pytest
+
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.support.data_requests import ask, refusal
 from tests.support.leader_harness import leading
 
 
+@pytest.mark.spec("O586", "B71", "B350")
 def test_closing_a_client_has_the_same_effect_as_a_heartbeat_timeout():
-    """O586, B71, B350: the client's next ping fails. Plain subscriptions are removed, and durables are kept."""
+    """The client's next ping fails. Plain subscriptions are removed, and durables are kept."""
     with leading(allow_data_requests=True) as leader:
         me = leader.client()
         me.subscribe("foo", "plain")

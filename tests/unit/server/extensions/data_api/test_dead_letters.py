@@ -42,8 +42,9 @@ def stored(leader: Leader, name: str) -> list[tuple[int, bytes, str]]:
     return [(one.sequence, one.data, one.reply) for one in leader.received(f"in.{name}")]
 
 
+@pytest.mark.spec("O592")
 def test_replay_appends_dead_letters_to_their_original_channels(leader: Leader):
-    """O592: a missing channel is recreated, and each message gets its original reply subject back."""
+    """A missing channel is recreated, and each message gets its original reply subject back."""
     assert ask(leader, REPLAY, channel="dead") == done(3, 4, 3)
     assert stored(leader, "a")[3:] == [(4, b"a:2", "answers"), (5, b"a:3", "")]
     assert stored(leader, "b") == [(1, b"b:7", "")]
@@ -58,9 +59,9 @@ def test_replay_up_to_a_sequence_leaves_the_later_dead_letters(leader: Leader):
     assert [one[0] for one in stored(leader, "dead")] == [2, 3]
 
 
+@pytest.mark.spec("O592")
 @pytest.mark.parametrize("committed", [0, 1])
 def test_failover_during_a_replay_neither_loses_nor_duplicates_a_dead_letter(leader: Leader, committed, monkeypatch):
-    """O592."""
     monkeypatch.setattr(republishing, "CHUNK_MAX_COUNT", 1)
     leader.log.is_applying_at_once = False
     send(leader, REPLAY, channel="dead")
@@ -146,10 +147,11 @@ def test_invalid_request_is_refused_with_the_reason(leader: Leader, fields, text
     assert refusal(leader, REPLAY, **fields) == text
 
 
+@pytest.mark.spec("B479")
 @pytest.mark.parametrize("limit", [{"max_msgs": 1}, {"max_bytes": 1}, {"max_age_ns": 10**9}])
 @pytest.mark.parametrize("durable", ["", "d"])
 def test_dead_letters_that_limits_remove_are_lost_unless_a_durable_accounts_for_them(leader, caplog, limit, durable):
-    """B479: the limit applies first to the stored letters, and then to a new one. Channel `a` loses messages too."""
+    """The limit applies first to the stored letters, and then to a new one. Channel `a` loses messages too."""
     me = leader.client("you")
     me.subscribe("dead", "in", durable=durable)
     leader.leadership.adopt_limits(StoreLimits(max_deliveries=1, dead_letters="dead", **limit))
@@ -162,17 +164,17 @@ def test_dead_letters_that_limits_remove_are_lost_unless_a_durable_accounts_for_
     assert caplog.text.count('The limits of channel "dead" are removing dead letters') == (0 if durable else 1)
 
 
+@pytest.mark.spec("B479")
 @pytest.mark.parametrize(("verb", "fields"), [(REPLAY, {}), ("change.channels.purge", {"id": 2, "first": 4})])
 def test_dead_letters_that_an_operator_removes_are_not_lost(leader, verb, fields):
-    """B479."""
     leader.leadership.adopt_limits(StoreLimits(max_deliveries=1, dead_letters="dead"))
     ask(leader, verb, channel="dead", **fields)
     bury(leader.client("you"), DeadLetter("a", 9))
     assert (leader.channel("dead").count, leader.leadership.components.refusal_log.lost_dead_letters) == (1, 0)
 
 
+@pytest.mark.spec("B474")
 def test_replay_reports_a_full_queue_without_stopping(leader):
-    """B474."""
     leader.leadership.adopt_limits(StoreLimits(refuse_when_full=True, max_msgs=4))
     leader.loop.run()
     send(leader, REPLAY, channel="dead")

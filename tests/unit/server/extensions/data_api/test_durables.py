@@ -94,8 +94,8 @@ def test_lookup_shows_the_backlog_and_filters_by_name_client_and_group(leader, k
     assert ask(leader, "read.durables", channel="foo", durable="d", group="h") == []
 
 
+@pytest.mark.spec("O584", "B288")
 def test_removing_a_durable_takes_one_entry_and_leaves_no_trace(leader, kind, is_connected):
-    """O584, B288."""
     me = left(leader, kind, is_connected=is_connected)
     request = found(leader)
     entries = len(leader.log.applied)
@@ -108,6 +108,7 @@ def test_removing_a_durable_takes_one_entry_and_leaves_no_trace(leader, kind, is
     assert back(leader, me, kind) == list(range(1, 11))
 
 
+@pytest.mark.spec("O585")
 @pytest.mark.parametrize(
     ("to", "first"),
     [
@@ -120,7 +121,6 @@ def test_removing_a_durable_takes_one_entry_and_leaves_no_trace(leader, kind, is
     ],
 )
 def test_reset_changes_only_the_position_and_resumes_with_unflagged_messages(leader, kind, is_connected, to, first):
-    """O585."""
     me = left(leader, kind, is_connected=is_connected)
     before, entries = picture(leader), len(leader.log.applied)
     assert ask(leader, "change.durables.reset", **found(leader), **to) == {"next": first}
@@ -174,8 +174,9 @@ def test_removal_is_refused_while_a_resume_is_uncommitted(leader, kind):
     assert leader.seqs("back")[:2] == ["3r1", "4r1"]
 
 
+@pytest.mark.spec("O522")
 def test_retried_removal_of_a_durable_succeeds_if_the_first_attempt_raced_with_a_subscription_close(leader, kind):
-    """O522: with an SQL store, a request can arrive after the close is applied but before the leader knows that."""
+    """With an SQL store, a request can arrive after the close is applied but before the leader knows that."""
     me = leader.client()
     me.subscribe("foo", "in", **kind)
     leader.log.is_applying_at_once = False
@@ -275,11 +276,11 @@ def test_invalid_reset_request_changes_nothing(leader, fields, error):
     assert back(leader, me, KINDS[0])[:2] == ["3r1", "4r1"]
 
 
+@pytest.mark.spec("O671")
 @pytest.mark.parametrize(
     ("to", "value", "expected"), [("sequence", 0, 1), ("time", 0, 1), ("new", 3, 11), ("first", None, 1)]
 )
 def test_unambiguous_reset_positions_keep_their_meaning_from_earlier_releases(leader, to, value, expected):
-    """O671."""
     left(leader, KINDS[0], is_connected=True)
     assert ask(leader, "change.durables.reset", **found(leader), to=to, value=value) == {"next": expected}
 
@@ -313,8 +314,8 @@ def test_offline_time_survives_a_restart_and_is_cleared_on_resume(leader, kind, 
     assert offline_since(leader) == 0
 
 
+@pytest.mark.spec("O651")
 def test_reset_to_the_timestamp_of_a_message_is_exact_while_the_clock_advances(leader, kind):
-    """O651."""
     me = left(leader, kind, is_connected=True)
     for _ in range(2):
         leader.loop.move(1)
@@ -326,8 +327,8 @@ def test_reset_to_the_timestamp_of_a_message_is_exact_while_the_clock_advances(l
     assert ask(leader, "change.durables.reset", **found(leader), to="time", value=time_ns + 1) == {"next": 12}
 
 
+@pytest.mark.spec("O652")
 def test_preview_of_a_reset_counts_skipped_and_repeated_messages(leader, kind):
-    """O652."""
     me = leader.client()
     subscription = me.subscribe("foo", "in", **kind)
     me.publish("foo", 5)
@@ -345,9 +346,9 @@ def test_preview_of_a_reset_counts_skipped_and_repeated_messages(leader, kind):
     assert [effect(one) for one in (1, 11)] == [(0, 1), (6, 0)]
 
 
+@pytest.mark.spec("O652")
 @pytest.mark.parametrize(("verb", "more"), [("remove", {}), ("reset", {"to": "new"})])
 def test_change_to_a_durable_is_refused_if_it_was_used_while_the_operator_was_confirming(leader, kind, verb, more):
-    """O652."""
     me = left(leader, kind, is_connected=True)
     since_ns = offline_since(leader)
     leader.loop.move(1)
@@ -359,8 +360,9 @@ def test_change_to_a_durable_is_refused_if_it_was_used_while_the_operator_was_co
     ask(leader, f"change.durables.{verb}", **found(leader), offline_since_ns=offline_since(leader), **more)
 
 
+@pytest.mark.spec("O653")
 def test_all_durables_are_listed_in_pages(leader, monkeypatch):
-    """O653: a queue group appears once, and subscriptions that are not durable do not appear."""
+    """A queue group appears once, and subscriptions that are not durable do not appear."""
     monkeypatch.setattr(durables, "REPLY_MAX_DURABLES", 2)
     me = leader.client()
     me.subscribe("foo", "plain")
@@ -374,8 +376,8 @@ def test_all_durables_are_listed_in_pages(leader, monkeypatch):
     assert names == [("d", "g"), ("d", ""), ("e", "")]
 
 
+@pytest.mark.spec("O651")
 def test_log_times_are_read_as_utc_with_logtime_utc(monkeypatch):
-    """O651."""
     monkeypatch.setattr(service, "local_to_unix_times", lambda reading_s: [reading_s + 3600])
     with leading(allow_data_requests=True, logtime_utc=True) as leader:
         assert ask(leader, "read.log_time", reading=1_700_000_000) == [1_700_000_000]

@@ -46,16 +46,17 @@ def leader():
         assert list(state.clients) == ["me"]
 
 
+@pytest.mark.spec("O671")
 def test_destructive_admin_requests_with_unknown_fields_are_refused(leader):
-    """O671: an unknown field may have been meant to limit what the request destroys."""
+    """An unknown field may have been meant to limit what the request destroys."""
     for verb in DESTROYING | {"change.channels.assign", "change.channels.discard"}:
         error, _, allowed = refusal(leader, verb, **RELEASED.get(verb, {}), to_seq=1).partition(", allowed: ")
         assert error == 'unknown field "to_seq"', verb
         assert set(allowed.split(", ")) >= {*RELEASED.get(verb, ()), "from"}
 
 
+@pytest.mark.spec("O671")
 def test_invalid_value_is_refused_with_its_field_and_the_allowed_forms(leader):
-    """O671."""
     for verb, fields in RELEASED.items():
         for name, valid in fields.items():
             for value in INVALID[type(valid)]:
@@ -65,8 +66,8 @@ def test_invalid_value_is_refused_with_its_field_and_the_allowed_forms(leader):
                 assert error.startswith(f"{name} cannot be {json.dumps(value)}, allowed: "), verb
 
 
+@pytest.mark.spec("O671")
 def test_every_field_of_every_request_states_its_allowed_values(leader):
-    """O671."""
     for verb, (kind, _) in leader.leadership.components.extensions[-1].verbs.items():
         for name in kind.model_fields if verb != "read.leader" else ():
             if (verb, name) in UNCHECKED or (verb, name) == ("change.jetstream.move", "keep"):
@@ -74,24 +75,26 @@ def test_every_field_of_every_request_states_its_allowed_values(leader):
             assert refusal(leader, verb, **{name: {}}).startswith(f"{name} cannot be {{}}, allowed: "), verb
 
 
+@pytest.mark.spec("O671")
 @pytest.mark.parametrize("sender", [None, "", 7])
 def test_from_field_of_an_admin_request_accepts_any_json_value(leader, sender):
-    """O671: the field names the requester and is only logged. Release 0.2.0 accepts any value too."""
+    """The field names the requester and is only logged. Release 0.2.0 accepts any value too."""
     assert ask(leader, "read.messages", channel="foo", **{"from": sender})["next"] == 4
     assert ask(leader, "change.channels.purge", channel="foo", id=1, first=1, **{"from": sender})["messages"] == 0
 
 
+@pytest.mark.spec("O671")
 def test_destructive_admin_requests_with_duplicate_fields_are_refused(leader):
-    """O671: JSON does not define which of two values for the same field applies."""
+    """JSON does not define which of two values for the same field applies."""
     for verb in DESTROYING:
         for name in RELEASED[verb]:
             send_bytes(leader, verb, f'{json.dumps(RELEASED[verb])[:-1]}, "{name}": 77}}'.encode())
             assert answers(leader) == [{"error": f'field "{name}" is given twice, allowed: each field once'}]
 
 
+@pytest.mark.spec("O671")
 @pytest.mark.parametrize("verb", [verb for verb in RELEASED if verb.startswith("change.")])
 def test_admin_requests_of_the_last_release_pass_field_validation(verb):
-    """O671."""
     with leading(allow_data_requests=True) as leader:
         leader.client().publish("foo", 3)
         send(leader, verb, **RELEASED[verb], **{"from": "ann@desk client_id=8"})
@@ -99,8 +102,9 @@ def test_admin_requests_of_the_last_release_pass_field_validation(verb):
         assert "allowed: " not in answer.get("error", "")
 
 
+@pytest.mark.spec("O671")
 def test_non_destructive_admin_requests_may_have_unknown_and_repeated_fields():
-    """O671: as in release 0.2.0, an unknown field is ignored, and the last of two values applies."""
+    """As in release 0.2.0, an unknown field is ignored, and the last of two values applies."""
     with leading(allow_data_requests=True) as leader:
         leader.client().publish("foo", 3)
         for verb in sorted(RELEASED.keys() - DESTROYING):
@@ -112,6 +116,7 @@ def test_non_destructive_admin_requests_may_have_unknown_and_repeated_fields():
             assert "allowed: " not in answer.get("error", ""), verb
 
 
+@pytest.mark.spec("O671")
 @pytest.mark.parametrize(
     ("verb", "fields", "result"),
     [
@@ -122,11 +127,10 @@ def test_non_destructive_admin_requests_may_have_unknown_and_repeated_fields():
     ],
 )
 def test_unambiguous_values_keep_their_meaning_from_earlier_releases(leader, verb, fields, result):
-    """O671."""
     assert ask(leader, verb, channel="foo", **fields) == result
 
 
+@pytest.mark.spec("O671")
 def test_keep_field_accepts_any_truthy_or_falsy_value():
-    """O671."""
     found = [MoveDurable.parse({"channel": "foo", "id": 1, "keep": one}).keep for one in (None, 0, 1, "yes")]
     assert found == [False, False, True, True]

@@ -21,8 +21,9 @@ def leader(monkeypatch):
         yield leader
 
 
+@pytest.mark.spec("O800")
 def test_cluster_group_summary_counts_an_incoming_channel_as_a_move_but_not_as_one_of_its_channels(leader, monkeypatch):
-    """O800: a channel that is being moved belongs to the donor until the move completes."""
+    """A channel that is being moved belongs to the donor until the move completes."""
     monkeypatch.setattr(groups, "LISTED_MAX", 1)
     me = leader.client()
     for name in ("stays", "leaves", "arrives"):
@@ -33,8 +34,9 @@ def test_cluster_group_summary_counts_an_incoming_channel_as_a_move_but_not_as_o
     assert found["moves"] == [{"channel": "leaves", "donor": "", "recipient": "us"}]
 
 
+@pytest.mark.spec("O801")
 def test_traffic_counts_only_messages_published_or_delivered_during_the_measurement(leader, monkeypatch):
-    """O801: an admin request measures the message rates of each channel for a given duration.
+    """An admin request measures the message rates of each channel for a given duration.
 
     A delivery to a queue group counts once, however many members it has.
     """

@@ -31,6 +31,7 @@ def sequences(answer) -> list[int]:
     return [MsgProto.FromString(b64decode(one)).sequence for one in answer["messages"]]
 
 
+@pytest.mark.spec("O590")
 @pytest.mark.parametrize(
     ("fields", "expected", "behind"),
     [
@@ -50,7 +51,6 @@ def sequences(answer) -> list[int]:
 def test_read_selects_a_range_or_the_newest_messages_and_says_where_to_continue(
     leader: Leader, fields, expected, behind
 ):
-    """O590."""
     answer = ask(leader, READ, channel="foo", **fields)
     assert (sequences(answer), answer["next"]) == (expected, behind)
 
@@ -83,8 +83,8 @@ def test_a_large_message_is_read_in_parts(leader: Leader):
     assert MsgProto.FromString(found).data == data
 
 
+@pytest.mark.spec("O590")
 def test_read_reports_damage_and_where_the_next_readable_block_begins(leader: Leader):
-    """O590."""
     damage(leader, [2])
     assert sequences(ask(leader, READ, channel="foo")) == [1]
     answer = ask(leader, READ, channel="foo", first=2)
@@ -134,8 +134,8 @@ def search(leader: Leader, text: bytes, channel: str = "foo", **fields):
     return answer["first"], sequences(answer), answer["next"]
 
 
+@pytest.mark.spec("O993")
 def test_search_matches_only_payloads_within_the_range(leader: Leader):
-    """O993."""
     assert search(leader, b"3") == (1, [3], 6)
     assert search(leader, b"3", count=1) == (1, [3], 4)
     assert search(leader, b"3", to=2) == (1, [], 3)
@@ -148,9 +148,9 @@ def test_search_matches_only_payloads_within_the_range(leader: Leader):
     assert search(leader, b"3", first=2, to=2) == (3, [], 3)
 
 
+@pytest.mark.spec("O993")
 @pytest.mark.parametrize("limit", ["STEP_MAX_BYTES", "STEP_MAX_NS"])
 def test_search_step_is_bounded_but_makes_progress(leader: Leader, monkeypatch, limit):
-    """O993."""
     monkeypatch.setattr(f"store.persistence.search.{limit}", 0)
     assert [search(leader, b"2", first=seq) for seq in (1, 2)] == [(1, [], 2), (2, [2], 3)]
 

@@ -39,9 +39,9 @@ def resumed(leader, kind):
     return leader.seqs("back")
 
 
+@pytest.mark.spec("O998")
 @both_kinds
 def test_one_entry_closes_and_resets_and_late_acks_have_no_effect(leader, kind):
-    """O998."""
     me, subscription, durable = working(leader, kind)
     me.subscribe("bar", "other")
     leader.client("bystander").subscribe("foo", "in.bystander", durable="e")
@@ -56,10 +56,10 @@ def test_one_entry_closes_and_resets_and_late_acks_have_no_effect(leader, kind):
     assert resumed(leader, kind) == [2, 3, 4, 5]
 
 
+@pytest.mark.spec("O998")
 @both_kinds
 @pytest.mark.parametrize("committed", [0, 1])
 def test_retry_after_a_leader_change_resets_only_once(leader, kind, committed):
-    """O998."""
     _, _, durable = working(leader, kind)
     leader.log.is_applying_at_once = False
     send(leader, RESET, **durable, next=2)
@@ -85,8 +85,8 @@ def test_member_that_joins_in_the_same_entry_starts_at_the_new_position(leader):
     assert leader.seqs("in.new") == [2, 3, 4, 5, 6]
 
 
+@pytest.mark.spec("O998")
 def test_refused_reset_closes_nobody(leader, monkeypatch):
-    """O998."""
     me, _, durable = working(leader, GROUP)
     assert refusal(leader, RESET, **durable, next=7).startswith("next cannot be 7, allowed: a sequence up to 6")
     for inbox in ("a", "b"):

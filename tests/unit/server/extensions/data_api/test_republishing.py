@@ -38,8 +38,8 @@ def stored(leader: Leader, name: str) -> list[tuple[int, bytes]]:
     return [(one.sequence, one.data) for one in leader.received(f"in.{name}")]
 
 
+@pytest.mark.spec("O591")
 def test_copies_are_delivered_as_new_messages_with_the_current_time(leader: Leader):
-    """O591."""
     me = leader.client("you")
     me.subscribe("bar", "in")
     me.publish("bar", data=b"0")
@@ -102,8 +102,8 @@ def test_limits_of_the_target_channel_apply_to_copies():
         assert (leader.channel("bar").first_seq, leader.channel("bar").last_seq) == (4, 5)
 
 
+@pytest.mark.spec("O591")
 def test_copy_stops_with_the_reason_wherever_a_publish_would_be_refused():
-    """O591."""
     with leading(limits=StoreLimits(max_channels=1), allow_data_requests=True) as leader:
         leader.client().publish("foo")
         leader.take()
@@ -213,6 +213,7 @@ def test_invalid_request_is_refused_with_the_reason(leader: Leader, fields, text
     assert refusal(leader, COPY, **fields) == text
 
 
+@pytest.mark.spec("O662")
 @pytest.mark.parametrize(
     ("fields", "result"),
     [
@@ -224,7 +225,6 @@ def test_invalid_request_is_refused_with_the_reason(leader: Leader, fields, text
     ],
 )
 def test_range_beyond_the_channel_copies_the_stored_messages_within_it(leader: Leader, fields, result):
-    """O662."""
     assert ask(leader, COPY, channel="foo", target="bar", **fields) == done(*result)
 
 
@@ -234,12 +234,12 @@ def test_copying_an_empty_channel_does_not_create_the_target(leader: Leader):
     assert "bar" not in leader.store.state.channels
 
 
+@pytest.mark.spec("O617")
 @pytest.mark.parametrize(
     ("limits", "last", "is_refused"),
     [({}, 4000, True), ({}, 1500, False), ({"max_msgs": 1500}, 4000, False), ({"max_bytes": 1 << 21}, 4000, False)],
 )
 def test_copy_is_refused_only_if_the_growth_of_its_target_does_not_fit_on_disk(limits, last, is_refused):
-    """O617."""
     with leading(allow_data_requests=True, limits=StoreLimits(channels={"bar": ChannelLimits(**limits)})) as leader:
         leader.client().publish("foo", 4000, data=bytes(1000))
         leader.disk.spare_bytes = 2 << 20
@@ -252,8 +252,8 @@ def test_copy_is_refused_only_if_the_growth_of_its_target_does_not_fit_on_disk(l
             assert ask(leader, COPY, **fields)["count"] == last
 
 
+@pytest.mark.spec("O617")
 def test_range_of_small_messages_is_not_refused_for_the_size_of_the_others(leader: Leader):
-    """O617."""
     client = leader.client("bulk")
     client.publish("mixed", 40, data=bytes(100_000))
     client.publish("mixed", 400)
@@ -261,8 +261,8 @@ def test_range_of_small_messages_is_not_refused_for_the_size_of_the_others(leade
     assert ask(leader, COPY, channel="mixed", target="bar", first=41)["count"] == 400
 
 
+@pytest.mark.spec("O617")
 def test_copy_stops_at_a_known_position_when_disk_space_runs_out(leader: Leader):
-    """O617."""
     leader.client("bulk").publish("foo", 4000, data=bytes(1000))
     leader.disk.store_shortage = lambda task, _size: "no room" if "step" in task else ""
     send(leader, COPY, channel="foo", target="bar")

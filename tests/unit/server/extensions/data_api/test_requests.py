@@ -16,6 +16,7 @@ def leader():
         yield leader
 
 
+@pytest.mark.spec("O581")
 @pytest.mark.parametrize(
     ("payload", "error"),
     [
@@ -29,14 +30,13 @@ def leader():
     ],
 )
 def test_malformed_request_gets_an_error_reply(leader, payload, error):
-    """O581."""
     send_bytes(leader, "read.channels", payload)
     (answer,) = answers(leader)
     assert answer["error"].startswith(error)
 
 
+@pytest.mark.spec("O643")
 def test_each_leadership_has_its_own_token(leader):
-    """O643."""
     token = ask(leader, "read.leader")
     assert ask(leader, "read.leader", channel="foo") == token
     with leading(allow_data_requests=True) as successor:
@@ -56,8 +56,9 @@ def test_reply_above_the_max_payload_is_replaced_by_an_error(leader):
     assert refusal(leader, "read.channels", channel="foo").startswith("the reply exceeds NATS max_payload: ")
 
 
+@pytest.mark.spec("O581")
 def test_every_admin_change_is_logged_on_one_line_with_requester_and_result(leader, caplog):
-    """O581: refused changes are logged too, and a request cannot inject a second line or make the line long."""
+    """Refused changes are logged too, and a request cannot inject a second line or make the line long."""
     caplog.set_level("INFO", "server.extensions.data_api")
     leader.client().publish("foo", 3)
     ask(leader, "read.channels", channel="foo")
@@ -73,8 +74,8 @@ def test_every_admin_change_is_logged_on_one_line_with_requester_and_result(lead
     assert len(second) < 1000
 
 
+@pytest.mark.spec("O581")
 def test_polling_for_a_channel_move_is_logged_once_a_minute(leader, caplog):
-    """O581."""
     caplog.set_level("INFO", "server.extensions.data_api")
     verbs = leader.leadership.components.extensions[-1].verbs
     verbs[MoveChannel.verb] = MoveChannel, lambda _request, done: done(MoveStatus(state="moving"))
@@ -84,8 +85,9 @@ def test_polling_for_a_channel_move_is_logged_once_a_minute(leader, caplog):
     assert [one.name for one in caplog.records].count("server.extensions.data_api.service") == 2
 
 
+@pytest.mark.spec("O581", "B140")
 def test_with_partitioning_only_the_channel_owner_answers_admin_requests_and_wildcards_are_refused():
-    """O581, B140: each server knows only its own channels, so the answer to a wildcard request would be incomplete."""
+    """Each server knows only its own channels, so the answer to a wildcard request would be incomplete."""
     limits = StoreLimits(channels={"foo": ChannelLimits()})
     with leading(allow_data_requests=True, partitioning=True, limits=limits) as leader:
         for verb in ("read.channels", "change.channels.delete", "read.durables", "read.messages"):

@@ -9,11 +9,11 @@ from tests.support.leader_harness import leading
 SKIP = "change.messages.skip"
 
 
+@pytest.mark.spec("O856")
 @pytest.mark.parametrize("max_deliveries", [0, 5])
 @pytest.mark.parametrize("is_online", [True, False])
 @pytest.mark.parametrize("group", ["", "g"])
 def test_skip_affects_only_the_named_message(group, is_online, max_deliveries):
-    """O856."""
     with leading(allow_data_requests=True, limits=StoreLimits(max_deliveries=max_deliveries)) as leader:
         me, options = leader.client(), {"durable": "d", "group": group, "max_in_flight": 3}
         record = me.subscribe("foo", "in", **options)
@@ -36,10 +36,10 @@ def test_skip_affects_only_the_named_message(group, is_online, max_deliveries):
         assert [message.sequence for message in leader.received("again")] == [1, 4, 5]
 
 
+@pytest.mark.spec("O856")
 @pytest.mark.parametrize("wait_s", [0.1, 2])
 @pytest.mark.parametrize("group", ["", "g"])
 def test_skipping_a_suspected_poison_message_lets_delivery_continue(group, wait_s):
-    """O856."""
     with leading(allow_data_requests=True, limits=StoreLimits(max_deliveries=5)) as leader:
         me, options = leader.client(), {"durable": "d", "group": group, "max_in_flight": 1}
         key = me.subscribe("foo", "in", **options).subscription_id

@@ -31,11 +31,12 @@ async def test_request_made_before_the_connect_is_sent_once_connected() -> None:
             await link.close()
 
 
+@pytest.mark.spec("O624")
 @pytest.mark.asyncio
 async def test_request_timeout_error_suggests_that_jetstream_is_disabled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """O624: a disabled JetStream normally causes a no-responders error, but a timeout if a client subscribes to `>`."""
+    """A disabled JetStream normally causes a no-responders error, but a timeout if a client subscribes to `>`."""
     monkeypatch.setattr(api, "REQUEST_TIMEOUT_S", 0.05)
     with NatsProcess() as nats:
         link = Link(name="test", servers=[nats.url], security=Security(), on_closed=None)

@@ -16,6 +16,7 @@ def headers(seq: int, timestamp: int | None = None) -> bytes:
     return b"NATS/1.0\r\nStan-Sequence: %d\r\nStan-Timestamp: %d\r\n\r\n" % (seq, timestamp or seq * SECOND)
 
 
+@pytest.mark.spec("O751")
 @pytest.mark.parametrize(
     ("block", "payload", "in_both", "in_stream_only"),
     [
@@ -35,7 +36,6 @@ def headers(seq: int, timestamp: int | None = None) -> bytes:
 def test_one_message_is_compared_with_its_copy_in_the_stream(
     block: bytes, payload: bytes, in_both: str, in_stream_only: str
 ) -> None:
-    """O751."""
     assert compare([(5, block, payload)], 5, [stored(5)]) == [(in_both, 5, 5)]
     assert compare([(5, block, payload)], 6, [stored(6)]) == [(in_stream_only, 5, 5)]
 
@@ -52,6 +52,7 @@ def test_adjacent_messages_form_ranges() -> None:
     ]  # fmt: skip
 
 
+@pytest.mark.spec("O751")
 @pytest.mark.parametrize(
     ("found", "channel_first", "stream", "is_limited", "gaps"),
     [
@@ -69,13 +70,13 @@ def test_adjacent_messages_form_ranges() -> None:
     ],
 )
 def test_every_sequence_of_the_range_gets_exactly_one_finding(found, channel_first, stream, is_limited, gaps) -> None:
-    """O751."""
     equal: list[Range] = [("equal", first, last) for first, last in found]
     span = range(stream[0], stream[1] + 1)
     ranges = complete(equal, 1, 10, channel_first=channel_first, stream=span, is_limited=is_limited)
     assert ranges == sorted([*equal, *gaps], key=lambda one: one[1])
 
 
+@pytest.mark.spec("O751")
 @pytest.mark.parametrize(
     ("limits", "is_explained"),
     [
@@ -91,6 +92,5 @@ def test_every_sequence_of_the_range_gets_exactly_one_finding(found, channel_fir
     ],
 )
 def test_stream_limits_can_explain_missing_oldest_messages(limits, is_explained) -> None:
-    """O751."""
     info = {"state": {"messages": 10, "bytes": 100_000}, "config": {"max_bytes": 0, "max_age": 0} | limits}
     assert limits_exclude(info, stored(5, bytes(5000)), 65 * SECOND) == is_explained

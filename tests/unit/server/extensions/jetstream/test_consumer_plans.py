@@ -43,6 +43,7 @@ OTHER = made(replace(ME, client="shipping"))
 UNFINISHED = made(state="preparing")
 
 
+@pytest.mark.spec("O740", "O741")
 @pytest.mark.parametrize(
     ("existing", "wanted", "expected"),
     [
@@ -69,7 +70,6 @@ UNFINISHED = made(state="preparing")
     ],
 )
 def test_consumer_name_is_chosen_or_refused_according_to_the_existing_consumers(existing, wanted, expected):
-    """O740, O741."""
     if isinstance(expected, tuple):
         assert choose(ME, HERE, wanted, described(existing)) == expected
     else:
@@ -77,8 +77,8 @@ def test_consumer_name_is_chosen_or_refused_according_to_the_existing_consumers(
             choose(ME, HERE, wanted, described(existing))
 
 
+@pytest.mark.spec("O741")
 def test_durables_with_similar_names_get_different_consumers():
-    """O741."""
     owners = [
         ("me", "a.b", ""),
         ("me", "a-b", ""),
@@ -110,6 +110,7 @@ def test_position_is_the_set_of_unacknowledged_sequences(pending, offset, start)
         assert position.unacked_before(end) == sum(seq < end for seq in expected)
 
 
+@pytest.mark.spec("O743")
 @pytest.mark.parametrize(
     ("max_deliveries", "backoff_s", "is_prepared", "max_deliver", "expected_s"),
     [
@@ -124,7 +125,6 @@ def test_position_is_the_set_of_unacknowledged_sequences(pending, offset, start)
 def test_consumer_settings_never_use_up_the_last_attempt_of_a_pending_message(
     max_deliveries, backoff_s, is_prepared, max_deliver, expected_s
 ):
-    """O743."""
     limits = EffectiveLimits(0, 0, 0, 0, 0, max_deliveries, "dead", tuple(one * S for one in backoff_s))
     one = group(last_member=FormerMember(max_in_flight=1, ack_wait_s=5), peak_in_flight=4)
     settings, notes = delivery_settings(one, limits, None, is_prepared=is_prepared)
@@ -133,8 +133,8 @@ def test_consumer_settings_never_use_up_the_last_attempt_of_a_pending_message(
     assert any("no dead letters" in note for note in notes) == bool(max_deliveries)
 
 
+@pytest.mark.spec("O743")
 def test_queue_group_without_recorded_settings_gets_defaults_and_a_note():
-    """O743."""
     settings, (note,) = delivery_settings(group(), EffectiveLimits(0, 0, 0, 0, 0), None, is_prepared=False)
     assert settings == {"ack_wait": 30 * S, "max_ack_pending": 1024, "max_deliver": -1}
     assert "--max-ack-pending" in note

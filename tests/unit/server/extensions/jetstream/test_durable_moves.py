@@ -77,10 +77,11 @@ def leader(jetstream: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
         assert leader.fatal == []
 
 
+@pytest.mark.spec("O740", "O742")
 def test_repeated_requests_to_move_a_durable_to_jetstream_create_one_consumer_and_share_the_result(
     leader: Leader, jetstream: Any
 ) -> None:
-    """O740, O742: creating the JetStream consumer can take long, so the caller polls by repeating its request."""
+    """Creating the JetStream consumer can take long, so the caller polls by repeating its request."""
     send(leader, MOVE, channel="foo", id=1, poll=True)
     leader.loop.move(POLL_S)
     assert answers(leader) == [{"result": None}]
@@ -92,9 +93,9 @@ def test_repeated_requests_to_move_a_durable_to_jetstream_create_one_consumer_an
     assert ([one["opt_start_seq"] for one in jetstream.created], leader.store.state.durables) == ([102], {})
 
 
+@pytest.mark.spec("O744")
 @pytest.mark.parametrize(("stays", "reason"), [(True, "is online"), (False, "was used in the meantime")])
 def test_durable_that_comes_online_is_kept(leader: Leader, stays: bool, reason: str) -> None:
-    """O744."""
     send(leader, MOVE, channel="foo", id=1)
     leader.loop.move(1)
     client = leader.client()
@@ -108,10 +109,10 @@ def test_durable_that_comes_online_is_kept(leader: Leader, stays: bool, reason: 
     assert len(leader.store.state.durables) == 1
 
 
+@pytest.mark.spec("O742")
 def test_channel_purge_while_a_durable_moves_to_jetstream_advances_the_start_of_the_new_consumer(
     leader: Leader, jetstream: Any
 ) -> None:
-    """O742."""
     send(leader, MOVE, channel="foo", id=1)
     leader.loop.move(1)
     ask(leader, "change.channels.purge", channel="foo", id=1, first=4)
@@ -120,8 +121,8 @@ def test_channel_purge_while_a_durable_moves_to_jetstream_advances_the_start_of_
     assert ([one["opt_start_seq"] for one in jetstream.created], jetstream.awaited) == ([104], [1, 3])
 
 
+@pytest.mark.spec("O742")
 def test_stream_that_may_differ_from_the_channel_is_refused(leader: Leader, jetstream: Any) -> None:
-    """O742."""
     jetstream.mirror.start = 2
     assert ask(leader, "read.jetstream.move", channel="foo", id=1)["next"] == 102
     jetstream.mirror.start = 3

@@ -69,10 +69,11 @@ def test_a_mirror_that_fails_unexpectedly_is_restarted_without_a_new_message(
     assert (verbs, mirrored(leader), leader.fatal) == (["STREAM.INFO.foo"] * 2, ["foo"], [])
 
 
+@pytest.mark.spec("O720")
 def test_recreated_channel_is_not_mirrored_until_all_nodes_support_a_sequence_offset(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O720: a recreated channel starts at sequence 1 again, but its stream does not, so the mirror needs an offset.
+    """A recreated channel starts at sequence 1 again, but its stream does not, so the mirror needs an offset.
 
     A node of an earlier release would not know this offset if it became the leader.
     """
@@ -107,8 +108,9 @@ def test_recreated_channel_is_not_mirrored_until_all_nodes_support_a_sequence_of
     assert [header_value(one, b"Nats-Expected-Last-Sequence") for one in written] == [b"5"]
 
 
+@pytest.mark.spec("O727")
 def test_mirror_state_is_stored_when_the_channel_is_created(leader: Leader) -> None:
-    """O727: the state records that the channel is to be mirrored to a JetStream stream.
+    """The state records that the channel is to be mirrored to a JetStream stream.
 
     A later leader needs this record even if no message has been mirrored yet.
     """

@@ -52,11 +52,12 @@ PLACES = {
 }
 
 
+@pytest.mark.spec("O731")
 @pytest.mark.parametrize(("state", "last_old", "first_new", "passed"), PLACES.values(), ids=PLACES)
 def test_copying_from_a_stream_finds_its_position_when_the_last_copied_message_is_missing(
     state: StreamState, last_old: Anchor, first_new: Anchor, passed: int
 ) -> None:
-    """O731: the position is the sequence and timestamp of the last copied message.
+    """The position is the sequence and timestamp of the last copied message.
 
     If the stream no longer has that message, copying resumes at the first newer one, even if JetStream has reused a
     sequence for it.
@@ -66,6 +67,7 @@ def test_copying_from_a_stream_finds_its_position_when_the_last_copied_message_i
     )
 
 
+@pytest.mark.spec("O732")
 @pytest.mark.parametrize(
     ("state", "first_new", "is_evident", "is_new"),
     [
@@ -80,7 +82,7 @@ def test_copying_from_a_stream_finds_its_position_when_the_last_copied_message_i
 def test_recreated_stream_is_distinguished_from_an_edited_one(
     state: StreamState, first_new: Anchor, is_evident: bool, is_new: bool
 ) -> None:
-    """O732: a changed creation time does not prove that a stream was recreated.
+    """A changed creation time does not prove that a stream was recreated.
 
     Older NATS servers also change it when the stream's configuration is edited.
     """
@@ -88,8 +90,9 @@ def test_recreated_stream_is_distinguished_from_an_edited_one(
     assert is_recreated(AT_TEN, replace(state, is_created_exact=True), NO_ANCHOR, first_new) == is_new
 
 
+@pytest.mark.spec("O731")
 def test_copying_from_a_stream_that_lost_its_newest_messages_resumes_at_the_first_new_message() -> None:
-    """O731: the stream reuses the lost sequences, so only the timestamp identifies the first new message.
+    """The stream reuses the lost sequences, so only the timestamp identifies the first new message.
 
     All later messages are copied regardless of their timestamps, because JetStream's clock can be set back.
     """
@@ -100,8 +103,9 @@ def test_copying_from_a_stream_that_lost_its_newest_messages_resumes_at_the_firs
     assert not AT_TEN.has_taken(message(11, 50))
 
 
+@pytest.mark.spec("O732")
 def test_copying_from_a_stream_counts_gaps_and_oversized_messages_as_lost_but_not_delete_markers() -> None:
-    """O732: a delete marker is an empty message with a header that records a removal in JetStream.
+    """A delete marker is an empty message with a header that records a removal in JetStream.
 
     A message that has this header and a payload is copied normally.
     """
@@ -117,8 +121,9 @@ def test_a_marker_does_not_end_the_mirrored_messages() -> None:
     assert take(SourcePosition("S"), messages, 9, is_mirrored).payloads == [b"3"]
 
 
+@pytest.mark.spec("O732")
 def test_gaps_that_a_stream_had_before_copying_started_do_not_count_as_lost_messages() -> None:
-    """O732: messages that are removed later, before they were copied, do count."""
+    """Messages that are removed later, before they were copied, do count."""
     position = beginning("S", StreamState(5, 10, 3))
     step = take(position, [message(5), message(10), message(12)], 9, is_mirrored)
     assert (step.payloads, step.position.losses.count) == ([b"5", b"10", b"12"], 2)

@@ -63,8 +63,8 @@ def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
         yield bridge
 
 
+@pytest.mark.spec("O750")
 def test_pages_list_every_mirror_once_and_the_entries_that_match_none(bridge: Any) -> None:
-    """O750."""
     names = [f"m.{number:04}" for number in range(PAGE_MAX + 2)]
     bridge.copies += map(FakeMirror, reversed(names))
     first = ask(bridge.leader, VERB)
@@ -74,9 +74,9 @@ def test_pages_list_every_mirror_once_and_the_entries_that_match_none(bridge: An
     assert len(ask(bridge.leader, "read.jetstream")) == len(names)
 
 
+@pytest.mark.spec("O750")
 @pytest.mark.parametrize("hanging", [1, CHECKING_MAX])
 def test_mirror_whose_check_times_out_is_reported_and_does_not_block_the_others(bridge: Any, hanging: int) -> None:
-    """O750."""
     bridge.copies += (FakeMirror(f"m.{number:04}", hangs=number < hanging) for number in range(20))
     send(bridge.leader, VERB)
     assert answers(bridge.leader) == []
@@ -87,16 +87,16 @@ def test_mirror_whose_check_times_out_is_reported_and_does_not_block_the_others(
     assert answer["result"]["is_stalled"] == (hanging == CHECKING_MAX)
 
 
+@pytest.mark.spec("O750")
 def test_status_does_not_wait_if_checks_are_off_or_jetstream_is_disconnected(bridge: Any) -> None:
-    """O750."""
     bridge.copies.append(FakeMirror("m.1", hangs=True))
     assert [row["trouble"] for row in ask(bridge.leader, VERB, check=False)["copies"]] == [TIMED_OUT]
     bridge.connection.is_connected = False
     assert [row["trouble"] for row in ask(bridge.leader, "read.jetstream")] == [NOT_CONNECTED]
 
 
+@pytest.mark.spec("O750")
 def test_a_new_leader_reports_only_when_it_has_all_mirrors(bridge: Any) -> None:
-    """O750."""
     bridge.started.clear()
     send(bridge.leader, VERB)
     bridge.copies.append(FakeMirror("m.1"))

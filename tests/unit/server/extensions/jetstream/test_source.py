@@ -36,10 +36,11 @@ def parts(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Leader, BrokerPort]
         yield leader, ports[0]
 
 
+@pytest.mark.spec("O733")
 def test_position_of_a_jetstream_source_is_read_from_the_internal_channel_of_earlier_releases(
     parts: tuple[Leader, BrokerPort],
 ) -> None:
-    """O733: a source copies a stream to a channel.
+    """A source copies a stream to a channel.
 
     Releases 0.4.0 and 0.5.0 recorded its progress in an internal channel. The position is read from the last complete
     record, even if an abbreviated record follows it.
@@ -57,10 +58,11 @@ def test_position_of_a_jetstream_source_is_read_from_the_internal_channel_of_ear
     assert reading.result() == ours
 
 
+@pytest.mark.spec("O734")
 def test_source_recognises_messages_mirrored_from_its_own_channel(
     parts: tuple[Leader, BrokerPort],
 ) -> None:
-    """O734: a source must not copy a message back into the channel from which it was mirrored.
+    """A source must not copy a message back into the channel from which it was mirrored.
 
     It recognises such a message by the sequence and timestamp in its headers, or by its subject if the channel's own
     copy has expired.
@@ -81,10 +83,11 @@ def test_source_recognises_messages_mirrored_from_its_own_channel(
     assert [*others, is_mirrored(1, 5, needs_binding=True)] == [False] * 4
 
 
+@pytest.mark.spec("O734")
 def test_copying_from_a_stream_skips_only_the_messages_that_were_mirrored_from_the_target_channel(
     parts: tuple[Leader, BrokerPort],
 ) -> None:
-    """O734: messages that another cluster has mirrored to the stream are still copied."""
+    """Messages that another cluster has mirrored to the stream are still copied."""
     leader, port = parts
     channel = leader.channel("foo")
     channel.extension_state[BINDING_KEY] = Binding("S", offset=2).encode()
@@ -108,15 +111,15 @@ def test_copying_from_a_stream_skips_only_the_messages_that_were_mirrored_from_t
     assert copied(mirrored(1, 5), mirrored(2, 5)) == [b"2"]
 
 
+@pytest.mark.spec("O732")
 def test_a_placeholder_is_a_loss() -> None:
-    """O732."""
     placeholder = StreamMessage(1, 1, b"foo", b"NATS/1.0\r\nStan-Sequence: 1\r\nStan-Lost: true\r\n\r\n", b"")
     step = take(SourcePosition("S"), [placeholder], 9, lambda _: False)
     assert (step.payloads, step.position.losses.ranges) == ([], ((1, 1),))
 
 
+@pytest.mark.spec("O732")
 def test_only_a_message_that_the_channel_would_refuse_counts_as_too_large(parts: tuple[Leader, BrokerPort]) -> None:
-    """O732."""
     _, port = parts
     size = port.data_max_bytes("foo", 1)
     assert port.check_append("foo", "", bytes(size))

@@ -50,6 +50,7 @@ def test_a_stream_belongs_to_the_channel_whose_subject_it_has() -> None:
             ours.owns(config | edited | {"subjects": ["a.b"]}, bound)
 
 
+@pytest.mark.spec("O618")
 @pytest.mark.parametrize(
     ("changes", "growth"),
     [
@@ -61,6 +62,5 @@ def test_a_stream_belongs_to_the_channel_whose_subject_it_has() -> None:
     ],
 )
 def test_backlog_needs_disk_space_only_up_to_the_limits_of_its_stream(changes, growth):
-    """O618."""
     config = {"storage": "file", "retention": "limits", "max_msgs": -1, "max_bytes": 10_000} | changes
     assert growth_of({"config": config, "state": {"messages": 5, "bytes": 500}}, None, 10, 100) == growth

@@ -76,32 +76,32 @@ def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bridge]:
         yield bridge
 
 
+@pytest.mark.spec("O751")
 def test_the_comparison_follows_a_lagging_mirror(bridge: Bridge) -> None:
-    """O751."""
     bridge.copied = 5
     assert ask(bridge.leader, VERB, **EVERYTHING) == [["equal", 1, 5]]
     assert ask(bridge.leader, VERB, **EVERYTHING | {"first": 6}) == [["equal", 6, 10]]
 
 
+@pytest.mark.spec("O751")
 def test_a_tail_that_does_not_arrive_is_a_difference(bridge: Bridge) -> None:
-    """O751."""
     bridge.copied, bridge.is_stuck = 5, True
     send(bridge.leader, VERB, **EVERYTHING | {"first": 6})
     bridge.leader.loop.move(verification.MIRROR_TIMEOUT_S)
     assert answers(bridge.leader) == [{"result": [["not_copied", 6, 10]]}]
 
 
+@pytest.mark.spec("O751")
 def test_corrupted_messages_are_reported_and_the_comparison_continues(
     bridge: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O751."""
     damage(bridge.leader, (4, 5))
     monkeypatch.setattr(bridge.leader.store.reads, "next_block", lambda _channel, _seq: 6)
     assert ask(bridge.leader, VERB, **EVERYTHING) == [["equal", 1, 3], ["unreadable", 4, 5], ["equal", 6, 10]]
 
 
+@pytest.mark.spec("O751")
 def test_messages_under_an_earlier_offset_are_not_compared(bridge: Bridge) -> None:
-    """O751."""
     bridge.start = 4
     assert ask(bridge.leader, VERB, **EVERYTHING) == [["shifted", 1, 3]]
 
@@ -125,14 +125,15 @@ def test_verifying_a_mirror_is_refused_if_its_stream_has_no_leader(bridge: Bridg
     assert "the stream has no leader" in refusal(bridge.leader, VERB, **EVERYTHING)
 
 
+@pytest.mark.spec("O751")
 def test_verifying_a_mirror_reports_purged_messages_even_if_a_stream_replica_still_has_them(bridge: Bridge) -> None:
-    """O751: JetStream may serve the verification's reads from a replica that has not applied the purge yet."""
+    """JetStream may serve the verification's reads from a replica that has not applied the purge yet."""
     bridge.state = {"first_seq": 4, "messages": 7}
     assert ask(bridge.leader, VERB, **EVERYTHING) == [["purged", 1, 3], ["equal", 4, 10]]
 
 
+@pytest.mark.spec("O751")
 def test_a_replica_that_has_not_applied_a_deletion_does_not_hide_it(bridge: Bridge) -> None:
-    """O751."""
     bridge.cluster["replicas"] = [{"name": "b", "current": False, "offline": True}, {"name": "c", "current": False}]
     assert ask(bridge.leader, VERB, **EVERYTHING) == [["equal", 1, 10]]
     bridge.state = {"messages": 9}

@@ -107,10 +107,10 @@ def earlier_request(leader: Leader, subject: str, **fields: object) -> dict[str,
     return json.loads(answer.payload)
 
 
+@pytest.mark.spec("O350")
 def test_monitoring_lists_a_running_channel_move_with_an_error_while_the_recipient_does_not_respond(
     groups: Groups,
 ) -> None:
-    """O350."""
     (moves,) = (one for one in groups.us.leadership.components.extensions if isinstance(one, Moves))
     groups.command()
     groups.run(1, lambda event: event is not MoveEvent.RELEASE)
@@ -121,8 +121,8 @@ def test_monitoring_lists_a_running_channel_move_with_an_error_while_the_recipie
     assert (list(moves.running()), groups.stored()) == ([], (False, True))
 
 
+@pytest.mark.spec("B328")
 def test_expired_messages_do_not_move_while_their_removal_is_unfinished(groups: Groups) -> None:
-    """B328."""
     groups.us.leadership.components.channels.expired[groups.us.channel("foo").channel_id] = 3
     groups.command()
     groups.run(16)
@@ -158,10 +158,11 @@ def test_messages_of_a_cancelled_attempt_do_not_affect_the_next(groups: Groups, 
     assert groups.stored() == (False, True)
 
 
+@pytest.mark.spec("O770")
 def test_new_owner_of_a_channel_ignores_direct_publishes_of_a_client_until_it_answers_a_heartbeat(
     groups: Groups,
 ) -> None:
-    """O770: after a channel move, the previous owner forwards publishes, so the new owner may receive them twice.
+    """After a channel move, the previous owner forwards publishes, so the new owner may receive them twice.
 
     A client's answer to a heartbeat marks the point at which the new owner switches from the forwarded copies to the
     direct ones.
@@ -179,10 +180,11 @@ def test_new_owner_of_a_channel_ignores_direct_publishes_of_a_client_until_it_an
     assert f"_STAN.pub.{CLUSTER_ID}.foo" not in groups.us.nats.subjects.values()
 
 
+@pytest.mark.spec("O770")
 def test_publish_of_a_client_that_connects_at_the_end_of_a_channel_move_is_stored_once(
     groups: Groups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O770: the new owner gets the publish both directly and from the previous owner, before it is ready to serve."""
+    """The new owner gets the publish both directly and from the previous owner, before it is ready to serve."""
     run_in_slices, last_slice = LeaderShell.run_in_slices, groups.eu.loop.create_future()
 
     async def pausing(self: LeaderShell, steps: Iterator[object]) -> None:
@@ -203,8 +205,9 @@ def test_publish_of_a_client_that_connects_at_the_end_of_a_channel_move_is_store
     assert groups.eu.channel("foo").last_seq == 4
 
 
+@pytest.mark.spec("O702")
 def test_channel_move_neither_starts_nor_completes_while_the_recipient_has_outdated_nodes(groups: Groups) -> None:
-    """O702: the recipient must not write a log entry that some of its nodes cannot apply."""
+    """The recipient must not write a log entry that some of its nodes cannot apply."""
     batches = groups.eu.leadership.components.batches
     batches.feature_level.claim = refuse = lambda level: level <= 3
     groups.command()
@@ -222,11 +225,11 @@ def test_channel_move_neither_starts_nor_completes_while_the_recipient_has_outda
     assert groups.stored() == (False, True)
 
 
+@pytest.mark.spec("O698")
 @pytest.mark.parametrize(("has_delay", "level", "used"), [(True, 6, 6), (True, 5, 4), (False, 6, 4)])
 def test_redelivery_delays_move_with_the_channel_only_if_their_feature_level_is_in_effect(
     groups: Groups, has_delay: bool, level: int, used: int
 ) -> None:
-    """O698."""
     groups.eu.leadership.components.batches.feature_level.claim = lambda wanted: wanted <= level
     client = Client(groups.us, "me")
     durable = client.subscribe("foo", "inbox", durable="d")
@@ -240,8 +243,9 @@ def test_redelivery_delays_move_with_the_channel_only_if_their_feature_level_is_
     assert (groups.stored(), moved.delays.at(2), state.used_level) == ((False, True), 7 if used == 6 else 0, used)
 
 
+@pytest.mark.spec("O771")
 def test_channel_moves_to_and_from_an_earlier_release_are_refused(groups: Groups) -> None:
-    """O771: a release before 0.4.0 is recognised by the error with which it answers an unknown request."""
+    """A release before 0.4.0 is recognised by the error with which it answers an unknown request."""
     error = 'group "eu" moves channels with the protocol of 0.4.0: upgrade group "old"'
     assert earlier_request(groups.eu, "eu.offer", channel="baz", origin="old", first=1)["error"] == error
     groups.command("old")
@@ -253,11 +257,11 @@ def test_channel_moves_to_and_from_an_earlier_release_are_refused(groups: Groups
     assert groups.us.store.state.offered == {}
 
 
+@pytest.mark.spec("O771")
 @pytest.mark.parametrize("is_committed", [True, False])
 def test_move_begun_by_an_earlier_release_is_finished_if_committed_and_else_cancelled(
     groups: Groups, *, is_committed: bool
 ) -> None:
-    """O771."""
     us, eu = groups.us, groups.eu
     us.leadership.components.batches.add(OfferChannel(us.channel("foo").channel_id, "eu"))
     if is_committed:
@@ -287,6 +291,7 @@ def test_channel_can_be_deleted_while_a_new_leader_recovers_its_subscriptions(gr
     assert list(steps) == []
 
 
+@pytest.mark.spec("O476", "O801")
 @pytest.mark.parametrize(
     ("limits", "error"),
     [
@@ -299,7 +304,6 @@ def test_channel_can_be_deleted_while_a_new_leader_recovers_its_subscriptions(gr
 def test_recipient_refuses_a_move_if_its_limits_would_remove_messages(
     groups: Groups, monkeypatch: pytest.MonkeyPatch, limits: EffectiveLimits, error: str
 ) -> None:
-    """O476, O801."""
     own, unlimited = groups.eu.leadership.components.channels, EffectiveLimits(0, 0, 0, 0, 0)
     monkeypatch.setattr(LimitsInEffect, "for_name", lambda self, _name: limits if self is own.limits else unlimited)
     for leader in (groups.us, groups.eu):
@@ -326,8 +330,8 @@ def enlarge(groups: Groups) -> None:
         client.publish("foo", 100, data=bytes(1000))
 
 
+@pytest.mark.spec("O616")
 def test_dry_run_adds_the_disk_space_of_the_moves_before_it(groups: Groups) -> None:
-    """O616."""
     enlarge(groups)
     groups.eu.disk.spare_bytes = 3 << 20
     offer = ask(groups.us, ReadMoveOffer(channel="foo", to="eu")).offer
@@ -337,17 +341,17 @@ def test_dry_run_adds_the_disk_space_of_the_moves_before_it(groups: Groups) -> N
     assert "needs 4 MiB, but 3 MiB are free" in second.refusal
 
 
+@pytest.mark.spec("O616")
 def test_small_channel_moves_without_spare_disk_space(groups: Groups) -> None:
-    """O616."""
     groups.eu.disk.spare_bytes = 0
     groups.command()
     groups.run(16)
     assert groups.stored() == (False, True)
 
 
+@pytest.mark.spec("O605")
 @pytest.mark.parametrize("is_lasting", [False, True])
 def test_move_pauses_for_disk_space_and_gives_it_back_if_the_shortage_lasts(groups: Groups, is_lasting: bool) -> None:
-    """O605."""
     enlarge(groups)
     groups.command()
     groups.run(1, lambda event: event is not MoveEvent.MESSAGES)

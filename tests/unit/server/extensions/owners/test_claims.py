@@ -51,9 +51,9 @@ CORRECTIONS = {
 }
 
 
+@pytest.mark.spec("O780", "O783")
 @pytest.mark.parametrize("case", CORRECTIONS)
 def test_higher_ownership_epoch_wins_and_a_tie_has_one_winner(case: str) -> None:
-    """O780, O783."""
     own, is_owned, other, home = CORRECTIONS[case]
     found = own.correction(other, is_owned=is_owned)
     assert (found and (found.home, found.epoch)) == (None if home is None else (home, other.epoch))
@@ -70,9 +70,9 @@ COPIES = {
 }
 
 
+@pytest.mark.spec("O782")
 @pytest.mark.parametrize("case", COPIES)
 def test_stale_copy_is_discarded_only_if_the_owner_has_all_of_its_messages(case: str) -> None:
-    """O782."""
     own, other, is_discarded = COPIES[case]
     operation = own.correction(other, is_owned=own.state.homes.get("c", "m") == "m")
     assert owners.record(own.state, operation) is None
@@ -80,6 +80,7 @@ def test_stale_copy_is_discarded_only_if_the_owner_has_all_of_its_messages(case:
     assert isinstance(owners.record(view("a", 2000).state, operation), Refusal)
 
 
+@pytest.mark.spec("O784")
 @pytest.mark.parametrize(
     ("claims", "expected"),
     [
@@ -94,7 +95,6 @@ def test_stale_copy_is_discarded_only_if_the_owner_has_all_of_its_messages(case:
 def test_assignment_raises_the_epoch_unless_another_group_has_the_channel(
     claims: dict[str, Claim], expected: int | str
 ) -> None:
-    """O784."""
     if isinstance(expected, int):
         assert view().assignment("c", claims).epoch == expected
     else:

@@ -134,8 +134,9 @@ def groups() -> Iterator[Groups]:
         assert [error for leader in found.leaders.values() for error in leader.fatal] == []
 
 
+@pytest.mark.spec("O781", "O782")
 def test_restored_cluster_group_serves_only_after_a_slow_group_has_listed_its_channels(groups: Groups) -> None:
-    """O781, O782: channels may have moved since the backup, so a restored cluster group asks the others what they own.
+    """Channels may have moved since the backup, so a restored cluster group asks the others what they own.
 
     Here the new owner is slow, and its list needs more than one reply.
     """
@@ -153,11 +154,12 @@ def test_restored_cluster_group_serves_only_after_a_slow_group_has_listed_its_ch
     assert [groups.publish("a", name) for name in ("orders", "late", "rest")] == [None, None, ""]
 
 
+@pytest.mark.spec("O780", "O782")
 @pytest.mark.parametrize("is_written", [False, True])
 def test_restored_cluster_group_stops_serving_a_channel_when_its_owner_returns(
     groups: Groups, *, is_written: bool
 ) -> None:
-    """O780, O782: cluster group "a" is restored from a backup that predates the channel's move to "b", which is down.
+    """Cluster group "a" is restored from a backup that predates the channel's move to "b", which is down.
 
     When "b" returns, "a" keeps any messages that it accepted meanwhile as a stale copy, which it does not serve.
     """
@@ -186,8 +188,9 @@ def test_restored_cluster_group_stops_serving_a_channel_when_its_owner_returns(
     assert groups.ask("change.channels.discard", "a") == {"error": 'group "a" has no stale copy of channel "orders"'}
 
 
+@pytest.mark.spec("O785")
 def test_restoring_a_backup_makes_the_pings_of_all_earlier_client_connections_fail(groups: Groups) -> None:
-    """O785: the restored cluster group may have lost subscriptions, and a failed ping makes a client reconnect.
+    """The restored cluster group may have lost subscriptions, and a failed ping makes a client reconnect.
 
     The pings must fail in every cluster group, even in one that was down during the restore.
     """
@@ -207,8 +210,9 @@ def test_restoring_a_backup_makes_the_pings_of_all_earlier_client_connections_fa
     assert groups.ping("later") == {""}
 
 
+@pytest.mark.spec("O785")
 def test_assigning_a_channel_to_a_new_owner_fails_the_pings_of_earlier_connections(groups: Groups) -> None:
-    """O785: an operator reassigns a channel whose cluster group is down.
+    """An operator reassigns a channel whose cluster group is down.
 
     Only that cluster group knew who had subscribed, so all clients are made to reconnect.
     """
@@ -221,12 +225,12 @@ def test_assigning_a_channel_to_a_new_owner_fails_the_pings_of_earlier_connectio
     assert (groups.ping("reader"), groups.ping("later")) == ({responses.CLIENT_REPLACED}, {""})
 
 
+@pytest.mark.spec("O781", "O782")
 @pytest.mark.parametrize("step", [OfferChannel, ReleaseChannel])
 @pytest.mark.parametrize("owner", ["b", "c"])
 def test_donor_restored_from_a_backup_taken_during_a_move_learns_the_current_owner(
     groups: Groups, step: type[OfferChannel], owner: str
 ) -> None:
-    """O781, O782."""
     restored = groups.leaders["a"]
     restored.leadership.components.batches.add(step(restored.channel("orders").channel_id, "b", 1))
     restored.loop.run()
@@ -238,8 +242,9 @@ def test_donor_restored_from_a_backup_taken_during_a_move_learns_the_current_own
     assert (state.homes, state.offered, state.channels) == ({"orders": owner}, {}, {})
 
 
+@pytest.mark.spec("O781")
 def test_restored_cluster_group_cancels_its_unfinished_move_of_a_channel(groups: Groups) -> None:
-    """O781: the backup was taken during the move, so the recipient may have newer messages.
+    """The backup was taken during the move, so the recipient may have newer messages.
 
     The restored donor reuses their sequences, and completing the move would lose its new messages.
     """
@@ -252,9 +257,10 @@ def test_restored_cluster_group_cancels_its_unfinished_move_of_a_channel(groups:
     assert (offers, groups.publish("a")) == ([{}], "")
 
 
+@pytest.mark.spec("O782", "O784")
 @pytest.mark.parametrize("heir", ["b", "c"])
 def test_half_moved_channel_can_be_assigned_an_owner_while_the_donor_is_down(groups: Groups, heir: str) -> None:
-    """O782, O784: the donor is the cluster group that the channel is moving from.
+    """The donor is the cluster group that the channel is moving from.
 
     When it returns, it keeps its messages as a stale copy, which it does not serve.
     """
@@ -280,8 +286,9 @@ def test_half_moved_channel_can_be_assigned_an_owner_while_the_donor_is_down(gro
     assert (donor.store.state.stale, donor.channel("orders").last_seq) == ({"orders": True}, 2)
 
 
+@pytest.mark.spec("O783")
 def test_recipient_restored_during_a_channel_move_does_not_serve_its_partial_copy(groups: Groups) -> None:
-    """O783: the cluster group that the channel was moving to is restored from a backup taken during the move.
+    """The cluster group that the channel was moving to is restored from a backup taken during the move.
 
     The previous owner has since deleted the channel, so publishes fail because the channel has no owner.
     """
@@ -295,8 +302,8 @@ def test_recipient_restored_during_a_channel_move_does_not_serve_its_partial_cop
     assert (restored.store.state.arriving, groups.publish("b")) == ({}, responses.no_owner("orders"))
 
 
+@pytest.mark.spec("O784")
 def test_donor_takes_back_a_channel_that_a_removed_recipient_never_adopted(groups: Groups) -> None:
-    """O784."""
     donor = groups.leaders["a"]
     donor.leadership.components.batches.add(ReleaseChannel(donor.channel("orders").channel_id, "gone", 1))
     donor.loop.run()
@@ -307,8 +314,8 @@ def test_donor_takes_back_a_channel_that_a_removed_recipient_never_adopted(group
     assert (groups.publish("a"), donor.channel("orders").last_seq) == ("", 2)
 
 
+@pytest.mark.spec("O783", "O784")
 def test_copy_restored_from_before_a_move_and_its_return_is_served_only_after_an_assignment(groups: Groups) -> None:
-    """O783, O784."""
     groups.record("b", "a", 2)
     groups.restore("a")
     groups.run(1)
@@ -323,8 +330,9 @@ def test_copy_restored_from_before_a_move_and_its_return_is_served_only_after_an
     assert 'already belongs to group "a"' in groups.ask("change.channels.assign", "b")["error"]
 
 
+@pytest.mark.spec("O784")
 def test_channel_can_be_reassigned_only_while_its_owner_is_down_and_stays_reassigned(groups: Groups) -> None:
-    """O784: reassignment is refused if the owning cluster group is merely slow.
+    """Reassignment is refused if the owning cluster group is merely slow.
 
     It is also refused if a server of an earlier release serves the channel. When the old owner returns, it no longer
     serves the channel.
@@ -343,10 +351,11 @@ def test_channel_can_be_reassigned_only_while_its_owner_is_down_and_stays_reassi
     assert (groups.publish("a"), groups.leaders["a"].store.state.stale) == (None, {"orders": True})
 
 
+@pytest.mark.spec("O781")
 def test_restored_cluster_group_learns_which_channels_a_group_on_an_earlier_release_owns(
     groups: Groups, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O781: the restored cluster group asks whether the channels in its backup have moved.
+    """The restored cluster group asks whether the channels in its backup have moved.
 
     An earlier release names only one moved channel per reply, so the query must be repeated.
     """
@@ -360,8 +369,8 @@ def test_restored_cluster_group_learns_which_channels_a_group_on_an_earlier_rele
     assert [*leader.store.state.channels] == ["rest"]
 
 
+@pytest.mark.spec("O797")
 def test_replay_dry_run_reaches_the_owner_of_the_target_and_creates_nothing(groups: Groups) -> None:
-    """O797."""
     groups.record("b", "b", 1, "dead.orders")
 
     def probe() -> str:
@@ -375,10 +384,11 @@ def test_replay_dry_run_reaches_the_owner_of_the_target_and_creates_nothing(grou
     assert probe() == NO_OWNER
 
 
+@pytest.mark.spec("O796")
 def test_restored_outbox_holds_possibly_sent_messages_until_the_operator_purges_them(
     groups: Groups, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """O796: an outbox is an internal channel that queues messages for another cluster group.
+    """An outbox is an internal channel that queues messages for another cluster group.
 
     The receiver keeps only a limited history for detecting duplicates. If the sender's backup is older than that
     history, forwarding the restored messages could store them twice.
@@ -414,8 +424,9 @@ def test_restored_outbox_holds_possibly_sent_messages_until_the_operator_purges_
     assert (outbox.count, target.last_seq) == (0, 3)
 
 
+@pytest.mark.spec("O782")
 def test_standalone_server_serves_a_stored_channel_that_another_cluster_group_owns() -> None:
-    """O782: an operator can start a standalone server to read a cluster group's outdated copy of a channel."""
+    """An operator can start a standalone server to read a cluster group's outdated copy of a channel."""
     with leading() as leader:
         client = leader.client()
         client.publish("orders")

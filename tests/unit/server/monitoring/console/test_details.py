@@ -12,9 +12,9 @@ from tests.support.leader_harness import damage, leading
 from tests.support.monitored_leader import read, source_of
 
 
+@pytest.mark.spec("O853")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_pending_messages_are_listed_with_ages_only_on_the_leader(group):
-    """O853."""
     with leading(hb_interval_ns=10**18) as leader:
         me, source = leader.client(), source_of(leader)
         record = me.subscribe("foo", "in", group=group, max_in_flight=200, ack_wait_s=500)
@@ -38,8 +38,8 @@ def test_pending_messages_are_listed_with_ages_only_on_the_leader(group):
         assert "error" in read(source, DETAILS, "consumer=99")
 
 
+@pytest.mark.spec("O854")
 def test_messages_are_listed_from_any_start_with_payloads_only_if_enabled():
-    """O854."""
     with leading() as leader:
         leader.client().publish("foo", 12)
         source = source_of(leader)

@@ -30,8 +30,8 @@ def test_event_has_the_same_totals_as_the_endpoints() -> None:
     assert (event["total_msgs"], event["total_bytes"], event["pending"], event["stalled"]) == (13, 858, 9, 1)
 
 
+@pytest.mark.spec("O474")
 def test_cluster_group_is_reported_only_if_configured() -> None:
-    """O474."""
     node = Node()
     assert "cluster_group" not in node.event()
     node.source.current = GROUPED
@@ -59,8 +59,8 @@ def test_rates_are_unknown_after_a_period_without_readers() -> None:
     assert rates(node) == (None,) * 6
 
 
+@pytest.mark.spec("O322")
 def test_follower_reports_only_the_storage_rate_once_it_has_caught_up() -> None:
-    """O322."""
     node = Node()
     node.source.rest = replace(node.source.rest, delivery=None, is_caught_up=False)
     node.event()
@@ -70,8 +70,8 @@ def test_follower_reports_only_the_storage_rate_once_it_has_caught_up() -> None:
         assert rates(node)[:4] == (stored, None, None, None)
 
 
+@pytest.mark.spec("O310")
 def test_event_reports_that_the_state_is_not_recovered_yet() -> None:
-    """O310."""
     node = Node()
     node.source.known = None
     node.source.process = replace(node.source.process, is_recovered=False)
@@ -79,8 +79,8 @@ def test_event_reports_that_the_state_is_not_recovered_yet() -> None:
     assert (event["channels"], event["problem"]) == (0, "the state is not recovered yet")
 
 
+@pytest.mark.spec("O602")
 def test_low_disk_space_is_reported_as_a_problem() -> None:
-    """O602."""
     node = Node()
     node.source.process = replace(node.source.process, space_shortage="no room")
     assert node.event()["problem"] == "no room"
@@ -109,8 +109,8 @@ def test_leader_knows_the_state_of_all_members_and_a_follower_only_the_leaders(
     assert [astuple(member) for member in members(raft, node_id)] == expected
 
 
+@pytest.mark.spec("O353")
 def test_history_keeps_the_last_hour_of_samples() -> None:
-    """O353."""
     node = Node()
     history = RateHistory(node.source, lambda: node.now_ns)
     for number in range(SAMPLES_MAX + 5):

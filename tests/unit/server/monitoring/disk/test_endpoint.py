@@ -14,8 +14,8 @@ from tests.unit.server.monitoring.disk_harness import GrowingNode
 pytestmark = pytest.mark.asyncio
 
 
+@pytest.mark.spec("O990")
 async def test_requests_share_one_measurement_of_a_hanging_volume(monkeypatch: pytest.MonkeyPatch) -> None:
-    """O990."""
     thawed, calls = threading.Event(), []
 
     def measure(*_directories: object) -> tuple[list[object], str]:
@@ -35,9 +35,9 @@ async def test_requests_share_one_measurement_of_a_hanging_volume(monkeypatch: p
     assert calls == [True]
 
 
+@pytest.mark.spec("O991")
 @pytest.mark.parametrize("cause", ["disconnected", "lagging", "copying", "snapshot"])
 async def test_catching_up_is_not_growth(cause: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """O991."""
     monkeypatch.setattr(endpoint, "WAIT_S", 60)
     node = GrowingNode()
     disk = endpoint.DiskEndpoint(node.source, lambda: node.now_s * 10**9)

@@ -41,8 +41,8 @@ def simulate(loads: list[Load], supply: SpaceLeft, cost: float, streams: int) ->
             return None, supply.free_bytes - free
 
 
+@pytest.mark.spec("O992")
 def test_forecast_agrees_with_a_model() -> None:
-    """O992."""
     outlooks = set()
     for seed in range(120):
         pick = random.Random(seed).randint
@@ -79,8 +79,8 @@ def test_channel_grows_after_a_burst_until_something_expires() -> None:
     assert ceiling(MIB, 1000, Trend(10, 10, 1, None), limits) == (0, "max_age")
 
 
+@pytest.mark.spec("O990", "O992")
 def test_document_allows_for_overhead_free_pages_and_the_reserve() -> None:
-    """O990, O992."""
     node = GrowingNode()
     node.run(3, orders=100)
     (volume,) = node.document(free_pages=100 * MIB, streams=50_000)["volumes"]
@@ -89,8 +89,8 @@ def test_document_allows_for_overhead_free_pages_and_the_reserve() -> None:
     assert (volume["outlook"], volume["full_in_s"]) == ("filling", round(600 * MIB / 250_000))
 
 
+@pytest.mark.spec("O992")
 def test_limit_stops_the_growth() -> None:
-    """O992."""
     node = GrowingNode(max_msgs=5000)
     node.run(3, orders=100)
     assert node.document()["volumes"][0]["stops_at_bytes"] == 10_000_000 + MIB
@@ -99,8 +99,8 @@ def test_limit_stops_the_growth() -> None:
     assert (node.document()["volumes"][0]["outlook"], node.rates()) == ("steady", {"orders": 0})
 
 
+@pytest.mark.spec("O992")
 def test_nothing_is_forecast_without_measurements() -> None:
-    """O992."""
     node = GrowingNode()
     documents = [node.document(), node.document(Volume(TOTAL, MIB))]
     node.run(2, orders=1)

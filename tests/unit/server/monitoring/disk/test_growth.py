@@ -6,8 +6,8 @@ from server.monitoring.disk.growth import StreamGrowth
 from tests.unit.server.monitoring.disk_harness import MIB, GrowingNode
 
 
+@pytest.mark.spec("O991")
 def test_growth_is_unknown_at_first_and_then_covers_the_last_minute() -> None:
-    """O991."""
     node = GrowingNode()
     node.run(1, idle=9000, slow=1, fast=60)
     assert set(node.rates().values()) == {None}
@@ -19,10 +19,10 @@ def test_growth_is_unknown_at_first_and_then_covers_the_last_minute() -> None:
     assert set(node.rates().values()) == {0}
 
 
+@pytest.mark.spec("O991")
 @pytest.mark.parametrize("limits", [{}, {"max_bytes": 900 * MIB}, {"remove_acked": True}, {"max_age_ns": 10**15}])
 @pytest.mark.parametrize("kept", [0, 1000])
 def test_purge_does_not_hide_the_growth(limits: dict[str, int], kept: int) -> None:
-    """O991."""
     node = GrowingNode(**limits)
     node.publish("orders", 500_000)
     node.run(3, orders=5)
@@ -31,8 +31,8 @@ def test_purge_does_not_hide_the_growth(limits: dict[str, int], kept: int) -> No
     assert node.rates() == {"orders": 5000}
 
 
+@pytest.mark.spec("O991")
 def test_recreated_channel_does_not_inherit_the_samples() -> None:
-    """O991."""
     node = GrowingNode()
     node.run(7, orders=5000)
     del node.state.channels["orders"]

@@ -23,11 +23,11 @@ def logged(seed: int, length: int):
     return source_of(log.machine.state)
 
 
+@pytest.mark.spec("O325", "O330")
 @pytest.mark.slow
 @settings(max_examples=150)
 @given(logs, queries)
 def test_channel_and_client_lists_match_the_reference(log, query):
-    """O325, O330."""
     source = logged(*log)
     offset, limit, has_subs = query
     asked = f"offset={offset}&limit={limit}&subs={int(has_subs)}"
@@ -37,12 +37,12 @@ def test_channel_and_client_lists_match_the_reference(log, query):
     assert text_of(source, "clientsz", asked) == reference.text(clients)
 
 
+@pytest.mark.spec("O317", "O323", "O328", "O332")
 @pytest.mark.slow
 @settings(max_examples=75)
 @example((77, 74))  # a resumed durable
 @given(logs)
 def test_single_entries_and_totals_match_the_reference(log):
-    """O317, O323, O328, O332."""
     source = logged(*log)
     assert text_of(source, "serverz") == reference.text(reference.serverz(source))
     assert text_of(source, "storez") == reference.text(reference.storez(source))
@@ -55,11 +55,11 @@ def test_single_entries_and_totals_match_the_reference(log):
             assert text_of(source, "clientsz", f"client={client_id}{subs}") == reference.text(expected)
 
 
+@pytest.mark.spec("O321", "O334")
 @pytest.mark.slow
 @settings(max_examples=75)
 @given(logs)
 def test_subscription_count_of_serverz_is_the_sum_over_the_channels(log):
-    """O321, O334."""
     source = logged(*log)
     channels = page(source, "channelsz", "subs=1").get("channels", [])
     counts = [page(source, "channelsz", f"channel={channel['name']}")["subs_count"] for channel in channels]
@@ -68,8 +68,8 @@ def test_subscription_count_of_serverz_is_the_sum_over_the_channels(log):
     assert page(source, "serverz")["subscriptions"] == sum(counts)
 
 
+@pytest.mark.spec("O324")
 def test_names_that_need_escaping_match_the_reference():
-    """O324."""
     source = source_of(odd().state)
     source.process = CLUSTERED
     channels = reference.channelsz(source, 0, LIMIT_DEFAULT, has_subs=True)

@@ -113,6 +113,7 @@ def source():
     return source_of(busy().state)
 
 
+@pytest.mark.spec("O306", "O330", "O332")
 @pytest.mark.parametrize(
     ("query", "expected"),
     [
@@ -124,28 +125,27 @@ def source():
     ],
 )
 def test_response_matches_byte_for_byte(source, query, expected):
-    """O306, O330, O332."""
     assert text_of(source, "channelsz", query) == expected
 
 
+@pytest.mark.spec("O330")
 @pytest.mark.parametrize("query", ["", "subs=1"])
 def test_empty_list_has_neither_names_nor_channels(query):
-    """O330."""
     for state in (State(), None):
         assert text_of(source_of(state), "channelsz", query).endswith('"count": 0,\n  "total": 0\n}')
 
 
+@pytest.mark.spec("O330")
 @pytest.mark.parametrize("query", ["subs=1", "subs=01"])
 def test_list_has_either_names_or_channels(source, query):
-    """O330."""
     assert page(source, "channelsz")["names"] == ["audit", "expired", "invoices", "orders"]
     assert "channels" not in page(source, "channelsz")
     assert [one["name"] for one in page(source, "channelsz", query)["channels"]] == page(source, "channelsz")["names"]
     assert "names" not in page(source, "channelsz", query)
 
 
+@pytest.mark.spec("O327", "O331")
 def test_paging_returns_every_channel_once_in_order(source):
-    """O327, O331."""
     found, offset = [], 0
     while True:
         document = page(source, "channelsz", f"subs=1&limit=3&offset={offset}")
@@ -164,8 +164,8 @@ def sequences(source):
     return document["first_seq"], document["last_seq"], document["msgs"]
 
 
+@pytest.mark.spec("O333")
 def test_sequences_distinguish_a_new_channel_from_an_expired_one():
-    """O333."""
     machine = busy()
     source = source_of(machine.state)
     audit = page(source, "channelsz", "channel=audit")
@@ -177,8 +177,8 @@ def test_sequences_distinguish_a_new_channel_from_an_expired_one():
     assert sequences(source) == (6, 7, 2)
 
 
+@pytest.mark.spec("O336")
 def test_bytes_include_the_per_message_overhead_that_limits_count():
-    """O336."""
     machine = busy()
     source = source_of(machine.state)
     with_overhead = page(source, "channelsz", "channel=orders")["bytes"]
@@ -187,15 +187,15 @@ def test_bytes_include_the_per_message_overhead_that_limits_count():
     assert page(source, "serverz")["total_bytes"] == 858 - 400
 
 
+@pytest.mark.spec("O332")
 def test_subscriptions_key_is_absent_if_empty_or_not_requested(source):
-    """O332."""
     assert "subscriptions" not in page(source, "channelsz", "channel=audit&subs=1")
     assert "subscriptions" not in page(source, "channelsz", "channel=orders&subs=2")
     assert len(page(source, "channelsz", "channel=orders&subs=1")["subscriptions"]) == 6
 
 
+@pytest.mark.spec("O311", "O325")
 def test_channel_deleted_during_the_response_is_still_listed():
-    """O311, O325."""
     machine = busy()
     source = source_of(machine.state)
     parts = channel_list_fragments(source, machine.state, read_query("subs=1"), ZONE)
@@ -211,11 +211,11 @@ def test_channel_deleted_during_the_response_is_still_listed():
     assert document["count"] == 4
 
 
+@pytest.mark.spec("O311", "O334")
 @pytest.mark.slow
 @settings(max_examples=60)
 @given(st.integers(0, 1 << 32), st.integers(5, 80), st.integers(1, 12))
 def test_counts_match_the_lists_while_the_state_changes(seed, length, turn):
-    """O311, O334."""
     log = RandomLog(random.Random(seed))
     log.extend(length)
     source = source_of(log.machine.state)
@@ -232,8 +232,8 @@ def test_counts_match_the_lists_while_the_state_changes(seed, length, turn):
     assert all(one["subs_count"] == len(one.get("subscriptions", [])) for one in channels)
 
 
+@pytest.mark.spec("O311")
 def test_long_subscription_list_is_sent_in_bounded_chunks():
-    """O311."""
     machine = busy()
     machine.apply(*(subscribe(number, client_id="shop") for number in range(8, 1008)))
     pieces = list(pages(source_of(machine.state)).respond("/streaming/channelsz", "subs=1&channel=orders").body)

@@ -103,30 +103,30 @@ def source():
     return source_of(busy().state)
 
 
+@pytest.mark.spec("O306", "O325", "O326", "O328")
 @pytest.mark.parametrize(
     ("query", "expected"), [("limit=1", LIST), ("offset=2", NOTHING), ("client=billing&subs=1", ONE)]
 )
 def test_response_matches_byte_for_byte(source, query, expected):
-    """O306, O325, O326, O328."""
     assert text_of(source, "clientsz", query) == expected
 
 
+@pytest.mark.spec("O310", "O325")
 @pytest.mark.parametrize("query", ["", "subs=1"])
 def test_no_clients_is_an_empty_array(query):
-    """O310, O325."""
     for state in (State(), None):
         document = page(source_of(state), "clientsz", query)
         assert (document["count"], document["total"], document["clients"]) == (0, 0, [])
 
 
+@pytest.mark.spec("O325")
 def test_clients_are_sorted_by_id(source):
-    """O325."""
     assert [one["id"] for one in page(source, "clientsz")["clients"]] == ["billing", "shop"]
     assert [one["id"] for one in page(source, "clientsz", "offset=1")["clients"]] == ["shop"]
 
 
+@pytest.mark.spec("O326")
 def test_subscriptions_are_grouped_by_channel_in_order_of_creation():
-    """O326."""
     machine = busy()
     machine.apply(
         *(
@@ -145,8 +145,8 @@ def test_subscriptions_are_grouped_by_channel_in_order_of_creation():
     assert found["subs_count"] == 6
 
 
+@pytest.mark.spec("O326", "O328")
 def test_subscriptions_key_is_absent_if_empty_or_not_requested(source):
-    """O326, O328."""
     assert all("subscriptions" not in one for one in page(source, "clientsz")["clients"])
     assert "subscriptions" not in page(source, "clientsz", "client=shop")
     machine = busy()
@@ -158,8 +158,8 @@ def test_subscriptions_key_is_absent_if_empty_or_not_requested(source):
     }
 
 
+@pytest.mark.spec("O329")
 def test_offline_durables_are_not_listed_under_any_client(source):
-    """O329."""
     inboxes = [
         sub["inbox"] for one in page(source, "clientsz", "subs=1")["clients"] for sub in one["subscriptions"]["orders"]
     ]
@@ -167,8 +167,8 @@ def test_offline_durables_are_not_listed_under_any_client(source):
     assert len(inboxes) == 5
 
 
+@pytest.mark.spec("O311", "O325")
 def test_client_closed_during_the_response_is_still_listed():
-    """O311, O325."""
     machine = busy()
     parts = client_list_fragments(source_of(machine.state), machine.state, read_query("subs=1"), ZONE)
     text = next(parts).text
@@ -177,8 +177,8 @@ def test_client_closed_during_the_response_is_still_listed():
     assert [(one["id"], one["subs_count"]) for one in document["clients"]] == [("billing", 2), ("shop", 0)]
 
 
+@pytest.mark.spec("O311", "O326")
 def test_counts_match_the_lists_if_a_channel_is_deleted_during_the_response():
-    """O311, O326."""
     number = 0
     counts = set()
     while True:
@@ -196,11 +196,11 @@ def test_counts_match_the_lists_if_a_channel_is_deleted_during_the_response():
     assert counts == {0, 2, 3}
 
 
+@pytest.mark.spec("O311", "O326")
 @pytest.mark.slow
 @settings(max_examples=60)
 @given(st.integers(0, 1 << 32), st.integers(5, 80), st.integers(1, 12))
 def test_counts_match_the_lists_while_the_state_changes(seed, length, turn):
-    """O311, O326."""
     log = RandomLog(random.Random(seed))
     log.extend(length)
     state = log.machine.state

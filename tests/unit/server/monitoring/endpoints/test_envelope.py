@@ -10,6 +10,7 @@ from tests.unit.server.monitoring.page_harness import ZONE, source_of
 NAMES = ["a", "b", "c", "d", "e"]
 
 
+@pytest.mark.spec("O327")
 @pytest.mark.parametrize(
     ("query", "expected"),
     [
@@ -25,16 +26,15 @@ NAMES = ["a", "b", "c", "d", "e"]
     ],
 )
 def test_offset_and_limit_select_part_of_a_list(query, expected):
-    """O327."""
     assert paginate(NAMES, read_query(query)) == expected
 
 
+@pytest.mark.spec("O325", "O327")
 @pytest.mark.parametrize(
     ("query", "offset", "limit"),
     [("", "0", "1024"), ("offset=99&limit=3", "99", "3"), ("offset=-1&limit=x", "0", "1024")],
 )
 def test_effective_offset_and_limit_are_echoed(query, offset, limit):
-    """O325, O327."""
     assert paging(read_query(query), count=0, total=5) == [
         ("offset", offset),
         ("limit", limit),
@@ -43,8 +43,8 @@ def test_effective_offset_and_limit_are_echoed(query, offset, limit):
     ]
 
 
+@pytest.mark.spec("O325")
 def test_identity_has_cluster_id_server_id_and_time():
-    """O325."""
     assert identity(source_of(None), ZONE) == [
         ("cluster_id", '"orders"'),
         ("server_id", '"k3Jd81Lw0ZQpVx7RtYb2Nc"'),
@@ -52,8 +52,8 @@ def test_identity_has_cluster_id_server_id_and_time():
     ]
 
 
+@pytest.mark.spec("O474")
 def test_identity_includes_the_cluster_group_if_configured():
-    """O474."""
     source = source_of(None)
     source.current = GROUPED
     assert identity(source, ZONE)[:2] == [("cluster_id", '"orders"'), ("cluster_group", '"eu"')]

@@ -26,19 +26,20 @@ def asked(query: str, health: NodeStatus) -> tuple[int, str]:
     return answer.status, "".join(answer.body)
 
 
+@pytest.mark.spec("O304")
 @pytest.mark.parametrize("query", ["", "kind=live", "kind=ready", "kind=ready&leader=1", "kind=ready&kind=live", "x=1"])
 def test_healthy_node_returns_the_same_body_as_the_nats_server(query: str) -> None:
-    """O304."""
     assert asked(query, STANDALONE) == (200, '{"status":"ok"}')
 
 
+@pytest.mark.spec("O306")
 def test_health_is_json_with_a_cors_header() -> None:
-    """O306."""
     answer = respond("", STANDALONE)
     assert answer.content_type == "application/json"
     assert answer.headers == (("Access-Control-Allow-Origin", "*"),)
 
 
+@pytest.mark.spec("O304")
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
@@ -61,7 +62,6 @@ def test_health_is_json_with_a_cors_header() -> None:
 )
 @pytest.mark.parametrize("query", ["", "kind=ready"])
 def test_unready_node_returns_503_with_the_reason(query: str, change: dict[str, bool], reason: str) -> None:
-    """O304."""
     status, body = asked(query, replace(STANDALONE, **change))
     assert status == 503
     assert json.loads(body) == {"status": "unavailable", "error": reason}
@@ -83,16 +83,16 @@ def test_liveness_check_fails_only_after_a_fatal_error(health: NodeStatus) -> No
     assert live(replace(health, is_failed=True)) != ""
 
 
+@pytest.mark.spec("O304")
 def test_ft_standby_is_ready_although_it_has_not_read_the_store() -> None:
-    """O304."""
     standby = replace(STANDALONE, is_recovered=False, is_serving=False, is_standby=True)
     assert asked("", standby)[0] == asked("leader=1", standby)[0] == 200
     assert asked("leader=1", replace(standby, is_leader_known=False))[0] == 503
     assert asked("", replace(standby, is_nats_connected=False))[0] == 503
 
 
+@pytest.mark.spec("O304")
 def test_follower_is_ready_at_the_maximum_allowed_lag() -> None:
-    """O304."""
     assert ready(replace(FOLLOWER, lag_entries=LAG_MAX_ENTRIES), needs_leader=True) == ""
 
 
@@ -116,6 +116,7 @@ def test_long_unknown_kind_is_truncated_in_the_error() -> None:
     assert len("".join(respond("kind=" + "x" * 5000, STANDALONE).body)) < 200
 
 
+@pytest.mark.spec("O602")
 @pytest.mark.parametrize(
     ("query", "status", "document"),
     [
@@ -127,11 +128,12 @@ def test_long_unknown_kind_is_truncated_in_the_error() -> None:
     ],
 )
 def test_node_without_disk_space_is_degraded_but_ready(query: str, status: int, document: dict[str, str]) -> None:
-    """O602: a readiness probe must not cut off the clients that can free the space."""
+    """A readiness probe must not cut off the clients that can free the space."""
     found, body = asked(query, replace(STANDALONE, space_shortage="no room"))
     assert (found, json.loads(body)) == (status, document)
 
 
+@pytest.mark.spec("O857")
 @pytest.mark.parametrize(
     ("node", "status", "word"),
     [
@@ -143,7 +145,7 @@ def test_node_without_disk_space_is_degraded_but_ready(query: str, status: int, 
 def test_unreadable_messages_fail_the_readiness_check_only_if_the_node_is_not_serving(
     node: NodeStatus, status: int, word: str
 ) -> None:
-    """O857: the liveness check always passes, because a restart would not repair the store."""
+    """The liveness check always passes, because a restart would not repair the store."""
     node = replace(node, unreadable={"b": 1, "a": 7})
     reason = 'message 7 of channel "a" cannot be read, nor can messages of 1 more channel'
     found, body = asked("kind=ready", node)
@@ -151,7 +153,7 @@ def test_unreadable_messages_fail_the_readiness_check_only_if_the_node_is_not_se
     assert asked("kind=live", node) == (200, '{"status":"ok"}')
 
 
+@pytest.mark.spec("O602")
 def test_writable_requires_ready() -> None:
-    """O602."""
     assert asked("kind=writable", STANDALONE) == (200, '{"status":"ok"}')
     assert asked("kind=writable", replace(STANDALONE, is_nats_connected=False))[0] == 503

@@ -26,30 +26,30 @@ def listed(node: MeasuredClients, query: str) -> list[tuple[str, float, float]]:
     return [(one["id"], one["msgs_per_s"], one["bytes_per_s"]) for one in clients]
 
 
+@pytest.mark.spec("O942")
 def test_rates_are_added_to_the_connected_clients_on_request(node):
-    """O942."""
     assert listed(node, "") == [("idle", 0, 0), ("large", 1, 9000), ("many", 50, 1000)]
     assert page(node.source, "clientsz", "rates=1")["rates_span_s"] == 10
     assert page(node.source, "clientsz", "rates=1&client=many&subs=1")["msgs_per_s"] == 50
 
 
+@pytest.mark.spec("O942")
 @pytest.mark.parametrize("query", ["", "sort=msgs", "sort=other", "client=many"])
 def test_response_without_the_parameter_rates_is_the_same_as_on_a_follower(node, query):
-    """O942."""
     text = text_of(node.source, "clientsz", query)
     node.source.rates = None
     assert text_of(node.source, "clientsz", query) == text
 
 
+@pytest.mark.spec("O942")
 @pytest.mark.parametrize("query", ["", "sort=msgs", "client=many"])
 def test_node_that_does_not_serve_clients_omits_the_rates(node, query):
-    """O942."""
     node.source.rates = None
     assert text_of(node.source, "clientsz", f"rates=1&{query}") == text_of(node.source, "clientsz", query)
 
 
+@pytest.mark.spec("O943")
 def test_sorted_list_includes_closed_clients(node):
-    """O943."""
     assert [name for name, *_ in listed(node, "sort=msgs")] == ["many", "cron", "large", "idle"]
     assert listed(node, "sort=bytes&offset=1&limit=2") == [("many", 50, 1000), ("cron", 2, 40)]
     assert listed(node, f"sort=bytes&offset={2**70}&limit={2**70}") == []
@@ -59,22 +59,23 @@ def test_sorted_list_includes_closed_clients(node):
     assert [one["id"] for one in found["clients"] if "is_closed" in one] == ["cron"]
 
 
+@pytest.mark.spec("O943")
 def test_client_that_has_connected_again_is_listed_once(node):
-    """O943."""
     node.add("cron", 0, 0)
     found = page(node.source, "clientsz", "rates=1&sort=msgs")
     assert (found["total"], found["closed_msgs_per_s"]) == (4, 0)
     assert found["clients"][1] == {"id": "cron", "hb_inbox": "hb", "subs_count": 0, "msgs_per_s": 2, "bytes_per_s": 40}
 
 
+@pytest.mark.spec("O943")
 def test_unknown_sort_key_is_refused(node):
-    """O943."""
     status, _, text = refused(node.source, "clientsz", "rates=1&sort=size")
     assert (status, text) == (400, "invalid parameter sort: must be msgs or bytes\n")
 
 
+@pytest.mark.spec("O311", "O943")
 def test_ten_thousand_clients_are_ranked_in_short_steps():
-    """O311, O943: equal rates are in the order of the IDs."""
+    """Equal rates are in the order of the IDs."""
     node = MeasuredClients()
     for number in range(10_000):
         node.add(f"c{number:04}", 70 if number in (9_999, 4_000) else number % 7, 1)
@@ -87,9 +88,9 @@ def test_ten_thousand_clients_are_ranked_in_short_steps():
     assert max(one.cost_us for one in parts) <= CHUNK_US
 
 
+@pytest.mark.spec("O942")
 @pytest.mark.parametrize("query", ["rates=1", "rates=1&sort=msgs"])
 def test_leadership_that_ends_during_the_response_yields_no_false_zeros(node, query):
-    """O942."""
     parts = client_list_fragments(node.source, node.state, read_query(query), ZONE)
     text = next(parts).text
     node.source.rates = None

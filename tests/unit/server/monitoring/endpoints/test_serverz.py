@@ -41,37 +41,37 @@ GOLDEN = f"""\
 }}"""
 
 
+@pytest.mark.spec("O306", "O317")
 def test_response_of_a_clustered_server_matches_byte_for_byte():
-    """O306, O317."""
     source = source_of(busy().state)
     source.process = CLUSTERED
     assert text_of(source, "serverz") == GOLDEN
 
 
+@pytest.mark.spec("O474")
 def test_cluster_group_follows_the_cluster_id():
-    """O474."""
     source = source_of(State())
     source.process, source.current = CLUSTERED, GROUPED
     assert list(page(source, "serverz").items())[:2] == [("cluster_id", "orders"), ("cluster_group", "eu")]
 
 
+@pytest.mark.spec("O318")
 @pytest.mark.parametrize("state", list(ServerState))
 def test_state_is_reported_by_its_name(state):
-    """O318."""
     source = source_of(State())
     source.process = replace(STANDALONE, state=state)
     assert page(source, "serverz")["state"] == state.value
 
 
+@pytest.mark.spec("O317")
 def test_a_standalone_server_has_no_role():
-    """O317."""
     document = page(source_of(State()), "serverz")
     assert "role" not in document
     assert "node_id" not in document
 
 
+@pytest.mark.spec("O310", "O317")
 def test_unrecovered_node_has_a_role_but_no_node_id():
-    """O310, O317."""
     source = source_of(None)
     source.process = replace(CLUSTERED, role="Follower", node_id="")
     document = page(source, "serverz")
@@ -79,27 +79,27 @@ def test_unrecovered_node_has_a_role_but_no_node_id():
     assert "node_id" not in document
 
 
+@pytest.mark.spec("O310")
 def test_stored_totals_are_zero_before_recovery():
-    """O310."""
     document = page(source_of(None), "serverz")
     keys = ("clients", "subscriptions", "channels", "total_msgs", "total_bytes")
     assert [document[key] for key in keys] == [0] * len(keys)
     assert (document["in_msgs"], document["out_msgs"]) == (400, 800)
 
 
+@pytest.mark.spec("O317")
 @pytest.mark.parametrize(
     ("descriptors", "shown"),
     [((41, 1024), {"open_fds": 41, "max_fds": 1024}), ((41, 0), {"open_fds": 41}), ((0, 0), {})],
 )
 def test_unknown_file_descriptor_counts_are_omitted(descriptors, shown):
-    """O317."""
     answer = pages(source_of(State()), descriptors).respond("/streaming/serverz", "")
     document = json.loads("".join(answer.body))
     assert {key: document[key] for key in ("open_fds", "max_fds") if key in document} == shown
 
 
+@pytest.mark.spec("O321")
 def test_subscription_count_keeps_closed_durables_but_not_unsubscribed_ones():
-    """O321."""
     machine = busy()
     source = source_of(machine.state)
 
@@ -125,8 +125,8 @@ def test_subscription_count_keeps_closed_durables_but_not_unsubscribed_ones():
     assert count() == 1
 
 
+@pytest.mark.spec("O317")
 def test_statistics_are_not_cached_between_requests():
-    """O317."""
     machine = busy()
     source = source_of(machine.state)
     text_of(source, "serverz")
@@ -136,9 +136,9 @@ def test_statistics_are_not_cached_between_requests():
     assert (document["in_msgs"], document["channels"], document["total_msgs"]) == (7, 0, 0)
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.parametrize(("channels", "pieces"), [(0, 1), (SLICE_SIZE, 1), (3 * SLICE_SIZE, 3)])
 def test_response_is_one_chunk_unless_there_are_many_channels(channels, pieces):
-    """O311."""
     answer = pages(source_of(crowded(channels))).respond("/streaming/serverz", "")
     assert len(list(answer.body)) == pieces
 

@@ -62,13 +62,13 @@ GOLDEN = """\
 }"""
 
 
+@pytest.mark.spec("O323", "O324")
 def test_response_with_per_channel_limits_matches_byte_for_byte():
-    """O323, O324."""
     assert text_of(source_of(busy().state, limits=LIMITS), "storez") == GOLDEN
 
 
+@pytest.mark.spec("O323")
 def test_channels_key_is_absent_without_per_channel_limits():
-    """O323."""
     document = page(source_of(State()), "storez")
     assert list(document["limits"]) == [
         "max_channels",
@@ -80,6 +80,7 @@ def test_channels_key_is_absent_without_per_channel_limits():
     ]
 
 
+@pytest.mark.spec("O323")
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
@@ -89,19 +90,18 @@ def test_channels_key_is_absent_without_per_channel_limits():
     ],
 )
 def test_type_names_the_store_and_whether_it_is_replicated(options, expected):
-    """O323."""
     assert page(source_of(State(), **options), "storez")["type"] == expected
 
 
+@pytest.mark.spec("O310")
 def test_limits_are_reported_before_recovery():
-    """O310."""
     document = page(source_of(None, limits=LIMITS), "storez")
     assert document["limits"]["max_channels"] == 100
     assert (document["total_msgs"], document["total_bytes"]) == (0, 0)
 
 
+@pytest.mark.spec("O323")
 def test_reloaded_limits_are_reported():
-    """O323."""
     source = source_of(State(), limits=LIMITS)
     text_of(source, "storez")
     source.current = source.current.model_copy(update={"limits": StoreLimits(max_msgs=3)})
@@ -110,8 +110,8 @@ def test_reloaded_limits_are_reported():
     assert "channels" not in document["limits"]
 
 
+@pytest.mark.spec("O892")
 def test_work_queue_settings_appear_only_where_enabled():
-    """O892."""
     entry = ChannelLimits(remove_acked=False, min_age_ns=0, refuse_when_full=True, single_active=True)
     limits = StoreLimits(
         remove_acked=True, min_age_ns=5, channels={"a": entry, "b": ChannelLimits(keep_for=("d", '"'))}

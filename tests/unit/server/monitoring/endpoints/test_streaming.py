@@ -23,14 +23,15 @@ def answered(path, query="", state=None) -> EndpointResponse:
     return answer
 
 
+@pytest.mark.spec("O303")
 @pytest.mark.parametrize(
     "path", ["/", "", "/varz", "/streamingz", "/Streaming", "/streamin", "streaming", "/x/streaming", "//streaming"]
 )
 def test_paths_outside_streaming_are_left_to_the_nats_server(path):
-    """O303."""
     assert pages(source_of(State())).respond(path, "") is None
 
 
+@pytest.mark.spec("O305")
 @pytest.mark.parametrize(
     "name",
     [
@@ -48,14 +49,13 @@ def test_paths_outside_streaming_are_left_to_the_nats_server(path):
     ],
 )
 def test_unknown_paths_under_streaming_get_404(name):
-    """O305."""
     for query in ("", "callback=f()", "x" * 9000):
         assert refused(source_of(State()), name, query) == (404, TEXT, "404 page not found\n")
 
 
+@pytest.mark.spec("O306")
 @pytest.mark.parametrize("name", JSON_PAGES)
 def test_json_responses_have_their_content_type_and_a_cors_header(name):
-    """O306."""
     path, _, query = name.partition("?")
     answer = answered(f"/streaming/{path}", query)
     assert (answer.status, answer.content_type) == (200, "application/json")
@@ -65,36 +65,37 @@ def test_json_responses_have_their_content_type_and_a_cors_header(name):
     assert json.dumps(json.loads(text), indent=2) == text
 
 
+@pytest.mark.spec("O307")
 @pytest.mark.parametrize("name", JSON_PAGES)
 def test_jsonp_wraps_the_document_and_has_no_cors_header(name):
-    """O307."""
     path, _, query = name.partition("?")
     answer = answered(f"/streaming/{path}", f"{query}&callback=my.f")
     assert (answer.status, answer.content_type, answer.headers) == (200, "application/javascript", ())
     assert "".join(answer.body) == f"my.f({text_of(source_of(busy().state), path, query)})"
 
 
+@pytest.mark.spec("O307")
 @pytest.mark.parametrize("name", JSON_PAGES)
 def test_invalid_callbacks_are_refused_without_being_echoed(name):
-    """O307."""
     path, _, query = name.partition("?")
     status, content_type, body = refused(source_of(busy().state), path, f"{query}&callback=alert(1)")
     assert (status, content_type) == (400, TEXT)
     assert body == "invalid parameter callback: must be 1 to 64 letters, digits or characters from _ . $ [ ]\n"
 
 
+@pytest.mark.spec("O307")
 def test_empty_callback_is_ignored():
-    """O307."""
     assert answered("/streaming/serverz", "callback=").content_type == "application/json"
 
 
+@pytest.mark.spec("O311")
 def test_long_queries_get_414():
-    """O311."""
     status, content_type, body = refused(source_of(State()), "channelsz", "channel=" + "x" * 9000)
     assert (status, content_type) == (414, TEXT)
     assert body == "the query is too long (maximum 8192 bytes)\n"
 
 
+@pytest.mark.spec("O308")
 @pytest.mark.parametrize(("path", "kind"), [("clientsz?client=", "Client"), ("channelsz?channel=", "Channel")])
 @pytest.mark.parametrize(
     ("name", "shown"),
@@ -108,7 +109,6 @@ def test_long_queries_get_414():
     ],
 )
 def test_unknown_channel_or_client_gets_a_plain_text_404(path, kind, name, shown):
-    """O308."""
     page_path, _, query = path.partition("?")
     answer = answered(f"/streaming/{page_path}", query + quote(name))
     assert (answer.status, answer.content_type) == (404, TEXT)
@@ -116,10 +116,10 @@ def test_unknown_channel_or_client_gets_a_plain_text_404(path, kind, name, shown
     assert answer.headers == (("X-Content-Type-Options", "nosniff"),)
 
 
+@pytest.mark.spec("O310")
 @pytest.mark.parametrize(("path", "kind"), [("clientsz?client=x", "Client"), ("channelsz?channel=x", "Channel")])
 @pytest.mark.parametrize("state", [None, busy().state])
 def test_unknown_name_gets_503_instead_of_404_during_recovery(path, kind, state):
-    """O310."""
     page_path, _, query = path.partition("?")
     source = source_of(state)
     source.rest = replace(source.rest, is_caught_up=False)
@@ -130,21 +130,21 @@ def test_unknown_name_gets_503_instead_of_404_during_recovery(path, kind, state)
     )
 
 
+@pytest.mark.spec("O310")
 @pytest.mark.parametrize("name", ["serverz", "storez", "clientsz", "channelsz"])
 def test_endpoints_respond_before_recovery(name):
-    """O310."""
     assert page(source_of(None), name)["cluster_id"] == "orders"
 
 
+@pytest.mark.spec("O328", "O332")
 def test_parameters_of_other_endpoints_are_ignored():
-    """O328, O332."""
     assert page(source_of(busy().state), "channelsz", "client=shop")["total"] == 4
     assert page(source_of(busy().state), "clientsz", "channel=orders")["total"] == 2
 
 
+@pytest.mark.spec("O316")
 @pytest.mark.parametrize("state", ServerState)
 def test_is_ft_active_returns_200_only_on_the_active_server(state):
-    """O316."""
     source = source_of(State())
     source.process = replace(source.process, state=state)
     answer = pages(source).respond("/streaming/isFTActive", "x=1")
@@ -170,8 +170,8 @@ class Links(HTMLParser):
         self.ids += [value for key, value in attrs if key == "id"]
 
 
+@pytest.mark.spec("O315")
 def test_index_links_to_the_endpoints_even_behind_a_path_prefix():
-    """O315."""
     answer = answered("/streaming")
     assert (answer.status, answer.content_type) == (200, "text/html; charset=utf-8")
     found = Links()

@@ -73,14 +73,15 @@ PLAIN = """\
   }"""
 
 
+@pytest.mark.spec("O340")
 def test_entry_has_its_keys_in_order_and_indented(machine):
-    """O340."""
     machine.apply(subscribe(1, durable="d", last_sent=4))
     texts = SubscriptionWriter("  ")
     (entry,) = entries_of(texts, machine.state)
     assert texts.fragment(entry).text == PLAIN
 
 
+@pytest.mark.spec("O340")
 @pytest.mark.parametrize(
     ("durable", "queue_group", "names", "is_durable"),
     [
@@ -93,13 +94,13 @@ def test_entry_has_its_keys_in_order_and_indented(machine):
 def test_empty_names_are_omitted_and_queue_name_includes_the_durable_name(
     machine, durable, queue_group, names, is_durable
 ):
-    """O340."""
     machine.apply(subscribe(1, durable=durable, queue_group=queue_group))
     (one,) = shown(machine)
     assert {key: one[key] for key in ("durable_name", "queue_name") if key in one} == names
     assert one["is_durable"] is is_durable
 
 
+@pytest.mark.spec("O340")
 @pytest.mark.parametrize(
     ("last_sent", "floor", "acked", "pending", "is_stalled"),
     [
@@ -115,13 +116,12 @@ def test_empty_names_are_omitted_and_queue_name_includes_the_durable_name(
     ],
 )
 def test_plain_subscription_reports_its_pending_count_and_stall(machine, last_sent, floor, acked, pending, is_stalled):
-    """O340."""
     machine.apply(subscribe(1, last_sent=4), Progress(1, last_sent, floor, acked))
     assert figures(machine) == [(last_sent, pending, is_stalled)]
 
 
+@pytest.mark.spec("O340")
 def test_queue_members_report_their_own_pending_and_the_groups_last_sent(machine):
-    """O340."""
     machine.apply(
         subscribe(1, queue_group="q"),
         subscribe(2, queue_group="q", client_id="you"),
@@ -133,9 +133,9 @@ def test_queue_members_report_their_own_pending_and_the_groups_last_sent(machine
     assert figures(machine) == [(14, 9, False), (14, 2, False), (14, 0, False)]
 
 
+@pytest.mark.spec("O340", "B267")
 @pytest.mark.parametrize("options", [{}, {"durable": "d"}, {"group": "g"}, {"durable": "d", "group": "g"}])
 def test_removed_message_counts_as_pending_until_its_redelivery_is_due(options):
-    """O340, B267."""
     with leading(limits=StoreLimits(max_msgs=3)) as leader:
         me = leader.client()
         me.subscribe("foo", "in", max_in_flight=5, ack_wait_s=4, **options)
@@ -149,8 +149,8 @@ def test_removed_message_counts_as_pending_until_its_redelivery_is_due(options):
         assert figures(leader.store) == [(10, 3, False), (5, 5, True)]
 
 
+@pytest.mark.spec("O342")
 def test_messages_removed_before_delivery_are_reported_as_lost():
-    """O342."""
     with leading(limits=StoreLimits(max_msgs=3)) as leader:
         me = leader.client()
         me.subscribe("foo", "in", max_in_flight=1)
@@ -166,8 +166,8 @@ def test_messages_removed_before_delivery_are_reported_as_lost():
         assert [one["lost_count"] for one in shown(leader.store)] == [0, 7, 7]
 
 
+@pytest.mark.spec("O335", "O340")
 def test_pending_messages_of_a_departed_member_count_for_the_others(machine):
-    """O335, O340."""
     machine.apply(
         subscribe(1, queue_group="q"),
         subscribe(2, queue_group="q"),
@@ -178,8 +178,8 @@ def test_pending_messages_of_a_departed_member_count_for_the_others(machine):
     assert sum(pending for _, pending, _ in figures(machine)) == 5
 
 
+@pytest.mark.spec("O340")
 def test_durable_and_non_durable_group_of_one_name_have_separate_progress(machine):
-    """O340."""
     machine.apply(
         subscribe(1, queue_group="q"),
         subscribe(2, queue_group="q", durable="d"),
@@ -189,15 +189,15 @@ def test_durable_and_non_durable_group_of_one_name_have_separate_progress(machin
     assert figures(machine) == [(3, 3, False), (1, 1, False)]
 
 
+@pytest.mark.spec("O334", "O340")
 def test_offline_durable_is_listed_with_its_last_client(machine):
-    """O334, O340."""
     machine.apply(subscribe(1, durable="d"), Progress(1, 3, 1, ()), CloseClient("me"))
     (one,) = shown(machine)
     assert (one["client_id"], one["is_offline"], one["last_sent"], one["pending_count"]) == ("me", True, 3, 2)
 
 
+@pytest.mark.spec("O321", "O334", "O340")
 def test_offline_durable_group_is_listed_as_its_last_member(machine):
-    """O321, O334, O340."""
     machine.apply(
         subscribe(1, queue_group="q", durable="d"),
         subscribe(2, queue_group="q", durable="d"),
@@ -222,8 +222,8 @@ def test_offline_durable_group_is_listed_as_its_last_member(machine):
     ]
 
 
+@pytest.mark.spec("O316", "O334")
 def test_resumed_group_is_listed_only_through_its_new_member(machine):
-    """O316, O334."""
     machine.apply(
         subscribe(1, queue_group="q", durable="d"),
         group_progress(1, 3, "111"),
@@ -233,15 +233,16 @@ def test_resumed_group_is_listed_only_through_its_new_member(machine):
     assert [(one["client_id"], one["pending_count"]) for one in shown(machine)] == [("you", 3)]
 
 
+@pytest.mark.spec("O321")
 @pytest.mark.parametrize("end", [Unsubscribe(1), CloseSubscription(1)])
 def test_non_durable_group_without_members_is_not_listed(machine, end):
-    """O321."""
     machine.apply(subscribe(1, queue_group="q"), end)
     assert shown(machine) == []
 
 
+@pytest.mark.spec("O334")
 def test_subscriptions_are_followed_by_offline_durables_and_then_by_each_queue_group():
-    """O334: KEDA decodes each poll over the last, so a plain entry must not take the index of a member that left."""
+    """KEDA decodes each poll over the last, so a plain entry must not take the index of a member that left."""
     machine = busy()
     machine.apply(CloseSubscription(6), subscribe(8, channel_id=ORDERS, client_id="shop", inbox="in.8"))
     for number, name in ((9, "others"), (10, "workers")):
@@ -250,8 +251,8 @@ def test_subscriptions_are_followed_by_offline_durables_and_then_by_each_queue_g
     assert listed == ["in.1", "in.3", "in.8", "in.2", "in.4", "in.5", "in.10", "in.9", "in.6"]
 
 
+@pytest.mark.spec("O311", "O332")
 def test_entries_are_still_written_if_their_channel_is_deleted_after_the_lookup():
-    """O311, O332."""
     machine = busy()
     texts = SubscriptionWriter("")
     entries = entries_of(texts, machine.state, ORDERS)
@@ -261,8 +262,8 @@ def test_entries_are_still_written_if_their_channel_is_deleted_after_the_lookup(
     assert [one["inbox"] for one in gone] == ["in.1", "in.3", "in.2", "in.4", "in.5", "in.6"]
 
 
+@pytest.mark.spec("O311")
 def test_many_subscriptions_are_looked_up_in_slices():
-    """O311."""
     machine = Machine(*SETUP, CreateChannel(2, "bar", OVERHEAD))
     machine.apply(*(subscribe(number) for number in range(1, SLICE_SIZE + 3)))
     channel = machine.state.channels_by_id[1]
@@ -274,8 +275,8 @@ def test_many_subscriptions_are_looked_up_in_slices():
     assert [one.subscription_id for one in entries] == [*range(1, SLICE_SIZE + 1), SLICE_SIZE + 2]
 
 
+@pytest.mark.spec("O311")
 def test_many_groups_are_looked_up_in_slices():
-    """O311."""
     machine = Machine(*SETUP)
     machine.apply(
         *(subscribe(number, queue_group=f"q{number}", durable="d") for number in range(1, SLICE_SIZE + 3)),
@@ -290,8 +291,8 @@ def test_many_groups_are_looked_up_in_slices():
     assert [one.group_id for one in entries] == [*range(1, SLICE_SIZE + 1), SLICE_SIZE + 2]
 
 
+@pytest.mark.spec("O311")
 def test_cost_of_counting_pending_messages_is_charged_once_per_group(machine):
-    """O311."""
     machine.apply(
         *(subscribe(number, queue_group="q") for number in range(1, 4)), group_progress(1, 20, "12312312312312312312")
     )
@@ -301,8 +302,8 @@ def test_cost_of_counting_pending_messages_is_charged_once_per_group(machine):
     assert later == [FORMAT_US, FORMAT_US]
 
 
+@pytest.mark.spec("O311")
 def test_estimated_cost_grows_with_the_number_of_acked_ranges(machine):
-    """O311."""
     machine.apply(subscribe(1), subscribe(2), Progress(2, 20, 0, ((2, 2), (4, 4), (6, 6))))
     texts = SubscriptionWriter("")
     plain, ranged = [texts.fragment(one).cost_us for one in entries_of(texts, machine.state)]

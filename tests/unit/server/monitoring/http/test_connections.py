@@ -96,9 +96,9 @@ def parsed(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return sizes
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.asyncio
 async def test_input_is_parsed_in_bounded_pieces(parsed: list[int]) -> None:
-    """O311."""
     request = b"GET /streaming/small HTTP/1.1\r\nHost: x\r\n\r\n"
     async with serving() as server, Client(server.port) as client:
         client.send(request * 300)
@@ -107,9 +107,10 @@ async def test_input_is_parsed_in_bounded_pieces(parsed: list[int]) -> None:
     assert max(parsed) <= READ_BYTES
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.asyncio
 async def test_request_body_is_not_parsed(parsed: list[int]) -> None:
-    """O311: a body in one-byte chunks could keep the event loop busy indefinitely."""
+    """A body in one-byte chunks could keep the event loop busy indefinitely."""
     chunks = b"1\r\na\r\n" * 200
     async with serving() as server, Client(server.port) as client:
         client.ask("/streaming/small", "POST", "Transfer-Encoding: chunked")

@@ -54,9 +54,9 @@ async def test_events_are_produced_once_for_all_readers() -> None:
         assert [await next_event(one) for _ in range(20)] == [*range(1, 21)]
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.asyncio
 async def test_no_events_are_produced_without_readers() -> None:
-    """O311."""
     pages = Events()
     async with serving(pages, limits=QUICK) as server:
         assert (await fetch(server.port, "/streaming/small")).status == 200
@@ -70,9 +70,9 @@ async def test_no_events_are_produced_without_readers() -> None:
             await until(lambda: not is_made())
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.asyncio
 async def test_reader_beyond_the_limit_is_refused_until_another_leaves() -> None:
-    """O311."""
     limits = HttpLimits(event_s=0.001, event_clients_max=1)
     async with serving(Events(), limits=limits) as server:
         async with Client(server.port) as client:
@@ -111,9 +111,9 @@ async def test_stop_ends_a_stream_that_is_still_starting() -> None:
                 await server.stop()
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.asyncio
 async def test_stalled_reader_is_disconnected_without_affecting_others() -> None:
-    """O311."""
     pages = Events(size=1 << 14)  # the kernel cuts off a reader too if a stall leaves its receive buffer full
     limits = HttpLimits(event_s=0.02, write_s=2.0)
     async with (

@@ -16,6 +16,7 @@ def with_cookie(head_bytes: int) -> bytes:
     return (START + b"Cookie: ").ljust(head_bytes - 4, b"x") + b"\r\n\r\n"
 
 
+@pytest.mark.spec("O312")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("sent", "status"),
@@ -44,7 +45,6 @@ def with_cookie(head_bytes: int) -> bytes:
     ],
 )
 async def test_request_limits_and_syntax_follow_the_original(sent: bytes, status: int) -> None:
-    """O312."""
     async with serving() as server, Client(server.port) as client:
         client.send(sent)
         assert (await client.reply()).status == status
@@ -100,6 +100,7 @@ def test_request_is_parsed_when_it_arrives_byte_by_byte() -> None:
     assert list(parser.requests) == [HttpRequest("GET", "/%C3%A9", "1.0", {"host": "b"})]
 
 
+@pytest.mark.spec("O305")
 @pytest.mark.parametrize(
     "lines",
     [
@@ -110,7 +111,7 @@ def test_request_is_parsed_when_it_arrives_byte_by_byte() -> None:
     ],
 )
 def test_bytes_after_a_request_with_ambiguous_body_length_are_not_parsed(lines: bytes) -> None:
-    """O305: an HTTP proxy might disagree about where the body ends, which would allow request smuggling."""
+    """An HTTP proxy might disagree about where the body ends, which would allow request smuggling."""
     parser = RequestParser(HttpLimits())
     parser.feed(memoryview(START + lines + b"\r\n\r\n" + START + b"\r\n"))
     assert [request.keeps_alive for request in parser.requests] == [False]

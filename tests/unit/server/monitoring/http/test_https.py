@@ -22,11 +22,11 @@ def trusting() -> tuple[ssl.SSLContext, ssl.SSLContext]:
     return server, client
 
 
+@pytest.mark.spec("O302")
 @pytest.mark.asyncio
 async def test_requests_and_responses_of_any_size_share_one_tls_connection(
     trusting: tuple[ssl.SSLContext, ssl.SSLContext],
 ) -> None:
-    """O302."""
     pages = Pages()
     pages.pages["/streaming/huge"] = Producer(200, "x" * CHUNK_BYTES).page
     query = "".join(map(str, range(2000)))
@@ -38,9 +38,9 @@ async def test_requests_and_responses_of_any_size_share_one_tls_connection(
             assert len((await client.reply()).body) == size
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.asyncio
 async def test_tls_client_that_does_not_read_is_disconnected(trusting: tuple[ssl.SSLContext, ssl.SSLContext]) -> None:
-    """O311."""
     pages = Pages()
     producer = Producer(800, "x" * CHUNK_BYTES)
     pages.pages["/streaming/huge"] = producer.page
@@ -82,11 +82,12 @@ async def test_stop_does_not_wait_for_a_pending_handshake(trusting: tuple[ssl.SS
         assert await silent.end() == b""
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.asyncio
 async def test_event_stream_ends_when_a_client_with_pipelined_requests_disconnects(
     trusting: tuple[ssl.SSLContext, ssl.SSLContext],
 ) -> None:
-    """O311: the server normally stops reading from a connection that has many pipelined requests.
+    """The server normally stops reading from a connection that has many pipelined requests.
 
     It must keep reading during an event stream, because asyncio does not report the disconnect of a paused TLS
     connection.

@@ -45,17 +45,17 @@ def key_file(certificate: trustme.LeafCert, tmp_path: Path) -> str:
     return str(path)
 
 
+@pytest.mark.spec("O300")
 @pytest.mark.asyncio
 async def test_port_minus_one_selects_a_free_port() -> None:
-    """O300."""
     with await listen(HOST, -1) as listener:
         assert listener.getsockname()[0] == HOST
         assert is_served(listener.getsockname()[1])
 
 
+@pytest.mark.spec("O302")
 @pytest.mark.asyncio
 async def test_port_in_use_gives_the_originals_error() -> None:
-    """O302."""
     with await listen(HOST, -1) as listener:
         port = listener.getsockname()[1]
         with pytest.raises(MonitorPortError) as caught:
@@ -86,36 +86,36 @@ async def test_ipv6_address_is_bound_and_shown_in_brackets() -> None:
             await listen("::1", port)
 
 
+@pytest.mark.spec("O302")
 @pytest.mark.asyncio
 @pytest.mark.linux
 async def test_non_local_address_gives_the_systems_error() -> None:
-    """O302."""
     with pytest.raises(MonitorPortError, match=r"listen tcp 192\.0\.2\.1:8222: bind: cannot assign requested address$"):
         await listen("192.0.2.1", 8222)
 
 
+@pytest.mark.spec("O302")
 @pytest.mark.asyncio
 async def test_unknown_host_is_named_in_the_error() -> None:
-    """O302."""
     with pytest.raises(MonitorPortError, match=r"listen tcp: lookup no-such-host\.invalid: no such host$"):
         await listen("no-such-host.invalid", 8222)
 
 
+@pytest.mark.spec("O302")
 def test_clients_need_no_certificate(cert_file: str, key_file: str) -> None:
-    """O302."""
     context = tls_context(cert_file, key_file)
     assert context.verify_mode == ssl.CERT_NONE
     assert context.minimum_version == ssl.TLSVersion.TLSv1_2
 
 
+@pytest.mark.spec("O302")
 def test_weak_certificate_is_accepted(tmp_path: Path) -> None:
-    """O302."""
     weak = write_weak_certificate(tmp_path, "stan.example")
     assert tls_context(weak.cert, weak.key).verify_mode == ssl.CERT_NONE
 
 
+@pytest.mark.spec("O302")
 def test_missing_certificate_or_key_file_is_named(cert_file: str, tmp_path: Path) -> None:
-    """O302."""
     missing = str(tmp_path / "missing.pem")
     with pytest.raises(MonitorCertificateError, match=f"HTTPS monitoring: {missing}: no such file or directory$"):
         tls_context(cert_file, missing)
@@ -149,9 +149,9 @@ def test_encrypted_key_is_refused_without_a_password_prompt(
         tls_context(cert_file, str(path))
 
 
+@pytest.mark.spec("O302")
 @pytest.mark.asyncio
 async def test_port_taken_between_bind_and_listen_is_reported_as_in_use() -> None:
-    """O302."""
     first = await MonitoringPort.bind(HOST, -1, None)
     second = await MonitoringPort.bind(HOST, first.number, None)
     with first.socket, second.socket:

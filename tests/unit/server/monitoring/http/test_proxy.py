@@ -29,10 +29,10 @@ def page_headers(reply: Reply) -> dict[str, str]:
     return {name: reply.headers[name] for name in names if name in reply.headers}
 
 
+@pytest.mark.spec("O303")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("page", PAGES)
 async def test_nats_endpoints_are_proxied(monitored: int, page: str) -> None:
-    """O303."""
     async with serving(has_child=True, child_port=lambda: monitored) as server:
         direct, proxied = await fetch(monitored, page), await fetch(server.port, page)
     assert (proxied.status, proxied.headers["content-type"]) == (200, "application/json")
@@ -40,6 +40,7 @@ async def test_nats_endpoints_are_proxied(monitored: int, page: str) -> None:
     assert json.loads(proxied.body).keys() == json.loads(direct.body).keys()
 
 
+@pytest.mark.spec("O303")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     "target",
@@ -55,7 +56,6 @@ async def test_nats_endpoints_are_proxied(monitored: int, page: str) -> None:
 )
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
 async def test_status_headers_and_body_are_passed_on_unchanged(monitored: int, target: str, method: str) -> None:
-    """O303."""
     async with serving(has_child=True, child_port=lambda: monitored) as server:
         direct, proxied = await fetch(monitored, target, method), await fetch(server.port, target, method)
     assert proxied.status == direct.status
@@ -67,9 +67,9 @@ async def test_status_headers_and_body_are_passed_on_unchanged(monitored: int, t
     assert proxied.body == direct.body
 
 
+@pytest.mark.spec("O303", "O304")
 @pytest.mark.asyncio
 async def test_healthz_is_proxied_unless_kind_is_given(monitored: int) -> None:
-    """O303, O304."""
     async with serving(has_child=True, child_port=lambda: monitored) as server:
         theirs = await fetch(server.port, "/healthz?js-server-only=true")
         ours = await fetch(server.port, "/healthz?kind=no")
@@ -78,9 +78,9 @@ async def test_healthz_is_proxied_unless_kind_is_given(monitored: int) -> None:
     assert "must be one of live, ready" in ours.text
 
 
+@pytest.mark.spec("O303")
 @pytest.mark.asyncio
 async def test_proxy_returns_502_until_the_child_is_back_on_its_new_port(monitored: int) -> None:
-    """O303."""
     port = 0
     async with serving(has_child=True, child_port=lambda: port) as server, Client(server.port) as client:
 
@@ -132,6 +132,7 @@ async def head(reader: asyncio.StreamReader) -> bytes:
     return await reader.readuntil(b"\r\n\r\n")
 
 
+@pytest.mark.spec("O303")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("target", "line"),
@@ -143,7 +144,6 @@ async def head(reader: asyncio.StreamReader) -> bytes:
     ],
 )
 async def test_only_path_and_query_are_forwarded_to_the_child(target: str, line: bytes) -> None:
-    """O303."""
     seen = b""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -245,6 +245,7 @@ async def test_large_response_is_proxied_with_backpressure() -> None:
     assert written < size
 
 
+@pytest.mark.spec("O303")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("answer", "reason"),
@@ -256,7 +257,6 @@ async def test_large_response_is_proxied_with_backpressure() -> None:
     ],
 )
 async def test_invalid_http_from_the_child_gives_502(answer: bytes, reason: str) -> None:
-    """O303."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await head(reader)
@@ -289,9 +289,9 @@ class Hanging:
         self.left += 1
 
 
+@pytest.mark.spec("O303")
 @pytest.mark.asyncio
 async def test_hanging_child_gives_502_and_blocks_no_other_endpoint() -> None:
-    """O303."""
     child = Hanging()
     async with (
         upstream(child.serve) as port,
@@ -323,9 +323,9 @@ async def test_request_to_the_child_is_cancelled_when_the_client_disconnects() -
         await until(lambda: child.left)
 
 
+@pytest.mark.spec("O303")
 @pytest.mark.asyncio
 async def test_connections_to_a_hanging_child_are_limited() -> None:
-    """O303."""
     child = Hanging()
     limits = HttpLimits(child_connections_max=2, child_connect_s=0.3, child_read_s=1)
     async with upstream(child.serve) as port, serving(has_child=True, child_port=lambda: port, limits=limits) as server:

@@ -18,9 +18,9 @@ HEAD_PIECES = CHUNK_BYTES // 1000 + 1
 """The number of `Producer` chunks after which a response counts as long."""
 
 
+@pytest.mark.spec("O305", "O306")
 @pytest.mark.asyncio
 async def test_request_reaches_the_endpoint_and_its_response_the_client() -> None:
-    """O305, O306."""
     pages = Pages()
     async with serving(pages) as server:
         reply = await fetch(server.port, "/streaming/serverz?a=%20&b")
@@ -80,9 +80,9 @@ async def test_non_ascii_text_is_sent_as_utf8() -> None:
     assert reply.body == "\u00fc\u4e2d".encode()
 
 
+@pytest.mark.spec("O316")
 @pytest.mark.asyncio
 async def test_connection_is_reusable_after_a_204() -> None:
-    """O316."""
     async with serving() as server, Client(server.port) as client:
         client.ask("/streaming/nothing")
         assert (await client.reply()).status == 204
@@ -100,28 +100,28 @@ async def test_metrics_endpoint_gets_the_raw_query() -> None:
     assert pages.metrics_queries == ["name=a%20b"]
 
 
+@pytest.mark.spec("O304")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("target", ["/healthz", "/healthz?kind=ready", "/healthz?kind=live"])
 async def test_plain_healthz_is_served_with_an_external_nats_server(target: str) -> None:
-    """O304."""
     async with serving() as server:
         reply = await fetch(server.port, target)
     assert (reply.status, reply.body) == (200, b'{"status":"ok"}')
     assert reply.headers["content-type"] == "application/json"
 
 
+@pytest.mark.spec("O305")
 @pytest.mark.asyncio
 async def test_unknown_streaming_path_gets_the_originals_404() -> None:
-    """O305."""
     async with serving() as server:
         reply = await fetch(server.port, "/streaming/")
     assert (reply.status, reply.body) == (404, b"404 page not found\n")
     assert reply.headers["content-type"] == "text/plain; charset=utf-8"
 
 
+@pytest.mark.spec("O304")
 @pytest.mark.asyncio
 async def test_probe_paths_succeed_and_others_get_404_with_an_external_nats_server() -> None:
-    """O304."""
     async with serving() as server:
         assert [(await fetch(server.port, path)).status for path in ("/", "/varz", "/connz")] == [200] * 3
         reply = await fetch(server.port, "/other")
@@ -130,10 +130,10 @@ async def test_probe_paths_succeed_and_others_get_404_with_an_external_nats_serv
     assert reply.text.count("\n") == 1
 
 
+@pytest.mark.spec("O306", "O307")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("path", ["/varz", "/healthz"])
 async def test_cors_and_jsonp_work_with_an_external_nats_server(path: str) -> None:
-    """O306, O307."""
     async with serving() as server:
         plain, script, invalid = [
             await fetch(server.port, path + query) for query in ("", "?callback=f", "?callback=<")
@@ -143,21 +143,21 @@ async def test_cors_and_jsonp_work_with_an_external_nats_server(path: str) -> No
     assert invalid.status == 400
 
 
+@pytest.mark.spec("O305")
 @pytest.mark.asyncio
 async def test_base_path_does_not_apply_to_streaming_endpoints() -> None:
-    """O305."""
     async with serving(base_path="/nats") as server:
         assert (await fetch(server.port, "/streaming/small")).body == b"small"
         assert (await fetch(server.port, "/metrics")).status == 200
         assert (await fetch(server.port, "/nats/streaming/small")).status == 404
 
 
+@pytest.mark.spec("O305")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     "target", ["/streaming/small", "/streaming/long", "/metrics", "/healthz", "/varz", "/streaming/nothing"]
 )
 async def test_head_returns_the_headers_of_get_without_a_body(target: str) -> None:
-    """O305."""
     pages = Pages()
     long = Producer(1000, costs_ns=TIME_SLICE_NS)
     pages.pages["/streaming/long"] = long.page
@@ -174,22 +174,22 @@ async def test_head_returns_the_headers_of_get_without_a_body(target: str) -> No
     assert produced <= HEAD_PIECES
 
 
+@pytest.mark.spec("O305")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE", "CONNECT", "get", "X-PROBE"])
 async def test_every_method_except_connect_is_served(method: str) -> None:
-    """O305."""
     async with serving() as server:
         reply = await fetch(server.port, "/streaming/small" if method != "CONNECT" else "host:80", method)
     assert reply.status == (405 if method == "CONNECT" else 200)
 
 
+@pytest.mark.spec("O305")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     "lines", [("Content-Length: 3", "", "abc"), ("Transfer-Encoding: chunked", "", "3\r\nabc\r\n0", "")]
 )
 @pytest.mark.parametrize("method", ["GET", "HEAD", "POST"])
 async def test_request_body_is_ignored_and_the_connection_closed(method: str, lines: tuple[str, ...]) -> None:
-    """O305."""
     pages = Pages()
     async with serving(pages) as server, Client(server.port) as client:
         client.ask("/streaming/small", method, *lines)
@@ -200,18 +200,19 @@ async def test_request_body_is_ignored_and_the_connection_closed(method: str, li
     assert pages.asked == ["/streaming/small"]
 
 
+@pytest.mark.spec("O305")
 @pytest.mark.asyncio
 async def test_only_options_may_have_an_asterisk_as_its_target() -> None:
-    """O305."""
     async with serving() as server:
         options, get = await fetch(server.port, "*", "OPTIONS"), await fetch(server.port, "*")
     assert (options.status, options.body, get.status) == (200, b"", 400)
 
 
+@pytest.mark.spec("O313")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("has_child", [False, True])
 async def test_path_with_a_leading_double_slash_is_redirected_to_a_single_slash(has_child: bool) -> None:
-    """O313: the Prometheus exporter sends such a path if its configured URL ends with a slash."""
+    """The Prometheus exporter sends such a path if its configured URL ends with a slash."""
     async with serving(has_child=has_child) as server, Client(server.port) as client:
         client.ask("//streaming/serverz?subs=1")
         redirect = await client.reply()
@@ -343,10 +344,10 @@ async def ticks(loop_turns: list[int]) -> None:
         await asyncio.sleep(0)
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("readers", [1, 4])
 async def test_chunks_produced_per_loop_iteration_are_bounded(readers: int) -> None:
-    """O311."""
     turns = [0]
     made_in: list[int] = []
     pages = Pages()
@@ -369,9 +370,9 @@ async def test_chunks_produced_per_loop_iteration_are_bounded(readers: int) -> N
     assert len(made_in) == 100 * readers
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.asyncio
 async def test_large_response_is_produced_only_as_fast_as_it_is_read() -> None:
-    """O311."""
     pages = Pages()
     producer = Producer(800, "x" * CHUNK_BYTES)
     pages.pages["/streaming/huge"] = producer.page
@@ -402,9 +403,9 @@ async def test_response_has_an_overall_timeout() -> None:
         assert (await fetch(server.port, "/streaming/small")).status == 200
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.asyncio
 async def test_response_generation_stops_when_the_client_disconnects() -> None:
-    """O311."""
     pages = Pages()
     producer = Producer(10**9)
     pages.pages["/streaming/endless"] = producer.page
@@ -454,9 +455,9 @@ async def test_request_that_waits_too_long_for_a_large_response_gets_503() -> No
     assert reply.text == "503 too many concurrent large responses, try again later\n"
 
 
+@pytest.mark.spec("O302")
 @pytest.mark.asyncio
 async def test_port_in_use_fails_the_second_server_only() -> None:
-    """O302."""
     async with serving() as first:
         with pytest.raises(MonitorPortError, match=f"listen tcp {HOST}:{first.port}: bind: address already in use$"):
             async with serving(port=first.port):

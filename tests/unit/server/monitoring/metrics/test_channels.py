@@ -46,6 +46,7 @@ def families() -> dict[str, Family]:
 # ---- channels
 
 
+@pytest.mark.spec("O333", "O336")
 @pytest.mark.parametrize(
     ("names", "orders", "invoices", "audit", "expired"),
     [
@@ -56,7 +57,6 @@ def families() -> dict[str, Family]:
     ],
 )
 def test_every_channel_has_a_sample_even_if_empty(families, names, orders, invoices, audit, expired):
-    """O333, O336."""
     expected = {("orders",): orders, ("invoices",): invoices, ("audit",): audit, ("expired",): expired}
     assert [families[name].values("channel") for name in names] == [expected] * len(names)
 
@@ -80,6 +80,7 @@ def test_channel_counters_are_omitted_until_the_node_has_caught_up_with_the_log(
 # ---- subscriptions, as the exporter has them
 
 
+@pytest.mark.spec("O334", "O335")
 @pytest.mark.parametrize(
     ("name", "one", "offline", "online", "first", "second", "paid", "late"),
     [
@@ -91,7 +92,6 @@ def test_channel_counters_are_omitted_until_the_node_has_caught_up_with_the_log(
 def test_every_subscription_member_and_offline_group_has_a_sample(
     families, name, one, offline, online, first, second, paid, late
 ):
-    """O334, O335."""
     assert families[name].values(*BY_SUBSCRIPTION) == {
         ("orders", "shop", "in.1", "", ""): one,
         ("orders", "gone", "in.2", "", "d"): offline,
@@ -109,8 +109,8 @@ def test_queue_name_is_split_into_durable_and_queue_labels(families):
     assert not any(":" in label for key in found for label in key)
 
 
+@pytest.mark.spec("O340")
 def test_durable_and_offline_labels_are_true_or_false(families):
-    """O340."""
     found = families["nss_chan_subs_last_sent"].values("inbox", "is_durable", "is_offline")
     assert set(found) == {
         ("in.1", "false", "false"),
@@ -183,8 +183,8 @@ def test_group_is_stalled_only_if_every_member_is_at_max_in_flight(slots, stalle
     assert found["stan_subscription_pending_messages"].value() == len(slots.replace("0", ""))
 
 
+@pytest.mark.spec("O342")
 def test_messages_removed_by_limits_count_as_lost_not_as_lag():
-    """O342."""
     machine = Machine(CreateChannel(1, "foo", OVERHEAD), connect("me"), subscribe(1, durable="d"), CloseClient("me"))
     lags, losses = [], []
     for step in (None, Expire(1, 5), Progress(1, 2, 0, ()), Progress(1, 6, 0, ()), Expire(1, 11)):
@@ -220,8 +220,8 @@ def test_subscription_metrics_can_be_omitted(families):
     assert found == {name: family for name, family in families.items() if name in found}
 
 
+@pytest.mark.spec("O321", "O336")
 def test_totals_sum_up_the_state():
-    """O321, O336."""
     assert whole(parts(busy().state))[1] == StateTotals(
         channels=4, messages=13, counted_bytes=13 * MESSAGE_BYTES, subscriptions=7, clients=2
     )
@@ -261,24 +261,24 @@ def test_special_characters_in_names_are_escaped():
 # ---- chunks
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.parametrize("count", [1, SLICE_SIZE, SLICE_SIZE + 1, 3 * SLICE_SIZE])
 def test_every_subscription_appears_once_across_slices(count):
-    """O311."""
     found = shown(crowded(count).state)
     expected = {(f"d{one}",) for one in range(1, count + 1)}
     assert set(found["nss_chan_subs_pending_count"].values("durable_name")) == expected
     assert set(found["stan_subscription_members"].values("durable_name")) == expected
 
 
+@pytest.mark.spec("O311")
 def test_every_channel_appears_once_across_slices():
-    """O311."""
     machine = Machine(*(CreateChannel(one, f"c{one}", OVERHEAD) for one in range(1, 2 * SLICE_SIZE + 2)))
     expected = {(f"c{one}",) for one in range(1, 2 * SLICE_SIZE + 2)}
     assert set(shown(machine.state)["nss_chan_msgs_total"].values("channel")) == expected
 
 
+@pytest.mark.spec("O311")
 def test_many_subscriptions_are_sent_in_many_chunks():
-    """O311."""
     state = crowded(10 * SLICE_SIZE).state
     few, many = pieces(parts(crowded(1).state)), pieces(parts(state))
     assert len(few) == 1
@@ -287,8 +287,8 @@ def test_many_subscriptions_are_sent_in_many_chunks():
     assert "" in many  # lookups yield empty chunks
 
 
+@pytest.mark.spec("O311")
 def test_changes_during_a_scrape_do_not_alter_its_output():
-    """O311."""
     machine = busy()
     machine.state.next_channel_id = 5
     before = whole(parts(machine.state))
@@ -300,8 +300,8 @@ def test_changes_during_a_scrape_do_not_alter_its_output():
     assert stored.channels == 4
 
 
+@pytest.mark.spec("O311")
 def test_deleting_a_channel_during_a_scrape_does_not_break_it(monkeypatch):
-    """O311."""
     monkeypatch.setattr(channels, "CHUNK_US", 0)
     machine = busy()
     running = parts(machine.state)
@@ -318,9 +318,9 @@ def test_deleting_a_channel_during_a_scrape_does_not_break_it(monkeypatch):
     assert ("orders", "", "d", "paid", "6") in shown_groups
 
 
+@pytest.mark.spec("O646")
 @pytest.mark.parametrize("queue_group", ["", "workers"])
 def test_subscriptions_that_share_an_inbox_get_distinct_series(queue_group):
-    """O646."""
     machine = Machine(CreateChannel(1, "foo", OVERHEAD), connect("me"))
     machine.apply(*(subscribe(one, inbox=inbox, queue_group=queue_group) for one, inbox in enumerate("aaba", 1)))
     for metric in channels.NSS_SUBSCRIPTIONS:

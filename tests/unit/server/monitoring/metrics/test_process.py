@@ -64,9 +64,9 @@ def test_cpu_time_increases_with_work():
     assert read_process().cpu_s > before
 
 
+@pytest.mark.spec("O317")
 @pytest.mark.slow
 def test_child_process_is_included_and_its_cpu_time_kept_after_exit():
-    """O317."""
     script = "import time; x = b'x' * (100 << 20)\nwhile time.process_time() < 0.3: pass\nprint(flush=True); input()"
     with subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         child.stdout.readline()

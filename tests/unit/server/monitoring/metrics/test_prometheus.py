@@ -207,8 +207,8 @@ def test_nss_metrics_have_the_exporters_names_types_and_labels(source):
 # ---- the exporter's metrics
 
 
+@pytest.mark.spec("O321", "O322", "O336")
 def test_server_metrics_report_stored_totals_and_traffic(source):
-    """O321, O322, O336."""
     found = shown(source)
     assert {
         name: family.values("server_id")
@@ -243,8 +243,8 @@ def test_server_metrics_match_serverz(source):
     }
 
 
+@pytest.mark.spec("O334", "O335")
 def test_channel_and_subscription_metrics_match_channelsz(source):
-    """O334, O335."""
     found = shown(source)
     channels, subscriptions = {}, {}
     for channel in page(source, "channelsz", "subs=1")["channels"]:
@@ -264,11 +264,11 @@ def test_channel_and_subscription_metrics_match_channelsz(source):
         assert found[f"nss_chan_subs_{name}"].values(*_SUBSCRIPTION[2:]) == expected
 
 
+@pytest.mark.spec("O318", "O319")
 @pytest.mark.parametrize(
     ("zone", "start_time"), [("UTC", "2031-03-27T07:20:20Z"), ("EAST-2", "2031-03-27T09:20:20+02:00")]
 )
 def test_server_info_labels_describe_the_server(source, monkeypatch, zone, start_time):
-    """O318, O319."""
     with monkeypatch.context() as patch:
         patch.setenv("TZ", zone)
         time.tzset()
@@ -288,8 +288,8 @@ def test_server_info_labels_describe_the_server(source, monkeypatch, zone, start
     }
 
 
+@pytest.mark.spec("O319")
 def test_standalone_server_has_empty_role_labels(source):
-    """O319."""
     source.process = STANDALONE
     found = shown(source)
     assert found["nss_server_info"].labels()["role"] == ""
@@ -298,9 +298,9 @@ def test_standalone_server_has_empty_role_labels(source):
     assert found["stan_build_info"].labels()["node_id"] == ""
 
 
+@pytest.mark.spec("O318")
 @pytest.mark.parametrize("state", ServerState)
 def test_server_active_is_1_only_for_an_active_ft_server(source, state):
-    """O318."""
     source.process = replace(CLUSTERED, state=state)
     is_active = int(state == "FT_ACTIVE")
     assert shown(source)["nss_server_active"].values("server_id") == {(CLUSTERED.server_id,): is_active}
@@ -321,8 +321,8 @@ def test_build_info_has_version_commit_python_cluster_and_node(source):
     }
 
 
+@pytest.mark.spec("O474")
 def test_cluster_group_info_exists_only_with_a_cluster_group(source):
-    """O474."""
     labels = {"cluster_id": "orders", "cluster_group": "eu", "node_id": "b"}
     assert shown(source)["stan_cluster_group_info"].labels() == labels
     source.current = source_of(None).current
@@ -411,8 +411,9 @@ def test_each_peer_has_one_sample_and_no_negative_lag(source):
     assert found["stan_raft_peer_in_flight_bytes"].values("peer") == {("a",): 2048, ("c",): 0}
 
 
+@pytest.mark.spec("O646")
 def test_raft_peer_that_is_being_replaced_has_only_one_time_series(source):
-    """O646: the leader temporarily replicates to both the old node and its replacement, under one node ID."""
+    """The leader temporarily replicates to both the old node and its replacement, under one node ID."""
     peers = (PeerStatistics("a", False, 990, 991, 0), PeerStatistics("a", True, 10, 11, 0))
     source.rest = replace(INTERNALS, raft=replace(RAFT, members=("a", "b"), peers=peers))
     assert shown(source)["stan_raft_peer_up"].values("peer") == {("a",): 1}
@@ -427,6 +428,7 @@ def test_journal_sync_summary_has_only_sum_and_count(source):
     assert {suffix: value for (suffix, _), value in family.samples.items()} == {"_sum": 2.5, "_count": 50}
 
 
+@pytest.mark.spec("O304")
 @pytest.mark.parametrize(
     ("fact", "ready"),
     [
@@ -439,7 +441,6 @@ def test_journal_sync_summary_has_only_sum_and_count(source):
     ],
 )
 def test_ready_metric_matches_the_readiness_probe(source, fact, ready):
-    """O304."""
     source.process = replace(source.process, **fact)
     found = plain(source)
     assert found["stan_ready"] == ready
@@ -566,9 +567,9 @@ def test_special_characters_in_names_are_escaped():
     assert found["stan_build_info"].labels()["cluster_id"] == 'o"\\\n'
 
 
+@pytest.mark.spec("O311")
 @pytest.mark.slow
 def test_large_response_is_generated_lazily_in_chunks():
-    """O311."""
     machine = Machine(*(CreateChannel(one, f"c{one}", OVERHEAD) for one in range(1, 2001)))
     source = source_of(machine.state)
     body = iter(metrics(source, "", PROCESS).body)
@@ -591,8 +592,8 @@ def test_mirrors_and_sources_report_lag_health_and_losses(source):
     assert found["stan_jetstream_lost_messages_total"].values("stream") == {("A",): 0, ("B",): 0, ("C",): 3}
 
 
+@pytest.mark.spec("O359")
 def test_refused_publishes_are_reported_by_reason_and_full_channels_by_name(source):
-    """O359."""
     found = shown(source)
     counts = found["stan_refused_publishes_total"].values("reason")
     assert counts.pop(("channel_full",)) == 8

@@ -23,9 +23,9 @@ def found(leader: Leader, limits: StoreLimits | None = None) -> list[tuple[str, 
     return [(one.limit or one.kind, one.oldest, one.count) for one in survey.latest.backlogs]
 
 
+@pytest.mark.spec("O851")
 @pytest.mark.parametrize(("limit", "value"), [("max_msgs", 10), ("max_bytes", 100_000), ("max_age_ns", 100 * 10**9)])
 def test_only_the_offline_durable_near_a_limit_is_listed(limit, value):
-    """O851."""
     with leading(limits=StoreLimits(**{limit: value})) as leader:
         me = leader.client()
         for name, age_s in (("old", 85), ("new", 10)):
@@ -65,8 +65,8 @@ def cold(monkeypatch):
         yield source_of(leader)
 
 
+@pytest.mark.spec("O851")
 def test_second_survey_of_a_cold_store_knows_the_age_of_every_backlog(cold):
-    """O851."""
     watch = StatusWatch(cold)
     for _ in range(2):
         list(watch.view.survey())
@@ -91,9 +91,9 @@ def test_reading_of_ages_stops_during_an_outage(cold):
     assert len(list(survey.read_timestamps())) == LOADS_MAX
 
 
+@pytest.mark.spec("O852")
 @pytest.mark.parametrize("setting", ["dead.foo", "dead.{channel}"])
 def test_dead_letters_are_listed_until_a_durable_acks_them(setting):
-    """O852."""
     limits = StoreLimits(channels={"foo": ChannelLimits(max_deliveries=1, dead_letters=setting)})
     with leading(limits=limits) as leader:
         me = leader.client()

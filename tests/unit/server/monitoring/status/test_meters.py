@@ -116,6 +116,7 @@ def leader():
         yield leader
 
 
+@pytest.mark.spec("O986")
 @pytest.mark.parametrize(
     ("jobs_s", "max_in_flight", "ack_wait_s", "skips_repeats"),
     [
@@ -129,7 +130,6 @@ def leader():
     ],
 )
 def test_late_consumer_is_never_stuck_and_the_advice_cures_it(leader, jobs_s, max_in_flight, ack_wait_s, skips_repeats):
-    """O986."""
     backlog = int(min(100 * ack_wait_s, 600) * sum(1 / job_s for job_s in jobs_s))
     service = Service(leader, backlog, jobs_s, max_in_flight=max_in_flight, ack_wait_s=ack_wait_s)
     service.workers[0].skips_repeats = skips_repeats
@@ -151,8 +151,8 @@ def test_late_consumer_is_never_stuck_and_the_advice_cures_it(leader, jobs_s, ma
         assert late.suggested_max_in_flight * max(jobs_s) <= 0.6 * ack_wait_s
 
 
+@pytest.mark.spec("O986")
 def test_consumer_that_works_through_copies_is_not_stuck_even_if_surveys_are_rare(leader):
-    """O986."""
     service = Service(leader, 9, [1000], ack_wait_s=5)
     (worker,) = service.workers
     worker.client.ack(worker.record, 1)
@@ -162,13 +162,13 @@ def test_consumer_that_works_through_copies_is_not_stuck_even_if_surveys_are_rar
     assert service.run(2) == ["busy"]
 
 
+@pytest.mark.spec("O850")
 @pytest.mark.parametrize(
     ("job_s", "max_in_flight", "ack_wait_s"),
     [(0.5, 1, 4), *(pytest.param(*one, 30, marks=pytest.mark.slow) for one in [(0.2, 1), (0.02, 1024), (0.5, 10)])],
 )
 @pytest.mark.parametrize("hung", [0, 1])
 def test_hung_member_is_blamed_instead_of_its_message(leader, job_s, max_in_flight, ack_wait_s, hung):
-    """O850."""
     service = Service(leader, int(200 / job_s), [job_s] * 2, max_in_flight=max_in_flight, ack_wait_s=ack_wait_s)
     service.workers[hung].job_s = 1000
     assert service.advice(ack_wait_s + 14) == {"Restart that client"}
@@ -178,8 +178,8 @@ def test_hung_member_is_blamed_instead_of_its_message(leader, job_s, max_in_flig
     assert "stuck" not in service.run(ack_wait_s + 14)
 
 
+@pytest.mark.spec("O850")
 def test_message_is_blamed_once_it_has_failed_on_a_second_member(leader):
-    """O850."""
     service = Service(leader, 200, [0.5] * 3, max_in_flight=1, ack_wait_s=4)
     for worker in service.workers:
         worker.fails = lambda message: message.sequence == 2
@@ -189,12 +189,12 @@ def test_message_is_blamed_once_it_has_failed_on_a_second_member(leader):
     assert "messages skip foo 2 " in service.problem().advice
 
 
+@pytest.mark.spec("O986")
 @pytest.mark.parametrize(
     ("jobs_s", "max_in_flight", "ack_wait_s"),
     [([0.5], 60, 6), *(pytest.param(jobs_s, 1024, 30, marks=pytest.mark.slow) for jobs_s in ([0.1], [0.1, 0.2]))],
 )
 def test_late_consumer_is_not_stuck_on_a_message_whose_ack_was_lost(leader, jobs_s, max_in_flight, ack_wait_s):
-    """O986."""
     service = Service(leader, 3 * max_in_flight, jobs_s, max_in_flight=max_in_flight, ack_wait_s=ack_wait_s)
     service.run(2 * ack_wait_s + 4)
     for worker in service.workers:
@@ -204,16 +204,16 @@ def test_late_consumer_is_not_stuck_on_a_message_whose_ack_was_lost(leader, jobs
     assert set(service.run(2 * ack_wait_s)) == {"late_acks"}
 
 
+@pytest.mark.spec("O986")
 @pytest.mark.parametrize("backlog", [14, 200])
 def test_poison_message_is_blamed_once_the_worker_has_passed_its_copy(leader, backlog):
-    """O986."""
     service = Service(leader, backlog, [0.5], max_in_flight=6, ack_wait_s=4)
     service.workers[0].fails = lambda message: message.sequence == 1
     assert service.advice(22) == {"Fix or restart the consumer"}
 
 
+@pytest.mark.spec("O985")
 def test_rates_wait_until_a_new_leader_has_counted_the_pending_messages(leader, monkeypatch):
-    """O985."""
     service = Service(leader, 100, [0.5, 0.5])
     service.run(2)
     postponed = []
@@ -227,8 +227,8 @@ def test_rates_wait_until_a_new_leader_has_counted_the_pending_messages(leader, 
     assert service.activity().drain_s
 
 
+@pytest.mark.spec("O985")
 def test_rate_forgets_a_fast_run_that_ended_on_a_poison_message(leader):
-    """O985."""
     service = Service(leader, 60, [0.01], max_in_flight=10, ack_wait_s=300)
     service.workers[0].fails = lambda message: message.sequence > 50
     losses(service.survey)
@@ -236,10 +236,10 @@ def test_rate_forgets_a_fast_run_that_ended_on_a_poison_message(leader):
     assert service.activity().acks_per_s == 0
 
 
+@pytest.mark.spec("O986")
 @pytest.mark.slow
 @pytest.mark.parametrize(("before_s", "is_exact"), [(166, True), (220, False)])
 def test_new_leader_reports_the_speed_of_a_handler_or_that_it_excludes_repeats(leader, before_s, is_exact):
-    """O986."""
     service = Service(leader, 6000, [0.1])
     service.run(before_s)
     service.change_leader()
@@ -250,18 +250,18 @@ def test_new_leader_reports_the_speed_of_a_handler_or_that_it_excludes_repeats(l
         assert "handles 10 per second," in text or (not is_exact and "apart from repeats" in text)
 
 
+@pytest.mark.spec("O986")
 def test_late_consumer_that_hangs_is_stuck(leader):
-    """O986."""
     service = Service(leader, 100, [0.5], max_in_flight=14, ack_wait_s=2)
     assert service.run(20)[-1] == "late_acks"
     service.workers[0].job_s = 1000
     assert service.run(18)[-1] == "stuck"
 
 
+@pytest.mark.spec("O986")
 @pytest.mark.parametrize("jobs_s", [[0.1], [0.1, 0.1]])
 @pytest.mark.parametrize("every", [2, 1000])
 def test_poison_messages_are_not_mistaken_for_late_acks(leader, jobs_s, every):
-    """O986."""
     service = Service(leader, 1, jobs_s, ack_wait_s=2)
     for worker in service.workers:
         worker.fails = lambda message: message.sequence % every == 1
@@ -269,9 +269,9 @@ def test_poison_messages_are_not_mistaken_for_late_acks(leader, jobs_s, every):
     assert "messages skip foo 1 " in service.problem().advice
 
 
+@pytest.mark.spec("O985", "O986")
 @pytest.mark.parametrize("limits", [StoreLimits(max_deliveries=3), StoreLimits(redelivery_backoff_ns=(9 * SECOND_NS,))])
 def test_failed_messages_are_neither_acks_nor_late(limits):
-    """O985, O986."""
     with leading(hb_interval_ns=10**18, limits=limits) as leader:
         service = Service(leader, 1, [0.01], ack_wait_s=2)
         service.workers[0].fails = lambda message: message.sequence % 2
@@ -279,23 +279,23 @@ def test_failed_messages_are_neither_acks_nor_late(limits):
         assert service.activity().acks_per_s == pytest.approx(1, rel=0.1)
 
 
+@pytest.mark.spec("O985")
 def test_messages_that_limits_remove_are_not_acks():
-    """O985."""
     with leading(hb_interval_ns=10**18, limits=StoreLimits(max_msgs=30)) as leader:
         service = Service(leader, 30, [1000], max_in_flight=5, ack_wait_s=1)
         service.run(8, published_per_s=5)
         assert (service.activity().acks_per_s, service.activity().is_falling_behind) == (0, True)
 
 
+@pytest.mark.spec("O987")
 def test_long_jobs_within_the_ack_wait_are_busy(leader):
-    """O987."""
     service = Service(leader, 9, [25], max_in_flight=1)
     assert set(service.run(80)) == {"busy"}
     assert service.activity().acks_per_s == pytest.approx(1 / 25, rel=0.3)
 
 
+@pytest.mark.spec("O985", "O987")
 def test_rates_are_unknown_at_first_and_then_give_the_time_to_drain(leader):
-    """O985, O987."""
     service = Service(leader, 40, [0.5], max_in_flight=1)
     service.run(2, published_per_s=1)
     assert service.activity() == Activity("busy")
@@ -309,8 +309,8 @@ def test_rates_are_unknown_at_first_and_then_give_the_time_to_drain(leader):
     assert service.activity() == Activity("offline")
 
 
+@pytest.mark.spec("O987")
 def test_follower_takes_states_from_the_report_unless_it_omits_problems(leader):
-    """O987."""
     service, reports = Service(leader, 100, [0.5], max_in_flight=14, ack_wait_s=2), NodeReports(b"", "reports")
     service.run(2)
     assert service.activity(reported(service.survey.latest)) == Activity("busy")

@@ -37,21 +37,22 @@ def found(a=A, b=B, leader=LEADER):
     return [(one.kind, one.place) for one in problems[0]]
 
 
+@pytest.mark.spec("O614")
 @pytest.mark.parametrize(("shortage", "is_cause"), [("", True), ("low. Streams", True), ("no quorum", False)])
 def test_advice_mentions_streams_only_if_they_cause_the_disk_shortage(shortage, is_cause):
-    """O614."""
     node = replace(A, shortage=shortage, stream_advice="Streams", snapshot_space=SnapshotSpace(81, 100))
     problem = find_problems(Facts(own=node, leader=LeaderFacts()))[0][0]
     assert ("Streams" in problem.text) == ("channels purge" not in problem.advice) == is_cause
 
 
+@pytest.mark.spec("O649")
 def test_room_for_a_snapshot_matters_only_while_a_node_needs_whole_snapshots():
-    """O649."""
     b = replace(B, snapshot_space=SnapshotSpace(81, 20), copies_messages=True)
     assert found(b=b) == [("snapshot_space", 'node "b"')]
     assert found(replace(A, copies_messages=True), b) == []
 
 
+@pytest.mark.spec("O983")
 @pytest.mark.parametrize(
     ("copy", "advice"),
     [
@@ -61,17 +62,17 @@ def test_room_for_a_snapshot_matters_only_while_a_node_needs_whole_snapshots():
     ],
 )
 def test_advice_for_a_node_that_copies_messages(copy, advice):
-    """O983."""
     b = replace(B, unready=copy.describe(), copy=copy)
     (problem,), _ = find_problems(Facts(own=A, leader_id="a", leader=LEADER, peers={"b": b}))
     assert problem.advice.startswith(advice)
 
 
+@pytest.mark.spec("O350")
 def test_lag_old_losses_and_running_moves_are_not_problems():
-    """O350."""
     assert found() == []
 
 
+@pytest.mark.spec("O350")
 @pytest.mark.parametrize(
     ("changes", "kind", "place"),
     [
@@ -118,10 +119,10 @@ def test_lag_old_losses_and_running_moves_are_not_problems():
     ],
 )
 def test_each_problem_is_listed_with_its_kind_and_place(changes, kind, place):
-    """O350."""
     assert found(**changes) == [(kind, place)]
 
 
+@pytest.mark.spec("O350")
 @pytest.mark.parametrize(
     ("facts", "kind", "words"),
     [
@@ -136,32 +137,31 @@ def test_each_problem_is_listed_with_its_kind_and_place(changes, kind, place):
     ],
 )
 def test_missing_leader_report_is_itself_a_problem(facts, kind, words):
-    """O350."""
     (problem,), _ = find_problems(facts)
     assert (problem.kind, words in problem.text) == (kind, True)
 
 
+@pytest.mark.spec("O641")
 @pytest.mark.parametrize(
     ("follows", "unreachable", "place"),
     [("a", ["a"], 'node "b"'), ("a", ["a", "c"], "cluster"), ("", ["a"], "cluster"), ("b", ["a"], "cluster")],
 )
 def test_node_without_a_leader_blames_only_itself_if_a_reachable_node_has_one(follows, unreachable, place):
-    """O641."""
     peers = {"c": replace(B, id="c", follows=follows)}
     (problem,), _ = find_problems(Facts(own=B, has_leader=False, peers=peers, unreachable=unreachable))
     assert (problem.kind, problem.place) == ("no_quorum", place)
 
 
+@pytest.mark.spec("O656")
 def test_diverged_node_is_listed_only_as_diverged():
-    """O656."""
     odd = replace(B, unready="diverged", is_diverged=True)
     leader = replace(LEADER, members=[MemberStatus("a", is_up=True), MemberStatus("b", is_up=False)])
     for facts in (Facts(own=A, leader_id="a", leader=leader, peers={"b": odd}), Facts(own=odd, has_leader=False)):
         assert [(one.kind, one.node) for one in find_problems(facts)[0]] == [("diverged", "b")]
 
 
+@pytest.mark.spec("O350")
 def test_problems_are_capped_per_kind_and_the_omitted_ones_counted():
-    """O350."""
     losses = [
         RecentLoss(kind, str(number), "me", 1) for kind in ("dead_letters", "lost", "new") for number in range(30)
     ]
@@ -193,8 +193,8 @@ def test_one_punctuation_mark_precedes_the_advice(text, shown):
     assert sentence(problem) == f'node "a": {shown} {problem.advice}'
 
 
+@pytest.mark.spec("O913")
 def test_repair_and_overdue_scrub_name_their_node():
-    """O913."""
     repaired = replace(B, recent_repair="replaced its store", is_scrub_overdue=True)
     assert found(b=repaired) == [("store_repaired", 'node "b"'), ("scrub_overdue", 'node "b"')]
 

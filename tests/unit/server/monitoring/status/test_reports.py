@@ -3,6 +3,8 @@
 import hmac
 import json
 
+import pytest
+
 from server.monitoring.status.facts import Facts, LeaderFacts, NodeFacts, NodeReport
 from server.monitoring.status.problems import find_problems
 from server.monitoring.status.reports import CURRENT_NS, SENDERS_MAX, NodeReports
@@ -15,8 +17,8 @@ def signed(body: bytes) -> bytes:
     return hmac.digest(hmac.digest(b"", b"subject", "sha256"), body, "sha256") + body
 
 
+@pytest.mark.spec("O352")
 def test_report_is_current_until_it_expires():
-    """O352."""
     reports = NodeReports(b"secret", "subject")
     message = reports.encode(NodeReport(NODE), 1000)
     assert [reports.receive(message, 0), reports.receive(message, 1)] == [True, False]
@@ -24,8 +26,8 @@ def test_report_is_current_until_it_expires():
     assert reports.current(CURRENT_NS + 1) == {}
 
 
+@pytest.mark.spec("O352")
 def test_invalid_reports_are_ignored_but_unknown_fields_are_accepted():
-    """O352."""
     reports = NodeReports(b"", "subject")
     foreign = [NodeReports(*other).encode(NodeReport(NODE), 1000) for other in ((b"secret", "subject"), (b"", "other"))]
     for message in (b"", *foreign, *map(signed, (b"\xff", b"[]", b'{"node":{"id":1}}', b"[" * 100_000))):
@@ -35,8 +37,9 @@ def test_invalid_reports_are_ignored_but_unknown_fields_are_accepted():
     assert len(reports.current(0)) == SENDERS_MAX
 
 
+@pytest.mark.spec("O352")
 def test_a_report_never_exceeds_max_payload():
-    """O352: an oversized status report would make NATS close the connection, which Raft also uses."""
+    """An oversized status report would make NATS close the connection, which Raft also uses."""
     copies = [
         BridgeStatus(
             channel=f"{number:0200}", stream="X", direction="to", last_sequence=0, lag=0, lost=0, trouble="stopped"

@@ -35,9 +35,9 @@ def verdicts(seconds):
     return found
 
 
+@pytest.mark.spec("O357")
 @pytest.mark.parametrize("afterwards", [FAST, IDLE])
 def test_slow_writes_are_reported_until_they_become_fast_or_stop(afterwards):
-    """O357."""
     assert verdicts([SLOW] * 60 + [afterwards] * 30) == [0] * 40 + [50] * 50 + [0]
 
 
@@ -49,6 +49,7 @@ def test_stall_of_a_slow_disk_does_not_interrupt_the_report():
     assert set(verdicts([SLOW] * 60 + [IDLE] * 15 + [Second(1, 16)] + [SLOW] * 60)[40:]) == {50}
 
 
+@pytest.mark.spec("O357")
 @pytest.mark.parametrize(
     "seconds",
     [
@@ -61,5 +62,4 @@ def test_stall_of_a_slow_disk_does_not_interrupt_the_report():
     ],
 )
 def test_healthy_disk_is_not_reported(seconds):
-    """O357."""
     assert not any(verdicts(seconds))

@@ -61,9 +61,9 @@ def leader():
         yield leader
 
 
+@pytest.mark.spec("O850")
 @either_kind
 def test_consumer_with_an_overdue_message_is_stuck_until_it_acks(leader, group):
-    """O850."""
     scene = Scene(leader, 5)
     record = scene.me.subscribe("foo", "in", group=group, max_in_flight=1)
     assert (scene.watch(39), scene.watch(5)) == (set(), {1})
@@ -77,9 +77,9 @@ def test_consumer_with_an_overdue_message_is_stuck_until_it_acks(leader, group):
     assert leader.leadership.components.delivery.context.ages == scene.survey._stuck._sightings == {}
 
 
+@pytest.mark.spec("O850")
 @either_kind
 def test_crash_loop_is_detected_although_the_worker_is_never_seen_online(leader, group):
-    """O850."""
     scene = Scene(leader, 50)
     scene.crash(group)
     assert scene.watch(100) == set()
@@ -91,17 +91,17 @@ def test_crash_loop_is_detected_although_the_worker_is_never_seen_online(leader,
     assert read(scene.source, DETAILS, f"consumer={problem.consumer_id}")["consumer"]["pending"][0]["deliveries"] == 3
 
 
+@pytest.mark.spec("O850")
 @either_kind
 def test_consumer_that_keeps_sending_naks_is_stuck(leader, group):
-    """O850."""
     scene = Scene(leader, 1)
     scene.me.subscribe("foo", "in", group=group)
     assert scene.watch(12, lambda: scene.request("nak")) == {1}
 
 
+@pytest.mark.spec("O850")
 @either_kind
 def test_job_is_stuck_only_once_its_in_progress_requests_stop(leader, group):
-    """O850."""
     scene = Scene(leader, 3)
     scene.watch(3, lambda: scene.crash(group))
     record = scene.me.subscribe("foo", "in", durable="d", group=group, ack_wait_s=3)
@@ -111,9 +111,9 @@ def test_job_is_stuck_only_once_its_in_progress_requests_stop(leader, group):
     assert scene.watch(20) == {1}
 
 
+@pytest.mark.spec("O850", "O853")
 @either_kind
 def test_scheduled_retry_is_shown_and_hides_no_later_message(leader, group):
-    """O850, O853."""
     scene = Scene(leader, 1)
     record = scene.me.subscribe("foo", "in", durable="d", group=group, ack_wait_s=2)
     query = f"consumer={record.group_id or record.subscription_id}"
@@ -132,8 +132,8 @@ def test_scheduled_retry_is_shown_and_hides_no_later_message(leader, group):
     assert (scene.watch(30), shown()) == (set(), {500})
 
 
+@pytest.mark.spec("O853")
 def test_metric_reports_how_long_the_oldest_message_is_postponed(leader):
-    """O853."""
     scene = Scene(leader, 1)
     scene.me.subscribe("foo", "in")
 
@@ -152,8 +152,8 @@ def test_metric_reports_how_long_the_oldest_message_is_postponed(leader):
     assert postponed_s() == 600
 
 
+@pytest.mark.spec("O850")
 def test_consumer_in_redelivery_backoff_is_not_stuck():
-    """O850."""
     with leading(hb_interval_ns=10**18, limits=StoreLimits(redelivery_backoff_ns=(40 * SECOND_NS,))) as leader:
         scene = Scene(leader, 1)
         scene.me.subscribe("foo", "in", ack_wait_s=2)
@@ -161,9 +161,9 @@ def test_consumer_in_redelivery_backoff_is_not_stuck():
         assert len(leader.received("in")) > 4
 
 
+@pytest.mark.spec("O850")
 @either_kind
 def test_slow_but_steady_worker_with_a_backlog_is_not_stuck(leader, group):
-    """O850."""
     scene = Scene(leader, 20)
     record = scene.me.subscribe("foo", "in", durable="d", group=group)
     for seq in range(1, 12):
@@ -174,8 +174,8 @@ def test_slow_but_steady_worker_with_a_backlog_is_not_stuck(leader, group):
     assert scene.watch(60) == set()
 
 
+@pytest.mark.spec("O850")
 def test_hung_member_of_a_busy_queue_group_is_listed(leader):
-    """O850."""
     scene = Scene(leader, 1)
     healthy = scene.me.subscribe("foo", "in", group="g", ack_wait_s=5)
     hung = leader.client("hung")

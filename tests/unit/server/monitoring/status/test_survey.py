@@ -20,8 +20,8 @@ from tests.unit.server.monitoring.overview_harness import LEADER
 from tests.unit.server.monitoring.page_harness import busy, page
 
 
+@pytest.mark.spec("O351")
 def test_consumers_that_exhaust_max_deliveries_are_listed_for_five_minutes():
-    """O351."""
     channels = {"foo": ChannelLimits(max_deliveries=1, dead_letters="dead"), "bar": ChannelLimits(max_deliveries=1)}
     with leading(limits=StoreLimits(channels=channels), hb_interval_ns=10**18) as leader:
         me, source, later = leader.client(), source_of(leader), [0]
@@ -43,8 +43,8 @@ def test_consumers_that_exhaust_max_deliveries_are_listed_for_five_minutes():
         assert [(one.get("dead_letter_count"), one.get("dropped_count")) for one in shown] == [(3, None), (None, 2)]
 
 
+@pytest.mark.spec("B206")
 def test_timestamps_far_in_the_future_are_reported():
-    """B206."""
     with leading() as leader:
         me, source = leader.client(), source_of(leader)
         for name, ahead_s in (("near", 10), ("far", 3600), ("past", -60)):
@@ -55,9 +55,9 @@ def test_timestamps_far_in_the_future_are_reported():
         assert (survey.latest.future, survey.latest.problem_count) == ([FutureTimestamp("far", 3600)], 1)
 
 
+@pytest.mark.spec("O900")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_pending_messages_that_an_offline_durable_loses_are_reported_once(group):
-    """O900."""
     with leading(limits=StoreLimits(max_msgs=300), hb_interval_ns=10**18) as leader:
         me, survey = leader.client(), Survey(source_of(leader), leader.monotonic_ns)
         me.subscribe("foo", "in", durable="d", group=group)
@@ -71,8 +71,8 @@ def test_pending_messages_that_an_offline_durable_loses_are_reported_once(group)
         assert losses(survey) == []
 
 
+@pytest.mark.spec("O350")
 def test_only_recent_losses_are_reported():
-    """O350."""
     with leading(limits=StoreLimits(max_msgs=2)) as leader:
         me, now_ns = leader.client(), [0]
         survey = Survey(source_of(leader), lambda: now_ns[0])
@@ -92,9 +92,9 @@ def test_only_recent_losses_are_reported():
         assert losses(survey) == []
 
 
+@pytest.mark.spec("O350")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_losses_of_a_closed_subscription_are_listed_once(group):
-    """O350."""
     with leading(limits=StoreLimits(max_msgs=2)) as leader:
         me, now_ns = leader.client(), [0]
         survey = Survey(source_of(leader), lambda: now_ns[0])
@@ -109,8 +109,9 @@ def test_losses_of_a_closed_subscription_are_listed_once(group):
         assert [losses(survey), losses(survey)] == [[]] * 2
 
 
+@pytest.mark.spec("O350")
 def test_failed_scan_for_problems_discards_the_previous_results():
-    """O350: outdated results could wrongly report that the cluster is healthy."""
+    """Outdated results could wrongly report that the cluster is healthy."""
     statuses = [BridgeStatus(channel="foo", stream="S", direction="to", last_sequence=0, lag=0, trouble="")]
     source = MonitoringSource(State())
     source.links = [SimpleNamespace(bridge_status=statuses.pop)]
@@ -131,8 +132,8 @@ def test_an_idle_leader_does_not_examine_its_consumers_again():
     assert second < first
 
 
+@pytest.mark.spec("O350")
 def test_stopped_mirrors_are_listed_first_and_losses_are_named():
-    """O350."""
     statuses = [
         BridgeStatus(
             channel=str(number),
@@ -155,8 +156,8 @@ def test_stopped_mirrors_are_listed_first_and_losses_are_named():
     assert (survey.latest.copy_count, survey.latest.problem_count) == (300, 2)
 
 
+@pytest.mark.spec("O351")
 def test_least_recently_used_counts_are_evicted(monkeypatch):
-    """O351."""
     monkeypatch.setattr(recent_counts, "CONSUMERS_MAX", 2)
     counts, record = GivenUpCounts(), next(iter(busy().state.subscriptions.values()))
     for key in (1, 2, 1, 3):

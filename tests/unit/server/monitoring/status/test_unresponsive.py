@@ -65,10 +65,10 @@ def scene(request):
         yield Scene(leader, has_no_responders=request.param)
 
 
+@pytest.mark.spec("O901", "O902")
 @either_kind
 @pytest.mark.parametrize(("ack_wait_s", "lifetime_s"), [(1, 0), (1, 3), (30, 0), (30, 5)])
 def test_killed_worker_is_unresponsive_and_its_message_is_never_blamed(scene, group, ack_wait_s, lifetime_s):
-    """O901, O902."""
     client, _ = scene.start("w", group=group, ack_wait_s=ack_wait_s)
     scene.app.publish("foo")
     assert scene.watch(lifetime_s) == set()
@@ -84,9 +84,9 @@ def test_killed_worker_is_unresponsive_and_its_message_is_never_blamed(scene, gr
     assert (scene.watch(40), scene.shown()) == ({"stuck"}, ("stuck", None))
 
 
+@pytest.mark.spec("O902")
 @either_kind
 def test_killed_worker_is_not_stuck_once_it_is_offline(scene, group):
-    """O902."""
     client, _ = scene.start("w", group=group, ack_wait_s=1)
     scene.app.publish("foo")
     scene.kill("w")
@@ -95,8 +95,9 @@ def test_killed_worker_is_not_stuck_once_it_is_offline(scene, group):
     assert (scene.watch(60), scene.shown()) == (set(), ("offline", None))
 
 
+@pytest.mark.spec("O901")
 def test_killed_worker_is_listed_although_its_messages_were_removed(scene):
-    """O901: they do not count as lost until it is offline."""
+    """They do not count as lost until it is offline."""
     _, record = scene.start("w")
     scene.app.publish("foo")
     scene.kill("w")
@@ -105,9 +106,9 @@ def test_killed_worker_is_listed_although_its_messages_were_removed(scene):
     assert (scene.watch(45), scene.shown()) == ({"unresponsive"}, ("busy", "w"))
 
 
+@pytest.mark.spec("O901", "O902")
 @either_kind
 def test_hung_worker_is_unresponsive_only_while_it_is_disconnected(scene, group):
-    """O901, O902."""
     scene.start("w", group=group, ack_wait_s=2)
     scene.app.publish("foo")
     assert scene.watch(20) == {"stuck"}
@@ -119,10 +120,10 @@ def test_hung_worker_is_unresponsive_only_while_it_is_disconnected(scene, group)
     assert (scene.watch(1), scene.shown()) == ({"stuck"}, ("stuck", None))
 
 
+@pytest.mark.spec("O902")
 @either_kind
 @pytest.mark.parametrize("period_s", [2, 20])
 def test_message_that_kills_each_restarted_worker_is_blamed(scene, group, period_s):
-    """O902."""
     scene.app.publish("foo")
     kinds = []
     for _ in range(12):
@@ -134,8 +135,8 @@ def test_message_that_kills_each_restarted_worker_is_blamed(scene, group, period
     assert "messages skip foo 1 " in scene.problems()[0].advice
 
 
+@pytest.mark.spec("O902")
 def test_members_that_are_killed_together_do_not_make_a_message_suspect(scene):
-    """O902."""
     for name in "abc":
         scene.start(name, group="g", ack_wait_s=2)
     scene.app.publish("foo")
@@ -144,8 +145,8 @@ def test_members_that_are_killed_together_do_not_make_a_message_suspect(scene):
     assert scene.watch(60) == {"unresponsive"}
 
 
+@pytest.mark.spec("O901")
 def test_killed_member_of_a_working_queue_group_is_named(scene):
-    """O901."""
     scene.start("dead", group="g", max_in_flight=1)
     live, record = scene.start("live", group="g", max_in_flight=1)
     scene.app.publish("foo", 200)
@@ -162,8 +163,9 @@ def test_killed_member_of_a_working_queue_group_is_named(scene):
     assert scene.shown() == (("busy", None) if scene.has_no_responders else ("stuck", "dead"))
 
 
+@pytest.mark.spec("O901")
 def test_slow_worker_that_answers_no_heartbeats_is_not_listed_within_its_ack_wait(scene):
-    """O901: it has only one thread, or it does not listen for heartbeats."""
+    """It has only one thread, or it does not listen for heartbeats."""
     client, record = scene.start("w", max_in_flight=1)
     (scene.leader.absent if scene.has_no_responders else scene.leader.silent).add("hb.w")
     scene.app.publish("foo", 5)

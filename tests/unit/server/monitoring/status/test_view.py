@@ -14,15 +14,15 @@ VALID = ("http://10.0.0.1:8222", "https://stan-0.example:443", "http://[fd00::1]
 INVALID = ("", "javascript:void(0)", "//a:1", "http://user@a:1", "http://a:1/path", "http://a:1\n", "http://\u202e:1")
 
 
+@pytest.mark.spec("O356")
 def test_lag_is_unknown_until_a_follower_has_responded_to_this_leader():
-    """O356."""
     raft = replace(LEADER, peers=(PeerStatistics("a", False, 0, 21, 0), PeerStatistics("c", False, 5, 6, 0)))
     assert [member.lag for member in members(raft, "b")] == [None, 1, 15]
 
 
+@pytest.mark.spec("O356")
 @pytest.mark.parametrize("url", [*VALID, *INVALID])
 def test_a_reported_monitoring_url_may_only_have_a_host_and_a_port(url):
-    """O356."""
     reports = NodeReports(b"", "subject")
     reports.receive(reports.encode(NodeReport(NodeFacts(id="a", version="1", monitoring_url=url)), 1000), 0)
     node = Node()

@@ -51,19 +51,19 @@ def judged(text: str, folder: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run([find(), "-t", "-c", path], capture_output=True, text=True, check=False, timeout=20)
 
 
+@pytest.mark.spec("O117")
 def test_default_configuration_has_only_the_required_keys() -> None:
-    """O117."""
     assert tree(config()) == OURS
 
 
+@pytest.mark.spec("O303")
 def test_http_base_path_is_passed_on_only_with_monitoring() -> None:
-    """O303."""
     assert tree(config(http_port=-1, http_base_path="/n"))["http_base_path"] == "/n"
     assert tree(config(http_base_path="/n")) == OURS
 
 
+@pytest.mark.spec("O82-O96", "O303")
 def test_command_line_options_set_their_keys() -> None:
-    """O82-O96, O303."""
     assert tree(config(http_port=-1, user="u", password="p", debug=True, trace=True)) == {
         **OURS,
         "http": "127.0.0.1:-1",
@@ -73,13 +73,13 @@ def test_command_line_options_set_their_keys() -> None:
     }
 
 
+@pytest.mark.spec("O96")
 def test_token_goes_into_the_authorization_section() -> None:
-    """O96."""
     assert tree(config(token="t"))["authorization"] == {"token": "t"}
 
 
+@pytest.mark.spec("O112", "O115")
 def test_settings_from_the_file_are_passed_on_and_override_defaults() -> None:
-    """O112, O115."""
     settings = {
         "max_payload": 65536,
         "max_pending": 5,
@@ -92,8 +92,8 @@ def test_settings_from_the_file_are_passed_on_and_override_defaults() -> None:
     assert found["write_deadline"] == "10s"
 
 
+@pytest.mark.spec("O94")
 def test_command_line_credentials_replace_those_of_the_file() -> None:
-    """O94."""
     settings = {"authorization": {"user": "old", "Pass": "x", "token": "y", "timeout": 2}}
     assert tree(config(settings=settings))["authorization"] == settings["authorization"]
     assert tree(config(settings=settings, user="u", password="p"))["authorization"] == {
@@ -110,8 +110,8 @@ ROUTED: dict[str, PlainValue] = {
 }
 
 
+@pytest.mark.spec("O102", "O103")
 def test_cluster_section_gets_short_pings_and_a_name_by_default() -> None:
-    """O102, O103."""
     soon: dict[str, PlainValue] = {"ping_interval": "2s", "ping_max": 2}
     assert tree(config(cluster_name="c", settings={"cluster": ROUTED}))["cluster"] == soon | ROUTED | {"name": "c"}
     named: dict[str, PlainValue] = {"name": "n", "port": 1, "ping_interval": "9s"}
@@ -120,8 +120,8 @@ def test_cluster_section_gets_short_pings_and_a_name_by_default() -> None:
     assert "name" not in tree(config(cluster_name="c", settings=gateway))["cluster"]
 
 
+@pytest.mark.spec("O115")
 def test_arguments_and_repr_contain_no_secret() -> None:
-    """O115."""
     assert arguments("/run/x/nats.conf") == ["-c", "/run/x/nats.conf"]
     settings = {"authorization": {"token": "furtive"}, "cluster": {"routes": ["nats://u:hidden@r:1"]}}
     shown = repr(config(user="u", password="hidden", token="covert", settings=settings))
@@ -173,6 +173,7 @@ BAD: tuple[dict[str, PlainValue], ...] = (
 )
 
 
+@pytest.mark.spec("O116")
 @pytest.mark.parametrize(
     ("settings", "key"),
     [
@@ -185,7 +186,6 @@ BAD: tuple[dict[str, PlainValue], ...] = (
 def test_line_numbers_in_errors_are_replaced_with_the_operators_key(
     settings: dict[str, PlainValue], key: str, tmp_path: Path
 ) -> None:
-    """O116."""
     text = config_text(config(settings=settings), "/run/x")
     said = judged(text, tmp_path).stderr.replace("nats.conf", CONFIG_NAME)
     assert f'configuration, key "{key}": ' in replace_positions_with_keys(said, keys_by_line(text))
@@ -196,12 +196,12 @@ def test_text_without_a_valid_position_names_no_key() -> None:
     assert replace_positions_with_keys("/d/nats-server.conf:9:1: odd", ["host"]) == "configuration: odd"
 
 
+@pytest.mark.spec("O120")
 @pytest.mark.parametrize(
     ("host", "expected"),
     [("0.0.0.0", "127.0.0.1"), ("", "127.0.0.1"), ("::", "::1"), ("10.1.2.3", "10.1.2.3"), ("localhost", "localhost")],
 )
 def test_child_is_reached_over_loopback(host: str, expected: str) -> None:
-    """O120."""
     assert connectable_host(host) == expected
 
 
@@ -210,8 +210,8 @@ def test_ipv6_address_gets_brackets() -> None:
     assert ChildConfig(host="h", port=-1).address == "h:-1"
 
 
+@pytest.mark.spec("O882")
 def test_nats_server_shares_a_small_memory_budget():
-    """O882."""
     assert [max_pending({}, mib << 20) >> 20 for mib in (8, 44, 200, 968)] == [8, 18, 96, 256]
     assert max_pending({"max_payload": 16 << 20}, 8 << 20) == 64 << 20
     assert collector_environment({}, 44 << 20) == {"GOGC": "25"}

@@ -5,6 +5,7 @@ import pytest
 from server.nats.embedded.output import LINE_MAX_BYTES, LineJoiner, parse, without_secrets
 
 
+@pytest.mark.spec("O117")
 @pytest.mark.parametrize(
     ("line", "level", "text"),
     [
@@ -19,10 +20,10 @@ from server.nats.embedded.output import LINE_MAX_BYTES, LineJoiner, parse, witho
     ],
 )
 def test_log_line_is_split_into_level_and_text(line: str, level: str, text: str) -> None:
-    """O117."""
     assert parse(line) == (level, text)
 
 
+@pytest.mark.spec("O112", "O116")
 @pytest.mark.parametrize(
     ("text", "shown"),
     [
@@ -38,7 +39,6 @@ def test_log_line_is_split_into_level_and_text(line: str, level: str, text: str)
     ],
 )
 def test_secrets_are_redacted_from_errors_but_not_from_traces(text: str, shown: str) -> None:
-    """O112, O116."""
     assert without_secrets("ERR", text) == shown
     assert without_secrets("TRC", text) == text
 

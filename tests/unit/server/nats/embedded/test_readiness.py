@@ -10,6 +10,7 @@ import pytest
 from server.nats.embedded.readiness import POLL_S, ChildPorts, cpu_s, is_busy, parse_ports, wait_ready
 
 
+@pytest.mark.spec("O111")
 @pytest.mark.parametrize(
     ("text", "ports"),
     [
@@ -19,7 +20,6 @@ from server.nats.embedded.readiness import POLL_S, ChildPorts, cpu_s, is_busy, p
     ],
 )
 def test_ports_file_is_parsed(text: str, ports: ChildPorts) -> None:
-    """O111."""
     assert parse_ports(text) == ports
 
 
@@ -31,9 +31,9 @@ def test_incomplete_ports_file_counts_as_absent(text: str) -> None:
     assert parse_ports(text) is None
 
 
+@pytest.mark.spec("O111")
 @pytest.mark.asyncio
 async def test_ready_once_the_childs_own_ports_file_is_complete(tmp_path: Path) -> None:
-    """O111."""
     (tmp_path / "nats-server_8.ports").write_text('{"nats": ["nats://h:1"]}')
     waiting = asyncio.create_task(wait_ready(tmp_path, 7))
     found = tmp_path / "nats-server_7.ports"

@@ -98,9 +98,9 @@ async def watched() -> AsyncIterator[Watched]:
     await started.supervisor.stop()
 
 
+@pytest.mark.spec("O110", "O111")
 @pytest.mark.asyncio
 async def test_start_serves_clients_and_stop_cleans_up(private_temp: Path) -> None:
-    """O110, O111."""
     watched = Watched(ChildConfig(host=HOST, port=-1, http_port=-1, settings={"server_name": "n1"}))
     child = watched.supervisor
     await child.start()
@@ -120,6 +120,7 @@ async def test_start_serves_clients_and_stop_cleans_up(private_temp: Path) -> No
     assert list(private_temp.iterdir()) == []
 
 
+@pytest.mark.spec("O115")
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     "config",
@@ -131,7 +132,6 @@ async def test_start_serves_clients_and_stop_cleans_up(private_temp: Path) -> No
 async def test_credentials_reach_the_child_but_no_command_line_or_leftover_file(
     config: ChildConfig, private_temp: Path
 ) -> None:
-    """O115."""
     watched = Watched(config)
     await watched.supervisor.start()
     try:
@@ -149,8 +149,8 @@ async def test_credentials_reach_the_child_but_no_command_line_or_leftover_file(
         await watched.supervisor.stop()
 
 
+@pytest.mark.spec("O112")
 def test_configuration_file_has_mode_0600_even_if_it_existed(tmp_path: Path) -> None:
-    """O112."""
     path = tmp_path / "c"
     path.write_text("old")
     path.chmod(0o666)
@@ -159,9 +159,9 @@ def test_configuration_file_has_mode_0600_even_if_it_existed(tmp_path: Path) -> 
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
+@pytest.mark.spec("O116", "O111")
 @pytest.mark.asyncio
 async def test_port_in_use_is_reported_with_host_and_port(private_temp: Path) -> None:
-    """O116, O111."""
     with socket.socket() as taken:
         taken.bind((HOST, 0))
         taken.listen()
@@ -187,9 +187,9 @@ async def test_program_that_cannot_be_executed_is_reported(tmp_path: Path) -> No
     assert watched.supervisor.statistics().last_exit == "exit status 127"
 
 
+@pytest.mark.spec("O111")
 @pytest.mark.asyncio
 async def test_child_that_never_becomes_ready_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """O111."""
     monkeypatch.setattr(supervisor, "READY_TIMEOUT_S", 0.5)
     monkeypatch.setattr(supervisor, "STOP_TIMEOUT_S", 0.1)
     stubborn = script(tmp_path / "stubborn", "trap '' TERM; echo waiting; while :; do read -r _ || sleep 1; done")
@@ -223,9 +223,10 @@ def is_awaited(line: tuple[str, str], doing: str) -> bool:
     return re.fullmatch(rf"nats-server {doing} after \d+ s, but is still busy: waiting", line[1]) is not None
 
 
+@pytest.mark.spec("O111")
 @pytest.mark.asyncio
 async def test_start_waits_beyond_the_timeout_for_a_busy_nats_server(tmp_path: Path, busy: None) -> None:
-    """O111: with JetStream data to recover, the embedded NATS server may need minutes before it listens."""
+    """With JetStream data to recover, the embedded NATS server may need minutes before it listens."""
     slow = script(tmp_path / "slow", f'{until_there(tmp_path / "go")}; exec "{find()}" "$@"')
     watched = Watched(ChildConfig(host=HOST, port=-1), slow)
     starting = asyncio.create_task(watched.supervisor.start())
@@ -237,11 +238,11 @@ async def test_start_waits_beyond_the_timeout_for_a_busy_nats_server(tmp_path: P
     await watched.supervisor.stop()
 
 
+@pytest.mark.spec("O234")
 @pytest.mark.asyncio
 async def test_cancelled_start_terminates_the_child_and_cleans_up(
     tmp_path: Path, private_temp: Path, busy: None
 ) -> None:
-    """O234."""
     watched = Watched(ChildConfig(host=HOST, port=-1), script(tmp_path / "slow", "echo recovering; exec sleep 600"))
     given_up = asyncio.get_running_loop().create_future()
     starting = asyncio.create_task(watched.supervisor.start(given_up))
@@ -252,9 +253,10 @@ async def test_cancelled_start_terminates_the_child_and_cleans_up(
     assert list(private_temp.iterdir()) == []
 
 
+@pytest.mark.spec("O234")
 @pytest.mark.asyncio
 async def test_stop_waits_beyond_the_timeout_for_a_busy_nats_server(tmp_path: Path, busy: None) -> None:
-    """O234: the embedded NATS server may need a long time to save its JetStream data."""
+    """The embedded NATS server may need a long time to save its JetStream data."""
     ready = (
         """echo '{"nats": ["nats://127.0.0.1:1"]}' >"$(dirname "$2")/stand-in_$$.ports"; while :; do sleep 0.01; done"""
     )
@@ -270,9 +272,9 @@ async def test_stop_waits_beyond_the_timeout_for_a_busy_nats_server(tmp_path: Pa
     assert watched.supervisor.statistics().last_exit == "exit status 0"
 
 
+@pytest.mark.spec("O118")
 @pytest.mark.asyncio
 async def test_killed_child_is_restarted_on_the_same_ports() -> None:
-    """O118."""
     watched = Watched(ChildConfig(host=HOST, port=-1, http_port=-1))
     child = watched.supervisor
     await child.start()
@@ -324,9 +326,10 @@ async def test_stop_during_a_restart_leaves_no_child(private_temp: Path) -> None
     assert list(private_temp.iterdir()) == []
 
 
+@pytest.mark.spec("O119")
 @pytest.mark.asyncio
 async def test_embedded_nats_server_runs_in_its_own_process_session(watched: Watched) -> None:
-    """O119: the terminal must send Ctrl-C only to the streaming server, not to its NATS child."""
+    """The terminal must send Ctrl-C only to the streaming server, not to its NATS child."""
     pid = watched.supervisor.statistics().pid
     assert os.getsid(pid) == pid != os.getsid(0)
 
@@ -365,27 +368,28 @@ def orphaned(program: Path, *, unguarded: bool = False) -> int:
     return port
 
 
+@pytest.mark.spec("O119")
 def test_child_exits_when_its_parent_is_killed() -> None:
-    """O119."""
     wait_served(orphaned(find()), served=False, timeout_s=20)
 
 
+@pytest.mark.spec("O119")
 @pytest.mark.skipif(sys.platform != "linux", reason="the death signal is Linux's")
 def test_parent_death_signal_alone_stops_an_orphaned_child() -> None:
-    """O119."""
     wait_served(orphaned(find(), unguarded=True), served=False, timeout_s=20)
 
 
+@pytest.mark.spec("O119")
 def test_orphaned_nats_server_is_stopped_even_without_the_parent_death_signal(tmp_path: Path) -> None:
-    """O119: Linux clears PR_SET_PDEATHSIG when it executes a program that has file capabilities."""
+    """Linux clears PR_SET_PDEATHSIG when it executes a program that has file capabilities."""
     clear = "import ctypes, os, sys; ctypes.CDLL(None).prctl(1, 0); os.execv(sys.argv[1], sys.argv[1:])"
     deaf = script(tmp_path / "deaf", f"exec '{sys.executable}' -I -S -c '{clear}' '{find()}' \"$@\"")
     wait_served(orphaned(deaf), served=False, timeout_s=20)
 
 
+@pytest.mark.spec("O228")
 @pytest.mark.asyncio
 async def test_child_does_not_inherit_ignored_signals(tmp_path: Path) -> None:
-    """O228."""
     before = signal.signal(signal.SIGALRM, signal.SIG_IGN)
     try:
         watched = Watched(ChildConfig(host=HOST, port=-1), script(tmp_path / "p", "grep SigIgn /proc/self/status"))
@@ -398,9 +402,9 @@ async def test_child_does_not_inherit_ignored_signals(tmp_path: Path) -> None:
     assert ignored & 1 << (signal.SIGPIPE - 1)
 
 
+@pytest.mark.spec("O227")
 @pytest.mark.asyncio
 async def test_reload_keeps_random_ports_and_survives_invalid_settings(watched: Watched) -> None:
-    """O227."""
     port, http_port = watched.supervisor.port, watched.supervisor.http_port
     assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 2_000_000})) == ""
     refused = await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": "abc"}))
@@ -412,9 +416,10 @@ async def test_reload_keeps_random_ports_and_survives_invalid_settings(watched: 
     assert (watched.supervisor.port, watched.supervisor.http_port) == (port, http_port)
 
 
+@pytest.mark.spec("O227")
 @pytest.mark.asyncio
 async def test_nats_reload_reports_its_own_result_despite_concurrent_sighups(watched: Watched) -> None:
-    """O227: `systemctl kill -s HUP` also signals the embedded NATS server, which causes additional reloads."""
+    """`systemctl kill -s HUP` also signals the embedded NATS server, which causes additional reloads."""
     pid = watched.supervisor.statistics().pid
 
     async def hang_up() -> None:
@@ -434,9 +439,9 @@ async def test_nats_reload_reports_its_own_result_despite_concurrent_sighups(wat
     assert [text for level, text in watched.lines if level == "ERR" and "max_payload" not in text] == []
 
 
+@pytest.mark.spec("O227", "O118")
 @pytest.mark.asyncio
 async def test_restarted_child_uses_the_reloaded_settings(watched: Watched) -> None:
-    """O227, O118."""
     port = watched.supervisor.port
     assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 2_000_000})) == ""
     os.kill(watched.supervisor.statistics().pid, signal.SIGKILL)
@@ -455,9 +460,9 @@ async def test_restarted_child_uses_the_reloaded_settings(watched: Watched) -> N
     assert await watched.supervisor.reload(CONFIG) == ""
 
 
+@pytest.mark.spec("O118", "O227")
 @pytest.mark.asyncio
 async def test_reload_and_restart_survive_removal_of_the_temporary_directory(private_temp: Path) -> None:
-    """O118, O227."""
     config = ChildConfig(host=HOST, port=-1)
     watched = Watched(config)
     await watched.supervisor.start()
@@ -482,8 +487,9 @@ async def test_reload_and_restart_survive_removal_of_the_temporary_directory(pri
         await watched.supervisor.stop()
 
 
+@pytest.mark.spec("O115")
 def test_nats_config_directory_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """O115: the directory's owner could replace the configuration file that the embedded NATS server reads."""
+    """The directory's owner could replace the configuration file that the embedded NATS server reads."""
     keep_private(tmp_path)
     other = os.geteuid() + 1
     monkeypatch.setattr(os, "geteuid", lambda: other)
@@ -491,9 +497,9 @@ def test_nats_config_directory_of_another_user_is_refused(tmp_path: Path, monkey
         keep_private(tmp_path)
 
 
+@pytest.mark.spec("O227", "O118")
 @pytest.mark.asyncio
 async def test_reload_during_a_restart_is_applied_once_the_child_is_ready(watched: Watched) -> None:
-    """O227, O118."""
     os.kill(watched.supervisor.statistics().pid, signal.SIGKILL)
     async with asyncio.timeout(20):
         while watched.supervisor.statistics().starts == 1:
@@ -504,9 +510,9 @@ async def test_reload_during_a_restart_is_applied_once_the_child_is_ready(watche
     await dialled.close()
 
 
+@pytest.mark.spec("O227", "O118")
 @pytest.mark.asyncio
 async def test_invalid_reload_while_the_child_is_down_does_not_prevent_its_restart(watched: Watched) -> None:
-    """O227, O118."""
     os.kill(watched.supervisor.statistics().pid, signal.SIGKILL)
     await watched.until(lambda: watched.exits)
     assert not watched.supervisor.statistics().is_running
@@ -516,9 +522,9 @@ async def test_invalid_reload_while_the_child_is_down_does_not_prevent_its_resta
     assert len(watched.exits) == 1
 
 
+@pytest.mark.spec("O227", "O118")
 @pytest.mark.asyncio
 async def test_reload_fails_at_once_if_the_child_dies_during_it(watched: Watched) -> None:
-    """O227, O118."""
     pid = watched.supervisor.statistics().pid
     os.kill(pid, signal.SIGSTOP)
     reload = asyncio.create_task(watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 2_000_000})))
@@ -530,9 +536,9 @@ async def test_reload_fails_at_once_if_the_child_dies_during_it(watched: Watched
     assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 3_000_000})) == ""
 
 
+@pytest.mark.spec("O227")
 @pytest.mark.asyncio
 async def test_reload_before_the_start_applies_to_the_start() -> None:
-    """O227."""
     config = ChildConfig(host=HOST, port=-1)
     watched = Watched(config)
     assert await watched.supervisor.reload(replace(config, settings={"max_payload": 2_000_000})) == ""

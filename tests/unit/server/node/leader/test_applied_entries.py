@@ -32,8 +32,8 @@ def interrupted(leader, me):
     return served
 
 
+@pytest.mark.spec("B212")
 def test_pub_acks_of_an_entry_follow_its_last_delivery(busy):
-    """B212."""
     leader, me = busy
     served = interrupted(leader, me)
     leader.loop.run()
@@ -44,8 +44,8 @@ def test_pub_acks_of_an_entry_follow_its_last_delivery(busy):
     assert sorted(subjects) == sorted([*INBOXES, *INBOXES, "acks", "acks"])
 
 
+@pytest.mark.spec("B211", "B395")
 def test_losing_leadership_during_delivery_acks_committed_messages_and_stops_delivering(busy):
-    """B211, B395."""
     leader, me = busy
     interrupted(leader, me)
     leader.lose()
@@ -54,8 +54,8 @@ def test_losing_leadership_during_delivery_acks_committed_messages_and_stops_del
     assert leader.take() == []
 
 
+@pytest.mark.spec("O234")
 def test_the_next_leader_continues_a_delivery_that_a_stop_interrupted(busy):
-    """O234."""
     leader, me = busy
     served = interrupted(leader, me)
     leader.stop()

@@ -292,10 +292,11 @@ def world_of(seed: int) -> Iterator[World]:
         assert leader.fatal == []
 
 
+@pytest.mark.spec("B440", "B442")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(examples(2)))
 def test_work_per_event_loop_iteration_is_bounded_under_mixed_load(seed: int) -> None:
-    """B440, B442: each kind of bulk operation starts once, in random order, while earlier ones are still running."""
+    """Each kind of bulk operation starts once, in random order, while earlier ones are still running."""
     with world_of(seed) as world:
         world.fill()
         world.everything_is_due()
@@ -326,16 +327,17 @@ def lines_per_redelivery(members: int, room: int) -> float:
         return world.meter.lines / 20_000
 
 
+@pytest.mark.spec("B441")
 @pytest.mark.slow
 @pytest.mark.parametrize("is_full", [True, False])
 def test_redelivery_cost_does_not_grow_with_the_size_of_the_queue_group(is_full: bool) -> None:
-    """B441: the cost is compared for 50 and 1000 queue members, both at and below their MaxInflight."""
+    """The cost is compared for 50 and 1000 queue members, both at and below their MaxInflight."""
     small, large = (lines_per_redelivery(members, 10_000 // members if is_full else 10_000) for members in (50, 1000))
     assert large <= 1.2 * small
 
 
+@pytest.mark.spec("B313")
 def test_cost_of_a_member_leaving_does_not_depend_on_the_messages_of_other_members() -> None:
-    """B313."""
     with world_of(0) as world:
         world.fill()
         world.end([one for one in world.online() if one.queue_group == "g"][:1])
@@ -343,10 +345,11 @@ def test_cost_of_a_member_leaving_does_not_depend_on_the_messages_of_other_membe
         assert 0 < world.meter.atomic_lines < PENDING // 5
 
 
+@pytest.mark.spec("B440")
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["close", "time out"])
 def test_simultaneous_closes_of_queue_members_are_spread_over_log_entries(how: str) -> None:
-    """B440: a closing member passes its messages to the others, so a single entry would reassign them many times."""
+    """A closing member passes its messages to the others, so a single entry would reassign them many times."""
     with world_of(0) as world:
         leader = world.leader
         workers = [leader.client(f"w{number}") for number in range(60)]
@@ -384,6 +387,7 @@ def fill_crowd(world: World, monkeypatch: pytest.MonkeyPatch) -> list[Client]:
     return crowds
 
 
+@pytest.mark.spec("B445")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "meanwhile", [None, World.everything_is_due, World.acks_arrive, World.members_join, World.publishes_arrive]
@@ -391,7 +395,6 @@ def fill_crowd(world: World, monkeypatch: pytest.MonkeyPatch) -> list[Client]:
 def test_closing_a_client_with_many_members_reassigns_their_messages_in_bounded_steps(
     meanwhile: Callable[[World], None] | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """B445."""
     with world_of(0) as world:
         leader = world.leader
         small = leader.client("small")
@@ -412,12 +415,12 @@ def test_closing_a_client_with_many_members_reassigns_their_messages_in_bounded_
         assert sum(counts.values()) == leader.delivery().pending >= PENDING - 900
 
 
+@pytest.mark.spec("B445")
 @pytest.mark.slow
 @pytest.mark.parametrize("interruption", ["leader changes", "last other member leaves"])
 def test_every_message_keeps_a_holder_when_reassignment_is_interrupted(
     interruption: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """B445."""
     with world_of(0) as world:
         leader = world.leader
         crowds = fill_crowd(world, monkeypatch)

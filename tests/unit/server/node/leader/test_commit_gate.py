@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from raft.node.proposals import Applied, Unknown
 from server.node.leader.commit_gate import CommitGate
 
@@ -70,8 +72,9 @@ def test_exception_in_the_callback_of_a_committed_entry_stops_the_node():
     assert log.fatal == [error]
 
 
+@pytest.mark.spec("B402")
 def test_entries_not_yet_on_disk_get_an_unknown_outcome_when_leadership_is_lost():
-    """B402: an entry can be applied before it is fsynced.
+    """An entry can be applied before it is fsynced.
 
     A crash could still lose it, so it must not be reported as successful.
     """

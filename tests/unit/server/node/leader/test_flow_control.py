@@ -42,8 +42,9 @@ def test_short_stall_pauses_reading_but_refuses_nothing(leader):
     assert errors(leader) == [("sent", ""), ("waits", "")]
 
 
+@pytest.mark.spec("B93", "B122", "B126")
 def test_long_stall_of_the_log_refuses_publishes_but_not_other_requests(leader):
-    """B93, B122, B126: new publishes get an error, pings are answered, and closes succeed once the log resumes."""
+    """New publishes get an error, pings are answered, and closes succeed once the log resumes."""
     me = leader.client()
     sub = me.subscribe("foo", "in")
     me.publish("foo", 2)
@@ -93,8 +94,8 @@ def test_publishes_on_the_fast_path_are_also_refused_during_a_long_stall(leader)
     assert [error for _, error in errors(leader)] == [""] * 2 + [responses.ACK_TIMEOUT] * 3 + [""] * 3
 
 
+@pytest.mark.spec("B122", "B216")
 def test_publisher_that_awaits_no_pub_ack_is_refused_while_the_log_is_still_stalled(leader):
-    """B122, B216."""
     you = leader.client("you")
     stall(leader, leader.client())
     leader.loop.move(1.1)
@@ -103,8 +104,8 @@ def test_publisher_that_awaits_no_pub_ack_is_refused_while_the_log_is_still_stal
     assert leader.answer("yours", pb.PubAck).error == responses.ACK_TIMEOUT
 
 
+@pytest.mark.spec("B401")
 def test_a_suspended_leader_reads_nothing_however_long_the_suspension_lasts(leader):
-    """B401."""
     leader.leadership.suspend()
     leader.loop.move(1.1)
     assert not leader.nats.is_reading
@@ -112,8 +113,8 @@ def test_a_suspended_leader_reads_nothing_however_long_the_suspension_lasts(lead
     assert leader.nats.is_reading
 
 
+@pytest.mark.spec("B81")
 def test_connects_and_subscribes_are_refused_when_the_request_buffer_is_full(leader, monkeypatch):
-    """B81."""
     monkeypatch.setattr("server.broker.ingest.batches.WAITING_MAX_BYTES", ROOM)
     monkeypatch.setattr("server.broker.ingest.batches.REQUESTS_MAX_BYTES", 10_000)
     me = leader.client()
@@ -135,9 +136,9 @@ def test_connects_and_subscribes_are_refused_when_the_request_buffer_is_full(lea
     assert "c9" not in leader.store.state.clients
 
 
+@pytest.mark.spec("B395")
 @pytest.mark.parametrize("is_refusing", [False, True])
 def test_backpressure_does_not_carry_over_to_the_next_leadership(leader, is_refusing):
-    """B395."""
     me = leader.client()
     stall(leader, me)
     leader.loop.move(1.1 * is_refusing)

@@ -38,8 +38,9 @@ def leader():
     leader.store.close()
 
 
+@pytest.mark.spec("B16")
 def test_acks_to_an_inbox_assigned_by_the_original_server_are_accepted(leader):
-    """B16: after a migration, a client keeps sending acks to the inbox from its subscribe response."""
+    """After a migration, a client keeps sending acks to the inbox from its subscribe response."""
     (subscription,) = leader.store.state.subscriptions.values()
     ack = pb.Ack(subject="foo", sequence=1)
     leader.feed(leader.message("_INBOX.made.by.the.other", ack, ""))
@@ -47,8 +48,9 @@ def test_acks_to_an_inbox_assigned_by_the_original_server_are_accepted(leader):
     assert (subscription.floor, subscription.last_sent) == (1, 3)
 
 
+@pytest.mark.spec("B12")
 def test_publishes_to_the_original_servers_subject_prefix_are_stored(leader):
-    """B12: clients that connected before the migration still use that prefix.
+    """Clients that connected before the migration still use that prefix.
 
     As with the server's own prefix, a publish is refused if its NATS subject and its payload name different channels.
     """
@@ -60,6 +62,7 @@ def test_publishes_to_the_original_servers_subject_prefix_are_stored(leader):
     assert leader.channel("foo").last_seq == 5
 
 
+@pytest.mark.spec("B12")
 @pytest.mark.parametrize(
     ("subject", "request_", "kind"),
     [
@@ -85,7 +88,6 @@ def test_publishes_to_the_original_servers_subject_prefix_are_stored(leader):
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_requests_on_former_subjects_are_answered(leader, subject, request_, kind):
-    """B12."""
     leader.feed(leader.message(subject, request_, "reply"))
     assert leader.answer("reply", kind).error == ""
 
@@ -111,8 +113,9 @@ LONG = "x" * 256
 """A name that clients cannot give to anything new (B62, B66)."""
 
 
+@pytest.mark.spec("B62", "B66")
 def test_overlong_channel_and_durable_names_are_accepted_only_if_imported(leader):
-    """B62, B66: the original server does not limit the length of names."""
+    """The original server does not limit the length of names."""
     state = leader.store.state
     leader.lose()
     durables = [(1, LONG, ""), (1, "d", LONG), (2, "d", "")]

@@ -36,8 +36,9 @@ def leader():
 # ---- begin
 
 
+@pytest.mark.spec("B80", "B134")
 def test_new_leader_subscribes_to_client_subjects_last(new):
-    """B80, B134: a new leader first applies the log and checks for another server with its cluster ID.
+    """A new leader first applies the log and checks for another server with its cluster ID.
 
     It then subscribes to publishes, acks, requests and finally connects, in that order.
     """
@@ -60,8 +61,8 @@ def test_new_leader_subscribes_to_client_subjects_last(new):
     assert len(opened) == 9
 
 
+@pytest.mark.spec("O508")
 def test_new_limits_of_many_channels_are_applied_in_several_entries_before_serving(new, monkeypatch):
-    """O508."""
     monkeypatch.setattr(promotion, "OPERATIONS_MAX", 3)
     me = new.begin().client()
     for number in range(7):
@@ -75,8 +76,9 @@ def test_new_limits_of_many_channels_are_applied_in_several_entries_before_servi
     assert {channel.limits.max_msgs for channel in new.store.state.channels.values()} == {5}
 
 
+@pytest.mark.spec("B146")
 def test_start_fails_if_another_server_has_the_same_cluster_id(new):
-    """B146: the server detects the other one by connecting to it as a client, and then closes that connection."""
+    """The server detects the other one by connecting to it as a client, and then closes that connection."""
     task = new.begun()
     (probe,) = new.take(CONNECT)
     assert pb.ConnectRequest.FromString(probe.payload).clientID == CLUSTER_ID
@@ -87,8 +89,9 @@ def test_start_fails_if_another_server_has_the_same_cluster_id(new):
     assert pb.CloseRequest.FromString(close.payload).clientID == CLUSTER_ID
 
 
+@pytest.mark.spec("B146")
 def test_reply_of_a_duplicate_server_cannot_inject_nats_commands(new):
-    """B146: another server's connect response may name any close subject. An invalid one is not written to NATS."""
+    """Another server's connect response may name any close subject. An invalid one is not written to NATS."""
     task = new.begun()
     (probe,) = new.take(CONNECT)
     answer = pb.ConnectResponse(closeRequests="x 0\r\n\r\nPUB y")
@@ -97,9 +100,9 @@ def test_reply_of_a_duplicate_server_cannot_inject_nats_commands(new):
     assert new.take() == []
 
 
+@pytest.mark.spec("B146")
 @pytest.mark.parametrize(("payload", "status"), [(b"\xff", ""), (b"", "503")])
 def test_probe_without_a_valid_connect_response_finds_no_second_server(new, payload, status):
-    """B146."""
     task = new.begun()
     (probe,) = new.take(CONNECT)
     new.answer_request(probe, payload, status=status)
@@ -146,8 +149,8 @@ def test_publishes_are_refused_from_the_start_if_the_disk_is_already_low(new):
     assert [ack.error for ack in new.pub_acks()] == [responses.LOW_DISK_SPACE]
 
 
+@pytest.mark.spec("B134")
 def test_overdue_messages_are_sent_only_once_all_subjects_are_subscribed():
-    """B134."""
     with leading() as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=1)
@@ -167,8 +170,9 @@ def test_overdue_messages_are_sent_only_once_all_subjects_are_subscribed():
         assert leader.seqs("in") == ["1r1", "2r1"]
 
 
+@pytest.mark.spec("B134")
 def test_new_leader_acks_publishes_while_it_is_still_recovering_subscriptions(leader, monkeypatch):
-    """B134: after the recovery, every subscriber receives those messages in order."""
+    """After the recovery, every subscriber receives those messages in order."""
     me = leader.client()
     inboxes = ["in.0", "in.1", "in.2", "in.3"]
     for inbox in inboxes[:2]:
@@ -198,8 +202,9 @@ def test_new_leader_acks_publishes_while_it_is_still_recovering_subscriptions(le
     assert [leader.seqs(inbox)[:5] for inbox in inboxes] == [["1r1", 2, 3, 4, 5]] * 4
 
 
+@pytest.mark.spec("B134")
 def test_subscription_made_while_a_new_leader_starts_receives_all_later_messages(leader):
-    """B134: a new leader serves requests before it resumes deliveries."""
+    """A new leader serves requests before it resumes deliveries."""
     me = leader.client()
     leader.crash()
     leader.nats.is_answering = False
@@ -238,8 +243,8 @@ def test_message_on_an_unknown_subscription_is_ignored(leader):
 # ---- end
 
 
+@pytest.mark.spec("B396")
 def test_end_of_leadership_leaves_no_nats_subscription_timer_or_output(leader):
-    """B396."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo", 3)
@@ -251,8 +256,8 @@ def test_end_of_leadership_leaves_no_nats_subscription_timer_or_output(leader):
     assert leader.take() == []
 
 
+@pytest.mark.spec("B395")
 def test_a_new_leadership_rebuilds_delivery_state_from_the_log(leader):
-    """B395."""
     me = leader.client()
     sub = me.subscribe("foo", "in", max_in_flight=2, ack_wait_s=1)
     me.publish("foo", 4)
@@ -268,8 +273,8 @@ def test_a_new_leadership_rebuilds_delivery_state_from_the_log(leader):
     assert leader.seqs("in") == ["3r1", "4r1"]
 
 
+@pytest.mark.spec("O234")
 def test_stop_unsubscribes_from_all_client_subjects(leader):
-    """O234."""
     me = leader.client()
     me.publish("foo")
     leader.stop()
@@ -277,8 +282,9 @@ def test_stop_unsubscribes_from_all_client_subjects(leader):
     assert len(leader.nats.ended) == 9
 
 
+@pytest.mark.spec("O234")
 def test_duplicate_connect_does_not_replace_an_unresponsive_client_during_a_graceful_stop(leader):
-    """O234: a connect normally replaces a client that has the same ID and does not answer a heartbeat.
+    """A connect normally replaces a client that has the same ID and does not answer a heartbeat.
 
     That would add a Raft entry after the record of the clean stop, which must be the last one in the log.
     """
@@ -295,8 +301,8 @@ def test_duplicate_connect_does_not_replace_an_unresponsive_client_during_a_grac
     assert leader.store.state.clients["me"].heartbeat_inbox == "hb.me"
 
 
+@pytest.mark.spec("B11", "B13")
 def test_configured_discover_prefix_applies_only_to_connects_and_pings():
-    """B11, B13."""
 
     def connect(prefix, client_id):
         request = pb.ConnectRequest(

@@ -40,8 +40,8 @@ def errors(leader):
 # ---- suspended output
 
 
+@pytest.mark.spec("B401")
 def test_nothing_is_read_while_suspended(leader):
-    """B401."""
     leader.leadership.suspend()
     assert not leader.nats.is_reading
     leader.leadership.suspend()
@@ -49,8 +49,8 @@ def test_nothing_is_read_while_suspended(leader):
     assert leader.nats.is_reading
 
 
+@pytest.mark.spec("B401")
 def test_reading_resumes_only_when_both_backpressure_and_suspension_have_ended(leader, monkeypatch):
-    """B401."""
     monkeypatch.setattr("server.broker.ingest.backpressure.WAITING_MAX_BYTES", 10_000)
     monkeypatch.setattr("server.broker.ingest.batches.BATCH_MAX_BYTES", 10_000)
     me = leader.client()
@@ -71,10 +71,10 @@ def test_reading_resumes_only_when_both_backpressure_and_suspension_have_ended(l
         leader.log.apply_next()
 
 
+@pytest.mark.spec("B401")
 @pytest.mark.parametrize("way", ["told", "found out"])
 @pytest.mark.parametrize("group", ["", "g"])
 def test_deliveries_and_redeliveries_wait_until_the_lease_is_renewed(leader, way, group):
-    """B401."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1, group=group)
     me.publish("foo", 2)
@@ -95,8 +95,9 @@ def test_deliveries_and_redeliveries_wait_until_the_lease_is_renewed(leader, way
     assert leader.seqs("in") == ["1r2", "2r2", "3r1", "4r1"]
 
 
+@pytest.mark.spec("B401")
 def test_redelivery_timer_sends_nothing_while_the_leader_lease_has_lapsed(leader):
-    """B401: after a pause of the process, this timer can fire before the node notices that the lease has lapsed."""
+    """After a pause of the process, this timer can fire before the node notices that the lease has lapsed."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo")
@@ -110,9 +111,9 @@ def test_redelivery_timer_sends_nothing_while_the_leader_lease_has_lapsed(leader
     assert leader.seqs("in") == ["1r1"]
 
 
+@pytest.mark.spec("B401")
 @pytest.mark.parametrize("event", ["on_connected", "on_writable"])
 def test_lease_is_checked_when_the_nats_connection_becomes_usable_again(leader, event):
-    """B401."""
     me = leader.client()
     me.subscribe("foo", "in")
     leader.nats.is_writable = False
@@ -127,9 +128,9 @@ def test_lease_is_checked_when_the_nats_connection_becomes_usable_again(leader, 
     assert leader.seqs("in") == [1]
 
 
+@pytest.mark.spec("B401")
 @pytest.mark.parametrize("what", ["backlog", "acks", "watchdog"])
 def test_every_kind_of_scheduled_delivery_checks_the_lease_first(leader, what):
-    """B401."""
     served = []
     stream = SimpleNamespace(key=99, serve=lambda: served.append("backlog"), deliver=lambda: served.append("acks"))
     leader.is_confirmed = False
@@ -143,8 +144,8 @@ def test_every_kind_of_scheduled_delivery_checks_the_lease_first(leader, what):
     assert served == ([] if what == "watchdog" else [what])
 
 
+@pytest.mark.spec("B401")
 def test_queued_frames_are_sent_after_the_renewal_or_dropped_with_the_leadership(leader):
-    """B401."""
     for is_lost in (False, True):
         leader.leadership.shell.output.send("one", b"1")
         leader.leadership.suspend()
@@ -157,8 +158,9 @@ def test_queued_frames_are_sent_after_the_renewal_or_dropped_with_the_leadership
         assert [frame.subject for frame in leader.take()] == ([] if is_lost else ["one"])
 
 
+@pytest.mark.spec("B401")
 def test_replies_to_committed_operations_are_sent_while_the_lease_has_lapsed(leader):
-    """B401: a committed result is valid whichever node is the leader. Deliveries are still held back."""
+    """A committed result is valid whichever node is the leader. Deliveries are still held back."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     leader.feed(me.publish_bytes("foo") + me.subscribe_bytes("foo", "in"))
@@ -174,8 +176,8 @@ def test_replies_to_committed_operations_are_sent_while_the_lease_has_lapsed(lea
     assert leader.seqs("in") == [1, 2]
 
 
+@pytest.mark.spec("B400")
 def test_nothing_is_proposed_while_suspended(leader):
-    """B400."""
     me = leader.client()
     me.subscribe("foo", "in")
     leader.log.is_applying_at_once = False
@@ -217,8 +219,8 @@ def read_in_doubt(leader, me, sub):
     assert not leader.nats.is_reading
 
 
+@pytest.mark.spec("B401")
 def test_requests_read_after_the_lapse_are_answered_in_order_after_the_renewal(leader):
-    """B401."""
     me = leader.client()
     sub = me.subscribe("foo", "in", max_in_flight=1)
     me.publish("foo", 2)
@@ -263,9 +265,10 @@ def test_many_held_requests_are_handled_in_time_slices_and_in_order(leader):
     assert not leader.leadership.shell.is_catching_up
 
 
+@pytest.mark.spec("B401")
 @pytest.mark.parametrize("is_told_first", [True, False])
 def test_requests_read_after_the_lease_lapsed_get_no_reply_if_leadership_is_lost(leader, is_told_first):
-    """B401: the real leader may have received them too, and an error from this node could contradict its reply."""
+    """The real leader may have received them too, and an error from this node could contradict its reply."""
     me = leader.client()
     sub = me.subscribe("foo", "in", max_in_flight=1)
     me.publish("foo", 2)
@@ -281,8 +284,9 @@ def test_requests_read_after_the_lease_lapsed_get_no_reply_if_leadership_is_lost
     assert leader.channel("foo").last_seq == 2
 
 
+@pytest.mark.spec("B401")
 def test_publish_that_starts_a_batch_after_the_lease_lapsed_gets_no_error_reply(leader):
-    """B401: another leader may have stored that publish, so this node must not report a failure."""
+    """Another leader may have stored that publish, so this node must not report a failure."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     me.publish("foo")
@@ -295,8 +299,8 @@ def test_publish_that_starts_a_batch_after_the_lease_lapsed_gets_no_error_reply(
     assert errors(leader) == [("g000000", responses.OUTCOME_UNKNOWN)]
 
 
+@pytest.mark.spec("B401")
 def test_output_resumes_if_the_lease_is_renewed_before_the_node_notices_the_lapse(leader):
-    """B401."""
     me = leader.client()
     me.subscribe("foo", "in")
     leader.is_confirmed = False
@@ -308,8 +312,8 @@ def test_output_resumes_if_the_lease_is_renewed_before_the_node_notices_the_laps
     assert leader.nats.is_reading
 
 
+@pytest.mark.spec("B401")
 def test_held_requests_survive_a_renewal_that_is_followed_by_another_lapse(leader):
-    """B401."""
     me = leader.client()
     leader.is_confirmed = False
     leader.feed(me.publish_bytes("foo", guid="one") + me.ping_bytes() + me.close_bytes())
@@ -351,8 +355,8 @@ def slow_propose(leader):
     leader.leadership.shell.raft = SimpleNamespace(propose=slowly)
 
 
+@pytest.mark.spec("R7", "B401")
 def test_deliveries_are_held_if_the_lease_lapses_during_a_slow_disk_write(leader):
-    """R7, B401."""
     me = leader.client()
     me.subscribe("foo", "in")
     leader.log.is_applying_at_once = False
@@ -366,8 +370,9 @@ def test_deliveries_are_held_if_the_lease_lapses_during_a_slow_disk_write(leader
     assert leader.seqs("in") == [1]
 
 
+@pytest.mark.spec("R7", "B401")
 def test_delivery_waits_if_the_lease_lapses_while_the_ack_that_allows_it_is_processed(leader):
-    """R7, B401: the ack is read together with a publish, and proposing that publish takes longer than the lease."""
+    """The ack is read together with a publish, and proposing that publish takes longer than the lease."""
     me = leader.client()
     sub = me.subscribe("foo", "in", max_in_flight=1)
     me.publish("foo", 2)
@@ -383,8 +388,9 @@ def test_delivery_waits_if_the_lease_lapses_while_the_ack_that_allows_it_is_proc
 # ---- clocks
 
 
+@pytest.mark.spec("B401")
 def test_client_heartbeats_are_neither_sent_nor_timed_out_while_the_lease_has_lapsed():
-    """B401: answers cannot be read, so outstanding heartbeats get their full timeout again after the renewal."""
+    """Answers cannot be read, so outstanding heartbeats get their full timeout again after the renewal."""
     with leading(hb_interval_ns=10 * S, hb_timeout_ns=S, hb_fail_count=0) as leader:
         for client_id in "abc":
             leader.client(client_id)
@@ -408,9 +414,10 @@ def test_client_heartbeats_are_neither_sent_nor_timed_out_while_the_lease_has_la
         assert leader.store.state.clients == {}
 
 
+@pytest.mark.spec("B401")
 @pytest.mark.parametrize("is_due", ["heartbeat", "answer"])
 def test_heartbeat_timers_neither_send_nor_close_a_client_once_the_lease_has_lapsed(is_due):
-    """B401: after a pause of the process, such a timer can fire before the node notices the lapse."""
+    """After a pause of the process, such a timer can fire before the node notices the lapse."""
     with leading(hb_interval_ns=10 * S, hb_timeout_ns=S, hb_fail_count=0) as leader:
         leader.client()
         if is_due == "answer":
@@ -426,8 +433,9 @@ def test_heartbeat_timers_neither_send_nor_close_a_client_once_the_lease_has_lap
         assert leader.store.state.clients == {}
 
 
+@pytest.mark.spec("B50", "B401")
 def test_check_of_a_duplicate_client_id_does_not_time_out_while_the_lease_has_lapsed(leader):
-    """B50, B401: the existing client's reply may be waiting unread, so the new connection must not replace it."""
+    """The existing client's reply may be waiting unread, so the new connection must not replace it."""
     leader.client()
     leader.feed(Client(leader, "me", "hb.new").connect_bytes())
     (probe,) = leader.take("hb.me")
@@ -440,9 +448,10 @@ def test_check_of_a_duplicate_client_id_does_not_time_out_while_the_lease_has_la
     assert leader.store.state.clients["me"].heartbeat_inbox == "hb.me"
 
 
+@pytest.mark.spec("B336", "B401")
 @pytest.mark.parametrize("way", ["told", "found out"])
 def test_channel_is_not_deleted_as_inactive_while_the_lease_has_lapsed(way):
-    """B336, B401: publishes to the channel may be waiting unread."""
+    """Publishes to the channel may be waiting unread."""
     with leading(limits=StoreLimits(max_inactivity_ns=10 * S)) as leader:
         me = leader.client()
         me.publish("foo")
@@ -458,8 +467,9 @@ def test_channel_is_not_deleted_as_inactive_while_the_lease_has_lapsed(way):
         assert "foo" not in leader.store.state.channels
 
 
+@pytest.mark.spec("B336", "B401")
 def test_deletion_of_inactive_channels_is_postponed_after_a_lapsed_lease_is_renewed():
-    """B336, B401: the delay lets the leader read the publishes that arrived while the lease had lapsed."""
+    """The delay lets the leader read the publishes that arrived while the lease had lapsed."""
     with leading(limits=StoreLimits(max_inactivity_ns=10 * S)) as leader:
         leader.client().publish("foo")
         leader.loop.move(9.95)
@@ -493,10 +503,10 @@ def begun_and_held(leader, waits):
     return task
 
 
+@pytest.mark.spec("B134", "B401")
 @pytest.mark.parametrize("waits", [0, 1, 2])
 @pytest.mark.parametrize("ends", ["release", "lose"])
 def test_a_leadership_suspended_during_its_start_serves_only_after_the_renewal(waits, ends):
-    """B134, B401."""
     leader = Leader()
     try:
         leader.is_clustered = True
@@ -531,9 +541,9 @@ def test_a_leadership_suspended_during_its_start_serves_only_after_the_renewal(w
         leader.store.close()
 
 
+@pytest.mark.spec("B395", "B401")
 @pytest.mark.parametrize("way", ["told", "found out"])
 def test_losing_leadership_while_suspended_does_not_affect_the_next_leadership(leader, way):
-    """B395, B401."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo")
@@ -552,8 +562,8 @@ def test_losing_leadership_while_suspended_does_not_affect_the_next_leadership(l
     assert leader.seqs("in") == ["1r1"]
 
 
+@pytest.mark.spec("O234", "B401")
 def test_stop_while_suspended_completes_after_the_renewal(leader):
-    """O234, B401."""
     me = leader.client()
     me.subscribe("foo", "in")
     me.publish("foo", 3)
@@ -568,8 +578,8 @@ def test_stop_while_suspended_completes_after_the_renewal(leader):
     assert leader.store.state.progress_is_exact
 
 
+@pytest.mark.spec("O234", "B401")
 def test_suspension_during_a_stop_does_not_prevent_the_final_deliveries(leader):
-    """O234, B401."""
     me = leader.client()
     me.subscribe("foo", "in")
     leader.log.is_applying_at_once = False

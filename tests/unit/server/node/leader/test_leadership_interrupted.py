@@ -65,11 +65,11 @@ def stages(leader):
     yield "serving"
 
 
+@pytest.mark.spec("B395", "B397")
 @pytest.mark.parametrize("is_told_first", [True, False])
 @pytest.mark.parametrize("is_clustered", [True, False])
 @pytest.mark.parametrize("stage", ["preamble", "expiry", "probe", "barrier", "reconnect", "second barrier", "serving"])
 def test_leadership_lost_at_any_stage_of_its_start_leaves_no_state(stage, is_clustered, is_told_first):
-    """B395, B397."""
     with leading(limits=StoreLimits(max_age_ns=5 * 10**9)) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=1)
@@ -131,8 +131,8 @@ def begin_with_channels(leader, monkeypatch, act):
     return task
 
 
+@pytest.mark.spec("B396")
 def test_losing_leadership_cancels_the_scan_of_channels(new, monkeypatch):
-    """B396."""
     task = begin_with_channels(new, monkeypatch, new.lose)
     assert task.cancelled()
     assert_ended(new)
@@ -140,8 +140,8 @@ def test_losing_leadership_cancels_the_scan_of_channels(new, monkeypatch):
     assert len(new.leadership.components.channels.by_name) == 20
 
 
+@pytest.mark.spec("O227", "B394")
 def test_the_last_reload_during_the_scan_of_channels_applies_to_all_of_them(new, monkeypatch):
-    """O227, B394."""
 
     def reload():
         new.leadership.adopt_limits(StoreLimits(max_msgs=7))
@@ -153,8 +153,9 @@ def test_the_last_reload_during_the_scan_of_channels_applies_to_all_of_them(new,
     assert {channel.limits.max_msgs for channel in new.store.state.channels.values()} == {5}
 
 
+@pytest.mark.spec("B397")
 def test_leader_startup_is_cancelled_if_leadership_is_lost_before_its_first_log_entry(new):
-    """B397: the original server tests this case in TestClusteringNotLeaderWhenLeadershipAcquired."""
+    """The original server tests this case in TestClusteringNotLeaderWhenLeadershipAcquired."""
     new.log.is_leader = False
     task = new.begun()
     assert task.cancelled()
@@ -163,8 +164,8 @@ def test_leader_startup_is_cancelled_if_leadership_is_lost_before_its_first_log_
     assert new.leadership.is_serving
 
 
+@pytest.mark.spec("B397")
 def test_start_is_cancelled_if_leadership_is_lost_before_the_expiry_entry(new):
-    """B397."""
     new.begin()
     new.client().publish("foo")
     new.options = new.options.model_copy(update={"limits": new.options.limits.model_copy(update={"max_age_ns": 10**9})})
@@ -180,8 +181,9 @@ def test_start_is_cancelled_if_leadership_is_lost_before_the_expiry_entry(new):
     assert_ended(new)
 
 
+@pytest.mark.spec("B146", "O256")
 def test_clustered_leader_does_not_check_for_another_server_with_its_cluster_id(new):
-    """B146, O256: the other nodes have the same cluster ID, and might be mistaken for a duplicate server."""
+    """The other nodes have the same cluster ID, and might be mistaken for a duplicate server."""
     new.is_clustered = True
     new.begin()
     assert new.loop.now_ns == 1000 * 10**9
@@ -189,8 +191,8 @@ def test_clustered_leader_does_not_check_for_another_server_with_its_cluster_id(
     assert new.leadership.is_serving
 
 
+@pytest.mark.spec("B134")
 def test_start_of_a_leadership_waits_until_nats_is_reachable(new):
-    """B134."""
     new.is_clustered = True
     new.nats.is_connected = False
     task = new.begun()
@@ -212,8 +214,8 @@ def test_start_of_a_leadership_waits_until_nats_is_reachable(new):
     new.client()
 
 
+@pytest.mark.spec("B392")
 def test_heartbeats_begin_only_when_the_leader_is_serving():
-    """B392."""
     with leading(hb_interval_ns=10**9, hb_timeout_ns=10**9, hb_fail_count=0) as leader:
         leader.client()
         leader.lose()
@@ -231,8 +233,8 @@ def test_heartbeats_begin_only_when_the_leader_is_serving():
         assert len(leader.take("hb.me")) == 1
 
 
+@pytest.mark.spec("B345", "B392")
 def test_client_that_closes_before_heartbeats_begin_gets_none():
-    """B345, B392."""
     with leading(hb_interval_ns=10**9, hb_timeout_ns=10**9) as leader:
         leader.client("other")
         me = leader.client()
@@ -254,8 +256,8 @@ def test_client_that_closes_before_heartbeats_begin_gets_none():
 # ---- orderly stop
 
 
+@pytest.mark.spec("O234")
 def test_losing_leadership_after_a_stop_has_no_further_effect(leader):
-    """O234."""
     me = leader.client()
     sub = me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo", 3)
@@ -271,8 +273,8 @@ def test_losing_leadership_after_a_stop_has_no_further_effect(leader):
     assert leader.seqs("in") == ["1r1", "3r1"]
 
 
+@pytest.mark.spec("O234")
 def test_publishes_that_arrive_before_nats_confirms_the_stop_are_stored_and_acked(leader):
-    """O234."""
     me = leader.client()
     late = me.publish_bytes("foo", guid="late")
     leader.nats.on_barrier = lambda: leader.feed(late, runs=False)
@@ -282,8 +284,8 @@ def test_publishes_that_arrive_before_nats_confirms_the_stop_are_stored_and_acke
     assert leader.nats.subjects == {}
 
 
+@pytest.mark.spec("B131", "B395")
 def test_publish_after_the_stop_is_ignored(leader):
-    """B131, B395."""
     me = leader.client()
     late = me.publish_bytes("foo", guid="late")
     leader.stop()
@@ -292,8 +294,8 @@ def test_publish_after_the_stop_is_ignored(leader):
     assert_ended(leader)
 
 
+@pytest.mark.spec("O234")
 def test_cancelled_duplicate_server_probe_causes_no_error_during_a_slow_stop(new):
-    """O234."""
     task = new.begun()
     task.cancel()
     new.nats.is_answering = False
@@ -305,10 +307,10 @@ def test_cancelled_duplicate_server_probe_causes_no_error_during_a_slow_stop(new
     assert new.loop.errors == []
 
 
+@pytest.mark.spec("B396")
 @pytest.mark.parametrize("is_told_first", [True, False])
 @pytest.mark.parametrize("stage", ["barrier", "open", "last"])
 def test_losing_leadership_during_a_stop_ends_the_stop_and_answers_open_requests(leader, stage, is_told_first):
-    """B396."""
     me = leader.client()
     me.subscribe("foo", "in")
     leader.log.is_applying_at_once = False
@@ -331,8 +333,8 @@ def test_losing_leadership_during_a_stop_ends_the_stop_and_answers_open_requests
     assert_ended(leader)
 
 
+@pytest.mark.spec("B400", "O234")
 def test_stop_refuses_a_connect_that_waits_for_a_duplicate_client_probe(leader):
-    """B400, O234."""
     leader.client()
     leader.feed(Client(leader, "me", "hb.new").connect_bytes())
     leader.stop()

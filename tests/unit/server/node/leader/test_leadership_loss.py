@@ -37,9 +37,10 @@ def errors(leader, subject="acks"):
 # ---- which requests are answered, and how
 
 
+@pytest.mark.spec("B400", "B402")
 @pytest.mark.parametrize("is_told_first", [True, False])
 def test_every_request_in_progress_gets_an_error_when_leadership_is_lost(leader, caplog, is_told_first):
-    """B400, B402: proposed operations get "outcome unknown", and queued ones get "not leader"."""
+    """Proposed operations get "outcome unknown", and queued ones get "not leader"."""
     caplog.set_level("DEBUG")
     me, you = leader.client("me"), leader.client("you")
     me.subscribe("foo", "old")
@@ -78,8 +79,9 @@ def test_every_request_in_progress_gets_an_error_when_leadership_is_lost(leader,
     assert_ended(leader)
 
 
+@pytest.mark.spec("B396")
 def test_error_replies_are_written_immediately_when_leadership_is_lost(leader):
-    """B396: replies are normally buffered and written later.
+    """Replies are normally buffered and written later.
 
     A reply left in the buffer might not be sent until this node is the leader again.
     """
@@ -92,8 +94,9 @@ def test_error_replies_are_written_immediately_when_leadership_is_lost(leader):
     assert [ack.error for ack in leader.pub_acks()] == [responses.OUTCOME_UNKNOWN, responses.NOT_LEADER]
 
 
+@pytest.mark.spec("B396", "B402")
 def test_proposal_with_an_unknown_outcome_ends_the_leadership(leader):
-    """B396, B402: the node stops acting as leader without waiting for Raft to report the loss of leadership.
+    """The node stops acting as leader without waiting for Raft to report the loss of leadership.
 
     It sends the error reply to the publisher, but drops its buffered deliveries.
     """
@@ -106,8 +109,9 @@ def test_proposal_with_an_unknown_outcome_ends_the_leadership(leader):
     assert_ended(leader)
 
 
+@pytest.mark.spec("B402")
 def test_every_batched_publish_is_refused_with_its_own_guid_when_leadership_ends(leader):
-    """B402: the batch has ordinary GUIDs, GUIDs that contain CRLF, and very long GUIDs."""
+    """The batch has ordinary GUIDs, GUIDs that contain CRLF, and very long GUIDs."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     me.publish("bar")
@@ -126,8 +130,8 @@ def test_every_batched_publish_is_refused_with_its_own_guid_when_leadership_ends
     assert leader.take() == []
 
 
+@pytest.mark.spec("B50", "B400")
 def test_connect_that_waits_for_a_duplicate_client_probe_gets_not_leader(leader):
-    """B50, B400."""
     leader.client()
     leader.feed(Client(leader, "me", "hb.new").connect_bytes())
     leader.take()
@@ -138,9 +142,9 @@ def test_connect_that_waits_for_a_duplicate_client_probe_gets_not_leader(leader)
     assert_ended(leader)
 
 
+@pytest.mark.spec("B50", "B400")
 @pytest.mark.parametrize("is_answered", [True, False])
 def test_connect_whose_probe_has_ended_is_answered_once(leader, is_answered):
-    """B50, B400."""
     leader.client()
     leader.feed(Client(leader, "me", "hb.new").connect_bytes())
     (probe,) = leader.take("hb.me")
@@ -151,8 +155,8 @@ def test_connect_whose_probe_has_ended_is_answered_once(leader, is_answered):
     assert leader.answer("r.connect.me", pb.ConnectResponse).error == text
 
 
+@pytest.mark.spec("B396")
 def test_queued_deliveries_are_dropped_on_the_loss(leader):
-    """B396."""
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo", 3)
@@ -165,8 +169,9 @@ def test_queued_deliveries_are_dropped_on_the_loss(leader):
     assert leader.take() == []
 
 
+@pytest.mark.spec("B211")
 def test_entry_committed_after_the_leadership_ended_is_answered_with_success(leader):
-    """B211: an entry can commit that late if a graceful stop times out. Its messages are not delivered."""
+    """An entry can commit that late if a graceful stop times out. Its messages are not delivered."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     leader.feed(me.publish_bytes("foo") + me.subscribe_bytes("foo", "in"))
@@ -179,9 +184,9 @@ def test_entry_committed_after_the_leadership_ended_is_answered_with_success(lea
     assert_ended(leader)
 
 
+@pytest.mark.spec("B395")
 @pytest.mark.parametrize("has_subscription", [True, False])
 def test_loss_in_the_middle_of_a_read_discards_the_rest_of_the_read(leader, has_subscription):
-    """B395."""
     me = leader.client()
     me.publish("foo", 2)
     late_ack = me.ack_bytes(me.subscribe("foo", "in"), 1) if has_subscription else b""
@@ -196,8 +201,8 @@ def test_loss_in_the_middle_of_a_read_discards_the_rest_of_the_read(leader, has_
     assert leader.channel("foo").last_seq == 2
 
 
+@pytest.mark.spec("B131", "B401")
 def test_messages_sent_to_an_earlier_leadership_are_ignored(leader):
-    """B131, B401."""
     me = leader.client()
     sub = me.subscribe("foo", "in")
     me.publish("foo", 2)
@@ -214,8 +219,8 @@ def test_messages_sent_to_an_earlier_leadership_are_ignored(leader):
     assert leader.channel("foo").last_seq == 2
 
 
+@pytest.mark.spec("B395")
 def test_rest_of_a_partly_read_publish_is_discarded_by_the_next_leadership(leader):
-    """B395."""
     me = leader.client()
     whole = me.publish_bytes("foo", b"x" * 100)
     leader.feed(whole[:70])
@@ -230,9 +235,9 @@ def test_rest_of_a_partly_read_publish_is_discarded_by_the_next_leadership(leade
 # ---- the next leadership on the same parser, connection and store
 
 
+@pytest.mark.spec("B395", "B402", "B403")
 @pytest.mark.parametrize("committed", [0, 1])
 def test_next_leadership_continues_the_sequence_without_gaps(leader, committed):
-    """B395, B402, B403."""
     me = leader.client()
     sub = me.subscribe("foo", "in", max_in_flight=3, ack_wait_s=1)
     me.publish("foo", 5)
@@ -254,8 +259,8 @@ def test_next_leadership_continues_the_sequence_without_gaps(leader, committed):
     assert errors(leader) == [("g000000", "")]
 
 
+@pytest.mark.spec("B397")
 def test_ending_an_earlier_leadership_again_does_not_affect_the_current_one(leader):
-    """B397."""
     old = leader.leadership
     leader.lose()
     leader.regain()
@@ -269,9 +274,9 @@ def test_ending_an_earlier_leadership_again_does_not_affect_the_current_one(lead
     assert leader.seqs("in") == [1]
 
 
+@pytest.mark.spec("B395")
 @pytest.mark.parametrize("how", ["lost", "stopped", "lost while it began"])
 def test_ended_leadership_is_garbage_collected(new, how):
-    """B395."""
     if how == "lost while it began":
         new.log.is_applying_at_once = False
         new.begun()
@@ -294,8 +299,8 @@ def test_ended_leadership_is_garbage_collected(new, how):
     assert new.leadership.is_serving
 
 
+@pytest.mark.spec("B395", "B396")
 def test_a_stop_that_outlives_its_leadership_does_not_affect_the_next_one(leader):
-    """B395, B396."""
     me = leader.client()
     leader.nats.is_answering = False
     task = asyncio.Task(leader.leadership.stop(), loop=leader.loop)
@@ -315,8 +320,8 @@ def test_a_stop_that_outlives_its_leadership_does_not_affect_the_next_one(leader
     assert [error for _, error in errors(leader)] == ["", "", ""]
 
 
+@pytest.mark.spec("B395")
 def test_tracing_ends_with_the_leadership(leader, monkeypatch):
-    """B395."""
     monkeypatch.setattr("server.broker.ingest.trace.is_enabled", lambda: True)
     leader.lose()
     leader.regain()
@@ -333,9 +338,9 @@ def test_tracing_ends_with_the_leadership(leader, monkeypatch):
 # ---- what the client does then
 
 
+@pytest.mark.spec("B53", "B404")
 @pytest.mark.parametrize("committed", [0, 1])
 def test_retry_of_a_connect_with_unknown_outcome_succeeds(leader, committed):
-    """B53, B404."""
     leader.log.is_applying_at_once = False
     leader.feed(Client(leader, "me", "hb.first").connect_bytes())
     leader.lose(committed=committed)
@@ -352,9 +357,9 @@ def test_retry_of_a_connect_with_unknown_outcome_succeeds(leader, committed):
     assert errors(leader) == [("g", "")]
 
 
+@pytest.mark.spec("B404", "B292")
 @pytest.mark.parametrize("committed", [0, 1])
 def test_retry_of_a_durable_with_unknown_outcome_is_a_duplicate_only_if_committed(leader, committed):
-    """B404, B292."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     leader.feed(me.subscribe_bytes("foo", "in", durable="d"))
@@ -368,8 +373,8 @@ def test_retry_of_a_durable_with_unknown_outcome_is_a_duplicate_only_if_committe
     assert error == (responses.DUPLICATE_DURABLE if committed else "")
 
 
+@pytest.mark.spec("B397")
 def test_a_hundred_leaderships_in_one_process_leak_nothing(leader):
-    """B397."""
     me = leader.client()
     sub = me.subscribe("foo", "in", ack_wait_s=1)
     for number in range(1, 101):

@@ -7,9 +7,10 @@ from server.protocol.stan_pb2 import ConnectRequest, PubMsg
 from tests.support.publish_frames import NOW, PREFIX, parser_and_gate, pub_acks, publish
 
 
+@pytest.mark.spec("O613")
 @pytest.mark.parametrize("cut", [0, 5, -8, -1])
 def test_publishes_buffered_during_startup_precede_a_partly_read_publish(cut: int) -> None:
-    """O613: a starting server buffers publishes, and later passes them to a parser that may be in mid-message."""
+    """A starting server buffers publishes, and later passes them to a parser that may be in mid-message."""
     parser, _ = parser_and_gate()
     held, later = (PubMsg(clientID="me", guid=guid, subject="foo", data=b"data") for guid in ("held", "later"))
     parser.feed(publish(later)[:cut], NOW)
@@ -19,8 +20,9 @@ def test_publishes_buffered_during_startup_precede_a_partly_read_publish(cut: in
     assert [(ack.guid, ack.error) for _, ack in pub_acks(acks)] == [("held", ""), ("later", "")]
 
 
+@pytest.mark.spec("O611")
 def test_only_the_last_buffered_connect_request_of_each_client_is_kept() -> None:
-    """O611: a starting server buffers connect requests. Malformed ones have no client ID, and are kept as well."""
+    """A starting server buffers connect requests. Malformed ones have no client ID, and are kept as well."""
     a, b = (ConnectRequest(clientID=name).SerializeToString() for name in "ab")
     requests = [(a, b"1"), (b, b"2"), (b"\xff", b"3"), (a, b"4")]
     assert sorted(reply for _, reply in newest_of_each_client(requests)) == [b"2", b"3", b"4"]

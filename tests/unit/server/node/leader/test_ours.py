@@ -38,8 +38,8 @@ def apply_one(leader):
 # ---- ack inboxes
 
 
+@pytest.mark.spec("B17", "B16")
 def test_ack_inboxes_are_never_reused(leader):
-    """B17, B16."""
     seen = []
     for _ in range(2):
         me = leader.client()
@@ -57,8 +57,8 @@ def test_ack_inboxes_are_never_reused(leader):
     assert all(re.fullmatch(r"_INBOX\.[A-Za-z0-9]{22}\.[A-Za-z0-9]{22}", inbox) for inbox in seen)
 
 
+@pytest.mark.spec("B17", "B367")
 def test_ack_inbox_stays_valid_across_a_stop_and_a_crash(leader):
-    """B17, B367."""
     me = leader.client()
     sub = me.subscribe("foo", "in", max_in_flight=1)
     old_inbox = sub.ack_inbox
@@ -76,8 +76,8 @@ def test_ack_inbox_stays_valid_across_a_stop_and_a_crash(leader):
     assert [one.sequence for one in leader.received("in")] == [3]
 
 
+@pytest.mark.spec("B17")
 def test_all_ack_inboxes_share_one_nats_subscription(leader):
-    """B17."""
     me = leader.client()
     before = dict(leader.nats.subjects)
     for number in range(30):
@@ -88,18 +88,18 @@ def test_all_ack_inboxes_share_one_nats_subscription(leader):
 # ---- names and connection ids
 
 
+@pytest.mark.spec("B66")
 @pytest.mark.parametrize(
     ("name", "error"), [("é" * 127 + "x", ""), ("é" * 128, responses.INVALID_SUBSCRIPTION_REQUEST)]
 )
 @pytest.mark.parametrize("field", ["durableName", "qGroup"])
 def test_durable_and_group_names_are_limited_to_255_bytes_of_utf8(leader, field, name, error):
-    """B66."""
     leader.feed(leader.client().subscribe_bytes("foo", "in", fields={field: name}))
     assert leader.answer("r.sub.in", pb.SubscriptionResponse).error == error
 
 
+@pytest.mark.spec("B46")
 def test_shared_connection_id_stays_valid_after_one_client_closes_and_the_leader_restarts(leader):
-    """B46."""
     one, two = Client(leader, "one"), Client(leader, "two")
     one.conn_id = two.conn_id = b"same"
     one.connect()
@@ -117,9 +117,9 @@ def test_shared_connection_id_stays_valid_after_one_client_closes_and_the_leader
 # ---- time
 
 
+@pytest.mark.spec("B203")
 @pytest.mark.parametrize("end", ["stop", "crash"])
 def test_timestamps_rise_even_if_the_clock_is_set_back_during_a_restart(leader, end):
-    """B203."""
     me = leader.client()
     me.subscribe("foo", "in")
     me.publish("foo", 2)
@@ -140,9 +140,10 @@ def test_timestamps_rise_even_if_the_clock_is_set_back_during_a_restart(leader, 
     assert [one.timestamp > before[-1] for one in leader.received("in")] == [True]
 
 
+@pytest.mark.spec("B223")
 @pytest.mark.parametrize("end", ["applied", "replayed"])
 def test_start_position_is_resolved_when_the_request_arrives(leader, end):
-    """B223: the log entry holds the resulting sequence, so later changes of the clock or channel have no effect."""
+    """The log entry holds the resulting sequence, so later changes of the clock or channel have no effect."""
     me = leader.client()
     for _ in range(4):
         me.publish("foo")
@@ -170,8 +171,8 @@ def test_start_position_is_resolved_when_the_request_arrives(leader, end):
 # ---- messages
 
 
+@pytest.mark.spec("B205", "B93")
 def test_refused_publishes_do_not_affect_the_valid_ones_in_the_same_entry():
-    """B205, B93."""
     with leading(limits=StoreLimits(max_channels=3)) as leader:
         leader.nats.max_payload = 10 * KIB
         leader.leadership.on_connected()
@@ -207,8 +208,8 @@ def test_refused_publishes_do_not_affect_the_valid_ones_in_the_same_entry():
             assert [one.data for one in leader.received(f"in.{name}")] == [b"1", b"2"]
 
 
+@pytest.mark.spec("B97")
 def test_largest_accepted_message_still_fits_the_max_payload_when_redelivered(leader):
-    """B97."""
     leader.nats.max_payload = 10 * KIB
     leader.leadership.on_connected()
     me = leader.client()
@@ -228,8 +229,8 @@ def test_largest_accepted_message_still_fits_the_max_payload_when_redelivered(le
     assert max(len(frame.payload) for frame in frames) <= 10 * KIB
 
 
+@pytest.mark.spec("B97")
 def test_skipping_a_message_above_the_max_payload_is_logged(leader, caplog):
-    """B97."""
     me = leader.client()
     for size in (10, 900, 20):
         me.publish("foo", 1, b"x" * size)
@@ -242,8 +243,8 @@ def test_skipping_a_message_above_the_max_payload_is_logged(leader, caplog):
     assert "max_payload=800" in line
 
 
+@pytest.mark.spec("B267")
 def test_pending_messages_that_a_limit_removed_are_replicated_as_acked():
-    """B267."""
     with leading(limits=StoreLimits(max_msgs=2), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         sub = me.subscribe("foo", "in", max_in_flight=2, ack_wait_s=1)
@@ -259,8 +260,8 @@ def test_pending_messages_that_a_limit_removed_are_replicated_as_acked():
 # ---- texts
 
 
+@pytest.mark.spec("B124")
 def test_error_texts_for_clients_contain_no_paths_or_addresses(leader):
-    """B124."""
     texts = (responses.MESSAGE_UNREADABLE, responses.WAITED_TOO_LONG, responses.LOW_DISK_SPACE, responses.FULL_STORE)
     assert [text for text in texts if not re.fullmatch(r"stan: [a-z ,]+", text)] == []
 
@@ -268,8 +269,8 @@ def test_error_texts_for_clients_contain_no_paths_or_addresses(leader):
 # ---- progress and crashes
 
 
+@pytest.mark.spec("B253")
 def test_acks_of_one_read_are_replicated_as_one_operation_in_the_next_entry(leader):
-    """B253."""
     me, you = leader.client("me"), leader.client("you")
     sub = me.subscribe("foo", "in")
     me.publish("foo", 50)
@@ -280,9 +281,9 @@ def test_acks_of_one_read_are_replicated_as_one_operation_in_the_next_entry(lead
     assert progress == [Progress(sub.subscription_id, 50, 20, ((30, 31), (40, 40)))]
 
 
+@pytest.mark.spec("B366", "B394.3")
 @pytest.mark.parametrize("group", ["", "g"])
 def test_crash_repeats_only_the_acked_messages_whose_acks_were_not_replicated(leader, group):
-    """B366, B394.3."""
     me = leader.client()
     sub = me.subscribe("foo", "in", group=group)
     me.publish("foo", 20)
@@ -298,10 +299,10 @@ def test_crash_repeats_only_the_acked_messages_whose_acks_were_not_replicated(le
     assert leader.seqs("in") == ["16r1", "17r1", "18r1", "19r1", "20r1"]
 
 
+@pytest.mark.spec("B366", "B394.2", "B420")
 @pytest.mark.parametrize("group", ["", "g"])
 @pytest.mark.parametrize("committed", [0, 1])
 def test_every_message_that_is_repeated_after_a_crash_is_flagged(leader, group, committed):
-    """B366, B394.2, B420."""
     me = leader.client()
     me.subscribe("foo", "in", group=group)
     settle(leader)
@@ -326,8 +327,8 @@ def test_every_message_that_is_repeated_after_a_crash_is_flagged(leader, group, 
 # ---- queue groups
 
 
+@pytest.mark.spec("B308")
 def test_a_member_filled_by_redeliveries_does_not_hold_up_new_messages(leader):
-    """B308."""
     me = leader.client()
     narrow = me.subscribe("foo", "narrow", group="g", max_in_flight=1)
     me.subscribe("foo", "wide", group="g", max_in_flight=100)
@@ -344,8 +345,9 @@ def test_a_member_filled_by_redeliveries_does_not_hold_up_new_messages(leader):
     assert leader.delivery().waiting == 0
 
 
+@pytest.mark.spec("B313")
 def test_no_message_is_lost_if_the_server_crashes_right_after_a_queue_member_closes(leader):
-    """B313: the original server loses messages in this scenario."""
+    """The original server loses messages in this scenario."""
     me = leader.client()
     closing = me.subscribe("foo", "closing", group="g")
     me.publish("foo", 25)
@@ -368,8 +370,8 @@ def test_no_message_is_lost_if_the_server_crashes_right_after_a_queue_member_clo
     assert leader.delivery().pending == 0
 
 
+@pytest.mark.spec("B394.1")
 def test_all_messages_pending_at_two_members_are_redelivered_after_a_crash(leader):
-    """B394.1."""
     me = leader.client()
     small = me.subscribe("foo", "small", group="g", max_in_flight=50)
     me.subscribe("foo", "large", group="g", max_in_flight=1000)

@@ -49,8 +49,8 @@ def progress_entries(leader):
 # ---- what an entry holds
 
 
+@pytest.mark.spec("B126")
 def test_entry_holds_new_channels_then_messages_then_progress_then_requests(leader):
-    """B126."""
     me = leader.client()
     sub = me.subscribe("foo", "in.foo", durable="d")
     me.publish("foo", 2)
@@ -89,8 +89,8 @@ def test_progress_follows_the_messages_that_it_refers_to(leader):
     assert leader.store.state.subscriptions[1].last_sent == 6
 
 
+@pytest.mark.spec("B99", "B200")
 def test_sequences_have_no_gaps_across_entries_and_blocks(leader):
-    """B99, B200."""
     me = leader.client()
     leader.log.applied.clear()
     leader.log.is_applying_at_once = False
@@ -108,8 +108,8 @@ def test_sequences_have_no_gaps_across_entries_and_blocks(leader):
 # ---- in flight
 
 
+@pytest.mark.spec("B211", "B212")
 def test_nothing_is_acked_or_delivered_before_it_is_applied(leader):
-    """B211, B212."""
     me = leader.client()
     me.subscribe("foo", "in")
     leader.log.is_applying_at_once = False
@@ -148,8 +148,8 @@ def test_only_one_entry_is_in_flight_and_the_rest_waits_in_one_batch(leader):
     assert len(leader.pub_acks()) == 10
 
 
+@pytest.mark.spec("B81", "O248")
 def test_subscribe_that_waited_too_long_is_not_proposed(leader):
-    """B81, O248."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     me.publish("foo")
@@ -198,8 +198,9 @@ def test_nothing_is_proposed_or_answered_after_the_store_refuses_messages(leader
     assert len(leader.fatal) == 1
 
 
+@pytest.mark.spec("B394")
 def test_server_stops_if_the_store_refuses_a_subscriptions_delivery_progress(leader):
-    """B394: the leader periodically logs which messages a subscription has been sent and has acknowledged.
+    """The leader periodically logs which messages a subscription has been sent and has acknowledged.
 
     If it continued after such a record was refused, the next leader would lack those acks.
     """
@@ -213,6 +214,7 @@ def test_server_stops_if_the_store_refuses_a_subscriptions_delivery_progress(lea
     assert leader.pub_acks() == []
 
 
+@pytest.mark.spec("B313", "B394")
 def test_server_stops_if_a_queue_groups_delivery_record_conflicts_with_the_store(leader):
     """The leader records which messages it sent to which queue member.
 
@@ -255,8 +257,8 @@ def test_delivery_progress_of_a_removed_subscription_does_not_stop_the_server(le
 # ---- leadership ends
 
 
+@pytest.mark.spec("B400")
 def test_a_failed_proposal_returns_not_leader_and_ends_the_leadership(leader):
-    """B400."""
     me = leader.client()
     leader.log.is_leader = False
     leader.feed(me.publish_bytes("foo") + me.close_bytes())
@@ -266,8 +268,8 @@ def test_a_failed_proposal_returns_not_leader_and_ends_the_leadership(leader):
     assert leader.loop.timers() == []
 
 
+@pytest.mark.spec("B402")
 def test_losing_leadership_after_a_proposal_returns_outcome_unknown(leader):
-    """B402."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     leader.feed(me.publish_bytes("foo") + me.close_bytes())
@@ -279,8 +281,8 @@ def test_losing_leadership_after_a_proposal_returns_outcome_unknown(leader):
     assert leader.take() == []
 
 
+@pytest.mark.spec("B400")
 def test_requests_not_yet_proposed_get_a_not_leader_error_when_leadership_ends(leader):
-    """B400."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     me.publish("foo")
@@ -294,8 +296,9 @@ def test_requests_not_yet_proposed_get_a_not_leader_error_when_leadership_ends(l
 # ---- more than one entry
 
 
+@pytest.mark.spec("B99", "B126")
 def test_full_batches_are_proposed_as_separate_entries_in_order(leader):
-    """B99, B126: a new batch starts after BATCH_MAX_BYTES, and messages and requests keep their order."""
+    """A new batch starts after BATCH_MAX_BYTES, and messages and requests keep their order."""
     me = leader.client()
     sub = me.subscribe("foo", "in")
     leader.log.is_applying_at_once = False
@@ -316,8 +319,8 @@ def test_full_batches_are_proposed_as_separate_entries_in_order(leader):
     assert sub.subscription_id not in leader.store.state.subscriptions
 
 
+@pytest.mark.spec("B400", "B402")
 def test_queued_full_batches_get_not_leader_when_leadership_ends(leader):
-    """B400, B402."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     me.publish("foo")
@@ -341,8 +344,8 @@ def test_requests_count_towards_the_batch_size_limit(leader):
     assert len(sent.operations) == 5
 
 
+@pytest.mark.spec("B81")
 def test_subscribe_in_a_queued_batch_times_out_unless_a_later_request_depends_on_it(leader):
-    """B81."""
     me = leader.client()
     leader.log.is_applying_at_once = False
     me.publish("foo")
@@ -358,9 +361,9 @@ def test_subscribe_in_a_queued_batch_times_out_unless_a_later_request_depends_on
     assert leader.answer("r.sub.in.b", pb.SubscriptionResponse).error == responses.WAITED_TOO_LONG
 
 
+@pytest.mark.spec("B97")
 @pytest.mark.slow
 def test_message_too_large_for_a_log_entry_is_refused():
-    """B97."""
     with leading() as leader:
         leader.nats.max_payload = 64 * MIB
         leader.leadership.on_connected()
@@ -386,8 +389,8 @@ def test_proposals_pause_while_the_store_lags_too_far_behind(leader, monkeypatch
     assert len(leader.pub_acks()) == 5
 
 
+@pytest.mark.spec("B81")
 def test_a_batch_whose_requests_have_all_timed_out_makes_no_entry_and_reading_resumes(leader, monkeypatch):
-    """B81."""
     monkeypatch.setattr("server.broker.ingest.batches.BATCH_MAX_BYTES", 10_000)
     monkeypatch.setattr("server.broker.ingest.backpressure.WAITING_MAX_BYTES", 20_000)
     monkeypatch.setattr("server.node.leader.proposer.STORE_PENDING_MAX_BYTES", 100_000)
@@ -407,11 +410,12 @@ def test_a_batch_whose_requests_have_all_timed_out_makes_no_entry_and_reading_re
 # ---- progress
 
 
+@pytest.mark.spec("B253", "B381")
 @pytest.mark.parametrize(
     ("count", "expected"), [(EARLY_PROGRESS_MAX, range(19, 22)), (EARLY_PROGRESS_MAX + 1, range(9, 12))]
 )
 def test_progress_is_replicated_in_batches_under_traffic(leader, count, expected):
-    """B253, B381: that of a few subscriptions every 10 ms in the entry of a publish, and that of more every 20 ms."""
+    """That of a few subscriptions every 10 ms in the entry of a publish, and that of more every 20 ms."""
     me = leader.client()
     subs = [me.subscribe("foo", f"in{number}") for number in range(count)]
     leader.loop.move(1)
@@ -427,8 +431,8 @@ def test_progress_is_replicated_in_batches_under_traffic(leader, count, expected
     assert {(sub.last_sent, sub.floor) for sub in subs} == {(40, 40)}
 
 
+@pytest.mark.spec("B253")
 def test_an_ack_is_replicated_even_without_other_traffic(leader):
-    """B253."""
     me = leader.client()
     sub = me.subscribe("foo", "in")
     me.publish("foo", 3)
@@ -441,9 +445,9 @@ def test_an_ack_is_replicated_even_without_other_traffic(leader):
     assert len(leader.log.applied) == entries
 
 
+@pytest.mark.spec("B103", "B352")
 @pytest.mark.parametrize("verb", ["unsub", "subclose", "close"])
 def test_acks_are_logged_before_the_close_or_unsubscribe_that_follows_them(leader, verb):
-    """B103, B352."""
     me = leader.client()
     sub = me.subscribe("foo", "in", durable="d")
     me.publish("foo", 3)
@@ -456,8 +460,8 @@ def test_acks_are_logged_before_the_close_or_unsubscribe_that_follows_them(leade
     assert len(operations) == 2
 
 
+@pytest.mark.spec("B253", "O234")
 def test_graceful_stop_commits_open_publishes_and_acks(leader):
-    """B253, O234."""
     me = leader.client()
     sub = me.subscribe("foo", "in", durable="d")
     me.publish("foo", 3)
@@ -475,8 +479,8 @@ def test_graceful_stop_commits_open_publishes_and_acks(leader):
     assert leader.loop.timers() == []
 
 
+@pytest.mark.spec("B253")
 def test_graceful_stop_loses_no_acks_if_nats_exits_first(leader):
-    """B253."""
     me = leader.client()
     sub = me.subscribe("foo", "in", durable="d")
     me.publish("foo", 3)
@@ -489,8 +493,9 @@ def test_graceful_stop_loses_no_acks_if_nats_exits_first(leader):
     assert leader.store.state.progress_is_exact
 
 
+@pytest.mark.spec("R21")
 def test_graceful_stop_does_not_wait_for_a_subscriber_with_a_backlog(leader, monkeypatch):
-    """R21: each entry with the subscriber's progress lets it receive more, which needs another entry."""
+    """Each entry with the subscriber's progress lets it receive more, which needs another entry."""
     monkeypatch.setattr("server.broker.delivery.dispatcher.SEND_AHEAD_MAX", 4)
     me = leader.client()
     me.publish("foo", 200)
@@ -506,8 +511,8 @@ def test_graceful_stop_does_not_wait_for_a_subscriber_with_a_backlog(leader, mon
     assert leader.store.state.progress_is_exact
 
 
+@pytest.mark.spec("R21")
 def test_barrier_waits_for_all_earlier_batches_but_not_for_later_traffic(leader, monkeypatch):
-    """R21."""
     monkeypatch.setattr("server.broker.ingest.batches.BATCH_MAX_BYTES", 1000)
     me = leader.client()
     leader.log.is_applying_at_once = False
@@ -529,8 +534,8 @@ def test_drain_returns_after_the_leadership_has_ended(leader):
     leader.loop.run_task(leader.leadership.components.proposer.drain())
 
 
+@pytest.mark.spec("O508")
 def test_configured_limits_apply_to_existing_channels_in_the_first_entry():
-    """O508."""
     with leading() as leader:
         leader.client().publish("foo", 5)
         leader.stop()
@@ -572,8 +577,9 @@ def test_publishes_are_interleaved_with_the_steps_of_a_long_removal(leader):
 # ---- feature levels
 
 
+@pytest.mark.spec("O692")
 def test_operation_that_an_older_cluster_member_cannot_apply_is_refused(leader):
-    """O692: the operation is not written to the log, and other work continues."""
+    """The operation is not written to the log, and other work continues."""
     batches, results = leader.leadership.components.batches, []
     batches.feature_level.claim = lambda level: level <= 1
     batches.add(OfferChannel(1, "us"), results.append)
@@ -584,8 +590,9 @@ def test_operation_that_an_older_cluster_member_cannot_apply_is_refused(leader):
     assert OfferChannel not in logged
 
 
+@pytest.mark.spec("O692")
 def test_leader_stops_rather_than_propose_an_entry_that_an_older_node_cannot_apply(leader):
-    """O692: during a rolling upgrade, the leader returns an error for operations that older nodes do not know.
+    """During a rolling upgrade, the leader returns an error for operations that older nodes do not know.
 
     Receiving a moved channel has no such error path, and its entry would stop every older node that applied it.
     """

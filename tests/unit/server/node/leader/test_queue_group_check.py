@@ -7,6 +7,7 @@ from server.node.leader.queue_group_check import QueueGroupCheck
 ORDINARY, QUEUED = False, True
 
 
+@pytest.mark.spec("O767")
 @pytest.mark.parametrize(
     ("arrivals", "at_s", "is_failing"),
     [
@@ -24,7 +25,7 @@ ORDINARY, QUEUED = False, True
 def test_blocked_nats_queue_groups_are_reported_only_while_requests_keep_being_missed(
     arrivals: list[tuple[int, bytes, bool]], at_s: int, is_failing: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """O767: some NATS leaf nodes do not forward messages to queue subscriptions.
+    """Some NATS leaf nodes do not forward messages to queue subscriptions.
 
     To detect that, the server receives each connect request and ping on both an ordinary and a queue subscription, and
     compares what arrives.

@@ -35,10 +35,11 @@ KINDS = {
 each_kind = pytest.mark.parametrize("begin", KINDS.values(), ids=KINDS)
 
 
+@pytest.mark.spec("B396", "B401")
 @each_kind
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_scheduled_work_does_not_run_while_the_leader_lease_has_lapsed(bare, begin, is_lost):
-    """B396, B401: work runs after the lease is renewed, or never if leadership is lost."""
+    """Work runs after the lease is renewed, or never if leadership is lost."""
     ran = []
     begin(bare.shell, lambda: ran.append(bare.finished))
     if begin is as_task:
@@ -88,8 +89,9 @@ def test_failed_task_is_retried(bare, caplog):
     assert caplog.messages == ["division failed, retrying in 2s"] * 2
 
 
+@pytest.mark.spec("B396")
 def test_task_cannot_outlive_the_leadership(bare):
-    """B396: a task that catches its cancellation is cancelled again at its next step."""
+    """A task that catches its cancellation is cancelled again at its next step."""
     steps = []
 
     async def work():
@@ -146,9 +148,10 @@ def test_held_work_keeps_its_order_and_can_be_cancelled(bare):
     assert ran == [1, 3]
 
 
+@pytest.mark.spec("O234")
 @pytest.mark.parametrize("kind", KINDS)
 def test_graceful_stop_cancels_only_timers_and_tasks(bare, kind):
-    """O234: immediate callbacks and time-sliced work still run, so that requests in progress are completed."""
+    """Immediate callbacks and time-sliced work still run, so that requests in progress are completed."""
     ran = []
     KINDS[kind](bare.shell, lambda: ran.append("before"))
     bare.shell.stop()
@@ -157,8 +160,9 @@ def test_graceful_stop_cancels_only_timers_and_tasks(bare, kind):
     assert ran == (["before", "after"] if kind in ("soon", "follow-up", "slices") else [])
 
 
+@pytest.mark.spec("B401")
 def test_output_is_held_back_if_the_lease_lapses_just_before_the_write(bare):
-    """B401: the lease lapses during a callback. The output is written once a periodic check finds it renewed."""
+    """The lease lapses during a callback. The output is written once a periodic check finds it renewed."""
 
     def slow():
         bare.shell.output.send("a", b"")
@@ -174,8 +178,9 @@ def test_output_is_held_back_if_the_lease_lapses_just_before_the_write(bare):
     assert bare.loop.timers() == []
 
 
+@pytest.mark.spec("B401", "B395")
 def test_suspension_requested_by_raft_lasts_until_raft_resumes_the_leader(bare):
-    """B401, B395: a suspended leader sends nothing to clients.
+    """A suspended leader sends nothing to clients.
 
     If its lease had lapsed too, renewing the lease is not enough to end the suspension.
     """

@@ -57,6 +57,7 @@ def set_up(*, debug: bool = False, trace: bool = False, log_file: str = "", logt
     output.set_up(output.LogOptions(stan_debug=debug, stan_trace=trace, log_file=log_file, logtime=logtime))
 
 
+@pytest.mark.spec("O190")
 @pytest.mark.parametrize(
     ("level", "label"),
     [
@@ -70,7 +71,6 @@ def set_up(*, debug: bool = False, trace: bool = False, log_file: str = "", logt
     ],
 )
 def test_lines_have_pid_time_level_prefix_and_text(stderr: Callable[[], str], level: int, label: str) -> None:
-    """O190."""
     set_up(debug=True, trace=True)
     logging.getLogger("server.x").log(level, "a %s", "b")
     match = LINE.fullmatch(stderr().rstrip("\n"))
@@ -97,32 +97,32 @@ def handle_at(created_s: float, name: str = "server") -> None:
     logging.getLogger(name).handle(record)
 
 
+@pytest.mark.spec("O190")
 def test_time_is_local_by_default(stderr: Callable[[], str]) -> None:
-    """O190."""
     with in_zone("XXX-05:30"):
         set_up()
         handle_at(86400.123456)
     assert f"[{os.getpid()}] 1970/01/02 05:30:00.123456 [INF] STREAM: text\n" == stderr()
 
 
+@pytest.mark.spec("O191")
 @pytest.mark.parametrize("name", ["server", "raft.node", output.CHILD_LOGGER])
 def test_logtime_utc_also_applies_to_lines_of_the_nats_server(stderr: Callable[[], str], name: str) -> None:
-    """O191."""
     with in_zone("XXX-05:30"):
         output.set_up(output.LogOptions(logtime_utc=True))
         handle_at(86400.123456, name)
     assert stderr().startswith(f"[{os.getpid()}] 1970/01/02 00:00:00.123456 [INF] ")
 
 
+@pytest.mark.spec("O191")
 def test_logtime_false_omits_the_time(stderr: Callable[[], str]) -> None:
-    """O191."""
     set_up(logtime=False)
     logging.getLogger("store").info("text")
     assert stderr() == f"[{os.getpid()}] [INF] STREAM: text\n"
 
 
+@pytest.mark.spec("O198")
 def test_control_characters_are_escaped(stderr: Callable[[], str]) -> None:
-    """O198."""
     set_up(logtime=False)
     logging.getLogger("server").info("%s", "a\nb\r\tc\x1b[31m\x7f\x85\u00e9\u202e\u2066\u2028")
     assert stderr().partition("STREAM: ")[2] == "a\\nb\\r\\tc\\x1b[31m\\x7f\\x85\u00e9\\u202e\\u2066\\u2028\n"
@@ -153,6 +153,7 @@ def test_control_characters_in_tracebacks_are_escaped(stderr: Callable[[], str])
     assert stderr().endswith("ValueError: a\\x1b[31m\\r\nb\n")
 
 
+@pytest.mark.spec("O192")
 @pytest.mark.parametrize(
     ("level", "label"),
     [
@@ -165,7 +166,6 @@ def test_control_characters_in_tracebacks_are_escaped(stderr: Callable[[], str])
     ],
 )
 def test_terminals_get_colours(monkeypatch: pytest.MonkeyPatch, level: int, label: str) -> None:
-    """O192."""
     terminal = Terminal()
     monkeypatch.setattr(sys, "stderr", terminal)
     set_up(debug=True, trace=True, logtime=False)
@@ -173,11 +173,11 @@ def test_terminals_get_colours(monkeypatch: pytest.MonkeyPatch, level: int, labe
     assert terminal.getvalue() == f"[{os.getpid()}] [{label}] STREAM: text\n"
 
 
+@pytest.mark.spec("O192")
 @pytest.mark.parametrize(("is_json", "is_coloured"), [(False, True), (True, False)])
 def test_pseudo_terminal_gets_colours_except_with_json(
     monkeypatch: pytest.MonkeyPatch, is_json: bool, is_coloured: bool
 ) -> None:
-    """O192."""
     ours, theirs = os.openpty()
     try:
         with open(theirs, "w", closefd=False) as terminal:
@@ -191,8 +191,8 @@ def test_pseudo_terminal_gets_colours_except_with_json(
         os.close(theirs)
 
 
+@pytest.mark.spec("O192")
 def test_pipes_get_no_colours(monkeypatch: pytest.MonkeyPatch) -> None:
-    """O192."""
     reading, writing = os.pipe()
     with os.fdopen(reading, "rb") as reader:
         with os.fdopen(writing, "w") as pipe:
@@ -203,14 +203,15 @@ def test_pipes_get_no_colours(monkeypatch: pytest.MonkeyPatch) -> None:
         assert reader.read() == f"[{os.getpid()}] [INF] STREAM: text\n".encode()
 
 
+@pytest.mark.spec("O192")
 def test_files_never_get_colours(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """O192."""
     monkeypatch.setattr(sys, "stderr", Terminal())
     set_up(log_file=str(tmp_path / "log"), logtime=False)
     logging.getLogger("server").info("text")
     assert (tmp_path / "log").read_text() == f"[{os.getpid()}] [INF] STREAM: text\n"
 
 
+@pytest.mark.spec("O77", "O78", "O197")
 @pytest.mark.parametrize(
     ("debug", "trace", "shown"),
     [
@@ -224,7 +225,6 @@ def test_files_never_get_colours(monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 def test_debug_and_trace_are_independent(
     stderr: Callable[[], str], name: str, debug: bool, trace: bool, shown: list[str]
 ) -> None:
-    """O77, O78, O197."""
     set_up(debug=debug, trace=trace)
     for level in (logging.INFO, logging.DEBUG, output.TRACE):
         logging.getLogger(name).log(level, "text")
@@ -239,23 +239,23 @@ def test_other_libraries_are_logged_only_from_warning_level(stderr: Callable[[],
     assert re.findall(r"\[([A-Z]{3})\] (.*)", stderr()) == [("WRN", "STREAM: slow")]
 
 
+@pytest.mark.spec("O117", "O190", "O197")
 @pytest.mark.parametrize("level", ["INF", "WRN", "ERR", "FTL", "DBG", "TRC"])
 def test_nats_server_lines_keep_their_level_and_have_no_prefix(stderr: Callable[[], str], level: str) -> None:
-    """O117, O190, O197."""
     set_up(logtime=False)
     output.log_child_line(level, "Server is ready 100%")
     assert stderr() == f"[{os.getpid()}] [{level}] Server is ready 100%\n"
 
 
+@pytest.mark.spec("O117")
 def test_unformatted_nats_server_output_is_logged_as_info(stderr: Callable[[], str]) -> None:
-    """O117."""
     set_up(logtime=False)
     output.log_child_line("", "panic: x")
     assert stderr() == f"[{os.getpid()}] [INF] panic: x\n"
 
 
+@pytest.mark.spec("O194")
 def test_log_file_is_appended_to_and_has_mode_0640(tmp_path: Path) -> None:
-    """O194."""
     path = tmp_path / "log"
     before = os.umask(0)
     try:
@@ -269,8 +269,8 @@ def test_log_file_is_appended_to_and_has_mode_0640(tmp_path: Path) -> None:
     assert [line.rpartition(" ")[2] for line in path.read_text().splitlines()] == ["one", "two"]
 
 
+@pytest.mark.spec("O194")
 def test_unopenable_log_file_raises_and_keeps_the_previous_target(tmp_path: Path, stderr: Callable[[], str]) -> None:
-    """O194."""
     set_up()
     with pytest.raises(FileNotFoundError):
         set_up(log_file=str(tmp_path / "missing" / "log"))
@@ -278,8 +278,8 @@ def test_unopenable_log_file_raises_and_keeps_the_previous_target(tmp_path: Path
     assert stderr().endswith("text\n")
 
 
+@pytest.mark.spec("O226")
 def test_reopen_after_a_rename_starts_a_new_file(tmp_path: Path) -> None:
-    """O226."""
     path = tmp_path / "log"
     set_up(log_file=str(path), logtime=False)
     for turn in range(3):
@@ -301,13 +301,14 @@ def test_failed_reopen_keeps_the_old_file(tmp_path: Path) -> None:
     assert f"[ERR] STREAM: File log re-open failed, still using the old file: {folder / 'log'}: No such file" in text
 
 
+@pytest.mark.spec("O226")
 def test_reopen_without_a_file_is_ignored(stderr: Callable[[], str]) -> None:
-    """O226."""
     set_up(logtime=False)
     output.reopen()
     assert stderr() == f"[{os.getpid()}] [INF] STREAM: File log re-open ignored, not a file logger\n"
 
 
+@pytest.mark.spec("O429")
 @pytest.mark.parametrize(
     ("debug", "raft_logging", "shown"),
     [
@@ -320,7 +321,6 @@ def test_reopen_without_a_file_is_ignored(stderr: Callable[[], str]) -> None:
 def test_raft_lines_need_the_raft_logging_option(
     stderr: Callable[[], str], debug: bool, raft_logging: bool, shown: set[str]
 ) -> None:
-    """O429."""
     output.set_up(output.LogOptions(stan_debug=debug, raft_logging=raft_logging))
     for name in ("raft", "engine"):
         source = logging.getLogger({"raft": "raft.node", "engine": "raft.engine"}[name])
@@ -330,6 +330,7 @@ def test_raft_lines_need_the_raft_logging_option(
     assert {text for text in ("raft info", "engine info", "raft debug", "engine debug") if text in printed} == shown
 
 
+@pytest.mark.spec("O197")
 @pytest.mark.parametrize("name", ["server.a", "raft.b", "store.c"])
 @pytest.mark.parametrize("before", [(False, False), (True, True)])
 @pytest.mark.parametrize(
@@ -344,7 +345,6 @@ def test_raft_lines_need_the_raft_logging_option(
 def test_log_levels_can_be_changed_at_run_time(
     tmp_path: Path, name: str, before: tuple[bool, bool], debug: bool, trace: bool, shown: list[str]
 ) -> None:
-    """O197."""
     path = tmp_path / "log"
     output.set_up(output.LogOptions(log_file=str(path), stan_debug=before[0], stan_trace=before[1], raft_logging=True))
     output.set_levels(output.LogOptions(stan_debug=debug, stan_trace=trace, raft_logging=True))
@@ -358,10 +358,10 @@ def test_log_levels_can_be_changed_at_run_time(
     assert re.findall(r"\[([A-Z]{3})\]", path.read_text()) == ["INF", *shown]
 
 
+@pytest.mark.spec("O197")
 @pytest.mark.parametrize("debug", [False, True])
 @pytest.mark.parametrize("trace", [False, True])
 def test_streaming_log_levels_do_not_filter_nats_server_lines(tmp_path: Path, debug: bool, trace: bool) -> None:
-    """O197."""
     path = tmp_path / "log"
     set_up(log_file=str(path), debug=debug, trace=trace)
     for turn in range(2):
@@ -374,8 +374,8 @@ def test_streaming_log_levels_do_not_filter_nats_server_lines(tmp_path: Path, de
     ]  # fmt: skip
 
 
+@pytest.mark.spec("O429")
 def test_raft_logging_can_be_toggled_at_run_time(stderr: Callable[[], str]) -> None:
-    """O429."""
     set_up()
     for raft_logging in (True, False):
         output.set_levels(output.LogOptions(raft_logging=raft_logging))
@@ -424,9 +424,9 @@ def test_json_time_is_rfc3339_with_microseconds_and_zone(
     assert [line["time"] for line in object_lines(stderr())] == [expected]
 
 
+@pytest.mark.spec("O198")
 @pytest.mark.parametrize("text", ['a\nb\r\tc\x1b[31m\x7f\x85\u2028\u202e"\\', "\u00e9\U0001f600"])
 def test_json_lines_are_printable_ascii_and_round_trip(tmp_path: Path, text: str) -> None:
-    """O198."""
     path = tmp_path / "log"
     output.set_up(output.LogOptions(is_json=True, log_file=str(path)))
     logging.getLogger("server").info("%s", text)
@@ -453,9 +453,9 @@ def test_json_has_the_traceback_in_a_field(stderr: Callable[[], str]) -> None:
     assert (lines[0], lines[-1]) == ("Traceback (most recent call last):", "KeyError: 'CAUSE'")
 
 
+@pytest.mark.spec("O190", "O194")
 @pytest.mark.parametrize("is_json", [False, True])
 def test_rotation_messages_use_the_configured_format(tmp_path: Path, is_json: bool) -> None:
-    """O190, O194."""
     path = tmp_path / "log"
     output.set_up(
         output.LogOptions(log_file=str(path), size_limit_bytes=50, files_max=2, logtime=False, is_json=is_json)
@@ -502,8 +502,8 @@ def url(receiver: socket.socket) -> str:
     return f"udp://{HOST}:{receiver.getsockname()[1]}"
 
 
+@pytest.mark.spec("O91", "O195")
 def test_syslog_gets_text_without_pid_and_time(receiver: socket.socket) -> None:
-    """O91, O195."""
     output.set_up(output.LogOptions(remote_syslog=url(receiver)))
     logging.getLogger("server").info("%s", "a\nb")
     output.log_child_line("ERR", "Server")
@@ -512,16 +512,17 @@ def test_syslog_gets_text_without_pid_and_time(receiver: socket.socket) -> None:
     assert re.fullmatch(rf"<3>\S+ \S+ nats-streaming-server\[{os.getpid()}\]: Server\n", second)
 
 
+@pytest.mark.spec("O90", "O195")
 def test_syslog_option_logs_to_the_local_daemon_instead_of_stderr(
     local_receiver: socket.socket, stderr: Callable[[], str]
 ) -> None:
-    """O90, O195."""
     output.set_up(output.LogOptions(syslog=True))
     logging.getLogger("server").info("text")
     assert local_receiver.recv(65536).decode().endswith("]: STREAM: text\n")
     assert stderr() == ""
 
 
+@pytest.mark.spec("O193")
 @pytest.mark.parametrize("target", ["file", "remote", "local", "stderr"])
 @pytest.mark.linux
 def test_target_precedence_is_file_remote_syslog_local_syslog_stderr(
@@ -531,7 +532,6 @@ def test_target_precedence_is_file_remote_syslog_local_syslog_stderr(
     local_receiver: socket.socket,
     stderr: Callable[[], str],
 ) -> None:
-    """O193."""
     path = tmp_path / "log"
     path.touch()
     given = ["file", "remote", "local", "stderr"]
@@ -555,8 +555,8 @@ def test_target_precedence_is_file_remote_syslog_local_syslog_stderr(
     assert [name for name, text in received.items() if "STREAM: text" in text] == [target]
 
 
+@pytest.mark.spec("O195")
 def test_unreachable_syslog_raises_and_keeps_the_previous_target(stderr: Callable[[], str]) -> None:
-    """O195."""
     set_up()
     port = free_port()
     with pytest.raises(LogTargetError) as caught:
@@ -576,8 +576,8 @@ def test_json_with_syslog_fails_an_assertion(options: output.LogOptions) -> None
         output.set_up(options)
 
 
+@pytest.mark.spec("O226")
 def test_reopen_is_ignored_with_syslog(receiver: socket.socket) -> None:
-    """O226."""
     output.set_up(output.LogOptions(remote_syslog=url(receiver)))
     output.reopen()
     assert receiver.recv(65536).endswith(b": STREAM: File log re-open ignored, not a file logger\n")

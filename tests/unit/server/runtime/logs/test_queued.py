@@ -37,8 +37,8 @@ def test_a_line_is_written_when_the_call_returns_even_after_a_failed_write(capsy
     disk.close()
 
 
+@pytest.mark.spec("O885")
 def test_lines_wait_for_a_frozen_disk_and_an_overflow_is_reported(monkeypatch):
-    """O885."""
     monkeypatch.setattr(queued, "MAX_BYTES", 7)
     monkeypatch.setattr(queued, "CLOSE_WAIT_S", DEADLINE_S)
     disk = Disk()

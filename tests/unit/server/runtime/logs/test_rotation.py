@@ -86,8 +86,8 @@ def test_repeated_line_is_written_in_one_call_as_separate_lines(
     assert alone.count(b"\n") == len(things)
 
 
+@pytest.mark.spec("O194")
 def test_log_file_and_backups_have_mode_0640(tmp_path: Path) -> None:
-    """O194."""
     path = tmp_path / "log"
     before = os.umask(0)
     try:
@@ -98,8 +98,8 @@ def test_log_file_and_backups_have_mode_0640(tmp_path: Path) -> None:
     assert [stat.S_IMODE(file.stat().st_mode) for file in (path, *backups(path))] == [0o640, 0o640]
 
 
+@pytest.mark.spec("O194")
 def test_file_is_not_rotated_without_a_size_limit(tmp_path: Path) -> None:
-    """O194."""
     path = tmp_path / "log"
     with logging_to(path) as logger:
         for number in range(100):
@@ -108,8 +108,8 @@ def test_file_is_not_rotated_without_a_size_limit(tmp_path: Path) -> None:
     assert path.read_text().splitlines() == [f"line {number}" for number in range(100)]
 
 
+@pytest.mark.spec("O194")
 def test_file_beyond_the_limit_becomes_a_backup(tmp_path: Path) -> None:
-    """O194."""
     path = tmp_path / "log"
     limit = 1000
     line = "x" * (limit // 2 - 1)  # and a newline
@@ -124,8 +124,8 @@ def test_file_beyond_the_limit_becomes_a_backup(tmp_path: Path) -> None:
     assert path.read_text() == f'Rotated log, backup saved as "{backup}"\ny\n'
 
 
+@pytest.mark.spec("O194")
 def test_backups_are_named_by_local_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """O194."""
     monkeypatch.setenv("TZ", "XXX-05:30")
     time.tzset()
     try:
@@ -283,8 +283,8 @@ def test_failed_open_keeps_the_old_file_and_its_name(tmp_path: Path) -> None:
     assert path.read_text() == f'Rotated log, backup saved as "{backup}"\n'
 
 
+@pytest.mark.spec("O226")
 def test_reopen_resets_the_backoff_after_a_failed_rotation(tmp_path: Path) -> None:
-    """O226."""
     path = tmp_path / "log"
     with logging_to(path, limit=100) as logger:
         with no_new_descriptors():
@@ -394,8 +394,8 @@ def test_lines_that_cannot_be_written_are_counted(tmp_path: Path, capfd: pytest.
     assert path.read_text() == "File log re-opened\n4 earlier log lines could not be written\none\ntwo\n"
 
 
+@pytest.mark.spec("O194")
 def test_old_backups_are_removed_on_a_full_disk(tmp_path: Path) -> None:
-    """O194."""
     path = tmp_path / "log"
     olds = [tmp_path / f"log.2020.01.01.00.00.0{number}.000000000" for number in range(3)]
     for old in olds:
@@ -439,14 +439,14 @@ def test_formatting_error_goes_to_stderr_and_logging_continues(
     assert "no number" in capsys.readouterr().err
 
 
+@pytest.mark.spec("O194")
 def test_constructor_raises_if_the_file_cannot_be_opened(tmp_path: Path) -> None:
-    """O194."""
     with pytest.raises(FileNotFoundError):
         LogFile(str(tmp_path / "missing" / "log"))
 
 
+@pytest.mark.spec("O226")
 def test_failed_reopen_keeps_the_old_file(tmp_path: Path) -> None:
-    """O226."""
     path = tmp_path / "folder" / "log"
     path.parent.mkdir()
     with logging_to(path) as logger:
@@ -471,8 +471,8 @@ def test_closed_handler_does_not_touch_a_reused_descriptor(tmp_path: Path) -> No
         assert other.read() == ""
 
 
+@pytest.mark.spec("O194", "O226")
 def test_concurrent_rotation_and_reopening_lose_and_repeat_no_line(tmp_path: Path) -> None:
-    """O194, O226."""
     path = tmp_path / "log"
     writers, lines = 4, 500
     barrier = threading.Barrier(writers + 1)

@@ -121,8 +121,8 @@ def read_lines(connection: socket.socket, count: int) -> list[str]:
     return [text(line) for line in data.splitlines(keepends=True)]
 
 
+@pytest.mark.spec("O195")
 def test_udp_sends_one_datagram_per_line() -> None:
-    """O195."""
     with datagrams(socket.AF_INET, (HOST, 0)) as receiver, logging_to(udp_receiver(receiver)) as logger:
         logger.info("STREAM: a %s", "b")
         logger.error("c")
@@ -133,8 +133,8 @@ def test_udp_sends_one_datagram_per_line() -> None:
     assert (second[1], second[4]) == ("3", "c")
 
 
+@pytest.mark.spec("O195")
 def test_tcp_ends_each_message_with_a_newline() -> None:
-    """O195."""
     with (
         listener(socket.AF_INET, (HOST, 0)) as receiver,
         logging_to(tcp_receiver(receiver)) as logger,
@@ -155,11 +155,11 @@ def test_unix_socket_gets_the_local_format_with_facility_kernel(path: str, is_st
     assert (match[1], match[3]) == ("4", "text")
 
 
+@pytest.mark.spec("O195")
 @pytest.mark.parametrize("is_stream", [True, False])
 def test_local_syslog_uses_the_first_existing_path_and_facility_daemon(
     path: str, is_stream: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O195."""
     monkeypatch.setattr(syslog, "LOCAL_PATHS", (f"{path}.missing", path))
     with unix_receiver(path, is_stream=is_stream) as receiver, logging_to(syslog.local()) as logger:
         logger.warning("text")
@@ -169,6 +169,7 @@ def test_local_syslog_uses_the_first_existing_path_and_facility_daemon(
     assert (match[1], match[3]) == (str(3 * 8 + 4), "text")
 
 
+@pytest.mark.spec("O195")
 @pytest.mark.parametrize(
     ("level", "severity"),
     [
@@ -182,17 +183,16 @@ def test_local_syslog_uses_the_first_existing_path_and_facility_daemon(
     ],
 )
 def test_levels_map_to_the_originals_severities(level: int, severity: int) -> None:
-    """O195."""
     with datagrams(socket.AF_INET, (HOST, 0)) as receiver, logging_to(udp_receiver(receiver)) as logger:
         logger.log(level, "text")
         assert receiver.recv(65536).startswith(f"<{severity}>".encode())
 
 
+@pytest.mark.spec("O191")
 @pytest.mark.parametrize(("is_utc", "stamp"), [(False, "1970-01-02T05:30:00+05:30"), (True, "1970-01-02T00:00:00Z")])
 def test_remote_messages_use_local_time_or_utc_as_configured(
     is_utc: bool, stamp: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O191."""
     monkeypatch.setenv("TZ", "XXX-05:30")
     time.tzset()
     try:
@@ -262,6 +262,7 @@ def test_host_names_are_resolved() -> None:
         assert read_lines(connection, 1) == ["text"]
 
 
+@pytest.mark.spec("O91")
 @pytest.mark.parametrize(
     ("url", "receiver"),
     [
@@ -273,10 +274,10 @@ def test_host_names_are_resolved() -> None:
     ],
 )
 def test_address_is_parsed_as_a_url(url: str, receiver: SyslogAddress) -> None:
-    """O91."""
     assert parse_remote(url) == receiver
 
 
+@pytest.mark.spec("O195")
 @pytest.mark.parametrize(
     ("url", "message"),
     [
@@ -288,7 +289,6 @@ def test_address_is_parsed_as_a_url(url: str, receiver: SyslogAddress) -> None:
     ],
 )
 def test_unsupported_scheme_is_refused(url: str, message: str) -> None:
-    """O195."""
     with pytest.raises(LogTargetError) as caught:
         parse_remote(url)
     assert str(caught.value) == message
@@ -316,9 +316,9 @@ def test_invalid_address_is_refused_without_showing_its_password(url: str) -> No
     assert "secret" not in str(caught.value)
 
 
+@pytest.mark.spec("O195")
 @pytest.mark.parametrize("kind", ["refused", "missing", "local", "unusable host"])
 def test_unreachable_receiver_is_an_error_at_startup(kind: str, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """O195."""
     monkeypatch.setattr(syslog, "LOCAL_PATHS", (path, f"{path}.2"))
     port = free_port()
     receiver, name = {
@@ -333,8 +333,8 @@ def test_unreachable_receiver_is_an_error_at_startup(kind: str, path: str, monke
     assert not writing_threads()
 
 
+@pytest.mark.spec("O195")
 def test_tcp_reconnects_and_sends_the_lines_logged_meanwhile() -> None:
-    """O195."""
     address = (HOST, free_port())
     with listener(socket.AF_INET, address) as receiver:
         handler = SyslogHandler(tcp_receiver(receiver))
@@ -355,8 +355,8 @@ def test_tcp_reconnects_and_sends_the_lines_logged_meanwhile() -> None:
         handler.close()
 
 
+@pytest.mark.spec("O195")
 def test_unix_datagram_receiver_may_restart(path: str) -> None:
-    """O195."""
     with datagrams(socket.AF_UNIX, path) as receiver:
         handler = SyslogHandler(parse_remote(f"unix://{path}"))
         logger = logging.Logger("test")  # noqa: LOG001  it must not outlive the test
@@ -447,8 +447,8 @@ def writing_threads() -> list[threading.Thread]:
     return [thread for thread in threading.enumerate() if thread.name == "log to syslog receiver"]
 
 
+@pytest.mark.spec("O196")
 def test_close_flushes_the_queue() -> None:
-    """O196."""
     with listener(socket.AF_INET, (HOST, 0)) as receiver:
         with logging_to(tcp_receiver(receiver)) as logger:
             for number in range(100):

@@ -48,8 +48,8 @@ def test_killed_server_whose_store_is_behind_its_journal_is_refused(folder, tmp_
     assert verify(folder).journal_last_index == backups.INDEX + 1
 
 
+@pytest.mark.spec("O975")
 def test_pause_between_transactions_does_not_count_towards_the_timeout(folder, tmp_path, monkeypatch):
-    """O975."""
     indexes = [backups.INDEX, backups.INDEX - 1, backups.INDEX - 1]
     monkeypatch.setattr(create, "read_applied", lambda _: (None, indexes.pop()))
     lock = DataDirectory(folder)
@@ -137,8 +137,8 @@ class LeaderPage(BaseHTTPRequestHandler):
         return True
 
 
+@pytest.mark.spec("O643")
 def test_followers_are_queried_again_while_the_old_leader_hangs():
-    """O643."""
     states = [False, False, True]
 
     class Successor(LeaderPage):

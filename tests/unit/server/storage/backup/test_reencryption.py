@@ -81,8 +81,8 @@ def content(loop: asyncio.AbstractEventLoop, directory: Path, key: str) -> tuple
         data.close()
 
 
+@pytest.mark.spec("O574", "O575", "O577")
 def test_encrypting_reencrypting_and_decrypting_lose_nothing(loop: asyncio.AbstractEventLoop, tmp_path: Path) -> None:
-    """O574, O575, O577."""
     data = opened(loop, tmp_path)
     fill(data)
     data.close()

@@ -164,10 +164,10 @@ def admin(*words):
     return json.loads(done.out), done.err
 
 
+@pytest.mark.spec("O557")
 @pytest.mark.parametrize(("pattern", "kept"), [("*.segment", 30), ("identity.json", 40), ("encryption.keys", 30)])
 @pytest.mark.parametrize("damage", [Path.unlink, lambda file: os.truncate(file, 0)], ids=["missing", "empty"])
 def test_lost_journal_file_fails_verify_and_is_listed_by_a_salvage(folder, tmp_path, pattern, kept, damage):
-    """O557."""
     reencrypt(folder, OperatorKey(b"secret", cipher=Cipher.AES))
     log(folder, published(31, 10), operator_key=key())
     damage(*journal(folder).glob(pattern))
@@ -178,9 +178,9 @@ def test_lost_journal_file_fails_verify_and_is_listed_by_a_salvage(folder, tmp_p
     assert str(journal(folder)) in made.losses[0]
 
 
+@pytest.mark.spec("O557", "O656")
 @pytest.mark.parametrize(("name", "field"), [("diverged", "warnings"), ("0000000000000001.segment", "losses")])
 def test_diverged_or_damaged_node_is_backed_up_only_as_a_survivor(folder, tmp_path, name, field):
-    """O557, O656."""
     (journal(folder) / name).write_bytes(b"")
     words = ("backup", str(tmp_path / "new"), "--dir", str(folder))
     refused = in_process(*words)
@@ -189,8 +189,8 @@ def test_diverged_or_damaged_node_is_backed_up_only_as_a_survivor(folder, tmp_pa
     assert report[field][0] in complaints
 
 
+@pytest.mark.spec("O558")
 def test_tools_warn_about_data_of_a_newer_release_until_a_rollback(folder, tmp_path):
-    """O558."""
     (journal(folder) / f"{VERSION}.release").rename(journal(folder) / "10.0.0.release")
     for words in (
         ("verify", folder),

@@ -56,8 +56,8 @@ def set_free(monkeypatch, mib):
         monkeypatch.setattr(module, "read_volume", lambda _: Volume(512 * MIB, mib * MIB))
 
 
+@pytest.mark.spec("O663")
 def test_backup_is_piped_into_a_restore_without_temporary_files(data, tmp_path, monkeypatch):
-    """O663."""
     monkeypatch.setattr("tempfile.mkdtemp", None)
     reading, writing = os.pipe()
     os.set_blocking(writing, False)
@@ -72,8 +72,8 @@ def test_backup_is_piped_into_a_restore_without_temporary_files(data, tmp_path, 
     assert verify(tmp_path / "restored").messages == made.result().messages == 60
 
 
+@pytest.mark.spec("O664")
 def test_output_of_a_failed_backup_does_not_restore(data, tmp_path):
-    """O664."""
     file, stream = data / "store" / "data.mdb", Pipe()
     file.write_bytes(file.read_bytes().replace(bytes([60]) * 400, bytes(400), 1))
     with pytest.raises(CorruptionError, match="sequence 60"):
@@ -84,9 +84,9 @@ def test_output_of_a_failed_backup_does_not_restore(data, tmp_path):
     assert not (tmp_path / "new").exists()
 
 
+@pytest.mark.spec("O664")
 @pytest.mark.parametrize("size", [0, *(2 * CHUNK_BYTES + extra for extra in (-400, -175, -100, 0, 70_000))])
 def test_stream_is_accepted_only_whole_wherever_its_chunks_end(tmp_path, size):
-    """O664."""
     file, content, parts = tmp_path / "backup", os.urandom(size), []
     manifest = Manifest(cluster_id="c", node_id="n", index=1, term=1, created="", data_bytes=size)
     file.write_bytes(content)
@@ -98,8 +98,8 @@ def test_stream_is_accepted_only_whole_wherever_its_chunks_end(tmp_path, size):
             BackupReader(Pipe(file.read_bytes()[:end]), "pipe").read(len)
 
 
+@pytest.mark.spec("O665")
 def test_stalled_backup_ends_when_the_volume_fills(data, monkeypatch):
-    """O665."""
     released, writers = threading.Event(), []
 
     class Stalled(Pipe):
@@ -122,14 +122,14 @@ def test_stalled_backup_ends_when_the_volume_fills(data, monkeypatch):
         writers[0].join()
 
 
+@pytest.mark.spec("O665")
 @pytest.mark.parametrize(("free", "own", "floor"), [(400, 0, 64), (400, 360, 28), (20, 0, 18), (10, 0, 5), (0, 0, 0)])
 def test_floor_leaves_a_margin_for_both_the_server_and_the_backup(free, own, floor):
-    """O665."""
     assert free_bytes_floor(Volume(512 * MIB, free * MIB), own * MIB) == floor * MIB
 
 
+@pytest.mark.spec("O666")
 def test_backup_leaves_the_reserve_only_on_the_volume_of_a_running_server(data, tmp_path, monkeypatch):
-    """O666."""
     set_free(monkeypatch, 42)
     make_backup(data, tmp_path / "new", wait_s=0)
     monkeypatch.setattr(output, "is_in_use", lambda _: True)
@@ -145,9 +145,9 @@ def test_backup_leaves_the_reserve_only_on_the_volume_of_a_running_server(data, 
     make_backup(data, tmp_path / "new", wait_s=0)
 
 
+@pytest.mark.spec("O666")
 @pytest.mark.parametrize("dry_run", [False, True])
 def test_restore_knows_its_need_from_the_start_of_a_stream(data, tmp_path, monkeypatch, dry_run):
-    """O666."""
     set_free(monkeypatch, 42)
     monkeypatch.setattr("server.storage.backup.restore.is_served", lambda _: False)
     restore(tmp_path / "backup", data.with_name("alone"), dry_run=dry_run)
@@ -158,8 +158,8 @@ def test_restore_knows_its_need_from_the_start_of_a_stream(data, tmp_path, monke
     assert stream.tell() == CHUNK_BYTES
 
 
+@pytest.mark.spec("O666")
 def test_survivor_needs_room_for_one_copy(data, monkeypatch):
-    """O666."""
     set_free(monkeypatch, 2)
     with pytest.raises(NoRoomError):
         back_up_survivor(data, Pipe())

@@ -36,8 +36,8 @@ def log(tmp_path):
     return log.entry(b"old").entry(b"old")
 
 
+@pytest.mark.spec("O530")
 def test_log_entries_after_the_snapshot_are_imported(log, tmp_path):
-    """O530."""
     log.entry(publish("foo", 5, 6, 7)).entry(b"", kind=1).entry(publish("foo", 8)).entry(publish("new", 1))
     log.entry(operation(PROGRESS, 5, protobuf("foo", "_INBOX.ack.in", bytes([6, 7]), bytes([4])))).write()
     reading = ReadOptions(log_path=tmp_path / "log")
@@ -59,9 +59,9 @@ def test_subscribe_entry_beyond_the_channels_max_subs_is_not_imported(log, tmp_p
         assert [stored.state.inbox for stored in source.channels["foo"].subscriptions.values()] == ["in", "i"]
 
 
+@pytest.mark.spec("B65")
 @pytest.mark.linux
 def test_each_non_utf8_name_is_reported_once(log, tmp_path):
-    """B65."""
     OriginalStore(tmp_path / "old", node_id="a").channel("b\udce9").slice(1, seqs=range(1, 3))
     durable = protobuf(sub_state(1, "me", "in", durable="d\udce9", last_sent=5), bytes([4, 5]))
     log.entry(b"old").snapshot(3, snapshot([CLIENT], [protobuf("foo", 3, 6, durable), protobuf("b\udce9", 1, 2)]))
@@ -106,8 +106,8 @@ def test_gap_between_files_and_log_is_refused(log, tmp_path):
         examine(opened(tmp_path / "old", ReadOptions(log_path=tmp_path / "log")), QUIET)
 
 
+@pytest.mark.spec("O530")
 def test_sequences_that_the_leader_skipped_become_empty_messages(log, tmp_path):
-    """O530."""
     log.entry(publish("foo", 6)).entry(publish("foo", 9, 10)).write()
     report = import_data(
         opened(tmp_path / "old", ReadOptions(log_path=tmp_path / "log")), tmp_path / "new", None, QUIET

@@ -59,8 +59,8 @@ def options(request):
     return options
 
 
+@pytest.mark.spec("O561", "O567")
 def test_messages_clients_and_pending_state_are_imported(options, tmp_path):
-    """O561, O567."""
     dry = examine(database.opened(options, ReadOptions()), QUIET)
     report = import_data(database.opened(options, ReadOptions()), tmp_path / "new", None, QUIET)
     assert (report.channels, report.changes) == (dry.channels, [])
@@ -74,8 +74,8 @@ def test_messages_clients_and_pending_state_are_imported(options, tmp_path):
     assert state.former_subjects.publish_prefix == "_STAN.pub.Xy"
 
 
+@pytest.mark.spec("O511")
 def test_warning_if_the_file_overhead_pushes_a_channel_over_max_bytes(options):
-    """O511."""
     found = Database.connect(options.data_source())
     with found.transaction() as connection:
         connection.execute("UPDATE Channels SET maxbytes=100000 WHERE name='foo'")
@@ -105,8 +105,8 @@ def test_empty_database_is_refused(options):
         examine(database.opened(empty, ReadOptions()), QUIET)
 
 
+@pytest.mark.spec("O566")
 def test_database_in_use_is_detected_by_its_lock_or_by_new_messages(options, tmp_path):
-    """O566."""
     found = Database.connect(options.data_source())
     owner = LockKeeper(found, print)
     owner.take()
@@ -142,8 +142,8 @@ def test_idle_original_is_detected_or_a_warning_is_given(options, tmp_path):
         assert warning.startswith("make sure that no server is using postgres database ")
 
 
+@pytest.mark.spec("O580")
 def test_encrypted_messages_need_the_key_and_are_imported_as_plaintext(options, tmp_path):
-    """O580."""
     cipher = PayloadCipher("secret")
     cipher.begin("foo", b"rand" + (2003).to_bytes(8))
     found = Database.connect(options.data_source())

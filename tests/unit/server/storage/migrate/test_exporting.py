@@ -45,8 +45,8 @@ def change_state(monkeypatch, change):
     monkeypatch.setattr(exporting, "open_copy", changed)
 
 
+@pytest.mark.spec("O806")
 def test_each_export_has_a_higher_term_and_index_even_if_the_clock_goes_back(tmp_path, monkeypatch):
-    """O806."""
     OriginalStore(tmp_path / "old").channel("foo").slice(1, seqs=range(1, 4))
     source, log_path, earlier = tmp_path / "old", None, 10**12
     for number, now_s in enumerate((1_800_000_000, 1_700_000_000, 0)):
@@ -66,9 +66,9 @@ def test_each_export_has_a_higher_term_and_index_even_if_the_clock_goes_back(tmp
         earlier = end.index
 
 
+@pytest.mark.spec("O806")
 @pytest.mark.parametrize(("options", "count"), [(ExportOptions(), 4), (NODES, 9)])
 def test_sequence_gaps_are_filled_only_in_a_clustered_export(tmp_path, options, count):
-    """O806."""
     OriginalStore(tmp_path / "old").channel("foo").slice(1, seqs=range(3, 5)).slice(2, seqs=range(10, 12))
     import_data(
         opened(tmp_path / "old", ReadOptions(is_salvaging=True)), tmp_path / "new", None, lambda _done, _total: None
@@ -79,6 +79,7 @@ def test_sequence_gaps_are_filled_only_in_a_clustered_export(tmp_path, options, 
     assert any("lost messages 5 to 9" in change.what for change in report.changes) == bool(options.node_ids)
 
 
+@pytest.mark.spec("O806")
 @pytest.mark.parametrize(
     ("subject_id", "new_clients", "fields", "options", "expected_id", "kept"),
     [
@@ -95,7 +96,6 @@ def test_sequence_gaps_are_filled_only_in_a_clustered_export(tmp_path, options, 
 def test_clients_that_the_original_could_not_serve_are_closed(
     tmp_path, monkeypatch, subject_id, new_clients, fields, options, expected_id, kept
 ):
-    """O806."""
 
     def change(state):
         apply_all(state, [ConnectClient(name, name.encode(), "hb", 1, 5, 3) for name in new_clients], (), 9, None)
@@ -119,9 +119,9 @@ def test_clients_that_the_original_could_not_serve_are_closed(
     assert (durable.pending, durable.state.is_closed) == ({2}, "1" not in kept)
 
 
+@pytest.mark.spec("O806")
 @pytest.mark.parametrize(("prefix", "expected"), [(None, "find.test-cluster"), ("other", "other.test-cluster")])
 def test_the_discover_prefix_defaults_to_the_imported_one(tmp_path, monkeypatch, prefix, expected):
-    """O806."""
 
     def change(state):
         state.former_subjects = replace(state.former_subjects, connect="find.test-cluster")
@@ -132,8 +132,8 @@ def test_the_discover_prefix_defaults_to_the_imported_one(tmp_path, monkeypatch,
     assert read(tmp_path / "back").info.discovery == expected
 
 
+@pytest.mark.spec("O806")
 def test_losses_are_reported_even_with_logging_disabled(tmp_path):
-    """O806."""
     OriginalStore(tmp_path / "old").channel("foo").slice(1, seqs=range(1, 4), data=b"vulnerable")
     nodes, file = imported(tmp_path / "old", tmp_path / "new"), tmp_path / "new/store/data.mdb"
     file.write_bytes(file.read_bytes().replace(b"vulnerable", b"VULNERABLE"))
@@ -148,8 +148,8 @@ def test_losses_are_reported_even_with_logging_disabled(tmp_path):
     assert report.losses[1:] == ["messages 1 to 3 of channel foo are lost"]
 
 
+@pytest.mark.spec("O806")
 def test_every_node_gets_all_messages_and_a_valid_index_across_files(tmp_path, monkeypatch):
-    """O806."""
     monkeypatch.setattr(exporting, "RUN_MESSAGES", 7)
     monkeypatch.setattr(exporting, "SLICE_BYTES", 1000)
     OriginalStore(tmp_path / "old").channel("foo").slice(1, seqs=range(100, 200))

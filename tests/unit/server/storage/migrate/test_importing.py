@@ -40,8 +40,8 @@ def original(tmp_path):
     return store
 
 
+@pytest.mark.spec("O530")
 def test_import_is_complete_and_leaves_the_source_unchanged(original, tmp_path):
-    """O530."""
     before = snapshot(original.directory)
     report = import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, QUIET)
     assert snapshot(original.directory) == before
@@ -68,8 +68,8 @@ def test_dry_run_gives_the_same_report_and_writes_nothing(original, tmp_path):
     assert (report.channels, report.changes, report.clients) == (dry.channels, dry.changes, dry.clients)
 
 
+@pytest.mark.spec("O416")
 def test_import_can_create_the_first_node_of_a_cluster(original, tmp_path):
-    """O416."""
     log = tmp_path / "log"
     report = import_data(
         opened(original.directory, ReadOptions()), tmp_path / "new", Clustered(node_id="a", log_path=str(log)), QUIET
@@ -121,8 +121,8 @@ def test_invalid_source_or_target_is_refused(original, tmp_path):
         import_data(opened(original.directory, ReadOptions()), original.directory / "new", None, QUIET)
 
 
+@pytest.mark.spec("O534", "O556")
 def test_corruption_is_refused_unless_salvaging(original, tmp_path):
-    """O534, O556."""
     with (original.directory / "orders.new" / "msgs.10.dat").open("r+b") as file:
         file.truncate(file.seek(-1, os.SEEK_END))
     with (original.directory / "gone" / "subs.dat").open("ab") as file:
@@ -145,8 +145,8 @@ def test_unindexed_data_of_a_killed_server_is_skipped_and_is_not_a_loss(tmp_path
     assert imported(tmp_path / "new")[1]["foo"] == {seq: message(seq, "foo") for seq in range(1, 12)}
 
 
+@pytest.mark.spec("B204")
 def test_missing_messages_are_reported_and_skipped_when_salvaging(tmp_path):
-    """B204."""
     channel = OriginalStore(tmp_path / "old").channel("foo").slice(1, seqs=range(1, 3)).slice(3, seqs=range(5, 7))
     channel.subscription(1, "me", "in", durable="d", last_sent=8)
     with pytest.raises(CorruptionError, match="a message with sequence 3, found a gap from 3 to 4"):
@@ -203,9 +203,9 @@ def test_leftovers_of_an_import_from_another_source_are_discarded(original, tmp_
     assert import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, QUIET).messages == 2009
 
 
+@pytest.mark.spec("B65")
 @pytest.mark.linux
 def test_non_utf8_names_are_left_out_and_reported(tmp_path, capsys):
-    """B65."""
     store = OriginalStore(tmp_path / "old").client("me")
     store.channel("caf\udce9").slice(1, seqs=range(1, 4)).subscription(1, "me", "in", durable="d")
     reply = message(4, "foo", reply="caf\udce9")

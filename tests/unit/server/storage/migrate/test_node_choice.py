@@ -80,9 +80,10 @@ def damage(directory, kind):
             segment.with_name("identity.json").unlink()
 
 
+@pytest.mark.spec("O806")
 @pytest.mark.parametrize("kind", ["pages", "no store", "message", "cut", "segment", "identity"])
 def test_damaged_directory_is_named_and_is_harmless_only_beside_an_intact_quorum(tmp_path, kind):
-    """O806: `a` and `b` have acknowledged two messages that `c` lacks."""
+    """`a` and `b` have acknowledged two messages that `c` lacks."""
     a, b, c = node(tmp_path / "a", 2), node(tmp_path / "b", 2), node(tmp_path / "c")
     damage(b, kind)
     report = export(b, c, a)
@@ -104,9 +105,9 @@ def test_export_fails_if_no_directory_is_readable(tmp_path):
         export(tmp_path / "a", is_salvaging=True)
 
 
+@pytest.mark.spec("O806")
 @pytest.mark.parametrize("is_applied", [True, False])
 def test_history_of_the_quorum_is_exported_although_another_has_a_higher_term(tmp_path, is_applied):
-    """O806."""
     a, b = (node(tmp_path / name, 3, is_applied=is_applied) for name in "ab")
     c = node(tmp_path / "c", 1, ABANDONED)
     report = forced(c, a, b)
@@ -119,24 +120,25 @@ def test_uncommitted_entries_of_a_deposed_leader_are_no_loss(tmp_path):
     assert export(deposed, successor).messages == 31
 
 
+@pytest.mark.spec("O806")
 def test_node_that_is_marked_as_diverged_is_exported_only_by_itself(tmp_path):
-    """O806."""
     a, c = node(tmp_path / "a", 3), node(tmp_path / "c", 1, ABANDONED)
     (c / "test-cluster/diverged").touch()
     assert forced(c, a).source == str(a)
     assert "has diverged" in forced(c).losses[0]
 
 
+@pytest.mark.spec("O558")
 def test_data_of_a_newer_release_is_exported_only_on_request(tmp_path):
-    """O558."""
     a, b = node(tmp_path / "a", 1), node(tmp_path / "b")
     (b / "test-cluster/10.0.0.release").touch()
     assert "release 10.0.0" in forced(a, b).losses[0]
 
 
+@pytest.mark.spec("O556")
 @pytest.mark.parametrize("is_stranded", [False, True])
 def test_entries_of_another_history_are_not_saved_across_a_lost_entry(tmp_path, is_stranded):
-    """O556: the journal and the store have the same terms, from different leaderships."""
+    """The journal and the store have the same terms, from different leaderships."""
     a = node(tmp_path / "a")
     other = Configuration.of(GENESIS, [Member("a", "a" * 32)], (COMMON, CURRENT._replace(leadership=99)))
     commands = [published(31, 1), published(32, 1), published(33, 1)]

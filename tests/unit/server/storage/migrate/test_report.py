@@ -18,6 +18,7 @@ def report(name, messages, size):
     )
 
 
+@pytest.mark.spec("O503", "O511")
 @pytest.mark.parametrize(
     ("messages", "size", "allowed", "options", "text"),
     [
@@ -44,22 +45,21 @@ def report(name, messages, size):
     ],
 )
 def test_channels_above_the_limits_get_a_warning(messages, size, allowed, options, text):
-    """O503, O511."""
     warnings, found = check_limits([report("foo", messages, size), report("bar", 1, 1)], {"foo": allowed})
     assert found == options
     assert len(warnings) == bool(text)
     assert text in "".join(warnings)
 
 
+@pytest.mark.spec("O503")
 def test_warning_for_files_notes_that_the_original_may_have_removed_the_excess():
-    """O503."""
     foo = [report("foo", 1_000_001, 1)]
     (of_files,), (of_rows,) = (check_limits(foo, limits)[0] for limits in ({}, {"foo": 0}))
     assert of_files == f"{of_rows}, as the original did if it had the same limits"
 
 
+@pytest.mark.spec("B331")
 def test_more_channels_than_max_channels_get_a_warning():
-    """B331."""
     channels = [report(f"c{number}", 1, 1) for number in range(101)]
     assert check_limits(channels[1:], {}) == ([], [])
     assert check_limits(channels, {}) == (

@@ -55,6 +55,7 @@ def test_table_covers_every_stage_and_event():
     )
 
 
+@pytest.mark.spec("O531", "O808")
 @pytest.mark.parametrize(
     ("first", "start"),
     [
@@ -64,7 +65,6 @@ def test_table_covers_every_stage_and_event():
     ],
 )
 def test_no_sequence_of_six_events_loses_messages_or_breaks_an_invariant(first, start):
-    """O531, O808."""
     reached = {(first, start)}
     for new in range(6):
         for (stage, before), event in product(tuple(reached), DirectoryEvent):
@@ -176,12 +176,12 @@ def content(directory):
     return {path.relative_to(directory): data for path in files if len(data := path.read_bytes()) > len(VERSION)}
 
 
+@pytest.mark.spec("O531", "O808")
 @pytest.mark.parametrize(
     "first", [DirectoryStage.EMPTY, DirectoryStage.ORIGINAL, DirectoryStage.COMMITTED, DirectoryStage.FORKED]
 )
 @pytest.mark.parametrize("length", [1, pytest.param(3, marks=pytest.mark.slow)])
 def test_real_directories_follow_the_table_of_stages(tmp_path, first, length):
-    """O531, O808."""
     numbers = count()
 
     def explore(directory, events):
@@ -212,9 +212,10 @@ def test_real_directories_follow_the_table_of_stages(tmp_path, first, length):
     explore(start, ())
 
 
+@pytest.mark.spec("O531")
 @pytest.mark.parametrize("is_taken_over", [False, True])
 def test_start_is_refused_if_the_original_server_wrote_to_a_directory_of_release_0_6_0(tmp_path, is_taken_over):
-    """O531: later releases put a file in the data directory that makes the original server exit at startup.
+    """Later releases put a file in the data directory that makes the original server exit at startup.
 
     Release 0.6.0 did not always do so, so the original may have stored messages there that this server would miss.
     """
@@ -232,9 +233,9 @@ def test_start_is_refused_if_the_original_server_wrote_to_a_directory_of_release
     assert original_messages(tmp_path / "theirs") == 2 + is_taken_over
 
 
+@pytest.mark.spec("O531")
 @pytest.mark.parametrize(("is_recreated", "stage"), [(False, DirectoryStage.TAKEN_OVER), (True, DirectoryStage.FORKED)])
 def test_recreated_file_counts_as_a_write_by_the_original_but_truncation_does_not(tmp_path, is_recreated, stage):
-    """O531."""
     original = OriginalStore(tmp_path)
     channel = original.channel("orders").slice(1, seqs=range(1, 4)).unindexed(1, b"\x20\0")
     serve(tmp_path)
@@ -246,9 +247,9 @@ def test_recreated_file_counts_as_a_write_by_the_original_but_truncation_does_no
     assert SharedDirectory(tmp_path).stage() is stage
 
 
+@pytest.mark.spec("O808")
 @pytest.mark.parametrize("has_failed_to_start", [False, True])
 def test_undo_is_refused_once_the_removal_of_the_original_has_begun(tmp_path, has_failed_to_start):
-    """O808."""
     directory = tmp_path / "data"
     OriginalStore(directory).client("me").channel("orders").slice(1, seqs=range(1, 3))
     serve(directory)
@@ -262,8 +263,8 @@ def test_undo_is_refused_once_the_removal_of_the_original_has_begun(tmp_path, ha
     assert [path.name for path in directory.iterdir()] == ["stan..data"]
 
 
+@pytest.mark.spec("O808")
 def test_undo_refuses_a_symlinked_directory(tmp_path):
-    """O808."""
     directory = directory_in(DirectoryStage.FORKED, tmp_path / "data")
     journal = directory / "stan..data/journal"
     journal.symlink_to(journal.rename(tmp_path / "journal"))
@@ -271,8 +272,8 @@ def test_undo_refuses_a_symlinked_directory(tmp_path):
         separation.undo(directory, None, tmp_path / "to")
 
 
+@pytest.mark.spec("O531")
 def test_refused_start_restores_the_stop_file(tmp_path):
-    """O531."""
     directory = directory_in(DirectoryStage.FORKED, tmp_path / "data")
     (directory / "stan..data" / STOP_FILE).unlink()
     with pytest.raises(DataError, match="has written to"):
@@ -281,9 +282,9 @@ def test_refused_start_restores_the_stop_file(tmp_path):
         start_original(directory)
 
 
+@pytest.mark.spec("O619")
 @pytest.mark.parametrize("separate", [separation.undo, separation.finish])
 def test_files_need_room_only_if_they_move_to_another_volume(tmp_path, monkeypatch, separate):
-    """O619."""
     directory, other = tmp_path / "data", tmp_path / "other"
     start_original(directory)
     serve(directory)

@@ -41,8 +41,8 @@ def contents(directory):
     return {path: path.is_file() and (path.read_bytes(), path.stat().st_mtime_ns) for path in directory.rglob("*")}
 
 
+@pytest.mark.spec("O531")
 def test_originals_files_stay_unchanged_and_may_be_copied_or_deleted(old, tmp_path):
-    """O531."""
     before = contents(old.directory)
     assert start(old.directory) == {"store": [1, 2, 3]}
     assert before.items() <= contents(old.directory).items()
@@ -53,10 +53,10 @@ def test_originals_files_stay_unchanged_and_may_be_copied_or_deleted(old, tmp_pa
         import_ahead(copy, ReadOptions(), None, QUIET)
 
 
+@pytest.mark.spec("O531")
 @pytest.mark.parametrize("cause", ["running server", "disk space", "would lose", "a gap", "cluster ID"])
 @pytest.mark.linux
 def test_refused_takeover_changes_nothing(old, monkeypatch, cause):
-    """O531."""
     if cause == "disk space":
         monkeypatch.setattr(room, "read_volume", lambda _: Volume(1 << 30, 1 << 20))
     elif cause == "would lose":
@@ -72,9 +72,9 @@ def test_refused_takeover_changes_nothing(old, monkeypatch, cause):
     assert contents(old.directory) == before
 
 
+@pytest.mark.spec("O531")
 @pytest.mark.parametrize("ft_group", ["", "g"])
 def test_start_is_refused_if_the_original_has_written_again(old, ft_group):
-    """O531."""
     (old.directory / "stan..data").mkdir()
     start(old.directory, ft_group=ft_group)
     old.channel("store").slice(1, seqs=range(4, 5))
@@ -84,10 +84,10 @@ def test_start_is_refused_if_the_original_has_written_again(old, ft_group):
     assert start(old.directory) == {"store": [1, 2, 3, 4]}
 
 
+@pytest.mark.spec("O531")
 @pytest.mark.slow
 @pytest.mark.linux
 def test_takeover_survives_an_interruption_at_each_fsync(old, tmp_path, monkeypatch):
-    """O531."""
     for limit in count():
         directory, calls = shutil.copytree(old.directory, tmp_path / str(limit)), count()
 
@@ -111,8 +111,8 @@ def test_files_imported_ahead_by_root_belong_to_the_originals_user(old):
     assert {(path.stat().st_uid, path.stat().st_gid) for path in (own, *own.rglob("*"))} == {(1234, 4321)}
 
 
+@pytest.mark.spec("O531")
 def test_takeover_after_an_import_ahead_copies_only_the_changes(old):
-    """O531."""
     for name in ("trimmed", "deleted", "recreated"):
         old.channel(name).slice(1, seqs=range(1, 3)).unindexed(1, b"\x20\0")
     with (old.directory / "server.dat").open("ab"):
@@ -128,8 +128,8 @@ def test_takeover_after_an_import_ahead_copies_only_the_changes(old):
     assert list(imported(old.directory / "stan..data")[1]["recreated"].values()) == again
 
 
+@pytest.mark.spec("O811")
 def test_checks_after_an_import_ahead_cover_only_the_changes(old, monkeypatch):
-    """O811."""
     channel = old.channel("large").slice(1, seqs=range(1, 101), data=bytes(100_000))
     import_ahead(old.directory, ReadOptions(), None, QUIET)
     volume = Volume(1 << 30, 81 << 20)
@@ -145,8 +145,8 @@ def test_checks_after_an_import_ahead_cover_only_the_changes(old, monkeypatch):
     assert len(start(old.directory)["large"]) == 120
 
 
+@pytest.mark.spec("O615")
 def test_import_ahead_stops_before_it_fills_the_volume_of_the_running_original(old, monkeypatch):
-    """O615."""
     before, free = contents(old.directory), iter([1 << 29, 1 << 20])
     monkeypatch.setattr(room, "read_volume", lambda _: Volume(1 << 30, next(free)))
     monkeypatch.setattr("store.original.target.TRANSACTION_BYTES", 1)
@@ -155,8 +155,8 @@ def test_import_ahead_stops_before_it_fills_the_volume_of_the_running_original(o
     assert contents(old.directory) == before
 
 
+@pytest.mark.spec("O811")
 def test_space_of_a_channel_that_limits_have_replaced_is_counted_as_reusable(old, monkeypatch):
-    """O811."""
     channel = old.channel("large").slice(1, seqs=range(1, 31), data=bytes(100_000))
     import_ahead(old.directory, ReadOptions(), None, QUIET)
     monkeypatch.setattr(room, "read_volume", lambda _: Volume(1 << 30, 81 << 20))
@@ -164,8 +164,8 @@ def test_space_of_a_channel_that_limits_have_replaced_is_counted_as_reusable(old
     assert start(old.directory)["large"] == list(range(31, 61))
 
 
+@pytest.mark.spec("O531")
 def test_repeated_import_ahead_removes_what_the_original_has_removed(old):
-    """O531."""
     channel = old.channel("limited").slice(1, seqs=range(1, 11), data=bytes(100_000))
     for number in range(1, 12):
         channel.slice(number + 1, seqs=range(number * 10 + 1, number * 10 + 11), data=bytes(100_000))

@@ -26,11 +26,11 @@ assert ARCHIVES or not FOLDER, f"no archives in {FOLDER}"
 needs_archives = pytest.mark.skipif(not FOLDER, reason="TEST_ORIGINAL_DATA is not set")
 
 
+@pytest.mark.spec("O531")
 @pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("name", recordings.SETUPS)
 async def test_a_takeover_serves_what_the_original_served(name, tmp_path):
-    """O531."""
     with Site(recordings.SETUPS[name], tmp_path) as site:
         memory, expected = recordings.unpack(name, site)
         view, clients = await observe(site, "a", memory, is_original=False, is_after_snapshot=site.has_snapshot)
@@ -46,11 +46,11 @@ def extracted(name, directory):
     return directory / name
 
 
+@pytest.mark.spec("O580")
 @needs_archives
 @pytest.mark.parametrize("name", [name for name in ARCHIVES if "encrypted" in name])
 @pytest.mark.parametrize("is_salvaging", [False, True])
 def test_encrypted_messages_need_their_key(name, is_salvaging, tmp_path):
-    """O580."""
     store = extracted(name, tmp_path) / "store"
     for key in (b"", b"another"):
         with pytest.raises(EncryptedSourceError) as found:
@@ -58,10 +58,10 @@ def test_encrypted_messages_need_their_key(name, is_salvaging, tmp_path):
         assert found.value.has_key == bool(key)
 
 
+@pytest.mark.spec("O530")
 @needs_archives
 @pytest.mark.parametrize("name", [name for name in ARCHIVES if "encrypted" not in name])
 def test_data_of_earlier_releases_is_imported_completely(name, tmp_path):
-    """O530."""
     extracted(name, tmp_path)
     expected = json.loads((FOLDER / "expected.json").read_text())[name]
     is_clustered = (tmp_path / name / "raft").is_dir()

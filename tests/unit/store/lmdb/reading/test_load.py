@@ -61,9 +61,9 @@ def test_missing_referenced_record_is_reported_as_corruption(environment, name, 
         load(environment)
 
 
+@pytest.mark.spec("O534")
 @pytest.mark.parametrize("name", [layout.CHANNELS, layout.CLIENTS, layout.SUBSCRIPTIONS, layout.PROGRESS])
 def test_damaged_record_is_reported_with_the_file_name(environment, name):
-    """O534."""
     key, database = layout.ID_KEY.pack(1), environment.databases[name]
     with environment.handle.begin(write=True) as transaction:
         record = transaction.get(key, db=database)

@@ -68,12 +68,13 @@ def patch(store: Store, host, seqs: range) -> bool:
     return results[0]
 
 
+@pytest.mark.spec("O909")
 @pytest.mark.parametrize(
     ("old", "new"),
     [((1, 11), (1, 9)), ((1, 11), (1, 15)), ((1, 31), (1, 29)), ((1, 31), (1, 35)), ((3, 1), (2, 1)), ((2, 1), (3, 1))],
 )
 def test_block_under_a_wrong_key_is_never_served(tmp_path, file, old, new):
-    """O909: each read returns what it returned before, or fails."""
+    """Each read returns what it returned before, or fails."""
 
     def read_all() -> dict[tuple[int, int], object]:
         results = {}
@@ -93,8 +94,9 @@ def test_block_under_a_wrong_key_is_never_served(tmp_path, file, old, new):
         check_file(file)
 
 
+@pytest.mark.spec("O909")
 def test_limits_do_not_count_a_block_with_a_wrong_size(tmp_path, file):
-    """O909: the channel's size would differ from the other nodes'."""
+    """The channel's size would differ from the other nodes'."""
     size = len(block.encode(messages(11, 10, size=SIZE)))
     change(file, *(struct.pack("<IHH", one, 1, 16) + layout.MESSAGE_KEY.pack(1, 11) for one in (size, size - 4)))
     with opened(tmp_path) as (store, _):
@@ -130,10 +132,10 @@ def hide_last_client(file: Path) -> None:
     change(file, header, header[:12] + struct.pack("<H", 18))
 
 
+@pytest.mark.spec("O909")
 @pytest.mark.parametrize("spoil", [hide_last_client, lambda file: change(file, b"extension", b"extensioo")])
 @pytest.mark.linux
 def test_record_that_has_vanished_is_noticed(tmp_path, file, spoil):
-    """O909."""
     with opened(tmp_path) as (store, _):
         spoil(file)
         assert [damage.seqs for damage in findings(store)] == [range(0)]
@@ -165,8 +167,9 @@ def test_removed_and_shortened_files_are_found(tmp_path, file):
         assert "a file of 12288 bytes" in findings(store)[0].text
 
 
+@pytest.mark.spec("O910")
 def test_pass_ends_without_an_alarm_while_traffic_outruns_it(tmp_path, file, monkeypatch):
-    """O910: blocks are merged and removed between the steps, and compaction replaces the file."""
+    """Blocks are merged and removed between the steps, and compaction replaces the file."""
     monkeypatch.setattr(scrub, "STEP_RECORDS", 1)
     with opened(tmp_path) as (store, _):
         apply(store, SetLimits(1, Limits(400, 0, 0)))

@@ -62,6 +62,7 @@ def read(store, name="foo"):
     return found
 
 
+@pytest.mark.spec("O556")
 @pytest.mark.parametrize(
     ("blocks", "left"),
     [
@@ -73,7 +74,6 @@ def read(store, name="foo"):
     ],
 )
 def test_lost_messages_are_logged_and_the_others_keep_their_sequences(directory, caplog, blocks, left):
-    """O556."""
     for first_seq in blocks:
         damage(directory, layout.MESSAGES, layout.MESSAGE_KEY.pack(1, first_seq))
     repair_store(directory / "store")
@@ -98,9 +98,9 @@ def test_lost_messages_are_logged_and_the_others_keep_their_sequences(directory,
     assert not caplog.messages
 
 
+@pytest.mark.spec("O556")
 @pytest.mark.parametrize("name", [layout.CLIENTS, layout.SUBSCRIPTIONS, layout.PROGRESS])
 def test_lost_client_record_disconnects_all_clients_but_keeps_durables(directory, caplog, name):
-    """O556."""
     damage(directory, name, layout.ID_KEY.pack(1))
     repair_store(directory / "store")
     assert "all clients are closed" in caplog.text
@@ -118,9 +118,9 @@ def test_lost_client_record_disconnects_all_clients_but_keeps_durables(directory
         assert results == [[None, None]]
 
 
+@pytest.mark.spec("O556")
 @pytest.mark.parametrize(("name", "groups"), [(layout.GROUPS, 0), (layout.GROUP_PROGRESS, 0)])
 def test_lost_queue_group_record_drops_only_that_group(directory, name, groups):
-    """O556."""
     damage(directory, name, layout.ID_KEY.pack(4))
     repair_store(directory / "store")
     with opened(directory) as (store, _):
@@ -128,9 +128,9 @@ def test_lost_queue_group_record_drops_only_that_group(directory, name, groups):
         assert len(store.state.durables) == 2
 
 
+@pytest.mark.spec("O556")
 @pytest.mark.parametrize("blocks", [[], [201], [1]])
 def test_lost_channel_record_is_rebuilt_from_its_messages(directory, caplog, blocks):
-    """O556."""
     damage(directory, layout.CHANNELS, layout.ID_KEY.pack(1))
     for first_seq in blocks:
         damage(directory, layout.MESSAGES, layout.MESSAGE_KEY.pack(1, first_seq))
@@ -148,9 +148,9 @@ def test_lost_channel_record_is_rebuilt_from_its_messages(directory, caplog, blo
         assert (channel.first_seq, channel.total_bytes) == (501, sum(map(len, messages(501, 10))))
 
 
+@pytest.mark.spec("O556")
 @pytest.mark.parametrize("queue_group", ["", "late"])
 def test_rebuilt_channel_continues_after_its_subscribers(directory, caplog, queue_group):
-    """O556."""
     with opened(directory) as (store, _):
         store.apply([log_entry(store.last_applied()[0] + 1, [subscribe(7, last_sent=480, queue_group=queue_group)])])
     damage(directory, layout.CHANNELS, layout.ID_KEY.pack(1))
@@ -162,8 +162,8 @@ def test_rebuilt_channel_continues_after_its_subscribers(directory, caplog, queu
         assert read(store)[-2:] == [400, 481]
 
 
+@pytest.mark.spec("O556")
 def test_channel_without_record_and_messages_is_dropped(directory, caplog):
-    """O556."""
     damage(directory, layout.CHANNELS, layout.ID_KEY.pack(2))
     damage(directory, layout.MESSAGES, layout.MESSAGE_KEY.pack(2, 1))
     repair_store(directory / "store")
@@ -181,8 +181,8 @@ def test_intact_store_is_left_unchanged(directory, caplog):
     assert repair_store(directory) is None
 
 
+@pytest.mark.spec("O556")
 def test_store_without_a_readable_commit_is_refused_and_left_unchanged(directory):
-    """O556."""
     data = directory / "store" / DATA_FILE
     content = bytearray(data.read_bytes())
     content[3 * 4096 : len(content)] = bytes(len(content) - 3 * 4096)
@@ -192,9 +192,9 @@ def test_store_without_a_readable_commit_is_refused_and_left_unchanged(directory
     assert data.read_bytes() == content
 
 
+@pytest.mark.spec("O534", "O556")
 @pytest.mark.parametrize("key", [layout.APPLIED_KEY, layout.CLUSTER_KEY, layout.IDENTITY_KEY])
 def test_store_with_a_damaged_meta_record_returns_to_its_previous_commit(directory, key):
-    """O534, O556."""
     damage(directory, layout.META, key)
     with pytest.raises(CorruptionError, match=DATA_FILE), opened(directory):
         pass
@@ -203,8 +203,8 @@ def test_store_with_a_damaged_meta_record_returns_to_its_previous_commit(directo
         assert read(store) == [*range(51, 501)]
 
 
+@pytest.mark.spec("O556", "O700")
 def test_damaged_extension_state_is_refused_until_repair_drops_it(directory, caplog):
-    """O556, O700."""
     with opened(directory) as (store, _):
         store.apply(
             [

@@ -52,8 +52,9 @@ def test_copy_has_all_records_and_is_as_small_as_that_of_lmdb(tmp_path, sizes):
     assert declared_bytes(file.read_bytes()) == file.stat().st_size == (tmp_path / DATA_FILE).stat().st_size
 
 
+@pytest.mark.spec("O664")
 def test_damage_fails_the_copy_or_does_not_reach_it(tmp_path):
-    """O664. Bits are flipped at both ends of the pages, where their headers and items are."""
+    """Bits are flipped at both ends of the pages, where their headers and items are."""
     store = create(tmp_path / "store", [1500, 66_000] * 5)
     copied(store).replace(store / DATA_FILE)
     intact, expected, chance, failures = (store / DATA_FILE).read_bytes(), records_of(store), Random(1), 0
@@ -80,8 +81,8 @@ def replace_file(path):
     shutil.copy(path, path.with_name("new")).replace(path)
 
 
+@pytest.mark.spec("O663")
 def test_copy_continues_after_a_compaction_has_replaced_the_files(tmp_path):
-    """O663."""
     store = create(tmp_path / "store", [5000])
     expected = records_of(store)
     with sequential_copy(store) as copy, (tmp_path / "copy").open("wb") as file:
@@ -93,9 +94,9 @@ def test_copy_continues_after_a_compaction_has_replaced_the_files(tmp_path):
     assert records_of(tmp_path / "copy") == expected
 
 
+@pytest.mark.spec("O664")
 @pytest.mark.parametrize("is_compacted", [False, True])
 def test_copy_fails_if_a_writer_has_used_another_lock_file(tmp_path, is_compacted):
-    """O664."""
     store = create(tmp_path / "store", [5000])
 
     def take_over():

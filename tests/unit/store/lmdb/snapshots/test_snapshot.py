@@ -193,17 +193,17 @@ def test_copy_of_another_cluster_is_refused(copy):
     assert not copy.exists()
 
 
+@pytest.mark.spec("O533")
 def test_copy_of_a_newer_format_is_refused(copy):
-    """O533."""
     newer = records.seal(layout.FORMAT_KEY, records.encode_version(STORE_FORMAT_VERSION + 1))
     changed(copy, layout.META, lambda cursor: cursor.put(layout.FORMAT_KEY, newer))
     refused(copy, FormatVersionError, r"data\.mdb has format version 2")
 
 
+@pytest.mark.spec("O534")
 @pytest.mark.parametrize("name", DATABASES, ids=bytes.decode)
 @pytest.mark.parametrize("position", [0, -1])
 def test_damage_to_any_record_is_detected(copy, name, position):
-    """O534."""
     all_keys = keys(copy, name)
     assert all_keys
     for key in all_keys:

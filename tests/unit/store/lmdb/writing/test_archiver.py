@@ -40,8 +40,8 @@ def archived(tmp_path):
         yield archived
 
 
+@pytest.mark.spec("O553")
 def test_archived_payloads_of_an_encrypted_store_are_encrypted(tmp_path):
-    """O553."""
     key = OperatorKey(b"k", cipher=Cipher.AES)
     with Archived(tmp_path, payloads=PayloadCipher(b"k"), operator_key=key) as archived:
         archived.apply(InitCluster("test-cluster", "t"), CreateChannel(1, "foo", Limits(MAX_MSGS, 0, 0)))
@@ -53,8 +53,9 @@ def test_archived_payloads_of_an_encrypted_store_are_encrypted(tmp_path):
         assert PayloadCipher("k").open("foo", sealed) == MsgProto.FromString(messages(1, 1)[0]).data
 
 
+@pytest.mark.spec("O574")
 def test_recreated_channel_does_not_reuse_nonces(tmp_path):
-    """O574: a recreated channel restarts at sequence 1 with the same key, so nonces cannot derive from sequences."""
+    """A recreated channel restarts at sequence 1 with the same key, so nonces cannot derive from sequences."""
     key = OperatorKey(b"k", cipher=Cipher.AES)
     with Archived(tmp_path, payloads=PayloadCipher(b"k"), operator_key=key) as archived:
         archived.apply(InitCluster("test-cluster", "t"), CreateChannel(1, "foo", Limits(5, 0, 0)))
@@ -71,8 +72,8 @@ def test_recreated_channel_does_not_reuse_nonces(tmp_path):
     assert len(set(ends)) == len(ends) == 20
 
 
+@pytest.mark.spec("O550", "O553")
 def test_slice_is_archived_once_all_its_messages_are_removed(archived, tmp_path):
-    """O550, O553."""
     archived.fill(49, per_block=7)
     assert [content(unit) for unit in archived.units] == [list(range(1, 11)), list(range(11, 21))]
     assert [unit.data_file.relative_to(tmp_path).as_posix() for unit in archived.units] == [
@@ -84,8 +85,8 @@ def test_slice_is_archived_once_all_its_messages_are_removed(archived, tmp_path)
     assert content(archived.units[2]) == list(range(21, 31))
 
 
+@pytest.mark.spec("O553")
 def test_messages_added_and_removed_in_one_transaction_are_archived(archived):
-    """O553."""
     archived.fill(1)  # the writer pauses after this, so the rest shares one transaction
     archived.fill(300, per_block=100)
     assert [seq for unit in archived.units for seq in content(unit)] == list(range(1, 271))
@@ -103,8 +104,8 @@ def test_many_slices_are_archived_over_several_transactions(archived, monkeypatc
     assert [seq for unit in archived.units for seq in content(unit)] == list(range(1, 101))
 
 
+@pytest.mark.spec("O550")
 def test_newest_slice_is_archived_only_when_the_next_message_arrives(archived):
-    """O550."""
     archived.fill(10)
     archived.apply(Expire(1, 11))
     archived.store.flush()
@@ -114,8 +115,8 @@ def test_newest_slice_is_archived_only_when_the_next_message_arrives(archived):
     assert [content(unit) for unit in archived.units] == [list(range(1, 11))]
 
 
+@pytest.mark.spec("O552")
 def test_deleting_a_channel_archives_only_what_limits_removed(archived, tmp_path):
-    """O552."""
     archived.fill(20)
     archived.apply(DeleteChannel(1))
     archived.store.flush()
@@ -137,8 +138,8 @@ def test_recreated_channel_does_not_overwrite_earlier_archive_files(archived):
     assert [unit.data_file.name for unit in archived.units] == ["msgs.1.dat.bak", "msgs.2.dat.bak"]
 
 
+@pytest.mark.spec("O553")
 def test_slices_and_file_names_continue_after_a_restart(tmp_path):
-    """O553."""
     with Archived(tmp_path) as archived:
         archived.apply(InitCluster("test-cluster", "t"), CreateChannel(1, "foo", Limits(5, 0, 0)))
         archived.fill(24, per_block=8)
@@ -162,8 +163,8 @@ def test_removed_messages_are_archived_when_archiving_is_turned_on_later(tmp_pat
     )
 
 
+@pytest.mark.spec("O552")
 def test_slices_that_the_script_has_not_removed_are_found_after_a_crash(tmp_path):
-    """O552."""
     with Archived(tmp_path) as archived:
         archived.apply(InitCluster("test-cluster", "t"), CreateChannel(1, "foo", Limits(5, 0, 0)))
         archived.fill(46)
@@ -208,8 +209,8 @@ def test_messages_stay_in_the_store_while_the_disk_is_full(archived, monkeypatch
     assert caplog.text.count("not enough disk space") == 1
 
 
+@pytest.mark.spec("O606")
 def test_drain_archives_only_removed_messages_and_survives_a_restart(tmp_path):
-    """O606."""
     with Archived(tmp_path) as archived:
         archived.apply(InitCluster("test-cluster", "t"), CreateChannel(1, "foo", Limits(5, 0, 0)))
         archived.fill(8)
@@ -221,8 +222,9 @@ def test_drain_archives_only_removed_messages_and_survives_a_restart(tmp_path):
     assert [content(unit) for unit in archived.units + again.units] == [[1, 2, 3], list(range(4, 14))]
 
 
+@pytest.mark.spec("O606")
 def test_archive_file_that_does_not_fit_on_the_disk_is_written_in_parts(archived, monkeypatch):
-    """O606: each part waits until the operator's archive script has moved the previous one off the disk.
+    """Each part waits until the operator's archive script has moved the previous one off the disk.
 
     Deleting the channel writes the remainder at once.
     """
@@ -240,8 +242,8 @@ def test_archive_file_that_does_not_fit_on_the_disk_is_written_in_parts(archived
     assert [content(unit) for unit in archived.units] == [[1], [2], list(range(3, 11))]
 
 
+@pytest.mark.spec("O607")
 def test_deleting_a_channel_on_a_full_disk_logs_the_unarchived_messages(archived, monkeypatch, caplog):
-    """O607."""
     monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((512, 512, 2**20, *([0] * 7))))
     archived.fill(35)
     archived.apply(DeleteChannel(1))

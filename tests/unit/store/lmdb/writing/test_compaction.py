@@ -52,9 +52,9 @@ def everything(environment, state):
     return found
 
 
+@pytest.mark.spec("O540")
 @pytest.mark.parametrize("seed", [0, *slow(range(1, 12))])
 def test_compacted_store_equals_an_uncompacted_one_after_each_transaction(tmp_path, seed):
-    """O540."""
     random = Random(seed)
     history = RandomLog(random, message_max_bytes=3000)
     backends = []
@@ -80,9 +80,9 @@ def test_compacted_store_equals_an_uncompacted_one_after_each_transaction(tmp_pa
     assert check_file(tmp_path / "compacted" / "data.mdb").index == 249
 
 
+@pytest.mark.spec("O540")
 @pytest.mark.parametrize("kind", ["FILE", "encrypted", "MEMORY"])
 def test_idle_store_shrinks_to_its_live_data(tmp_path, kind):
-    """O540."""
 
     def options():
         return {"operator_key": OperatorKey(b"k", cipher=Cipher.AES)} if kind == "encrypted" else {}
@@ -133,8 +133,8 @@ def test_compaction_finishes_despite_heavy_writes(tmp_path):
     backend.close()
 
 
+@pytest.mark.spec("O553")
 def test_archive_position_survives_compaction(tmp_path):
-    """O553."""
     with Archived(tmp_path) as archived:
         archived.apply(InitCluster("test-cluster", "t"), CreateChannel(1, "foo", Limits(25, 0, 0)))
         archived.apply(CreateChannel(2, "large", UNLIMITED))
@@ -234,8 +234,8 @@ def check_recovery(directory, output):
     check_file(directory / "store" / "data.mdb")
 
 
+@pytest.mark.spec("R8")
 def test_copy_is_fsynced_before_the_rename_and_the_rename_before_any_write(traced, tmp_path):
-    """R8."""
     status, output, calls = traced()
     assert status == 0
     assert "store compacted" in output
@@ -252,6 +252,7 @@ def test_copy_is_fsynced_before_the_rename_and_the_rename_before_any_write(trace
     check_recovery(tmp_path, output)
 
 
+@pytest.mark.spec("R1")
 @pytest.mark.parametrize(
     ("name", "calls", "number"),
     [
@@ -263,7 +264,6 @@ def test_copy_is_fsynced_before_the_rename_and_the_rename_before_any_write(trace
     ],
 )
 def test_store_recovers_from_a_kill_at_any_step_of_compaction(traced, tmp_path, name, calls, number):
-    """R1."""
     status, output, _ = traced("-P", str(tmp_path / "store" / name), "-e", f"inject={calls}:signal=KILL:when={number}")
     assert status != 0
     assert "compacting the store" in output

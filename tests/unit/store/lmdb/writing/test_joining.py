@@ -101,9 +101,9 @@ def written(monkeypatch):
     return sizes
 
 
+@pytest.mark.spec("O976")
 @pytest.mark.parametrize(("number", "most_writes"), [(1, 6), (3, 3), (10, 2), (33, 2)])
 def test_slow_channel_gets_large_blocks_and_few_rewrites(store, written, number, most_writes):
-    """O976."""
     store.trickle(660 // number, number)
     sizes = [len(value) for value in store.blocks().values()]
     assert sum(size for size in sizes if size < BLOCK_LARGE_BYTES) < BLOCK_LARGE_BYTES + 10 * SEALING_BYTES + 1000
@@ -120,8 +120,9 @@ def test_busy_channels_and_large_messages_are_not_read_again(store, monkeypatch,
     store.assert_readable()
 
 
+@pytest.mark.spec("O976")
 def test_channel_with_a_small_limit_keeps_small_blocks(store, written):
-    """O976: a large block would nearly double its size on disk."""
+    """A large block would nearly double its size on disk."""
     store.apply(SetLimits(1, Limits(45, 0, 0)))
     store.trickle(30, 10)
     assert max(written) < 11_000
@@ -163,9 +164,9 @@ def test_joins_of_channels_with_equal_traffic_are_spread_over_transactions(store
     assert max(joins) < 20
 
 
+@pytest.mark.spec("O976")
 @pytest.mark.parametrize("is_compacted", [False, True])
 def test_damaged_block_stays_as_it_is_and_can_be_repaired_with_other_boundaries(store, is_compacted):
-    """O976."""
     store.backend.may_join = not is_compacted
     store.trickle(3, 10)
     damaged = store.blocks()[11][:-1] + b"?"
@@ -201,8 +202,8 @@ def test_joined_message_is_found_although_a_branch_keeps_its_key(store, monkeypa
         assert store.scrub(ScrubPosition.of_message(1, seq)).damage is None
 
 
+@pytest.mark.spec("O976")
 def test_compaction_joins_the_small_blocks_of_earlier_releases(store):
-    """O976."""
     store.backend.may_join = False
     store.trickle(70, 9)
     assert store.counts() == [9] * 70
@@ -238,8 +239,9 @@ def test_compaction_follows_changes_to_the_blocks_that_it_has_joined(store, seed
     store.open()
 
 
+@pytest.mark.spec("O976")
 def test_import_joins_messages_that_arrive_a_few_at_a_time(tmp_path):
-    """O976: the original's Raft log interleaves its channels."""
+    """The original's Raft log interleaves its channels."""
     target = TargetStore(tmp_path, IDENTITY)
     for seq in range(1, 101, 10):
         target.append(target.channel("foo", 1), Run(seq, messages(seq, 10, size=1000), 0))
@@ -250,9 +252,10 @@ def test_import_joins_messages_that_arrive_a_few_at_a_time(tmp_path):
     store.backend.close()
 
 
+@pytest.mark.spec("O978")
 @pytest.mark.parametrize(("size", "counts"), [(30_000, [11, 11, 11, 11, 6]), (300_000, [50])])
 def test_blocks_stay_small_while_the_search_for_large_ones_is_slow(store, monkeypatch, size, counts):
-    """O978: a large message needs its pages anyway, so its search only counts as a cost."""
+    """A large message needs its pages anyway, so its search only counts as a cost."""
     monkeypatch.setattr(allocation, "TIMED_MIN_BYTES", 0)
     monkeypatch.setattr(allocation, "thread_time", count().__next__)
     store.trickle(1, size=size)

@@ -117,9 +117,10 @@ def test_hole_punching_keeps_the_pages_of_readers_and_of_the_previous_commit(env
     check_structure(tmp_path / "data.mdb")
 
 
+@pytest.mark.spec("O540")
 @pytest.mark.parametrize("can_punch", [True, False])
 def test_holes_are_punched_if_a_compacted_copy_does_not_fit(tmp_path, monkeypatch, caplog, can_punch):
-    """O540: compaction normally copies the live data (2 MB here) to a new file.
+    """Compaction normally copies the live data (2 MB here) to a new file.
 
     With only 1 MB free, it punches holes in the existing file instead, or logs the lack of space if the file system
     does not support holes.
@@ -143,8 +144,9 @@ def test_holes_are_punched_if_a_compacted_copy_does_not_fit(tmp_path, monkeypatc
     assert file_names(tmp_path) == ["data.mdb", "lock.mdb"]
 
 
+@pytest.mark.spec("O977")
 def test_free_pages_are_returned_without_a_compaction(tmp_path):
-    """O977: that includes pages which a read still used during the first transaction."""
+    """That includes pages which a read still used during the first transaction."""
     file = tmp_path / "store" / "data.mdb"
     with opened(tmp_path, tail_max_bytes=0) as (store, host):
         mostly_deleted(store)
@@ -159,8 +161,8 @@ def test_free_pages_are_returned_without_a_compaction(tmp_path):
     check_structure(file)
 
 
+@pytest.mark.spec("O977")
 def test_hole_punching_takes_steps_only_for_the_free_pages(environment, monkeypatch):
-    """O977."""
     monkeypatch.setattr(reclaiming, "STEP_PAGES", 100)
     change(environment, {}, {b"%03d" % number: b"x" * 60_000 for number in range(300)})
     change(environment, {}, {b"000": None, b"299": None})
@@ -168,8 +170,9 @@ def test_hole_punching_takes_steps_only_for_the_free_pages(environment, monkeypa
     assert len(list(iter(FreePages(environment).release, False))) == 2
 
 
+@pytest.mark.spec("O541")
 def test_file_is_rewritten_if_holes_free_no_space(tmp_path, monkeypatch):
-    """O541: btrfs frees the space of a hole only when the data around it is rewritten.
+    """Btrfs frees the space of a hole only when the data around it is rewritten.
 
     If a file system snapshot shares that data, rewriting consumes space instead, so the store stops and tries again at
     the next compaction.
@@ -204,8 +207,9 @@ def test_file_is_rewritten_if_holes_free_no_space(tmp_path, monkeypatch):
         assert digest(store) == expected
 
 
+@pytest.mark.spec("O604")
 def test_holes_do_not_count_towards_the_size_of_a_snapshot(tmp_path):
-    """O604: an overestimate would make the leader refuse to create a snapshot that fits on the disk."""
+    """An overestimate would make the leader refuse to create a snapshot that fits on the disk."""
     (tmp_path / "copy").mkdir()
     with opened(tmp_path) as (store, _):
         mostly_deleted(store)
@@ -219,11 +223,12 @@ def test_holes_do_not_count_towards_the_size_of_a_snapshot(tmp_path):
         assert store.copy_bytes() == pytest.approx((tmp_path / "copy" / "data.mdb").stat().st_size, rel=0.05)
 
 
+@pytest.mark.spec("O540")
 @pytest.mark.parametrize(("spare_mb", "is_copied"), [(-0.5, False), (0.5, True)])
 def test_compaction_completes_only_if_its_copy_fits_outside_the_reserved_disk_space(
     tmp_path, monkeypatch, spare_mb, is_copied
 ):
-    """O540: the server refuses publishes when free space falls below a reserve, and compaction must not cause that."""
+    """The server refuses publishes when free space falls below a reserve, and compaction must not cause that."""
     with opened(tmp_path) as (store, host):
         mostly_deleted(store)
         reserve, free_after_steps, copy = 3 * MB, [], Compaction._copy
