@@ -12,7 +12,7 @@ from typing import Final, Protocol
 from server.broker.deadlines import Deadlines
 from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.shell import Cancellable, Shell
-from server.broker.unapplied import Unapplied
+from server.broker.unapplied import UnappliedChanges
 from server.runtime.time_slices import TIME_SLICE_NS
 from store.machine.state import State
 
@@ -104,7 +104,7 @@ class HeartbeatSender:
 
     owner: HeartbeatOwner
     state: State
-    unapplied: Unapplied
+    unapplied: UnappliedChanges
     shell: Shell
     heartbeats: Heartbeats
     requests: OutgoingRequests

@@ -11,12 +11,12 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from server.broker.channels import Channels
-from server.broker.ingest.control_lines import Line
+from server.broker.ingest.control_lines import MessageLine
 from server.broker.ingest.open_batch import REDELIVERY_FIELDS_BYTES, LiveChannel, stored_bytes
 from server.broker.ingest.parser import IngestParser
 from server.broker.refusal_log import RefusalLog
 from server.broker.retention.room import QueueCapacity
-from server.broker.unapplied import Unapplied
+from server.broker.unapplied import UnappliedChanges
 from server.config.units import quote
 from server.errors import RequestError
 from server.protocol import names, responses
@@ -39,7 +39,7 @@ class PublishGate:
     channels: Channels
     publish_prefixes: Sequence[str]
     """The accepted prefixes of publish subjects: this server's, and that of the server whose data it has imported."""
-    unapplied: Unapplied
+    unapplied: UnappliedChanges
     refusal_log: RefusalLog
     capacity: QueueCapacity
     refusal: str = ""
@@ -48,7 +48,13 @@ class PublishGate:
     """Whether publishes are refused because the backlog is full."""
 
     def admit(
-        self, message: PubMsg, line: Line, _payload: bytes, *, may_be_early: bool = False, was_registered: bool = False
+        self,
+        message: PubMsg,
+        line: MessageLine,
+        _payload: bytes,
+        *,
+        may_be_early: bool = False,
+        was_registered: bool = False,
     ) -> LiveChannel:
         """Validate a publish and return the channel in which to store it. The parser calls this.
 
@@ -173,7 +179,7 @@ class Destinations:
     forwarder: Forwarder | None = field(init=False)
     """None outside a cluster group. It needs the broker, so `build_extensions` connects the two."""
 
-    async def trouble(self, name: str) -> str:
+    async def unreachable_reason(self, name: str) -> str:
         """Return why the server cannot publish its own messages, such as dead letters, to `name` now, or ""."""
         if self.forwarder is None:
             return self._refusal(name)

@@ -10,7 +10,7 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from server.broker.ingest.parser import Observer
+from server.broker.ingest.parser import IngestObserver
 from server.broker.recent_counts import RecentRefusals, RefusedWrite
 from server.config.units import quote
 from server.nats.reader import Message
@@ -26,7 +26,7 @@ FEED_INTERVAL_NS: Final = 60 * INTERVAL_NS
 """The least time between a channel's lines about lost dead letters, or about publishes although a source fills it."""
 
 
-class RefusalLog(Observer):
+class RefusalLog(IngestObserver):
     """Logs the client requests that the leader refuses, with rate limiting.
 
     Refusals caused by the loss of leadership are not logged, because the next leader may accept the request.

@@ -18,7 +18,7 @@ AnySubscription = Subscription | Subscribe
 
 
 @dataclass(slots=True)
-class Unapplied:
+class UnappliedChanges:
     """The leader's view of clients and subscriptions, including the changes it has accepted but not yet applied.
 
     A component that proposes an operation records it here, and removes it when it is applied, refused or lost. A

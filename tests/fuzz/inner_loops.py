@@ -26,9 +26,9 @@ from google.protobuf.message import DecodeError
 from server.broker.ingest import parser as parser_module
 from server.broker.ingest import scan
 from server.broker.ingest.ack_windows import AckWindow
-from server.broker.ingest.control_lines import Line
+from server.broker.ingest.control_lines import MessageLine
 from server.broker.ingest.open_batch import NO_CHANNEL, TIMESTAMP_STEP_NS, LiveChannel, stored_bytes
-from server.broker.ingest.parser import Observer
+from server.broker.ingest.parser import IngestObserver
 from server.broker.ingest.tally import Tally
 from server.errors import ProtocolError, RequestError
 from server.nats import frames
@@ -80,7 +80,7 @@ class Harness:
             self.parser.add_window(b"inbox.%d" % number, window)
         self.windows[1].counts[first_seq + 3] = 1
 
-    def _admit(self, message: PubMsg, line: Line, _payload: bytes) -> LiveChannel:
+    def _admit(self, message: PubMsg, line: MessageLine, _payload: bytes) -> LiveChannel:
         self.checked_count += 1
         if line.subject == b"pub.elsewhere":
             self.parser.ignore(line, "elsewhere")
@@ -205,7 +205,7 @@ def check_scan(chance: Random) -> None:
     cuts = sorted(chance.randint(0, len(data)) for _ in range(chance.choice([0, 3, 100])))
     reads = [data[begin:end] for begin, end in pairwise([0, *cuts, len(data)])]
     general = Harness(first_seq, max_payload)
-    general.parser.observe(Observer(), is_traced=True)
+    general.parser.observe(IngestObserver(), is_traced=True)
     # Whether an overlong control line is noticed depends on where a read ends.
     expected, _ = general.feed(reads if len(data) > parser_module.LINE_MAX_BYTES else [data])
     budget = chance.choice([1, 26, parser_module.WORK_BUDGET])

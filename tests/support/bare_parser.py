@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from types import SimpleNamespace
 
-from server.broker.ingest.parser import IngestParser, Observer
+from server.broker.ingest.parser import IngestObserver, IngestParser
 from server.broker.ingest.tally import Tally
 
 
@@ -15,5 +15,5 @@ def bare_parser(
 ) -> IngestParser:
     """Return a parser that passes publishes to `admit`, and requests to `handle`."""
     parser = IngestParser(max_payload)
-    parser.begin_leadership(SimpleNamespace(admit=admit), SimpleNamespace(handle=handle), Observer(), tally_of)
+    parser.begin_leadership(SimpleNamespace(admit=admit), SimpleNamespace(handle=handle), IngestObserver(), tally_of)
     return parser

@@ -1,6 +1,6 @@
 """Builds publishes for a parser with a fake gate, and decodes its PubAcks."""
 
-from server.broker.ingest.control_lines import Line
+from server.broker.ingest.control_lines import MessageLine
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.ingest.parser import IngestParser
 from server.errors import RequestError
@@ -22,7 +22,7 @@ class Gate:
         self.calls = 0
         self.messages: list[Message] = []
 
-    def admit(self, message: PubMsg, line: Line, _payload: bytes) -> LiveChannel:
+    def admit(self, message: PubMsg, line: MessageLine, _payload: bytes) -> LiveChannel:
         self.calls += 1
         if message.subject.startswith("no") or line.subject != PREFIX + message.subject.encode():
             raise RequestError(responses.INVALID_PUBLISH, field="subject", value=message.subject)

@@ -34,7 +34,7 @@ KIND_ACK: Final = 2
 KIND_IGNORED: Final = 3
 
 
-class Line:
+class MessageLine:
     """A parsed NATS MSG or HMSG line without its trailing size."""
 
     def __init__(self, kind: int, subject: bytes, sid: int, reply: bytes, header_bytes: int) -> None:
@@ -135,8 +135,8 @@ class LineParser:
         """Drop the cached acceptance of a closed client, so that its next publish is checked in full (B91, B345)."""
         self._invalidations += 1
         for publishers in (self._publishers, *self._diverted_publishers.values()):
-            publishers.pop(_publisher(client_id, b""), None)
-            publishers.pop(_publisher(client_id, conn_id), None)
+            publishers.pop(_publisher_field(client_id, b""), None)
+            publishers.pop(_publisher_field(client_id, conn_id), None)
 
     def channel_changed(self, name: str) -> None:
         """Drop the cached decisions about a channel, because it became unavailable or its owner may have changed."""
@@ -152,7 +152,7 @@ class LineParser:
         for publishers in (self._publishers, *self._diverted_publishers.values()):
             publishers.clear()
 
-    def ignore(self, line: Line, channel: str) -> None:
+    def ignore(self, line: MessageLine, channel: str) -> None:
         """Ignore further publishes with this line's key without checking them, until `channel` changes."""
         if len(self._routes.ignored) >= IGNORED_MAX:
             self._clear_cache()
@@ -163,17 +163,17 @@ class LineParser:
     # ---- the cache
 
     def _remember_accepted(
-        self, line: Line, channel: LiveChannel, client_id: str, conn_id: bytes, tally: Tally
+        self, line: MessageLine, channel: LiveChannel, client_id: str, conn_id: bytes, tally: Tally
     ) -> None:
         """Cache the decisions about the channel and the client of a publish that has passed all checks."""
         if self._register_key(line, channel.name):
             publishers = self._publishers
             if line.is_diverted:
                 publishers = self._diverted_publishers.setdefault(channel.name, {})
-            publishers[_publisher(client_id, conn_id)] = tally
+            publishers[_publisher_field(client_id, conn_id)] = tally
             self._routes.channels[line.key] = channel, publishers
 
-    def _register_key(self, line: Line, channel: str) -> bool:
+    def _register_key(self, line: MessageLine, channel: str) -> bool:
         """File a publish's cache key under `channel`, for later invalidation. Return False if it must not be cached."""
         if not line.key or line.sid not in self._publish_sids:  # a held publish can outlive its NATS subscription
             return False
@@ -201,10 +201,10 @@ class LineParser:
             known.clear()
         self._clear_cache()
 
-    def parse_line(self, text: bytes) -> Line:
+    def parse_line(self, text: bytes) -> MessageLine:
         """Parse a MSG or HMSG line, and decide which kind of message it begins. Raises ProtocolError."""
         subject, sid, reply, header_bytes = split_message_line(text)
-        line = Line(KIND_OTHER, subject, sid, reply, header_bytes)
+        line = MessageLine(KIND_OTHER, subject, sid, reply, header_bytes)
         line.key = key = b"MSG %b %d" % (subject, sid)
 
         if sid in self._publish_sids:
@@ -221,7 +221,7 @@ class LineParser:
         return line
 
 
-def _publisher(client_id: str, conn_id: bytes) -> bytes:
+def _publisher_field(client_id: str, conn_id: bytes) -> bytes:
     """Encode the PubMsg field that identifies a client: its connection ID or, without one, its client ID (B91)."""
     if conn_id:
         tag = b"\x32"  # field 6

@@ -23,11 +23,11 @@ from server.broker.ingest.control_lines import (
     KIND_ACK,
     KIND_OTHER,
     KIND_PUBLISH,
-    Line,
     LineParser,
+    MessageLine,
 )
 from server.broker.ingest.open_batch import ENCODING_MARGIN_BYTES, NO_CHANNEL, LiveChannel, OpenBatch
-from server.broker.ingest.served import MESSAGE_OVERHEAD_BYTES, Served, ServedRecord, guid_of, publish_id
+from server.broker.ingest.served import MESSAGE_OVERHEAD_BYTES, ExpectedCopies, ServedRecord, guid_of, publish_id
 from server.broker.ingest.tally import Tally
 from server.broker.recent_counts import OTHER_REASON, REFUSAL_REASONS
 from server.errors import ProtocolError, RequestError
@@ -70,7 +70,7 @@ class RefusedPublish(NamedTuple):
     frame: bytes
 
 
-class Observer:
+class IngestObserver:
     """Logs the publishes and acks on the general path. This base class does nothing; see `RefusalLog` and `Trace`."""
 
     def published(self, message: PubMsg) -> None:
@@ -83,7 +83,7 @@ class Observer:
 class PublishCheck(Protocol):
     """Accepts or refuses each publish on the general path. `PublishGate` and `Partition` implement it."""
 
-    def admit(self, message: PubMsg, line: Line, payload: bytes, /) -> LiveChannel:
+    def admit(self, message: PubMsg, line: MessageLine, payload: bytes, /) -> LiveChannel:
         """Return the channel to store the message in, or NO_CHANNEL to skip it without replying or counting it.
 
         Raises RequestError to refuse the publish.
@@ -100,7 +100,7 @@ class RequestHandler(Protocol):
 class _NotLeader:
     """Refuses publishes and ignores requests while this node is not the leader."""
 
-    def admit(self, message: PubMsg, _line: Line, _payload: bytes) -> LiveChannel:
+    def admit(self, message: PubMsg, _line: MessageLine, _payload: bytes) -> LiveChannel:
         raise RequestError(responses.NOT_LEADER, field="subject", value=message.subject)
 
     def handle(self, _message: Message) -> None:
@@ -123,7 +123,7 @@ class IngestParser(LineParser):
         super().__init__()
         self._publish_check: PublishCheck = _NotLeader()
         self._request_handler: RequestHandler = _NotLeader()
-        self._observer: Observer = Observer()
+        self._observer: IngestObserver = IngestObserver()
         self._tally_of: Callable[[PubMsg], Tally] = _unread_tally
         self._is_traced: bool = False
         self.max_payload: int = max_payload
@@ -155,10 +155,10 @@ class IngestParser(LineParser):
         """The functions that hold the messages of these NATS subscriptions until this node is the leader (B467)."""
         self._record: ServedRecord | None = None
         """On the old leader, what it has served since the change began."""
-        self._served: Served | None = None
+        self._served: ExpectedCopies | None = None
         """On the successor, the requests that the old leader has served and whose copies may still arrive."""
 
-    def observe(self, observer: Observer, *, is_traced: bool = False) -> None:
+    def observe(self, observer: IngestObserver, *, is_traced: bool = False) -> None:
         """Set the observer of publishes and acks. `is_traced` disables the fast path, so that it sees all of them."""
         self._observer = observer
         self._is_traced = is_traced
@@ -179,7 +179,7 @@ class IngestParser(LineParser):
         self,
         publish_check: PublishCheck,
         request_handler: RequestHandler,
-        observer: Observer,
+        observer: IngestObserver,
         tally_of: Callable[[PubMsg], Tally],
     ) -> None:
         """Start to serve clients. `tally_of` returns the tally in which to count a publish; the result is cached."""
@@ -193,7 +193,7 @@ class IngestParser(LineParser):
         """Discard the leadership's state. A partly read message is kept, because the NATS connection stays open."""
         self._publish_check = self._request_handler = _NotLeader()
         self._tally_of = _unread_tally
-        self.observe(Observer())
+        self.observe(IngestObserver())
         self._clear_routes()
 
         self.batch.take()
@@ -222,7 +222,7 @@ class IngestParser(LineParser):
         self.batch.record = self._record.add_publish
         return self._record
 
-    def skip(self, served: Served) -> None:
+    def skip(self, served: ExpectedCopies) -> None:
         """Drop the copies of requests that the previous leader has served. They may arrive at any time."""
         self._served = served
         guids = set(map(guid_of, served.publishes))
@@ -415,7 +415,7 @@ class IngestParser(LineParser):
             self.general_ack(line.window, data[body:stop])
         return stop + 2
 
-    def general_publish(self, line: Line, payload: bytes) -> None:
+    def general_publish(self, line: MessageLine, payload: bytes) -> None:
         """Process a publish on the general path. If it is accepted, its client and channel may use the fast path."""
         self.work_left -= REQUEST_WORK
         if reserved.refuses(line.reply):

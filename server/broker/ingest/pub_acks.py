@@ -46,13 +46,13 @@ class PubAcks:
     """The error and the payload limit for each failed batch that waits for an earlier one, by the `id` of its list."""
     _refusals: OrderedDict[int, RefusedPublish] = field(default_factory=OrderedDict)
     """The waiting refusals, by arrival number."""
-    _count: int = 0
+    _next_number: int = 0
     """The arrival number of the next refusal that has to wait."""
-    _bytes: int = 0
+    _refusal_bytes: int = 0
     """The memory that `_refusals` uses."""
     _is_reviewing: bool = False
     """Whether `_review` is scheduled or running."""
-    _is_timing: bool = False
+    _is_expiry_scheduled: bool = False
     """Whether `_expire` is scheduled."""
     _overdue: int = 0
     """The PubAcks before this position have been sent, or outstanding for OVERDUE_S."""
@@ -91,20 +91,20 @@ class PubAcks:
 
     def refuse(self, refusals: list[RefusedPublish]) -> None:
         """Send refusals now or in their turn. The lease must be valid, or another leader may accept the publishes."""
-        first = self._count
+        first = self._next_number
         for refusal in refusals:
             size = _size(refusal)
             is_its_turn = refusal.position <= max(self._answered, self._overdue)
-            if is_its_turn or self._bytes + size > REFUSALS_MAX_BYTES:
+            if is_its_turn or self._refusal_bytes + size > REFUSALS_MAX_BYTES:
                 self.shell.output.parts.append(refusal.frame)
             else:
-                self._refusals[self._count] = refusal
-                self._count += 1
-                self._bytes += size
+                self._refusals[self._next_number] = refusal
+                self._next_number += 1
+                self._refusal_bytes += size
 
         if not self._is_reviewing:
             self._review_later(first)
-        if not self._is_timing:
+        if not self._is_expiry_scheduled:
             self._expire_later()
 
     def _send_failed(self) -> None:
@@ -137,15 +137,15 @@ class PubAcks:
 
     def _release(self, number: int) -> None:
         refusal = self._refusals.pop(number)
-        self._bytes -= _size(refusal)
+        self._refusal_bytes -= _size(refusal)
         self.shell.output.parts.append(refusal.frame)
 
     # ---- while the log is slow
 
     def _expire_later(self) -> None:
         """Start a timer that sends the refusals that are waiting now, if they still are after OVERDUE_S."""
-        self._is_timing = bool(self._refusals)
-        if self._is_timing:
+        self._is_expiry_scheduled = bool(self._refusals)
+        if self._is_expiry_scheduled:
             newest = next(reversed(self._refusals.values()))
             self.shell.call_later(OVERDUE_S, partial(self._expire, newest.position))
 
@@ -156,9 +156,9 @@ class PubAcks:
 
     def _review_later(self, first: int) -> None:
         """Schedule a review of the refusals from arrival number `first` on, if there are any."""
-        self._is_reviewing = first < self._count
+        self._is_reviewing = first < self._next_number
         if self._is_reviewing:
-            steps = self._review(range(first, self._count))
+            steps = self._review(range(first, self._next_number))
             self.shell.call_later(REVIEW_S, partial(self.shell.schedule_in_slices, steps))
 
     def _review(self, numbers: range) -> Iterator[None]:

@@ -44,7 +44,7 @@ class ServedRecord:
 
 
 @dataclass(slots=True)
-class Served:
+class ExpectedCopies:
     """The part of the previous leader's record whose copies have not arrived at the successor.
 
     NATS delivers a message at most once to each subscription, so an entry is forgotten when its copy arrives. No

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from server.broker.ingest.parser import Observer
+from server.broker.ingest.parser import IngestObserver
 from server.protocol.responses import split_pub_acks
 from server.protocol.stan_pb2 import PubAck, PubMsg
 from server.runtime.logs.output import TRACE
@@ -24,10 +24,10 @@ def is_enabled() -> bool:
     return logger.isEnabledFor(TRACE)
 
 
-class Trace(Observer):
+class Trace(IngestObserver):
     """The observer that writes the trace lines. It is created only when tracing is enabled."""
 
-    def __init__(self, subscriptions: Mapping[int, Subscription], observer: Observer) -> None:
+    def __init__(self, subscriptions: Mapping[int, Subscription], observer: IngestObserver) -> None:
         """Create the tracer. It passes every ack on to `observer`, the object that handles acks when tracing is off."""
         self._subscriptions = subscriptions
         self._observer = observer

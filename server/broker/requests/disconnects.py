@@ -20,7 +20,7 @@ from server.broker.ingest.batches import Batches
 from server.broker.publish_rates import PublishRates
 from server.broker.requests import subscription_log
 from server.broker.shell import Shell
-from server.broker.unapplied import AnySubscription, Unapplied
+from server.broker.unapplied import AnySubscription, UnappliedChanges
 from server.runtime.time_slices import run_slice
 from store.entries.operations import CloseClient
 from store.machine.state import Client, Refusal, Result, State, group_key
@@ -39,7 +39,7 @@ class Disconnects:
     batches: Batches
     heartbeats: Heartbeats
     delivery: DeliveryRouter
-    unapplied: Unapplied
+    unapplied: UnappliedChanges
     publish_rates: PublishRates
     shell: Shell
     is_recording: bool = False

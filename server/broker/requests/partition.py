@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
-from server.broker.ingest.control_lines import KIND_PUBLISH, Line
+from server.broker.ingest.control_lines import KIND_PUBLISH, MessageLine
 from server.broker.ingest.open_batch import NO_CHANNEL, LiveChannel
 from server.broker.publish_gate import ChannelList, PublishGate, UnknownClientError
 from server.broker.requests.registration_check import RegistrationCheck
@@ -166,7 +166,7 @@ class Partition:
     def publish(self, channel: str, channel_request: ChannelRequest, *, was_registered: bool) -> None:
         """Handle a publish that a diversion hands back. `was_registered` skips the check that its client is known."""
         subject = f"{self.publish_gate.publish_prefixes[0]}.{channel}".encode()
-        line = Line(KIND_PUBLISH, subject, self._sid_of(channel), channel_request.reply, 0)
+        line = MessageLine(KIND_PUBLISH, subject, self._sid_of(channel), channel_request.reply, 0)
         self._as_handed_back(lambda: self.parser.general_publish(line, channel_request.payload), was_registered)
 
     def request(
@@ -226,7 +226,7 @@ class Partition:
         """Return the ID of the NATS subscription whose publishes to `channel` are accepted, or 0 if there is none."""
         return self._sids.get(channel) or self._sids.get(self.channels.entry_of(channel) or "", 0)
 
-    def admit(self, message: PubMsg, line: Line, payload: bytes) -> LiveChannel:
+    def admit(self, message: PubMsg, line: MessageLine, payload: bytes) -> LiveChannel:
         """Validate a publish on a server that owns only some channels, and return the channel to append it to.
 
         The validation is that of `PublishGate.admit`. Returns NO_CHANNEL if the publish must not be appended now: it is
@@ -267,7 +267,7 @@ class Partition:
             channel.settled_guids = self._settled[name]
         return channel
 
-    def _refuse(self, message: PubMsg, line: Line, payload: bytes) -> None:
+    def _refuse(self, message: PubMsg, line: MessageLine, payload: bytes) -> None:
         self.parser.count_publish(message, len(payload))
         self.publish_gate.refusal_log.publish(message)
         self.parser.reply_error(line.reply, message.guid, responses.INVALID_PUBLISH)

@@ -23,7 +23,7 @@ from server.broker.requests.start_position import last_sent_for
 from server.broker.retention.skipped_jobs import SkippedJobs
 from server.broker.retention.sweeper import Sweeper
 from server.broker.shell import Cancellable
-from server.broker.unapplied import AnySubscription, Unapplied
+from server.broker.unapplied import AnySubscription, UnappliedChanges
 from server.errors import RequestError
 from server.nats import reserved
 from server.nats.reader import Message
@@ -55,7 +55,7 @@ class Subscriptions:
         parser: IngestParser,
         delivery: DeliveryRouter,
         sweeper: Sweeper,
-        unapplied: Unapplied,
+        unapplied: UnappliedChanges,
         partition: Partition | None,
         *,
         skipped_jobs: SkippedJobs,

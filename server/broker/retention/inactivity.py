@@ -14,7 +14,7 @@ from server.broker.ingest.open_batch import LiveChannel
 from server.broker.loading import after_load
 from server.broker.retention.acked import RETRY_NS
 from server.broker.shell import Shell
-from server.broker.unapplied import Unapplied
+from server.broker.unapplied import UnappliedChanges
 from server.protocol.dead_letter import PREFIX, DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from store.errors import CorruptionError, NotLoadedError
@@ -78,7 +78,7 @@ class Inactivity:
     state: State
     shell: Shell
     channels: Channels
-    unapplied: Unapplied
+    unapplied: UnappliedChanges
     search: DeadLetterSearch
     start_timer: Callable[[], None]
     on_deletion_decided: Callable[[int], None]

@@ -12,7 +12,7 @@ from typing import Final
 from server.broker.channels import Channels
 from server.broker.removal_notes import NAME_MAX_CHARS, quoted_name
 from server.broker.retention.work_queues import SEARCHED_PER_WORK
-from server.broker.unapplied import Unapplied
+from server.broker.unapplied import UnappliedChanges
 from stan_common.rate_limit import RateLimit
 from store.entries.operations import Subscribe
 from store.machine.state import Channel, State, Subscription
@@ -29,7 +29,7 @@ class SkippedJobs:
 
     state: State
     channels: Channels
-    unapplied: Unapplied
+    unapplied: UnappliedChanges
     admin_command: Callable[[str, Sequence[str], Sequence[str]], str]
     """Builds a `stan-admin` command line for this cluster from a command's name, arguments and options."""
     _limit: RateLimit = field(default_factory=lambda: RateLimit(INTERVAL_NS))

@@ -15,7 +15,7 @@ from server.broker.retention.limit_replication import LimitReplication
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.broker.retention.room import QueueCapacity
 from server.broker.shell import Cancellable, Shell
-from server.broker.unapplied import Unapplied
+from server.broker.unapplied import UnappliedChanges
 from server.runtime.time_slices import run_slice
 from store.machine.state import State
 from store.store import Store
@@ -32,7 +32,7 @@ class Sweeper:
     shell: Shell
     channels: Channels
     limit_replication: LimitReplication
-    unapplied: Unapplied
+    unapplied: UnappliedChanges
     capacity: QueueCapacity
     arrivals: ArrivalTimes = field(init=False)
     acked_removal: AckedRemoval = field(init=False)

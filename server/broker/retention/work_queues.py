@@ -43,7 +43,7 @@ from server.broker.retention.holds import (
     recorded_keep_for,
     recorded_mark,
 )
-from server.broker.unapplied import AnySubscription, Unapplied
+from server.broker.unapplied import AnySubscription, UnappliedChanges
 from server.config.units import quote
 from store.entries.operations import SetExtensionState, Subscribe
 from store.machine.state import Channel, GroupKey, QueueGroup, State, Subscription
@@ -136,7 +136,7 @@ class WorkQueues:
 
     state: State
     channels: Channels
-    unapplied: Unapplied
+    unapplied: UnappliedChanges
     flush_acks: Callable[[Record], int]
     """Returns a consumer's floor, including the acks that are received but not applied yet."""
     last_sent: Callable[[Record], int]

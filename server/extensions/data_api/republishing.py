@@ -144,7 +144,7 @@ def _copy_shortage(port: BrokerPort, request: RepublishMessages | CheckRepublish
 
 def _probe(port: BrokerPort, request: ProbeTarget, done: Respond[str]) -> None:
     async def run() -> None:
-        done(await port.destinations.trouble(request.target))
+        done(await port.destinations.unreachable_reason(request.target))
 
     _check_name(port, request.target)
     port.shell.start(run, f"Probing channel {format_value(request.target)}", retry_s=None)

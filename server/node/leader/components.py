@@ -46,7 +46,7 @@ from server.broker.retention.room import QueueCapacity
 from server.broker.retention.skipped_jobs import SkippedJobs
 from server.broker.retention.sweeper import Sweeper
 from server.broker.retention.work_queues import WorkQueues
-from server.broker.unapplied import Unapplied
+from server.broker.unapplied import UnappliedChanges
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.partitioning.missed_connects import MissedConnects
 from server.cluster.partitioning.ownership import Ownership
@@ -201,7 +201,7 @@ class Components:
         options = services.options
         state = self.state
         self.refusal_log = RefusalLog(state.channels, services.monotonic_ns)
-        self.unapplied = Unapplied(state, self.parser)
+        self.unapplied = UnappliedChanges(state, self.parser)
         self.publish_rates = PublishRates(state, self.shell)
         self.pub_acks = PubAcks(self.parser, self.shell)
         self.batches = Batches(self.parser, self.shell, services.feature_level, self.parser.batch, self.pub_acks)

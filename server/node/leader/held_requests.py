@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 from google.protobuf.message import DecodeError
 
 from server.broker.ingest.parser import IngestParser
-from server.broker.ingest.served import MESSAGE_OVERHEAD_BYTES, Served, publish_id
+from server.broker.ingest.served import MESSAGE_OVERHEAD_BYTES, ExpectedCopies, publish_id
 from server.errors import SubjectError
 from server.nats.connection import NatsConnection
 from server.nats.reader import Message
@@ -37,7 +37,7 @@ class HeldRequests:
     def __init__(self, connection: NatsConnection, parser: IngestParser, subscriptions: Iterable[Subscription]) -> None:
         self._connection = connection
         self._parser = parser
-        self.served: Served | None = None
+        self.served: ExpectedCopies | None = None
         """The former leader's record, once it has arrived."""
         self._messages: deque[tuple[Message, bytes, str]] = deque()
         """The messages in order of arrival, each with a `publish_id` and a client ID, which only publishes use."""
@@ -57,7 +57,7 @@ class HeldRequests:
 
     def note_served(self, publishes: Iterable[str], requests: Iterable[str]) -> None:
         """Store the former leader's `ServedRecord`, whose byte strings arrive as Latin-1 text."""
-        self.served = Served(
+        self.served = ExpectedCopies(
             Counter(one.encode("latin-1") for one in publishes),
             {one.encode("latin-1") for one in requests if one},
             _arrives_once(subject for subject, _ in self._sids),
@@ -94,7 +94,7 @@ class HeldRequests:
             self._bytes -= len(oldest.payload) + MESSAGE_OVERHEAD_BYTES
             self._has_dropped = True
 
-    def _after_served(self, served: Served, publish_prefixes: tuple[bytes, ...]) -> list[Message]:
+    def _after_served(self, served: ExpectedCopies, publish_prefixes: tuple[bytes, ...]) -> list[Message]:
         """Return the held messages, except for the publishes that must not be stored now.
 
         For each client and channel, those are all publishes up to the last one that the former leader has served. An

@@ -201,7 +201,7 @@ class AppliedEntries:
 
 
 @dataclass(slots=True)
-class _Sealed:
+class _SealedBatch:
     """A batch whose operations are in their final order, with the callbacks that wait for their results."""
 
     operations: list[Operation]
@@ -262,7 +262,7 @@ class Proposer:
                 return
         self._wake()
 
-    def _propose(self, sealed: _Sealed) -> None:
+    def _propose(self, sealed: _SealedBatch) -> None:
         """Encode a batch as a log entry, and pass it to Raft, which reports the outcome to `_finished`."""
         # A node cannot apply an operation above its feature level. `Batches.add` checks the level too, but not every
         # operation passes through it.
@@ -330,7 +330,7 @@ class Proposer:
 
     # ---- sealing
 
-    def _seal(self, batch: EntryBatch) -> _Sealed:
+    def _seal(self, batch: EntryBatch) -> _SealedBatch:
         """Encode the messages of `batch`, add any progress, and put all operations in their order in the entry."""
         self.batches.proposed = batch.messages
         operations: list[Operation] = [*batch.creations]
@@ -373,7 +373,7 @@ class Proposer:
                 progress.append(operation)
 
         applied = AppliedBatch(creations=batch.creations, channels=channels, acks=batch.acks, progress=progress)
-        return _Sealed(operations, encoded, waiters, notes, applied)
+        return _SealedBatch(operations, encoded, waiters, notes, applied)
 
     def _drop_expired(self, operations: list[PendingOperation]) -> list[PendingOperation]:
         """Refuse the operations whose deadline has passed (B81), and return the others."""
@@ -385,7 +385,7 @@ class Proposer:
 
     # ---- results
 
-    def _finished(self, sealed: _Sealed, outcome: Outcome) -> None:
+    def _finished(self, sealed: _SealedBatch, outcome: Outcome) -> None:
         """Handle an entry that was applied or whose outcome is unknown. Raft calls this in log order while applying."""
         self._in_flight = None
         self.batches.proposed = ()
@@ -431,7 +431,7 @@ class Proposer:
         self.applied_entries.refuse(acks, text)
 
 
-def _invariant_violation(sealed: _Sealed, results: list[Result]) -> str | None:
+def _invariant_violation(sealed: _SealedBatch, results: list[Result]) -> str | None:
     """Describe the first block or progress operation that the state machine refused in an entry, or return None.
 
     Only a bug can cause such a refusal, and it would lose messages or acks. Removed subscriptions are ignored.

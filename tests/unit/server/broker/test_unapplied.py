@@ -3,7 +3,7 @@
 import pytest
 
 from server.broker.ingest.parser import IngestParser
-from server.broker.unapplied import Unapplied
+from server.broker.unapplied import UnappliedChanges
 from store.entries.operations import CloseSubscription, Unsubscribe
 from store.machine.state import group_key
 from tests.unit.store.builders import SETUP, Machine, connect, subscribe
@@ -28,7 +28,7 @@ def machine():
 
 @pytest.fixture
 def unapplied(machine):
-    return Unapplied(machine.state, IngestParser(1024))
+    return UnappliedChanges(machine.state, IngestParser(1024))
 
 
 def applied(machine, subscription_id):

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from server.broker.ingest.parser import Observer
+from server.broker.ingest.parser import IngestObserver
 from server.broker.requests.partition import PUBLISH, ChannelRequest
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
@@ -27,7 +27,7 @@ def test_client_and_channel_changes_invalidate_only_the_cached_checks_of_affecte
         def checked() -> list[str]:
             """Publish from each client to each channel, and return the pairs that took the general path."""
             seen: list[PubMsg] = []
-            observer = Observer()
+            observer = IngestObserver()
             observer.published = seen.append  # type: ignore[assignment,method-assign]
             leader.parser.observe(observer)
             leader.feed(b"".join(one.publish_bytes(name, reply=one.client_id) for one in clients for name in "ab"))

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from server.broker.ingest.ack_windows import AckWindow
-from server.broker.ingest.control_lines import Line
+from server.broker.ingest.control_lines import MessageLine
 from server.broker.ingest.open_batch import TIMESTAMP_STEP_NS, LiveChannel, stored_bytes
 from server.broker.ingest.parser import REQUEST_WORK, IngestParser
 from server.errors import ProtocolError
@@ -140,7 +140,7 @@ def test_publish_is_not_cached_as_valid_if_the_server_began_refusing_publishes_d
     """
     gate = Gate()
 
-    def admit(message: PubMsg, line: Line, payload: bytes) -> LiveChannel:
+    def admit(message: PubMsg, line: MessageLine, payload: bytes) -> LiveChannel:
         parser.publishes_refused()
         return gate.admit(message, line, payload)
 

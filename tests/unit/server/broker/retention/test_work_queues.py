@@ -8,7 +8,7 @@ from server.broker.delivery.promises import Promise, PromiseReason
 from server.broker.queue_mark import LAST_JOBS_KEY, MARK_KEY, POSITION_KEY, QueueMark, digest
 from server.broker.requests.administration import Administration
 from server.broker.retention.work_queues import WorkQueues
-from server.broker.unapplied import Unapplied
+from server.broker.unapplied import UnappliedChanges
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import Requester
@@ -298,7 +298,7 @@ def test_members_that_join_an_offline_queue_group_at_once_do_not_examine_it_for_
         me.subscribe("foo", "in", group="g", **SERVICE)
         me.end("unsub", "foo", "in")
         leader.log.is_applying_at_once = False
-        with patch.object(Unapplied, "lasts", autospec=True, side_effect=Unapplied.lasts) as lasts:
+        with patch.object(UnappliedChanges, "lasts", autospec=True, side_effect=UnappliedChanges.lasts) as lasts:
             leader.feed(b"".join(me.subscribe_bytes("foo", f"in.{n}", group="g", **SERVICE) for n in range(30)))
         assert lasts.call_count <= 2 * 30
 
