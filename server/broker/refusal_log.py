@@ -112,7 +112,7 @@ class RefusalLog(IngestObserver):
             self.publishes.count(RefusedWrite("publishes_refused", message.subject, text), self._monotonic_ns())
         # `QueueCapacity` logs that a channel is full.
         if text == responses.FULL_CHANNEL:
-            return  # a full channel is logged where its free space is checked
+            return
 
         suppressed = self._admit("store", text)
         if suppressed is not None:
