@@ -40,11 +40,18 @@ class ActiveRole:
         self.active: Subscriber | None = None
         self._inherited_ns = LONG_AGO_NS
         """The time at which this leader took the queue group over. Its clients may have to reconnect then."""
-        self._inherited_last = self._inherited_due_ns = 0
-        """The last message that an earlier leader may have failed to deliver, or 0, and when all of those are due."""
-        self._group, context = group, group.context
-        self._shell, self._scheduler = context.shell, context.scheduler
-        self._probes, self._batches = context.probes, context.batches
+        self._inherited_last = 0
+        """The last sequence that an earlier leader may have failed to deliver, or 0."""
+        self._inherited_due_ns = 0
+        """The time by which all messages up to `_inherited_last` are due."""
+
+        self._group = group
+        context = group.context
+        self._shell = context.shell
+        self._scheduler = context.scheduler
+        self._probes = context.probes
+        self._batches = context.batches
+
         self._is_reloaded = is_reloaded
         self._vacant_ns = self._shell.monotonic_ns()
         self._was_vacated = False
@@ -55,7 +62,8 @@ class ActiveRole:
     def inherit(self, last_sent: int, ack_wait_ns: int) -> None:
         """Note that an earlier leader has served the queue group up to `last_sent`, perhaps during a succession."""
         self._inherited_ns = self._shell.monotonic_ns()
-        self._inherited_last, self._inherited_due_ns = last_sent, self._inherited_ns + ack_wait_ns
+        self._inherited_last = last_sent
+        self._inherited_due_ns = self._inherited_ns + ack_wait_ns
 
     def review(self, now_ns: int) -> None:
         """Fill the role if it is vacant, or take it from a member whose client is failing."""
@@ -73,26 +81,35 @@ class ActiveRole:
     def replace_if_silent(self, now_ns: int) -> bool:
         """Vacate the role if its member has not acknowledged anything for an ack wait, and another could take over."""
         active = self.active
-        if active is None or (active.unacked_since_ns is None and active.contact.failed_ns is None):
+        if active is None:
             return False
-        silent_ns = (
-            max(active.sent_ns, active.active_ns) if active.unacked_since_ns is None else active.unacked_since_ns
-        )
+        if active.unacked_since_ns is not None:
+            silent_since_ns = active.unacked_since_ns
+        elif active.contact.failed_ns is not None:
+            silent_since_ns = max(active.sent_ns, active.active_ns)
+        else:
+            return False
         outage_ns = max(self._inherited_ns, self._probes.reconnected_ns, self._shell.resumed_ns or LONG_AGO_NS)
-        due_ns = max(silent_ns + active.ack_wait_ns, outage_ns + self._probes.timeout_ns)
+        due_ns = max(silent_since_ns + active.ack_wait_ns, outage_ns + self._probes.timeout_ns)
         if now_ns + SLACK_NS < due_ns:
             self._group.wake_at(due_ns)
             return False
-        if not any(one is not active and one.contact.failed_ns is None for one in self._group.subscribers.values()):
+
+        members = self._group.subscribers.values()
+        has_standby = any(member is not active and member.contact.failed_ns is None for member in members)
+        if not has_standby:
             return False
+
         active.demoted_ns = now_ns
         self.vacate()
         self._group.demote(active)
         return True
 
     def vacate(self) -> None:
-        self._was_vacated, self._vacant_ns = True, self._shell.monotonic_ns()
-        self.active, self._is_reloaded = None, False
+        self._was_vacated = True
+        self._vacant_ns = self._shell.monotonic_ns()
+        self.active = None
+        self._is_reloaded = False
 
     def holds_back(self, window: GroupWindow) -> bool:
         """Return whether new messages must wait for those that other members hold, or that an earlier leader sent."""
@@ -114,10 +131,10 @@ class ActiveRole:
     def _successor(self) -> Subscriber | None:
         """Return the newest member, once it shows a sign of life. A deployment stops it last, if at all."""
 
-        def turn(subscriber: Subscriber) -> tuple[bool, int, int]:
+        def rank(subscriber: Subscriber) -> tuple[bool, int, int]:
             return subscriber.contact.failed_ns is not None, subscriber.demoted_ns, -subscriber.record.subscription_id
 
-        candidates = sorted(self._group.subscribers.values(), key=turn)[:PROBED_MAX]
+        candidates = sorted(self._group.subscribers.values(), key=rank)[:PROBED_MAX]
         first = candidates[0]
         if first.contact.failed_ns is not None or first.last_seen_ns >= self._vacant_ns:
             return first
@@ -134,7 +151,8 @@ class ActiveRole:
         return self._is_proposing
 
     def _applied(self, subscriber: Subscriber, result: Result) -> None:
-        group, self._is_proposing = self._group, False
+        self._is_proposing = False
+        group = self._group
         if group.role is not self or self._scheduler.is_stopped:
             return
         is_member = group.subscribers.get(subscriber.record.slot) is subscriber
@@ -143,7 +161,9 @@ class ActiveRole:
         group.wake_at(self._shell.monotonic_ns())
 
     def _activate(self, subscriber: Subscriber, *, inherits: bool) -> None:
-        self.active, self._is_shared = subscriber, True
+        """Give the role to `subscriber`. If it `inherits`, it also takes over the other members' pending messages."""
+        self.active = subscriber
+        self._is_shared = True
         subscriber.unacked_since_ns = None  # it may have left deliveries unacknowledged in an earlier turn
         if inherits and not self._is_reloaded:
             self._inherited_last = 0

@@ -25,11 +25,14 @@ class PendingAges:
     def sample(self, window: range, pending: int, extensions: int, online_since_ns: int, now_ns: int) -> None:
         """Record that `pending` messages are unacknowledged, all of whose sequences are in `window`."""
         settled = window.stop - pending
-        if settled != self._settled or extensions not in (0, self._extensions):  # a new dispatcher counts from 0
+        is_extended = extensions not in (0, self._extensions)  # a new dispatcher counts from 0
+        if settled != self._settled or is_extended:
             self.stalled_ns = 0
         else:
             self.stalled_ns += now_ns - max(self._sampled_ns, online_since_ns)
-        self._settled, self._extensions, self._sampled_ns = settled, extensions, now_ns
+        self._settled = settled
+        self._extensions = extensions
+        self._sampled_ns = now_ns
         samples = self._samples[bisect_left(self._samples, (window.start,)) :]
         if not samples or samples[-1][0] < window.stop - 1:
             kept = _thinned(samples, now_ns) if len(samples) >= SAMPLES_MAX else samples

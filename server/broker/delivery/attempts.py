@@ -25,7 +25,8 @@ class RecentEvents:
     def __init__(self, span_ns: int, period_ns: int) -> None:
         self._events: list[tuple[int, int]] = []
         """Pairs of the lowest sequence and the latest time within one period. Both values ascend."""
-        self._span_ns, self._period_ns = span_ns, period_ns
+        self._span_ns = span_ns
+        self._period_ns = period_ns
 
     def note(self, seq: int, now_ns: int) -> None:
         events = self._events
@@ -59,7 +60,10 @@ class SubscriberBuffer:
 
     def note_working(self, seq: int, history: DeliveryHistory, now_ns: int) -> None:
         """Note a job in progress. Later deliveries wait behind it, unless an ack shows that they run beside it."""
-        (self._acks if self._highest_acked < history.followed_by else self._pending).note(seq, now_ns)
+        if self._highest_acked < history.followed_by:
+            self._acks.note(seq, now_ns)  # like an ack, this restarts the ack wait of the later deliveries
+        else:
+            self._pending.note(seq, now_ns)
 
     def note_expired(self, seq: int, now_ns: int) -> None:
         self._pending.note(seq, now_ns)

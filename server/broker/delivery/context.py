@@ -75,11 +75,18 @@ class DeliveryContext:
     def read(
         self, channel: Channel, seq: int, max_count: int, max_bytes: int, cursor: ReadCursor
     ) -> tuple[int, list[bytes]]:
-        bound = self.read_max_bytes
+        """Read consecutive messages from `seq` on, and return the first one's sequence and the messages.
+
+        That sequence is above `seq` if messages have expired or were removed.
+        """
         if expired := self.channels.expired:
             seq = max(seq, expired.get(channel.channel_id, 0))
-        max_bytes = min(max_bytes, bound or max_bytes, self.probes.share.limit_bytes or max_bytes)
-        return self.store.reads.read_messages(channel, seq, max_count if bound else 1, max_bytes, cursor)
+
+        # A limit of 0 does not restrict the bytes.
+        max_bytes = min(max_bytes, self.read_max_bytes or max_bytes, self.probes.share.limit_bytes or max_bytes)
+        if not self.read_max_bytes:
+            max_count = 1
+        return self.store.reads.read_messages(channel, seq, max_count, max_bytes, cursor)
 
     def count_dropped(self, given_up: GivenUp) -> None:
         self.totals.dropped += 1

@@ -63,7 +63,8 @@ class DeadLetterChannels:
 
     def log_outcome(self, letter: DeadLetter, outcome: str) -> None:
         """Log that a message reached `max_deliveries` and was moved or dropped. The line is rate-limited."""
-        subscriber = quote(letter.durable or letter.group) if letter.durable or letter.group else "a subscription"
+        consumer_name = letter.durable or letter.group
+        subscriber = quote(consumer_name) if consumer_name else "a subscription"
         if self._limit.admit(f"{letter.channel} {subscriber}", self.monotonic_ns()) is not None:
             logger.info(
                 'Message %d of channel "%s" was not acknowledged by %s after %d deliveries, and %s',

@@ -29,9 +29,15 @@ class DeadLettering:
     """Drops or dead-letters the messages of one dispatcher that have reached `max_deliveries`."""
 
     def __init__(self, dispatcher: DispatcherPort, pending: PendingMessages, context: DeliveryContext) -> None:
-        self._dispatcher, self._pending, self._context = dispatcher, pending, context
-        self._schedule, self._window, self._log = dispatcher.schedule, dispatcher.window, dispatcher.log
-        self._batches, self._targets = context.batches, context.dead_letter_channels
+        self._dispatcher = dispatcher
+        self._pending = pending
+        self._context = context
+        self._schedule = dispatcher.schedule
+        self._window = dispatcher.window
+        self._log = dispatcher.log
+        self._batches = context.batches
+        self._targets = context.dead_letter_channels
+
         self._terminated: dict[int, Callable[[str], None]] = {}
         """The messages that their holder has terminated, each with the function that answers the request."""
         self._moving: set[int] = set()
@@ -45,21 +51,24 @@ class DeadLettering:
 
     def forget(self, seq: int) -> None:
         if seq in self._terminated:
-            self._terminated.pop(seq)("")
+            reply = self._terminated.pop(seq)
+            reply("")
 
     def give_up_terminated(self, due: list[Deadline], now_ns: int) -> list[Deadline]:
         """Give up the terminated messages among `due`, and return the others (B463)."""
-        slots = {seq: slot for seq, slot, _ in due if seq in self._terminated} if self._terminated else None
+        if not self._terminated:
+            return due
+        slots = {seq: slot for seq, slot, _ in due if seq in self._terminated}
         if not slots:
             return due
         kept, unread = self.give_up(list(slots), now_ns)
         self._schedule.postpone(unread, now_ns)
         for seq in kept:
-            self._terminated.pop(seq)(
-                f"message {seq} is a dead letter already, or its dead letter cannot be stored (see the server's log)"
-            )
+            reply = self._terminated.pop(seq)
+            reply(f"message {seq} is a dead letter already, or its dead letter cannot be stored (see the server's log)")
             holder = self._dispatcher.subscribers.get(slots[seq])
-            self._schedule.postpone([seq], now_ns + (GIVE_UP_RETRY_NS if holder is None else holder.ack_wait_ns))
+            wait_ns = GIVE_UP_RETRY_NS if holder is None else holder.ack_wait_ns
+            self._schedule.postpone([seq], now_ns + wait_ns)
         return [deadline for deadline in due if deadline[0] not in slots]
 
     def give_up(self, seqs: list[int], now_ns: int) -> tuple[list[int], list[int]]:
@@ -70,12 +79,13 @@ class DeadLettering:
         """
         done, read_seqs, messages = self._dispatcher.read_pending(seqs[:GIVE_UP_MAX])
         moved: list[int] = []
-        kept = [
-            seq for seq, message in zip(read_seqs, messages, strict=True) if not self._give_up_one(seq, message, moved)
-        ]
+        kept: list[int] = []
+        for seq, message in zip(read_seqs, messages, strict=True):
+            if not self._give_up_one(seq, message, moved):
+                kept.append(seq)
         self._acknowledge(moved)
         histories = self._pending.histories
-        waiting = sorted(set(filter(histories.__contains__, seqs[:done])).difference(kept))
+        waiting = sorted({seq for seq in seqs[:done] if seq in histories}.difference(kept))
         # A subscriber can reject a message before its delivery is in the log, which takes only milliseconds.
         is_early = bool(waiting) and waiting[-1] > self._log.last_sent
         if is_early:
@@ -88,7 +98,8 @@ class DeadLettering:
 
         If its dead letter was added to the open batch, `seq` is appended to `moved`.
         """
-        limits, name = self._dispatcher.limits, self._dispatcher.channel.name
+        limits = self._dispatcher.limits
+        name = self._dispatcher.channel.name
         target = limits.dead_letter_channel(name)
         if target == name:
             return False
@@ -110,7 +121,10 @@ class DeadLettering:
         is_accepted = self._targets.append(target, letter, stored.data)
         if is_accepted:
             moved.append(seq)
-        return is_accepted is not False or seq not in self._terminated  # it waits, but a term request is refused
+        if is_accepted is False:
+            # A message whose dead letter is refused waits (B278), but a request to terminate it fails.
+            return seq not in self._terminated
+        return True
 
     def _acknowledge(self, moved: list[int]) -> None:
         """Acknowledge the messages `moved` for their subscriber, in the log entry that stores their dead letters."""

@@ -95,8 +95,10 @@ class Dispatcher(ABC):
         """The ID of the subscription or queue group. Invariant: the router lists this dispatcher under it."""
         self.channel = channel
         self.context = context
-        self._scheduler, self._progress_queue = context.scheduler, context.progress
-        self._probes, self._reservations = context.probes, context.reservations
+        self._scheduler = context.scheduler
+        self._progress_queue = context.progress
+        self._probes = context.probes
+        self._reservations = context.reservations
         self.limits = context.channels.limits.of(channel.name)
         self.subscribers: dict[int, Subscriber] = {}
         """The online subscribers by slot. Invariant: each refers to this dispatcher, and `Probes` tracks it."""
@@ -126,7 +128,8 @@ class Dispatcher(ABC):
         """The most that one step reads. It is lower once a subscriber is paced."""
         self._prefers_new = False
         """Whether redeliveries have congested the client, so that new messages go first once it recovers (B466)."""
-        self._new_cursor, self._pending_cursor = ReadCursor(), ReadCursor()
+        self._new_cursor = ReadCursor()
+        self._pending_cursor = ReadCursor()
         self._retry_ns = 0
         """The time at which the failed read of a new message is retried."""
 
@@ -182,7 +185,8 @@ class Dispatcher(ABC):
 
     def is_available(self, subscriber: Subscriber) -> bool:
         """Return whether messages may be sent to the subscriber (B451, B455). A congested one is woken later."""
-        contact, retries = subscriber.contact, self.redelivery.retries
+        contact = subscriber.contact
+        retries = self.redelivery.retries
         if self.role is not None and self.role.active is not subscriber:
             return False
         if contact.congested_by:
@@ -208,7 +212,8 @@ class Dispatcher(ABC):
         self, request: MessageRequest, held: dict[Subscriber, list[int]], reply: Callable[[str], None]
     ) -> None:
         """Apply a request to the messages that each subscriber holds, and call `reply` with an error or "" (B460)."""
-        retries, now_ns = self.redelivery.ensure_retries(), self.context.monotonic_ns()
+        retries = self.redelivery.ensure_retries()
+        now_ns = self.context.monotonic_ns()
         for holder, seqs in held.items():
             self._probes.note_active(holder, now_ns)
             if request.action == "in_progress":
@@ -232,7 +237,9 @@ class Dispatcher(ABC):
 
     def adopt_limits(self, limits: EffectiveLimits) -> Iterator[None]:
         """Apply reloaded channel limits, yielding after each subscriber that is updated."""
-        before, self.limits = self.limits, limits
+        before = self.limits
+        self.limits = limits
+
         if limits.redelivery_backoff_ns != before.redelivery_backoff_ns:
             retries = self.redelivery.ensure_retries()
             self.redelivery.add_task(retries.review_delays(tuple(retries.pending.histories)))
@@ -266,33 +273,48 @@ class Dispatcher(ABC):
             self._pending_cursor.release()
 
     def _redeliver(self) -> None:
+        """Run one step of redelivery, and arrange for the next one."""
         if self.log.unreported >= UNREPORTED_MAX:
             self._wait_for_log()
+            return
+
+        # New messages and redeliveries alternate for a paced client, so that a whole window arrives even if that takes
+        # several ack waits (B466).
+        if self._prefers_new and not self.is_congested():
+            self._prefers_new = False
+            self.deliver()
+
+        now_ns = self.context.monotonic_ns()
+        resent_before = self.redelivery.resent
+        due_ns = self.redelivery.step(now_ns, self.role)
+        if self.redelivery.resent != resent_before and self.is_congested():
+            self._prefers_new = True
+
+        if due_ns <= now_ns + SLACK_NS:
+            self._scheduler.wake(self)
         else:
-            if self._prefers_new and not self.is_congested():
-                self._prefers_new = False
-                self.deliver()
-            now_ns, resent = self.context.monotonic_ns(), self.redelivery.resent
-            due_ns = self.redelivery.step(now_ns, self.role)
-            self._prefers_new |= self.redelivery.resent != resent and self.is_congested()
-            if due_ns <= now_ns + SLACK_NS:
-                self._scheduler.wake(self)
-            else:
-                self.alarm.set(due_ns)
-            if (retries := self.redelivery.retries) is not None:
-                retries.promises.flush()
-                if retries.pending.has_unreported:
-                    self._progress_queue.changed[self.key] = self
+            self.alarm.set(due_ns)
+
+        if (retries := self.redelivery.retries) is not None:
+            retries.promises.flush()
+            if retries.pending.has_unreported:
+                self._progress_queue.changed[self.key] = self
 
     def deliver(self) -> list[bytes]:
         """Send one batch of new messages, limited by MaxInflight (B230, B232), and return them as they are stored."""
         redelivery = self.redelivery
         if redelivery.in_first_pass or (redelivery.retries is not None and redelivery.retries.trials.blocks_new):
             return []
-        channel, context, scheduler, window = self.channel, self.context, self._scheduler, self.window
-        while (next_seq := window.next_seq) <= (last_seq := channel.deliverable_seq) and (
-            capacity := self.capacity()
-        ) > 0:
+
+        channel = self.channel
+        context = self.context
+        scheduler = self._scheduler
+        window = self.window
+        # The loop repeats only after it has skipped removed messages.
+        while (next_seq := window.next_seq) <= (last_seq := channel.deliverable_seq):
+            capacity = self.capacity()
+            if capacity <= 0:
+                break
             if not scheduler.can_send():
                 scheduler.wake(self)
                 break
@@ -324,7 +346,8 @@ class Dispatcher(ABC):
 
     def is_stuck(self) -> bool:
         """Return whether delivery has hung: messages could be sent, but the dispatcher is not scheduled to run."""
-        if self._scheduler.is_waiting(self) or self.alarm.due_ns <= self._retry_ns or self.is_congested():
+        will_retry_read = self.alarm.due_ns <= self._retry_ns
+        if self._scheduler.is_waiting(self) or will_retry_read or self.is_congested():
             return False
         if self.redelivery.in_first_pass:
             return self.log.unreported < UNREPORTED_MAX
@@ -335,8 +358,13 @@ class Dispatcher(ABC):
 
     def statistics(self) -> tuple[int, int]:
         """Return the number of messages pending at the online subscribers, and how many of those are at MaxInflight."""
-        held = [(self.held(one), one.record.max_in_flight) for one in self.subscribers.values()]
-        return max(sum(count for count, _ in held), 0), sum(count >= most for count, most in held)
+        pending = stalled = 0
+        for subscriber in self.subscribers.values():
+            held = self.held(subscriber)
+            pending += held
+            if held >= subscriber.record.max_in_flight:
+                stalled += 1
+        return max(pending, 0), stalled
 
     # ---- the Raft log
 
@@ -357,7 +385,8 @@ class Dispatcher(ABC):
 
     def progress_applied(self, last_sent: int) -> None:
         """Resume delivery if it was waiting for the Raft log to record deliveries, acks or dead letters."""
-        log, retries = self.log, self.redelivery.retries
+        log = self.log
+        retries = self.redelivery.retries
         log.last_sent = max(log.last_sent, last_sent)
         log.send_limit = log.last_sent + SEND_AHEAD_MAX
         if log.unreported >= UNREPORTED_MAX or (retries is not None and retries.trials.blocks_new):
@@ -377,7 +406,8 @@ class Dispatcher(ABC):
 
         A message that a subscriber holds counts only once it is due, because the subscriber may still acknowledge it.
         """
-        return max(self.log.lost + max(self.channel.first_seq - self.window.next_seq, 0), self.lost_at_resume)
+        removed_unsent = max(self.channel.first_seq - self.window.next_seq, 0)
+        return max(self.log.lost + removed_unsent, self.lost_at_resume)
 
     def given_up(self) -> GivenUp:
         """Return the counts of the messages that were lost, dropped or dead-lettered, which outlive the dispatcher."""
@@ -392,7 +422,8 @@ class Dispatcher(ABC):
 
     def _send_new(self, first: int, messages: list[bytes]) -> None:
         """Send consecutive new messages, skipping oversized ones."""
-        context, sendable = self.context, messages
+        context = self.context
+        sendable = messages
         if first <= self.record.maybe_sent_to:  # an earlier leader may have sent them (B394)
             marked = min(len(messages), self.record.maybe_sent_to - first + 1)
             self.window.counts.update(dict.fromkeys(range(first, first + marked), 1))
@@ -428,7 +459,9 @@ class Dispatcher(ABC):
         done = 0
         is_readable = True
         while done < len(pending) and budget > 0:
-            span = pending[bisect_left(pending, pending[done] + RANGE_MAX, done) - 1] - pending[done] + 1
+            # One read covers the pending messages among the next RANGE_MAX sequences, and the acked ones between them.
+            span_end = bisect_left(pending, pending[done] + RANGE_MAX, done)
+            span = pending[span_end - 1] - pending[done] + 1
             try:
                 first, messages = self.context.read(self.channel, pending[done], span, budget, self._pending_cursor)
             except NotLoadedError as missing:
@@ -446,10 +479,13 @@ class Dispatcher(ABC):
             budget -= max(sum(map(len, messages)), READ_MIN_BYTES)
             end = bisect_left(pending, first + len(messages), done) if messages else len(pending)
             for seq in pending[done:end]:
-                message = messages[seq - first] if seq >= first and messages else None
-                if message is None:
-                    self._note_lost(self.window.holder_of(seq) is not None)
-                if message is None or (len(message) > size_max and self._is_unsendable(seq, message)):
+                if seq < first or not messages:
+                    is_pending = self.window.holder_of(seq) is not None
+                    self._note_lost(1 if is_pending else 0)
+                    self.drop(seq)
+                    continue
+                message = messages[seq - first]
+                if len(message) > size_max and self._is_unsendable(seq, message):
                     self.drop(seq)
                 else:
                     seqs.append(seq)

@@ -21,7 +21,8 @@ def fan_out(context: DeliveryContext, waiting: deque[Dispatcher], last: int, mes
 
     Those that receive them are removed from `waiting`. They share one read of the store and one reading of the clock.
     """
-    count, size = len(messages), sum(map(len, messages))
+    count = len(messages)
+    size = sum(map(len, messages))
     if size > context.max_payload or not context.scheduler.can_send():
         return
     seqs = range(last + 1 - count, last + 1)
@@ -41,18 +42,21 @@ def take_caught_up(waiting: deque[Dispatcher], seqs: range, max_taken: int) -> l
         dispatcher = waiting[0]
         if type(dispatcher) is not PlainDispatcher or not dispatcher.subscribers:  # a removed one has none
             break
-        window, redelivery, contact = dispatcher.window, dispatcher.redelivery, dispatcher.subscribers[0].contact
-        if (
-            window.next_seq != first
-            or last - window.floor - window.ahead >= window.max_in_flight
-            or last > dispatcher.log.send_limit
-            or first <= dispatcher.record.maybe_sent_to
-            or redelivery.in_first_pass
-            or redelivery.retries is not None
-            or contact.limit_bytes
-            or contact.congested_by
-            or contact.failed_ns is not None
-        ):
+
+        window = dispatcher.window
+        is_caught_up = window.next_seq == first
+        has_capacity = last - window.floor - window.ahead < window.max_in_flight
+        if not is_caught_up or not has_capacity or last > dispatcher.log.send_limit:
+            break
+        if first <= dispatcher.record.maybe_sent_to:  # an earlier leader may have sent them, so they must be marked
+            break
+
+        # Redeliveries may have to go first, and a paced, congested or failing client may have to wait.
+        redelivery = dispatcher.redelivery
+        if redelivery.in_first_pass or redelivery.retries is not None:
+            break
+        contact = dispatcher.subscribers[0].contact
+        if contact.limit_bytes or contact.congested_by or contact.failed_ns is not None:
             break
         waiting.popleft()
         taken.append(dispatcher)

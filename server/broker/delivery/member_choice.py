@@ -70,14 +70,16 @@ class MemberChoice(Generic[C]):
 
     def add(self, member: C) -> None:
         self.members[member.slot] = member
-        self._rank = member.rank = self._rank + 1
+        self._rank += 1
+        member.rank = self._rank
         self._update([member.slot])
 
     def set_failing(self, member: C, *, is_failing: bool) -> None:
         """Record whether the member's client misses heartbeats. Such members are chosen last."""
         if member.is_failing != is_failing:
             self._capacity[member.is_failing] -= member.capacity
-            member.capacity, member.is_failing = 0, is_failing
+            member.capacity = 0
+            member.is_failing = is_failing
             self._update([member.slot])
 
     def remove(self, slot: int) -> None:
@@ -98,22 +100,32 @@ class MemberChoice(Generic[C]):
             self._refresh()
         is_failing = not self._capacity[False]  # `capacity()` counts either healthy or failing members, never both
         assert count <= self._capacity[is_failing]
-        members, held, left = self.members, self._held, count
+
+        members = self.members
+        held = self._held
+        left = count
         chosen: list[C] = []
         while left > ROUNDS_MIN * len(members):
             chosen += self._assign_rounds(left)
             left = count - len(chosen)
         self._capacity[is_failing] -= left
-        heap, step = self._heap, 0 if is_failing else 1 << LEVEL_SHIFT
+        heap = self._heap
+        level_step = 0 if is_failing else 1 << LEVEL_SHIFT  # a failing member stays at FAILING_LEVEL
         for _ in range(left):  # calls of `_best`, `_rotate` and `_update` would cost more than their work
-            while (member := members.get(slot := heap[0] & SLOT_MAX)) is None or member.key != heap[0]:
-                heappop(heap)
-            key = member.key + step
-            if next(iter(members)) == slot:
+            while True:
+                slot = heap[0] & SLOT_MAX
+                member = members.get(slot)
+                if member is not None and member.key == heap[0]:
+                    break
+                heappop(heap)  # the entry is stale
+
+            key = member.key + level_step
+            if next(iter(members)) == slot:  # the first member in the order moves to the end
                 members.move_to_end(slot)
-                self._rank = rank = self._rank + 1
-                key += (rank - member.rank) << RANK_SHIFT
-                member.rank = rank
+                self._rank += 1
+                key += (self._rank - member.rank) << RANK_SHIFT
+                member.rank = self._rank
+
             held[slot] += 1
             member.capacity -= 1
             if member.capacity:
@@ -129,7 +141,8 @@ class MemberChoice(Generic[C]):
         ready, lead = self._take_equals(limit)
         # Several rounds can be assigned at once if a round preserves the order, by moving all members or none.
         if len(ready) == len(self.members) or ready[0].slot != next(iter(self.members)):
-            rounds = max(min(limit // len(ready), lead, *[member.capacity for member in ready]), 1)
+            capacities = [member.capacity for member in ready]
+            rounds = max(min(limit // len(ready), lead, *capacities), 1)
         else:
             rounds = 1
             for member in ready:
@@ -146,7 +159,9 @@ class MemberChoice(Generic[C]):
         """
         if self._changed:
             self._refresh()
-        members, held = self.members, self._held
+
+        members = self.members
+        held = self._held
         chosen: list[C] = []
         for slot in slots:
             member = self._best() if self._capacity[False] else None
@@ -190,7 +205,8 @@ class MemberChoice(Generic[C]):
     def _rotate(self, member: C) -> None:
         if next(iter(self.members)) == member.slot:
             self.members.move_to_end(member.slot)
-            self._rank = member.rank = self._rank + 1
+            self._rank += 1
+            member.rank = self._rank
 
     def _refresh(self) -> None:
         """Recompute the members' free capacity and order, after acks or reassignments changed their pending counts."""
@@ -206,19 +222,22 @@ class MemberChoice(Generic[C]):
 
         Slots without a member are ignored. The heap is rebuilt if most of its entries are stale.
         """
-        members, totals, heap = self.members, self._capacity, self._heap
+        members = self.members
+        totals = self._capacity
+        heap = self._heap
         for slot in slots:
             if (member := members.get(slot)) is None:
                 continue
             level = self._held[slot]
             capacity = member.max_in_flight - level
             if capacity > 0:
-                member.key = (
-                    (FAILING_LEVEL if member.is_failing else level) << LEVEL_SHIFT | member.rank << RANK_SHIFT | slot
-                )
+                if member.is_failing:
+                    level = FAILING_LEVEL
+                member.key = (level << LEVEL_SHIFT) | (member.rank << RANK_SHIFT) | slot
                 heappush(heap, member.key)
             else:
-                capacity, member.key = 0, NO_KEY
+                capacity = 0
+                member.key = NO_KEY
             totals[member.is_failing] += capacity - member.capacity
             member.capacity = capacity
         if len(heap) > 4 * len(members) + STALE_MIN:

@@ -127,4 +127,5 @@ def is_drop(backlog_bytes: int, backlog_ns: int) -> bool:
 
 def next_limit(limit: int, arrived_bytes: int, elapsed_ns: int) -> int:
     """Return the limit that fits the rate at which bytes have just arrived. It at most doubles."""
-    return max(min(arrived_bytes * LIMIT_NS // max(elapsed_ns, 1), 2 * limit, LIMIT_MAX_BYTES), LIMIT_MIN_BYTES)
+    fitting_bytes = arrived_bytes * LIMIT_NS // max(elapsed_ns, 1)
+    return max(min(fitting_bytes, 2 * limit, LIMIT_MAX_BYTES), LIMIT_MIN_BYTES)

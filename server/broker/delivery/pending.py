@@ -19,6 +19,9 @@ from store.machine.state import QueueGroup, Subscription
 SUSPECT_AT: Final = 2
 """The number of interruptions that make a message a suspect. It exceeds 1 because most crashes have other causes."""
 
+TALLY_PER_ATTEMPT: Final = 4
+"""What one attempt adds to a tally. The two lowest bits hold the interruptions."""
+
 TALLY_ATTEMPTS_MAX: Final = 2**14 - 1
 """The most attempts that a 16-bit tally can hold. Larger counts are replicated as this value."""
 
@@ -97,9 +100,11 @@ class PendingMessages:
         """Return the history of a pending message. If it has none, create one that is in flight since `sent_ns`."""
         history = self.histories.get(seq)
         if history is None:
-            attempts, interruptions = divmod(self._record.tallies.at(seq), 4)
+            attempts, interruptions = divmod(self._record.tallies.at(seq), TALLY_PER_ATTEMPT)
             has_failed = bool(attempts or stored_promise(self._record, seq))
-            history = DeliveryHistory(slot, attempts, interruptions, sent_ns, seq + 1, seq + 1, has_failed)
+            history = DeliveryHistory(
+                slot, attempts, interruptions, sent_ns, followed_by=seq + 1, passed_from=seq + 1, has_failed=has_failed
+            )
             self.histories[seq] = history
             self._counts.setdefault(seq, attempts)
         return history
@@ -112,12 +117,13 @@ class PendingMessages:
 
     def leave(self, seqs: Iterable[int], state: PendingState, following: PendingState) -> list[int]:
         """Move those of `seqs` that are in `state` to `following`, and return them."""
-        held = []
+        moved = []
         for seq in seqs:
-            if (history := self.histories.get(seq)) is not None and history.state is state:
+            history = self.histories.get(seq)
+            if history is not None and history.state is state:
                 self.enter(history, following)
-                held.append(seq)
-        return held
+                moved.append(seq)
+        return moved
 
     def failed(self, seq: int, *, is_attempt: bool) -> None:
         """Make a message DUE after a live subscriber has left it unacknowledged. It is then no longer a suspect."""
@@ -137,10 +143,15 @@ class PendingMessages:
         history = self.histories[seq]
         self._add_to_totals(history, -1)
         before = (history.attempts, history.interruptions)
-        history.attempts += is_attempt and not history.is_counted
+
+        if is_attempt and not history.is_counted:
+            history.attempts += 1
+            history.is_counted = True
         history.interruptions = max(min(history.interruptions + interruptions, SUSPECT_AT), 0)
-        history.slot = history.slot if slot is None else slot
-        history.state, history.is_counted = PendingState.DUE, history.is_counted or is_attempt
+        if slot is not None:
+            history.slot = slot
+        history.state = PendingState.DUE
+
         self._add_to_totals(history, 1)
         if (history.attempts, history.interruptions) != before:
             self._changed[seq] = None
@@ -152,7 +163,9 @@ class PendingMessages:
         self.extended(history, now_ns)
         if slot != history.slot or not history.passed_from:
             history.passed_from = followed_by
-        history.slot, history.followed_by, history.is_counted = slot, followed_by, False
+        history.slot = slot
+        history.followed_by = followed_by
+        history.is_counted = False
         return history
 
     def extended(self, history: DeliveryHistory, now_ns: int) -> None:
@@ -181,9 +194,10 @@ class PendingMessages:
         The most recent changes come first, because a subscription that is closing gets only one more update in the log.
         """
         seqs = list(islice(reversed(self._changed), limit))
+        tallies = []
         for seq in seqs:
             del self._changed[seq]
-        pairs = zip(seqs, map(self.histories.__getitem__, seqs), strict=True)
-        return tuple(
-            (seq, min(history.attempts, TALLY_ATTEMPTS_MAX) * 4 + history.interruptions) for seq, history in pairs
-        )
+            history = self.histories[seq]
+            attempts = min(history.attempts, TALLY_ATTEMPTS_MAX)
+            tallies.append((seq, attempts * TALLY_PER_ATTEMPT + history.interruptions))
+        return tuple(tallies)

@@ -37,12 +37,14 @@ class PlainDispatcher(Dispatcher):
 
     def join(self, subscriber: Subscriber, start: StartReason | None) -> AckWindow:
         assert start is not None
-        window, last = self.window, self.window.next_seq - 1
+        window = self.window
+        last = window.next_seq - 1
         self.subscribers[0] = subscriber
         self.refresh(subscriber)
         firsts = range(window.floor, last + 1, RANGE_MAX)
         pages = (window.pending(first, min(first + RANGE_MAX - 1, last)) for first in firsts)
-        self.redelivery.start(start, ((seqs, [0] * len(seqs)) for seqs in pages), {0: subscriber.ack_wait_ns})
+        pages_with_slots = ((seqs, [0] * len(seqs)) for seqs in pages)
+        self.redelivery.start(start, pages_with_slots, {0: subscriber.ack_wait_ns})
         return window
 
     def has_available(self) -> bool:
@@ -54,8 +56,12 @@ class PlainDispatcher(Dispatcher):
     def is_paused(self) -> bool:
         """A resumed durable receives its pending messages once even if its client is failing."""
         subscriber = self.subscribers[0]
-        if subscriber.contact.failed_ns is None or (self.redelivery.in_first_pass and not subscriber.is_absent):
+        if subscriber.contact.failed_ns is None:
             return False
+        if self.redelivery.in_first_pass and not subscriber.is_absent:
+            # A resumed durable receives its pending messages once even if its client is failing.
+            return False
+
         if self.window.pending_count():
             client_id = subscriber.contact.client_id
             logger.debug(
@@ -64,10 +70,13 @@ class PlainDispatcher(Dispatcher):
         return True
 
     def capacity(self) -> int:
-        return self.window.max_in_flight - self.window.pending_count() if self.is_available(self.subscribers[0]) else 0
+        if not self.is_available(self.subscribers[0]):
+            return 0
+        return self.window.max_in_flight - self.window.pending_count()
 
     def pending_seqs(self) -> Iterator[int]:
-        window, index = self.window, self.window.floor - self.window.base - 1
+        window = self.window
+        index = window.floor - window.base - 1
         while (index := window.is_acked.find(0, index + 1)) >= 0:
             yield window.base + index
 
@@ -79,11 +88,16 @@ class PlainDispatcher(Dispatcher):
     @staticmethod
     def note_sent(context: DeliveryContext, dispatchers: "list[PlainDispatcher]", seqs: range, size: int) -> None:
         """Record each dispatcher's first delivery of `seqs`. Output the frames first, because a probe may follow."""
-        first, last, stop = seqs.start, seqs.stop - 1, seqs.stop
-        now_ns, changed = context.monotonic_ns(), context.progress.changed
+        first = seqs.start
+        stop = seqs.stop
+        last = stop - 1
+        now_ns = context.monotonic_ns()
+        changed = context.progress.changed
+
         subscribers: list[Subscriber] = []
         for dispatcher in dispatchers:
-            window, subscriber = dispatcher.window, dispatcher.subscribers[0]
+            window = dispatcher.window
+            subscriber = dispatcher.subscribers[0]
             subscribers.append(subscriber)
             changed[dispatcher.key] = dispatcher
             window.sent_to(stop)
@@ -96,7 +110,8 @@ class PlainDispatcher(Dispatcher):
         context.probes.note_sent(subscribers, seqs, size, now_ns, is_new=True)
 
     def resend(self, seqs: list[int], frames: list[bytes], subscriber: Subscriber | None) -> list[Subscriber]:
-        context, subscriber = self.context, self.subscribers[0]
+        context = self.context
+        subscriber = self.subscribers[0]
         delivery_frames(subscriber.frame_head, frames, context.output.parts)
         context.probes.note_sent([subscriber], seqs, sum(map(len, frames)), context.monotonic_ns(), is_new=False)
         if context.trace is not None:
@@ -112,7 +127,8 @@ class PlainDispatcher(Dispatcher):
         assert last_sent >= self._reported[0]
         assert floor >= self._reported[1]
         tallies, lost = self._take_counts()
-        if (last_sent, floor) == self._reported and not (window.acked_ahead or window.skipped or tallies or lost):
+        is_same_position = (last_sent, floor) == self._reported
+        if is_same_position and not (window.acked_ahead or window.skipped or tallies or lost):
             return None
         acked = _ranges([seq for seq in window.acked_ahead if seq > floor], window.skipped, floor)
         self._reported = (last_sent, floor)
@@ -127,9 +143,9 @@ def _ranges(sequences: list[int], skipped: list[tuple[int, int]], floor: int) ->
     """Merge the acked `sequences` and the `skipped` ranges into disjoint ascending ranges above the ack floor."""
     if not sequences and not skipped:
         return ()
-    ranges = [(seq, seq) for seq in sequences] + [
-        (max(first, floor + 1), last) for first, last in skipped if last > floor
-    ]
+
+    ranges = [(seq, seq) for seq in sequences]
+    ranges += [(max(first, floor + 1), last) for first, last in skipped if last > floor]
     ranges.sort()
     merged: list[tuple[int, int]] = []
     for first, last in ranges:

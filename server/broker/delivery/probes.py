@@ -96,7 +96,8 @@ class Probes:
         self, record: Subscription, client: Client, dispatcher: SubscriberDispatcher, *, is_new: bool
     ) -> Subscriber:
         """Start tracking a subscription. Unless it `is_new`, an earlier leader may have just sent it messages."""
-        contact, now_ns = self._contacts.get(client.client_id), self.shell.monotonic_ns()
+        contact = self._contacts.get(client.client_id)
+        now_ns = self.shell.monotonic_ns()
         if contact is None:
             self._contact_count += 1
             is_paced = self.pacing == "always" or client.client_id in self._dropped
@@ -105,32 +106,45 @@ class Probes:
             contact = ClientContact(self._contact_count, client.client_id, client.heartbeat_inbox, limit_bytes)
             contact.failed_ns = now_ns if self.heartbeats.is_failing(client.client_id) else None
             self._contacts[client.client_id] = contact
-        subscribed_ns, sent_ns = (now_ns, LONG_AGO_NS) if is_new else (LONG_AGO_NS, now_ns)
+
+        subscribed_ns = now_ns if is_new else LONG_AGO_NS
+        sent_ns = LONG_AGO_NS if is_new else now_ns
         ack_wait_ns = record.ack_wait_s * 1_000_000_000
-        subscriber = Subscriber(record, contact, dispatcher, ack_wait_ns, subscribed_ns, subscribed_ns, sent_ns)
-        self.subscribers[record.subscription_id] = contact.subscribers[record.subscription_id] = subscriber
+        subscriber = Subscriber(
+            record, contact, dispatcher, ack_wait_ns, subscribed_ns, active_ns=subscribed_ns, sent_ns=sent_ns
+        )
+        self.subscribers[record.subscription_id] = subscriber
+        contact.subscribers[record.subscription_id] = subscriber
         if contact.failed_ns is not None:
             self.notify([subscriber])
         return subscriber
 
     def remove(self, subscriber: Subscriber) -> None:
-        number, contact = subscriber.record.subscription_id, subscriber.contact
+        """Stop tracking a subscription, and its client if that has no other."""
+        subscription_id = subscriber.record.subscription_id
+        contact = subscriber.contact
         subscriber.quiet_since_ns = None
-        del self.subscribers[number], contact.subscribers[number]
-        contact.waiting.pop(number, None)
-        if not contact.subscribers:
-            del self._contacts[contact.client_id]
-            self.share.count_backlog(contact, 0, self.shell.monotonic_ns())
-            if self._unanswered.pop(contact.number, None) and contact.limit_bytes:
-                self._dropped[contact.client_id] = None
-                if len(self._dropped) > pacing.DROPPED_MAX:
-                    del self._dropped[next(iter(self._dropped))]
-            contact.probe = None
+        del self.subscribers[subscription_id]
+        del contact.subscribers[subscription_id]
+        contact.waiting.pop(subscription_id, None)
+        if contact.subscribers:
+            return
+
+        del self._contacts[contact.client_id]
+        self.share.count_backlog(contact, 0, self.shell.monotonic_ns())
+        unanswered = self._unanswered.pop(contact.number, None)
+        if unanswered is not None and contact.limit_bytes:
+            # The next session with this client ID is paced too (B465).
+            self._dropped[contact.client_id] = None
+            if len(self._dropped) > pacing.DROPPED_MAX:
+                del self._dropped[next(iter(self._dropped))]
+        contact.probe = None
 
     def address(self, subscriber: Subscriber, *, needs_receipts: bool) -> None:
         """Set the start of the subscriber's PUB frames. Those to a failing client always have a reply subject."""
         needs_receipts |= subscriber.contact.failed_ns is not None
-        if not subscriber.frame_head or needs_receipts != (subscriber.receipts is not None):
+        has_receipts = subscriber.receipts is not None
+        if not subscriber.frame_head or needs_receipts != has_receipts:
             inbox = subscriber.record.inbox
             reply = self._reply(RECEIPT, subscriber.record.subscription_id) if needs_receipts else b""
             # A stored inbox may be invalid or reserved. The subscriber is then treated as unreachable.
@@ -166,7 +180,8 @@ class Probes:
         if size > self._step_bytes:  # noqa: PLR1730  saves a call on the hot path
             self._step_bytes = size
         for subscriber in subscribers:
-            contact, subscriber.sent_ns = subscriber.contact, now_ns
+            contact = subscriber.contact
+            subscriber.sent_ns = now_ns
             if is_new:
                 subscriber.new_below = stop
             if (receipts := subscriber.receipts) is not None:
@@ -188,12 +203,14 @@ class Probes:
         if not self._quiet or self._quiet[-1][0] <= now_ns:
             self._quiet.append((now_ns + TICK_NS, []))
             self._alarm.set(now_ns + TICK_NS + QUIET_NS)
-        subscriber.quiet_tick_ns, listed = self._quiet[-1]
+        tick_end_ns, listed = self._quiet[-1]
+        subscriber.quiet_tick_ns = tick_end_ns
         listed.append(subscriber)
 
     def note_active(self, subscriber: Subscriber, now_ns: int) -> None:
         """Record an ack or a message request, which is a sign of life of the subscriber and its client (B450)."""
-        contact, subscriber.active_ns = subscriber.contact, now_ns
+        contact = subscriber.contact
+        subscriber.active_ns = now_ns
         subscriber.quiet_since_ns = subscriber.unacked_since_ns = None
         if subscriber.receipts is not None:
             subscriber.receipts = Receipts(contact.answers)
@@ -241,10 +258,13 @@ class Probes:
         is_large = contact.transit_bytes >= (contact.limit_bytes // 2 or self._probed_bytes)
         if (is_large or is_over_share) and self.pacing != "never":
             self._probe(contact)
-        contact.congested_by = last_receiver if is_over_share or 0 < contact.limit_bytes <= contact.transit_bytes else 0
-        self.congestions += contact.congested_by > 0
-        if is_over_share and contact.congested_by:
-            self.share.warn_of_holding_back(contact, now_ns)
+
+        is_over_limit = 0 < contact.limit_bytes <= contact.transit_bytes
+        contact.congested_by = last_receiver if is_over_share or is_over_limit else 0
+        if contact.congested_by:
+            self.congestions += 1
+            if is_over_share:
+                self.share.warn_of_holding_back(contact, now_ns)
 
     def check_memory(self) -> None:
         """Measure the memory, and set each client's share. A client that exceeds it waits after its next delivery."""
@@ -265,9 +285,15 @@ class Probes:
 
     def _lost(self, probe: Probe) -> None:
         """Note that a copy of a probe did not arrive. Pace the client if NATS may have dropped it for its backlog."""
-        contact, since_ns, now_ns = probe.contact, probe.contact.backlog_since_ns, self.shell.monotonic_ns()
-        was_lost, probe.is_lost = probe.is_lost, True
-        if was_lost or since_ns is None or since_ns < self.reconnected_ns or self.pacing != "auto":
+        contact = probe.contact
+        now_ns = self.shell.monotonic_ns()
+        if probe.is_lost:
+            return
+        probe.is_lost = True
+
+        # If this server has reconnected since the backlog began, its own outage can explain the loss.
+        since_ns = contact.backlog_since_ns
+        if since_ns is None or since_ns < self.reconnected_ns or self.pacing != "auto":
             return
         if pacing.is_drop(contact.transit_bytes, now_ns - since_ns) and not contact.limit_bytes:
             logger.info(
@@ -290,23 +316,28 @@ class Probes:
     def _wake_unless_congested(self, contact: ClientContact, now_ns: int) -> None:
         self._check_transit(contact, contact.congested_by, now_ns)
         if not contact.congested_by:
-            waiting, contact.waiting = contact.waiting, {}
-            self.notify(sorted(waiting.values(), key=attrgetter("sent_ns")))  # so that none starves
+            # The subscriber that was served longest ago goes first, so that none starves.
+            waiting = sorted(contact.waiting.values(), key=attrgetter("sent_ns"))
+            contact.waiting = {}
+            self.notify(waiting)
 
     def handle(self, token: bytes, *, is_no_responders: bool) -> None:
         """Process a probe's reply or a "no responders" status, given its subject's last token. Ignore other tokens."""
         self.parser.charge(ANSWER_COST - REQUEST_WORK)
-        first, _, second = token[1:].partition(b"-")
-        if not first.isdigit() or len(token) > 64:
+
+        # The token is "d<subscription ID>" for a delivery, and "p<client number>-<serial>" for a probe.
+        number, _, serial = token[1:].partition(b"-")
+        if not number.isdigit() or len(token) > 64:
             return
+
         if token.startswith(RECEIPT):
-            if is_no_responders and (subscriber := self.subscribers.get(int(first))) is not None:
+            if is_no_responders and (subscriber := self.subscribers.get(int(number))) is not None:
                 self._bounced(subscriber)
-        elif token.startswith(PROBE) and second.isdigit():
-            probe = self._unanswered.get(int(first))
-            if probe is None or int(second) < probe.serial:
+        elif token.startswith(PROBE) and serial.isdigit():
+            probe = self._unanswered.get(int(number))
+            if probe is None or int(serial) < probe.serial:  # a late reply to an earlier probe
                 return
-            if is_no_responders or int(second) > probe.serial:
+            if is_no_responders or int(serial) > probe.serial:  # clients answer in order, so a skipped copy was lost
                 self._lost(probe)
             if is_no_responders:
                 self._fail(probe.contact)
@@ -317,14 +348,19 @@ class Probes:
         subscriber.bounced_ns = self.shell.monotonic_ns()
         self.request_probe(subscriber)
         if (receipts := subscriber.receipts) is not None and receipts.unbounced:
-            is_first, receipts.has_bounced = not receipts.has_bounced, True
+            is_first = not receipts.has_bounced
+            receipts.has_bounced = True
             receipts.unbounced -= 1
             if subscriber.is_absent and (is_first or not receipts.unbounced):
                 self.notify([subscriber])
 
     def _answered(self, probe: Probe) -> None:
-        contact, now_ns = probe.contact, self.shell.monotonic_ns()
-        contact.probe, contact.answered_ns, contact.read_until_ns = None, now_ns, probe.sent_ns
+        """Record the answer to a probe, which is a sign of life and confirms the deliveries that preceded it."""
+        contact = probe.contact
+        now_ns = self.shell.monotonic_ns()
+        contact.probe = None
+        contact.answered_ns = now_ns
+        contact.read_until_ns = probe.sent_ns
         contact.answers += 1
         del self._unanswered[contact.number]
         if probe.is_lost:
@@ -333,7 +369,9 @@ class Probes:
         if probe.is_lost or contact.failed_ns is not None:
             self._revive(contact)
         self.heartbeats.note_alive(contact.client_id)
-        self._confirm(contact, contact.transit_bytes if probe.is_lost else probe.confirms_bytes, now_ns)
+
+        confirmed_bytes = contact.transit_bytes if probe.is_lost else probe.confirms_bytes
+        self._confirm(contact, confirmed_bytes, now_ns)
 
     def _fail(self, contact: ClientContact) -> None:
         if contact.failed_ns is None:
@@ -393,7 +431,8 @@ class Probes:
         if self._quiet:
             self._alarm.set(self._quiet[0][0] + QUIET_NS)
         if self._unanswered:
-            self._alarm.set(max(next(iter(self._unanswered.values())).repeat_ns, self.shell.monotonic_ns() + TICK_NS))
+            next_probe = next(iter(self._unanswered.values()))
+            self._alarm.set(max(next_probe.repeat_ns, self.shell.monotonic_ns() + TICK_NS))
 
     def _tick_steps(self) -> Iterator[None]:
         now_ns = self.shell.monotonic_ns()
@@ -418,7 +457,9 @@ class Probes:
             yield
 
     def _send(self, probe: Probe) -> None:
-        contact, probe.repeat_ns = probe.contact, self.shell.monotonic_ns() + QUIET_NS
+        """Send a copy of the probe with a new serial number, and schedule the next copy."""
+        contact = probe.contact
+        probe.repeat_ns = self.shell.monotonic_ns() + QUIET_NS
         if self.shell.is_connected():
             contact.probes += 1
             reply = self._reply(PROBE, contact.number) + b"-%d" % contact.probes

@@ -79,7 +79,8 @@ class ProgressQueue(Generic[S]):
     def take(self, max_count: int) -> list[S]:
         """Remove and return the urgent dispatchers, and the `max_count` others that have waited longest."""
         if not self._next:
-            self._next, self.changed = list(self.changed.values())[::-1], {}
+            self._next = list(self.changed.values())[::-1]
+            self.changed = {}
         taken = self._next[-max_count:] + list(self._urgent.values())
         del self._next[-max_count:]
         self._urgent.clear()

@@ -41,13 +41,16 @@ class Promise(NamedTuple):
 
     def encode(self) -> int:
         if self.reason is PromiseReason.IN_PROGRESS:
-            return crc32(self.holder.encode()) << 2 | self.reason
-        return self.until_ns & ~REASON_MASK | self.reason
+            return (crc32(self.holder.encode()) << 2) | self.reason
+        return (self.until_ns & ~REASON_MASK) | self.reason
 
     @classmethod
     def decode(cls, value: int) -> "Promise | None":
         """Decode a stored value. For IN_PROGRESS, only the reason is meaningful."""
-        return cls(PromiseReason(value & REASON_MASK), value & ~REASON_MASK) if value & REASON_MASK else None
+        reason = value & REASON_MASK
+        if not reason:
+            return None
+        return cls(PromiseReason(reason), value & ~REASON_MASK)
 
     def shifted(self, difference_ns: int) -> "Promise":
         return Promise(self.reason, self.until_ns + difference_ns, self.holder)
@@ -55,11 +58,14 @@ class Promise(NamedTuple):
 
 def stored_promise(record: Subscription | QueueGroup, seq: int) -> Promise | None:
     """Return a message's replicated promise. A job in progress has no stored time, so `until_ns` is its ack wait."""
-    if (
-        stored := Promise.decode(value := record.delays.at(seq))
-    ) is None or stored.reason is not PromiseReason.IN_PROGRESS:
+    value = record.delays.at(seq)
+    stored = Promise.decode(value)
+    if stored is None or stored.reason is not PromiseReason.IN_PROGRESS:
         return stored
-    if (holder := record.members.get(record.holders.at(seq)) if isinstance(record, QueueGroup) else record) is None:
+
+    # A job is valid only while the subscriber that reported it still holds the message.
+    holder = record.members.get(record.holders.at(seq)) if isinstance(record, QueueGroup) else record
+    if holder is None:
         return None
     job = Promise(PromiseReason.IN_PROGRESS, holder.ack_wait_s * 1_000_000_000, holder.ack_inbox)
     return job if job.encode() == value else None
@@ -74,8 +80,10 @@ class Promises:
 
     def __init__(self, dispatcher: DispatcherPort, context: DeliveryContext, reconnected_by_ns: int) -> None:
         """A job that is already in progress gets a new ack wait, which begins at `reconnected_by_ns`."""
-        self._dispatcher, self._context = dispatcher, context
-        self._batches, self._progress = context.batches, context.progress
+        self._dispatcher = dispatcher
+        self._context = context
+        self._batches = context.batches
+        self._progress = context.progress
         self._reconnected_by_ns = reconnected_by_ns
         self._known: dict[int, Promise | None] = {}
         """The promises that this dispatcher has made, ended or read from the store."""
@@ -91,19 +99,24 @@ class Promises:
             return self._known[seq]
         if (stored := stored_promise(self._dispatcher.record, seq)) is None:
             return None
-        return stored.shifted(
-            self._reconnected_by_ns if stored.reason is PromiseReason.IN_PROGRESS else -self.wall_offset_ns
-        )
+        if stored.reason is PromiseReason.IN_PROGRESS:
+            return stored.shifted(self._reconnected_by_ns)
+        return stored.shifted(-self.wall_offset_ns)
 
     def set(self, seq: int, promise: Promise | None) -> None:
         """Replace or end the promise for a message that has a history. `flush` replicates the change."""
         before = self.get(seq)
         # An ended job is deleted too, because the message may return to the queue member that had it.
-        if before is not None or promise is not None or self._dispatcher.record.delays.at(seq):
-            self._known[seq] = promise
-            if not (before and promise and before.reason is promise.reason is PromiseReason.IN_PROGRESS):
-                self._changed.pop(seq, None)
-                self._changed[seq] = None
+        if before is None and promise is None and not self._dispatcher.record.delays.at(seq):
+            return
+        self._known[seq] = promise
+
+        was_in_progress = before is not None and before.reason is PromiseReason.IN_PROGRESS
+        is_in_progress = promise is not None and promise.reason is PromiseReason.IN_PROGRESS
+        if was_in_progress and is_in_progress:
+            return  # the time of a job is not replicated
+        self._changed.pop(seq, None)  # so that it moves to the end
+        self._changed[seq] = None
 
     def end(self, seqs: Iterable[int], reason: PromiseReason) -> None:
         for seq in seqs:
@@ -120,7 +133,8 @@ class Promises:
         Without a `reply`, changes wait for the operation before them, so that a slow log does not accumulate
         operations. While a node is too old for them, they stay with the leader, and the watchdog tries again.
         """
-        if (reply or not self._proposed) and (operation := self._take()) is not None:
+        may_propose = reply is not None or not self._proposed
+        if may_propose and (operation := self._take()) is not None:
             self._proposed.append(operation)
             self._progress.hurry(self._dispatcher)  # the store ignores messages that it does not know as sent
             self._batches.add(operation, partial(self._applied, reply))
@@ -137,15 +151,20 @@ class Promises:
 
     def hand_over(self) -> None:
         """Propose all that is not committed, after the final progress of a dispatcher whose messages stay pending."""
-        for operation in (*self._proposed, *iter(self._take, None)):
+        unproposed = list(iter(self._take, None))
+        for operation in (*self._proposed, *unproposed):
             self._batches.add(operation)
 
     def _take(self) -> SetDelays | None:
         if not self._changed or not self._batches.feature_level.claim(SetDelays.level):
             return None
-        seqs, offset_ns = list(islice(reversed(self._changed), RANGE_MAX)), self.wall_offset_ns
+
+        seqs = list(islice(reversed(self._changed), RANGE_MAX))
+        offset_ns = self.wall_offset_ns
+        delays = []
         for seq in seqs:
             del self._changed[seq]
-        promises = map(self._known.__getitem__, seqs)
-        values = (0 if promise is None else promise.shifted(offset_ns).encode() for promise in promises)
-        return SetDelays(self._dispatcher.key, tuple(zip(seqs, values, strict=True)))
+            promise = self._known[seq]
+            value = 0 if promise is None else promise.shifted(offset_ns).encode()
+            delays.append((seq, value))
+        return SetDelays(self._dispatcher.key, tuple(delays))

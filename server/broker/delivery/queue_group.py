@@ -121,11 +121,16 @@ class QueueGroupDispatcher(Dispatcher):
         """Start delivering to new members in order, up to the first whose slot still holds a predecessor's messages."""
         while self._joining:
             slot, member = next(iter(self._joining.items()))
-            number = member.subscriber.record.subscription_id
-            if slot in self._vacating or self._owners.setdefault(slot, number) != number:
+            subscription_id = member.subscriber.record.subscription_id
+            if slot in self._vacating:
                 return
+            owner_id = self._owners.setdefault(slot, subscription_id)
+            if owner_id != subscription_id:
+                return
+
             del self._joining[slot]
-            self._members[slot], self.subscribers[slot] = member, member.subscriber
+            self._members[slot] = member
+            self.subscribers[slot] = member.subscriber
             self._ack_waits[member.subscriber.ack_wait_ns] += 1
             self.reconsider(member.subscriber)
 
@@ -151,7 +156,9 @@ class QueueGroupDispatcher(Dispatcher):
     def refresh(self, subscriber: Subscriber) -> None:
         """Add the member to the candidates for delivery, or remove it, according to its availability."""
         super().refresh(subscriber)
-        slot, choice = subscriber.record.slot, self._choice
+        slot = subscriber.record.slot
+        choice = self._choice
+
         if self.is_available(subscriber):
             if slot not in choice.members:
                 choice.add(self._members[slot])
@@ -162,7 +169,9 @@ class QueueGroupDispatcher(Dispatcher):
             self._congested.add(slot)
         else:
             self._congested.discard(slot)
-        if subscriber.is_absent or (self.role is not None and self.role.active is not subscriber):
+
+        is_standby = self.role is not None and self.role.active is not subscriber
+        if subscriber.is_absent or is_standby:
             self._present.discard(slot)
         else:
             self._present.add(slot)
@@ -195,7 +204,9 @@ class QueueGroupDispatcher(Dispatcher):
         members = self._members
         pages = self.window.holders.pages()
         while members:
-            seqs, searched = array("Q"), 0
+            # Collect one step's worth of messages whose holder has left. Slot 0 marks a message that is not pending.
+            seqs = array("Q")
+            searched = 0
             for base, page in islice(pages, PAGES_PER_REPORT):
                 searched += 1
                 if removed := set(page).difference(members) - {0}:
@@ -213,7 +224,9 @@ class QueueGroupDispatcher(Dispatcher):
                 return
 
     def _move(self, seqs: "array[int]", successors: list[int], due_ns: int) -> None:
-        window, holders = self.window, self.window.holders
+        """Distribute the pending `seqs` among the slots `successors`, and schedule their redelivery for `due_ns`."""
+        window = self.window
+        holders = window.holders
         successors.sort(key=window.held.__getitem__)  # least loaded first: there may be more members than sequences
         slots = array("H", islice(cycle(successors), len(seqs)))
         changes = Counter(slots)
@@ -265,8 +278,9 @@ class QueueGroupDispatcher(Dispatcher):
     @property
     def is_over(self) -> bool:
         """Whether the queue group has no members left, even in the replicated state. It can still resume (B316)."""
-        known = self._stored
-        return not (self._members or self._joining or any(map(known.__contains__, self._owners.values())))
+        if self._members or self._joining:
+            return False
+        return not any(map(self._stored.__contains__, self._owners.values()))
 
     def members_ended(self) -> None:
         """React to the removal of queue members: start handing their pending messages to the others (B312)."""
@@ -276,23 +290,29 @@ class QueueGroupDispatcher(Dispatcher):
 
     def _vacate(self, due_ns: int) -> Iterator[None]:
         """Give the pending messages of removed queue members to the remaining members, in small steps."""
-        known, held, self._is_vacate_queued = self._stored, self.window.held, False
-        ended = [slot for slot, number in self._owners.items() if number not in known]
+        self._is_vacate_queued = False
+        ended = [slot for slot, subscription_id in self._owners.items() if subscription_id not in self._stored]
         for slot in ended:
             del self._owners[slot]
         self.schedule.reset(ended)
-        self._vacating = {slot for slot in ended if held[slot]}
-        for number, (base, page) in enumerate(self.window.holders.pages() if self._vacating else ()):
-            if number:
-                yield
-            self._take_over(list(compress(count(base), map(self._vacating.__contains__, page))), due_ns)
+
+        self._vacating = {slot for slot in ended if self.window.held[slot]}
+        if self._vacating:
+            for index, (base, page) in enumerate(self.window.holders.pages()):
+                if index:
+                    yield
+                orphaned = list(compress(count(base), map(self._vacating.__contains__, page)))
+                self._take_over(orphaned, due_ns)
+
         self._vacating = set()
         self._activate_joining()
 
     def _take_over(self, seqs: list[int], due_ns: int) -> None:
         """Schedule messages `seqs` for redelivery at `due_ns` to the members that the replicated state has chosen."""
-        window, record = self.window, self.record
-        taken, slots = array("Q"), array("H")
+        window = self.window
+        record = self.record
+        taken = array("Q")
+        slots = array("H")
         for seq in seqs:
             slot = record.holders.at(seq)
             window.count(window.holders.at(seq), -1)
@@ -334,7 +354,9 @@ class QueueGroupDispatcher(Dispatcher):
         self.redelivery.begin_pass(self._gather(subscriber))
 
     def _gather(self, subscriber: Subscriber) -> Iterator[None]:
-        slot, due_ns = subscriber.record.slot, self.context.monotonic_ns()
+        """Make all pending messages due now at `subscriber`, one page of sequences per step. Stop if it leaves."""
+        slot = subscriber.record.slot
+        due_ns = self.context.monotonic_ns()
         for base, page in self.window.holders.pages():
             if self.subscribers.get(slot) is not subscriber:
                 return
@@ -360,24 +382,28 @@ class QueueGroupDispatcher(Dispatcher):
 
     def send_new(self, first: int, messages: list[bytes], size: int) -> None:
         """Choose a member for each new message (B305), and add the messages to the output in sequence order (B319)."""
-        schedule, holders = self.schedule, self.window.holders
+        schedule = self.schedule
+        holders = self.window.holders
         assert first == holders.last + 1
         chosen = self._choice.distribute(len(messages))
-        seqs, slots = range(first, first + len(messages)), array("H", [member.slot for member in chosen])
+        seqs = range(first, first + len(messages))
+        slots = array("H", [member.slot for member in chosen])
         holders.append(slots)
         now_ns = self._write(chosen, seqs, messages, size, is_new=True)
         if len(self._ack_waits) == 1:
             due_ns = now_ns + chosen[0].subscriber.ack_wait_ns
             schedule.add(due_ns, seqs, slots)
         else:
-            due_ns = now_ns
-            schedule.add_each(zip(seqs, slots, [now_ns + one.subscriber.ack_wait_ns for one in chosen], strict=True))
+            due_ns = now_ns  # a lower bound of the deadlines
+            deadlines_ns = [now_ns + member.subscriber.ack_wait_ns for member in chosen]
+            schedule.add_each(zip(seqs, slots, deadlines_ns, strict=True))
         if due_ns < self.alarm.due_ns:
             self.alarm.set(schedule.next_due_ns)
 
     def resend(self, seqs: list[int], frames: list[bytes], subscriber: Subscriber | None) -> list[Subscriber]:
         """Any member may receive a message, even a failing one (B269, B309). The first pass prefers the holder."""
-        window, members = self.window, self._choice.members
+        window = self.window
+        members = self._choice.members
         slots = list(map(window.holders.at, seqs))
         if subscriber is not None:
             chosen = [members[subscriber.record.slot]] * len(seqs)
@@ -402,12 +428,14 @@ class QueueGroupDispatcher(Dispatcher):
         self, chosen: list[QueueMember], seqs: Sequence[int], frames: list[bytes], size: int, *, is_new: bool
     ) -> int:
         """Add each message to the output for its chosen member, and return the time."""
-        context, now_ns = self.context, self.context.monotonic_ns()
+        context = self.context
+        now_ns = context.monotonic_ns()
         delivery_frames_to([member.subscriber.frame_head for member in chosen], frames, context.output.parts)
         is_small = size <= SMALL_BYTES * len(frames)
         indexes: dict[Subscriber, list[int]] = {}  # for those whose own sequences and sizes must be recorded
         estimated: list[Subscriber] = []
-        for member in (receivers := dict.fromkeys(chosen)):
+        receivers = dict.fromkeys(chosen)
+        for member in receivers:
             if is_small and member.subscriber.receipts is None:
                 estimated.append(member.subscriber)
             else:
@@ -429,28 +457,37 @@ class QueueGroupDispatcher(Dispatcher):
     # ---- reports
 
     def progress(self) -> GroupProgress | None:
-        group, holders = self.window, self.window.holders
+        window = self.window
+        holders = window.holders
         holders.advance()
-        last, floor = holders.last, holders.floor
+        last = holders.last
+        floor = holders.floor
         self.schedule.forget_below(floor + 1)
-        assert group.reported_floor <= floor <= last
-        assert group.reported_last <= last
+        assert window.reported_floor <= floor <= last
+        assert window.reported_last <= last
         assert len(self._choice.members) <= len(self._present) <= len(self._members) == len(self.subscribers)
-        is_same = last == group.reported_last and floor == group.reported_floor
+
+        is_same_position = last == window.reported_last and floor == window.reported_floor
         tallies, lost = self._take_counts()
-        if is_same and not (group.acked or group.moved or tallies or lost):
+        if is_same_position and not (window.acked or window.moved or tallies or lost):
             return None
-        known = max(group.reported_last, floor)
+
+        # Each report continues from the previous one. Up to `known`, it lists only the acks and changes of holder.
+        # Above that, it lists the holder of every message.
+        known = max(window.reported_last, floor)
         acked: tuple[int, ...] = ()
         moved: tuple[tuple[int, int], ...] = ()
         if floor < known:  # otherwise the floor covers every message of the earlier reports
-            acked = tuple([seq for seq in group.acked if floor < seq <= known])
-            moved = tuple([(seq, slot) for seq in sorted(group.moved) if (slot := holders.at(seq))])
+            acked = tuple([seq for seq in window.acked if floor < seq <= known])
+            moved = tuple([(seq, slot) for seq in sorted(window.moved) if (slot := holders.at(seq))])
         sent = holders.slots_from(known + 1) if known < last else b""
-        group.reported_last, group.reported_floor = last, floor
-        group.acked.clear()
-        group.moved.clear()
-        return GroupProgress(self.key, last, floor, acked, moved, known + 1 if sent else 0, sent, tallies, lost)
+        first_sent = known + 1 if sent else 0
+
+        window.reported_last = last
+        window.reported_floor = floor
+        window.acked.clear()
+        window.moved.clear()
+        return GroupProgress(self.key, last, floor, acked, moved, first_sent, sent, tallies, lost)
 
     def close(self) -> None:
         super().close()

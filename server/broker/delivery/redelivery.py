@@ -51,7 +51,9 @@ class Redelivery:
     )  # fmt: skip
 
     def __init__(self, dispatcher: DispatcherPort, scheduler: Scheduler[Any], probes: Probes) -> None:
-        self._dispatcher, self._scheduler, self._probes = dispatcher, scheduler, probes
+        self._dispatcher = dispatcher
+        self._scheduler = scheduler
+        self._probes = probes
         self.retries: Retries | None = None
         self.resent = 0
         self.in_first_pass = False
@@ -69,10 +71,11 @@ class Redelivery:
 
     def start(self, start: StartReason, pages: Iterable[PendingPage], ack_waits_ns: dict[int, int]) -> None:
         """Schedule the messages that are already pending, given the ack wait of each slot."""
-        dispatcher, window = self._dispatcher, self._dispatcher.window
+        dispatcher = self._dispatcher
+        window = dispatcher.window
         now_ns = dispatcher.context.monotonic_ns()
         if start is not StartReason.SUBSCRIBED:
-            inherited = InheritedMessages(window.next_seq - 1, 0, now_ns + self._probes.timeout_ns)
+            inherited = InheritedMessages(window.next_seq - 1, reconnected_by_ns=now_ns + self._probes.timeout_ns)
         elif isinstance(dispatcher.record, QueueGroup) or window.held_by(0) > 1:
             inherited = InheritedMessages(window.next_seq - 1, interruptions=1)
         else:  # the trial of a single pending message delays no other
@@ -99,11 +102,13 @@ class Redelivery:
                 # Timestamps never decrease (B203), so a clock that was set back must not extend the wait.
                 published_ns = (min(time_ns + offset_ns, now_ns) for time_ns in times_ns)
                 sent_ns.update(zip(read_seqs, published_ns, strict=True))
-                if unread := unread[done:]:
+                unread = unread[done:]
+                if unread:
                     yield
             if dispatcher.record.delays:  # their promises decide, but overdue messages keep their order
-                promised = (seq for seq in seqs if stored_promise(dispatcher.record, seq))
-                sent_ns.update((seq, min(sent_ns[seq], long_past_ns)) for seq in promised)
+                for seq in seqs:
+                    if stored_promise(dispatcher.record, seq):
+                        sent_ns[seq] = min(sent_ns[seq], long_past_ns)
             due_ns = (max(sent_ns[seq] + waits_ns[slot], long_past_ns) for seq, slot in zip(seqs, slots, strict=True))
             dispatcher.schedule.add_each(zip(seqs, slots, due_ns, strict=True), FIRST_EPOCH)
             yield
@@ -132,7 +137,9 @@ class Redelivery:
             self.add_task(steps)
 
     def _recall(self, subscriber: Subscriber, undelivered: list[int]) -> Iterator[None]:
-        dispatcher, slot = self._dispatcher, subscriber.record.slot
+        """Make the messages that never reached the subscriber due at once, if it still holds them."""
+        dispatcher = self._dispatcher
+        slot = subscriber.record.slot
         for start in range(0, len(undelivered), RANGE_MAX):
             if dispatcher.subscribers.get(slot) is not subscriber:
                 return
@@ -167,11 +174,13 @@ class Redelivery:
 
         Return the time of the next step, or NEVER_NS if that waits for an event.
         """
-        dispatcher, retries = self._dispatcher, self.retries
+        dispatcher = self._dispatcher
+        retries = self.retries
         if role is not None:
             role.review(now_ns)
         while self._tasks:
-            if not next(self._tasks[0], True):
+            is_finished = next(self._tasks[0], True)  # a task yields None
+            if not is_finished:
                 return now_ns
             self._tasks.popleft()
         if dispatcher.is_congested():
@@ -183,21 +192,32 @@ class Redelivery:
             retries.trials.begin(subscriber, seqs, done)
             return now_ns
         if dispatcher.is_paused():
-            self._paused_until_ns = due_ns = NEVER_NS
+            self._paused_until_ns = NEVER_NS
+            due_ns = NEVER_NS
         else:
             self._paused_until_ns = min(self._paused_until_ns, now_ns)
-            if due := dispatcher.schedule.take_due(now_ns, by_deadline=not isinstance(dispatcher.record, QueueGroup)):
+            is_plain = not isinstance(dispatcher.record, QueueGroup)
+            if due := dispatcher.schedule.take_due(now_ns, by_deadline=is_plain):
                 self._handle_due(due, now_ns, role)
             due_ns = dispatcher.schedule.next_due_ns
         if retries is not None:
             retries.trials.note_next_due(due_ns)
             due_ns = min(due_ns, retries.trials.next_step_ns(now_ns))
-        if self.in_first_pass or role is not None:  # with a role, no new message may overtake any that is due (B481)
-            self._first_pass_ns = min(self._first_pass_ns if role is None else NEVER_NS, now_ns + SLACK_NS)
-            self.in_first_pass = due_ns <= self._first_pass_ns
+
+        if self.in_first_pass or role is not None:
+            self._review_first_pass(due_ns, now_ns, role)
         return due_ns
 
+    def _review_first_pass(self, due_ns: int, now_ns: int, role: ActiveRole | None) -> None:
+        """Decide whether new messages must wait for the next redelivery, which is due at `due_ns`."""
+        if role is not None:  # with `single_active`, no new message may overtake any that is due (B481)
+            self._first_pass_ns = now_ns + SLACK_NS
+        else:
+            self._first_pass_ns = min(self._first_pass_ns, now_ns + SLACK_NS)
+        self.in_first_pass = due_ns <= self._first_pass_ns
+
     def _handle_due(self, due: list[Deadline], now_ns: int, role: ActiveRole | None) -> None:
+        """Redeliver the `due` messages, unless a retry rule keeps them or the active queue member is replaced."""
         retries = self.retries
         if retries is not None:
             due = retries.classify(due, now_ns)
@@ -205,22 +225,29 @@ class Redelivery:
         if role is not None and (retries is None or not retries.is_confirming) and role.replace_if_silent(now_ns):
             self._dispatcher.schedule.add_each(due)
         elif due:
-            self._dispatcher.schedule.add_each(due[self._send(due, now_ns) :])  # unread ones keep their deadlines
+            done = self._send(due, now_ns)
+            self._dispatcher.schedule.add_each(due[done:])  # unread ones keep their deadlines
 
     def _send(self, due: list[Deadline], now_ns: int, subscriber: Subscriber | None = None) -> int:
         """Redeliver as many `due` messages as one step can read (B271) with a new deadline, and return how many."""
-        dispatcher, counts, waits_ns = self._dispatcher, self._dispatcher.window.counts, {}
+        dispatcher = self._dispatcher
+        counts = dispatcher.window.counts
         done, seqs, messages = dispatcher.read_pending([seq for seq, _, _ in due])
         frames: list[bytes] = []
         for seq, message in zip(seqs, messages, strict=True):
-            count = counts[seq] = counts.get(seq, 0) % COUNT_MAX + 1
+            count = counts.get(seq, 0) % COUNT_MAX + 1
+            counts[seq] = count
             frames.append(redelivered(message, count))
         receivers = dispatcher.resend(seqs, frames, subscriber) if frames else []
         self.resent += len(frames)
         dispatcher.context.resent(frames)
+
+        waits_ns: dict[int, int] = {}
         if self.retries is not None:
-            waits_ns = {seq: self.retries.sent(seq, one, now_ns) for seq, one in zip(seqs, receivers, strict=True)}
-            self.retries.acquit(seq for seq, _, _ in due[:done] if seq not in waits_ns)
+            for seq, receiver in zip(seqs, receivers, strict=True):
+                waits_ns[seq] = self.retries.sent(seq, receiver, now_ns)
+            unsent = (seq for seq, _, _ in due[:done] if seq not in waits_ns)
+            self.retries.acquit(unsent)
         dispatcher.schedule.add_each(self._next_deadlines(due[:done], waits_ns, now_ns))
         return done
 
@@ -230,14 +257,17 @@ class Redelivery:
         A message resent to the same subscriber stays on its periodic schedule (B260), which a pause restarts. One sent
         to another queue member is due after that member's ack wait (B310). `waits_ns` overrides both rules.
         """
-        holder_of, subscribers = self._dispatcher.window.holder_of, self._dispatcher.subscribers
+        holder_of = self._dispatcher.window.holder_of
+        subscribers = self._dispatcher.subscribers
         resumed_ns = min(self._paused_until_ns, now_ns)
-        for seq, former, due_ns in due:
+        for seq, former_slot, due_ns in due:
             if (slot := holder_of(seq)) is None:
                 continue
             if slot not in subscribers:  # it is unreadable, and its holder is joining or leaving
                 yield seq, slot, now_ns + TRANSFER_NS
-            elif waits_ns.get(seq) or slot != former:
-                yield seq, slot, now_ns + (waits_ns.get(seq) or subscribers[slot].ack_wait_ns)
+            elif wait_ns := waits_ns.get(seq):
+                yield seq, slot, now_ns + wait_ns
+            elif slot != former_slot:
+                yield seq, slot, now_ns + subscribers[slot].ack_wait_ns
             else:
                 yield seq, slot, next_periodic_deadline(max(due_ns, resumed_ns), subscribers[slot].ack_wait_ns, now_ns)

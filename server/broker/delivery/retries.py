@@ -42,9 +42,14 @@ class Retries:
     """The retry rules of one dispatcher, created when they are first needed. Each call does bounded work."""
 
     def __init__(self, dispatcher: DispatcherPort, inherited: InheritedMessages) -> None:
-        self._dispatcher, context = dispatcher, dispatcher.context
-        self._schedule, self._window, self._subscribers = dispatcher.schedule, dispatcher.window, dispatcher.subscribers
-        self._probes, self._monotonic_ns = context.probes, context.monotonic_ns
+        context = dispatcher.context
+        self._dispatcher = dispatcher
+        self._schedule = dispatcher.schedule
+        self._window = dispatcher.window
+        self._subscribers = dispatcher.subscribers
+        self._probes = context.probes
+        self._monotonic_ns = context.monotonic_ns
+
         self._inherited = inherited
         self.pending = PendingMessages(dispatcher.record, dispatcher.window.counts)
         self.promises = Promises(dispatcher, context, inherited.reconnected_by_ns)
@@ -79,38 +84,53 @@ class Retries:
     def classify(self, due: list[Deadline], now_ns: int) -> list[Deadline]:
         """Return the due messages to redeliver now. The others are rescheduled, parked or given up."""
         later: list[Deadline] = []
-        due = [
-            deadline
-            for deadline in self._dead_lettering.give_up_terminated(due, now_ns)
-            if self._judge(deadline, now_ns, later) and self._is_due(deadline, now_ns, later)
-        ]
+        ready: list[Deadline] = []
+        for deadline in self._dead_lettering.give_up_terminated(due, now_ns):
+            if not self._judge(deadline, now_ns, later):
+                continue
+            if self._is_due(deadline, now_ns, later):
+                ready.append(deadline)
         self._schedule.add_each(later)
-        limit, histories = self._dispatcher.limits.max_deliveries, self.pending.histories
-        if exhausted := [seq for seq, _, _ in due if 0 < limit <= histories[seq].attempts]:
+
+        limit = self._dispatcher.limits.max_deliveries
+        histories = self.pending.histories
+        exhausted = [seq for seq, _, _ in ready if 0 < limit <= histories[seq].attempts]
+        if exhausted:
             self.acquit(exhausted)
             kept, unread = self._dead_lettering.give_up(exhausted, now_ns)
-            end = bisect_left(due, (unread[0],)) if unread else len(due)
-            self._schedule.add_each(due[end:])  # an unread message may be redelivered, so none may overtake it
+            end = bisect_left(ready, (unread[0],)) if unread else len(ready)
+            self._schedule.add_each(ready[end:])  # an unread message may be redelivered, so none may overtake it
             given_up = set(exhausted).difference(kept)
-            due = [deadline for deadline in due[:end] if deadline[0] not in given_up]
-        return self.trials.park(due)
+            ready = [deadline for deadline in ready[:end] if deadline[0] not in given_up]
+
+        return self.trials.park(ready)
 
     def _judge(self, deadline: Deadline, now_ns: int, later: list[Deadline]) -> bool:
         """Make a message DUE, and count the outcome of its delivery. Return False if that is not known yet."""
-        (seq, slot, due_ns), pending = deadline, self.pending
-        subscriber, is_tracked = self._subscribers.get(slot), seq in pending.histories
-        history = pending.history_of(seq, slot, due_ns - (0 if subscriber is None else subscriber.ack_wait_ns))
+        seq, slot, due_ns = deadline
+        pending = self.pending
+        subscriber = self._subscribers.get(slot)
+        is_tracked = seq in pending.histories
+        sent_ns = due_ns if subscriber is None else due_ns - subscriber.ack_wait_ns
+        history = pending.history_of(seq, slot, sent_ns)
+
         if history.state is not PendingState.IN_FLIGHT:
             pending.enter(history, PendingState.DUE)
         elif seq <= self._inherited.last_seq and not is_tracked:
             self._inherit(seq, slot)
         elif subscriber is None or not self._is_judging:
             pending.failed(seq, is_attempt=False)
-        elif (restarted_ns := self._buffer_of(subscriber).restarted_until_ns(history)) > min(due_ns, now_ns) + SLACK_NS:
-            later.append((seq, slot, restarted_ns))  # even if that has passed, so that older messages are judged first
-            self._buffer_of(subscriber).note_expired(seq, now_ns)  # a newer message ahead of it is not the oldest
         else:
-            self._expire(deadline, history, subscriber, now_ns)
+            buffer = self._buffer_of(subscriber)
+            restarted_until_ns = buffer.restarted_until_ns(history)
+            if restarted_until_ns > min(due_ns, now_ns) + SLACK_NS:
+                # An ack has restarted the ack wait (B458). The message is rescheduled even if the new deadline has
+                # passed, so that older messages are judged first.
+                later.append((seq, slot, restarted_until_ns))
+                buffer.note_expired(seq, now_ns)  # a newer message ahead of it is not the oldest
+            else:
+                self._expire(deadline, history, subscriber, now_ns)
+
         if history.state is PendingState.DUE:
             self.trials.end(seq, slot)
         return history.state is PendingState.DUE
@@ -122,11 +142,15 @@ class Retries:
             self._interrupt(seq, slot, interruptions=self._inherited.interruptions, is_recent=False)
 
     def _expire(self, deadline: Deadline, history: DeliveryHistory, subscriber: Subscriber, now_ns: int) -> None:
-        (seq, slot, due_ns), probes, buffer = deadline, self._probes, self._buffer_of(subscriber)
+        """Judge a delivery whose ack wait has expired, or make it UNCONFIRMED until the subscriber responds."""
+        seq, slot, due_ns = deadline
+        probes = self._probes
+        buffer = self._buffer_of(subscriber)
         has_arrived = probes.has_arrived(subscriber, history.sent_ns, MERGE_NS)
         if (failed_ns := subscriber.contact.failed_ns) is not None:
             is_attempt = has_arrived and self.trials.suspect_of(subscriber) == seq
-            self._interrupt(seq, slot, is_attempt=is_attempt, interruptions=history.sent_ns - MERGE_NS < failed_ns)
+            was_sent_before_failure = history.sent_ns - MERGE_NS < failed_ns
+            self._interrupt(seq, slot, is_attempt=is_attempt, interruptions=int(was_sent_before_failure))
         elif not has_arrived:
             self.pending.lost(seq, slot)
         elif subscriber in self._unconfirmed or not subscriber.has_outlived(history.sent_ns, due_ns - SLACK_NS):
@@ -139,12 +163,15 @@ class Retries:
                 self.trials.lift_width()
             has_limit = self._dispatcher.limits.max_deliveries > 0
             search = partial(self._may_hold_older, subscriber, deadline, now_ns)
-            self.pending.failed(seq, is_attempt=has_limit and buffer.is_attempt(seq, history, now_ns, search))
+            is_attempt = has_limit and buffer.is_attempt(seq, history, now_ns, search)
+            self.pending.failed(seq, is_attempt=is_attempt)
         buffer.note_expired(seq, now_ns)
 
     def _may_hold_older(self, subscriber: Subscriber, deadline: Deadline, now_ns: int) -> bool:
         """Return whether a backoff ended the ack wait early, and the subscriber may have an older message in flight."""
-        (seq, slot, due_ns), holder_of, histories = deadline, self._window.holder_of, self.pending.histories
+        seq, slot, due_ns = deadline
+        holder_of = self._window.holder_of
+        histories = self.pending.histories
         if due_ns >= histories[seq].sent_ns + subscriber.ack_wait_ns:
             return False
         for other in islice(self._dispatcher.pending_seqs(), SEARCH_MAX):
@@ -157,41 +184,64 @@ class Retries:
     def _interrupt(
         self, seq: int, slot: int, *, is_attempt: bool = False, interruptions: int, is_recent: bool = True
     ) -> None:
-        interruptions = interruptions if self._dispatcher.limits.max_deliveries else 0
-        if is_attempt or (interruptions and is_recent and not self.pending.histories[seq].is_suspect):
+        """Make a message DUE in `slot`, after its subscriber has left or become unreachable.
+
+        `is_recent` is false for an inherited message, for which the time of the interruption is unknown.
+        """
+        if not self._dispatcher.limits.max_deliveries:
+            interruptions = 0
+
+        history = self.pending.histories[seq]
+        adds_suspicion = interruptions > 0 and is_recent and not history.is_suspect
+        if is_attempt or adds_suspicion:
             self.pending.blame(seq, self._monotonic_ns())
+
         self.pending.lost(seq, slot, is_attempt=is_attempt, interruptions=interruptions)
-        if self.pending.histories[seq].is_suspect:
+        if history.is_suspect:
             self.trials.narrow()
 
     def _is_due(self, deadline: Deadline, now_ns: int, later: list[Deadline]) -> bool:
         """Return whether no promise covers a DUE message. Otherwise delay it."""
-        (seq, slot, _), dispatcher = deadline, self._dispatcher
-        promise, history = self.promises.get(seq), self.pending.histories[seq]
-        if promise is None or promise.until_ns <= now_ns + SLACK_NS or seq < dispatcher.channel.first_seq:
+        seq, slot, _ = deadline
+        dispatcher = self._dispatcher
+        promise = self.promises.get(seq)
+        history = self.pending.histories[seq]
+        if promise is None or promise.until_ns <= now_ns + SLACK_NS:
             return True
+        if seq < dispatcher.channel.first_seq:
+            return True  # a limit or a purge has removed the message, which ends its delay (B462)
         if promise.reason is PromiseReason.NAK and 0 < dispatcher.limits.max_deliveries <= history.attempts:
             return True  # it is given up at once (B462)
         if promise.reason is PromiseReason.BACKOFF and (holder := dispatcher.subscribers.get(slot)) is not None:
             latest_ns = now_ns + max((holder.ack_wait_ns, *dispatcher.limits.redelivery_backoff_ns))
             if promise.until_ns > latest_ns:  # the operator has shortened the backoff (B275)
-                self.promises.set(seq, promise := Promise(PromiseReason.BACKOFF, latest_ns))
+                promise = Promise(PromiseReason.BACKOFF, latest_ns)
+                self.promises.set(seq, promise)
+
         self.pending.enter(history, PendingState.DELAYED)
         later.append((seq, slot, promise.until_ns))
         return False
 
     def sent(self, seq: int, subscriber: Subscriber, now_ns: int) -> int:
         """Record a redelivery, and return its ack wait, or 0 if the message stays on its periodic schedule (B260)."""
-        limits, ack_wait_ns = self._dispatcher.limits, subscriber.ack_wait_ns
+        limits = self._dispatcher.limits
+        ack_wait_ns = subscriber.ack_wait_ns
         followed_by = self._buffer_of(subscriber).note_redelivered(seq, subscriber.new_below, now_ns)
         history = self.pending.sent(seq, subscriber.record.slot, followed_by, now_ns)
-        wait_ns = backoff_ns(limits.redelivery_backoff_ns, self._window.counts[seq] * history.has_failed)
-        was_promised = self.promises.get(seq) is not None  # its deadline may be earlier than the promised time
+
+        # A backoff applies only once a live subscriber has failed to process the message (B275).
+        redeliveries = self._window.counts[seq] if history.has_failed else 0
+        wait_ns = backoff_ns(limits.redelivery_backoff_ns, redeliveries)
+        was_promised = self.promises.get(seq) is not None
         self.promises.set(seq, Promise(PromiseReason.BACKOFF, now_ns + wait_ns) if wait_ns else None)
         is_last = history.attempts + 1 == limits.max_deliveries
         if limits.max_deliveries and (is_last or history.is_suspect or not wait_ns):
             return ack_wait_ns
-        return min(wait_ns or was_promised * ack_wait_ns, ack_wait_ns)
+        if wait_ns:
+            return min(wait_ns, ack_wait_ns)  # a longer backoff continues after the delivery is judged
+        if was_promised:
+            return ack_wait_ns  # its previous deadline may be earlier than the promised time
+        return 0
 
     def acquit(self, seqs: Iterable[int]) -> None:
         """Clear the suspicion of DUE messages that will not be sent, so that they do not block the others."""
@@ -217,10 +267,12 @@ class Retries:
     def _restore(self, subscriber: Subscriber) -> Iterator[None]:
         deadlines = self._unconfirmed.pop(subscriber, [])
         for start in range(0, len(deadlines), RANGE_MAX):
-            step = sorted(deadlines[start : start + RANGE_MAX])
-            self._schedule.add_each(
-                one for one in step if self.pending.leave(one[:1], PendingState.UNCONFIRMED, PendingState.IN_FLIGHT)
-            )
+            restored = []
+            for deadline in sorted(deadlines[start : start + RANGE_MAX]):
+                seq, _, _ = deadline
+                if self.pending.leave([seq], PendingState.UNCONFIRMED, PendingState.IN_FLIGHT):
+                    restored.append(deadline)
+            self._schedule.add_each(restored)
             yield
 
     def left(self, subscriber: Subscriber, *, is_clean: bool) -> None:
@@ -230,7 +282,9 @@ class Retries:
         """
         self._unconfirmed.pop(subscriber, None)
         self._buffers.pop(subscriber, None)
-        history = self.pending.histories.get(seq := self.trials.left(subscriber))
+
+        seq = self.trials.left(subscriber)
+        history = self.pending.histories.get(seq)
         if history is not None and history.state < PendingState.DUE:
             has_arrived = self._probes.has_arrived(subscriber, history.sent_ns, MERGE_NS)
             is_attempt = has_arrived and not (is_clean and _may_be_scaled_down(subscriber, history))
@@ -240,7 +294,8 @@ class Retries:
         """Record that messages of departed queue members moved to `slots`. Those in flight count as interrupted."""
         for seq, slot in zip(seqs, slots, strict=True):
             history = self.pending.history_of(seq, slot, LONG_AGO_NS)
-            self._interrupt(seq, slot, interruptions=history.state < PendingState.DUE)
+            was_in_flight = history.state < PendingState.DUE
+            self._interrupt(seq, slot, interruptions=int(was_in_flight))
         self.promises.end(seqs, PromiseReason.IN_PROGRESS)
 
     def undelivered(self, seqs: list[int], slot: int) -> list[int]:
@@ -254,7 +309,8 @@ class Retries:
 
     def acked_by_other(self, seq: int, slot: int) -> None:
         """Note that the queue member in `slot` had a message pending until another one acknowledged it (B248)."""
-        holder, history = self._subscribers.get(slot), self.pending.histories.get(seq)
+        holder = self._subscribers.get(slot)
+        history = self.pending.histories.get(seq)
         if holder is not None and (history is None or history.state is PendingState.IN_FLIGHT):
             self._buffer_of(holder).note_expired(seq, self._monotonic_ns())
 
@@ -271,21 +327,24 @@ class Retries:
     def extend(self, holder: Subscriber, seqs: list[int], now_ns: int) -> None:
         """Restart the ack wait of the ascending `seqs` (B461). A late request does not undo a NAK or a terminate."""
         seqs = [seq for seq in seqs if not (self._dead_lettering.is_terminated(seq) or self._is_rejected(seq))]
+        if not seqs:
+            return
+
+        due_ns = now_ns + holder.ack_wait_ns
         for seq in seqs:
-            self.pending.extended(self.pending.history_of(seq, holder.record.slot, now_ns), now_ns)
-            self.promises.set(
-                seq, Promise(PromiseReason.IN_PROGRESS, now_ns + holder.ack_wait_ns, holder.record.ack_inbox)
-            )
-        if seqs:
-            self._buffer_of(holder).note_working(seqs[0], self.pending.histories[seqs[0]], now_ns)
-            self._schedule.postpone(seqs, now_ns + holder.ack_wait_ns)
+            history = self.pending.history_of(seq, holder.record.slot, now_ns)
+            self.pending.extended(history, now_ns)
+            self.promises.set(seq, Promise(PromiseReason.IN_PROGRESS, due_ns, holder.record.ack_inbox))
+        self._buffer_of(holder).note_working(seqs[0], self.pending.histories[seqs[0]], now_ns)
+        self._schedule.postpone(seqs, due_ns)
 
     def reject(self, holder: Subscriber, seq: int, delay_ns: int, now_ns: int) -> None:
         """Count a NAK as an attempt, and make the message due after `delay_ns` unless that was its last (B462)."""
         if self._dead_lettering.is_terminated(seq):
             return
         self.pending.history_of(seq, holder.record.slot, now_ns)
-        self.pending.failed(seq, is_attempt=self._dispatcher.limits.max_deliveries > 0 and not self._is_rejected(seq))
+        is_attempt = self._dispatcher.limits.max_deliveries > 0 and not self._is_rejected(seq)
+        self.pending.failed(seq, is_attempt=is_attempt)
         self.trials.end(seq, holder.record.slot)
         self.promises.set(seq, Promise(PromiseReason.NAK, now_ns + delay_ns) if delay_ns else None)
         self._schedule.postpone([seq], now_ns)
@@ -306,7 +365,8 @@ class Retries:
 
     def take_removed(self) -> range:
         """Return the sequences in the window that a limit or a purge has removed since the last call."""
-        window, first_seq = self._window, self._dispatcher.channel.first_seq
+        window = self._window
+        first_seq = self._dispatcher.channel.first_seq
         seqs = range(max(window.oldest, self._stored_from), min(first_seq, window.next_seq))
         self._stored_from = first_seq
         return seqs

@@ -35,9 +35,16 @@ class DeliveryRouter:
         """`note_activity` is called with the ID of a channel when one of its subscriptions ends."""
         self.context = context
         self._note_activity = note_activity
-        self.state, self._channels, self._offline_counts = state, context.channels, context.channels.offline_counts
-        self._parser, self._batches, self._progress = parser, context.batches, context.progress
-        self._scheduler, self._probes, self._reservations = context.scheduler, context.probes, context.reservations
+        self.state = state
+        self._parser = parser
+        self._channels = context.channels
+        self._offline_counts = context.channels.offline_counts
+        self._batches = context.batches
+        self._progress = context.progress
+        self._scheduler = context.scheduler
+        self._probes = context.probes
+        self._reservations = context.reservations
+
         self.dispatchers: dict[int, Dispatcher] = {}
         """The dispatchers by subscription ID or queue group ID."""
         self._by_subscription: dict[int, tuple[Subscriber, Dispatcher]] = {}
@@ -146,8 +153,11 @@ class DeliveryRouter:
         for subscriber, dispatcher in filter(None, map(self._by_subscription.get, subscription_ids)):
             if type(dispatcher) is QueueGroupDispatcher:
                 leaving.setdefault(dispatcher, []).append(subscriber.record.slot)
-        left = {dispatcher: dispatcher.orphaned_count(slots) for dispatcher, slots in leaving.items() if len(slots) > 1}
-        return [dispatcher for dispatcher in left if left[dispatcher]] if sum(left.values()) > REASSIGNED_MAX else []
+
+        orphaned = {group: group.orphaned_count(slots) for group, slots in leaving.items() if len(slots) > 1}
+        if sum(orphaned.values()) <= REASSIGNED_MAX:
+            return []
+        return [group for group, count in orphaned.items() if count]
 
     def reassign_early(
         self, dispatchers: list[QueueGroupDispatcher], closing: Collection[str]
@@ -161,7 +171,8 @@ class DeliveryRouter:
         for dispatcher in dispatchers:
             steps = dispatcher.reassign_early(closing)
             while self.dispatchers.get(dispatcher.key) is dispatcher and not self._scheduler.is_stopped:
-                if next(steps, True):
+                is_finished = next(steps, True)  # a step yields None
+                if is_finished:
                     break
                 self._progress.hurry(dispatcher)
                 yield acknowledgement(dispatcher.record, [])
@@ -240,16 +251,21 @@ class DeliveryRouter:
         is_first = True
         waiting = deque(self._by_channel.get(channel_id, {}).values())
         while waiting:
-            dispatcher, budget = waiting.popleft(), STEP_MAX_BYTES
+            dispatcher = waiting.popleft()
+            budget = STEP_MAX_BYTES
             while budget > 0:
                 if not is_first:
                     yield
                     if not self._is_current(dispatcher):
                         break
                 is_first = False
-                if not (messages := dispatcher.deliver()):
+
+                messages = dispatcher.deliver()
+                if not messages:
                     break
-                if dispatcher.window.next_seq > (last := dispatcher.channel.deliverable_seq):
+                last = dispatcher.channel.deliverable_seq
+                if dispatcher.window.next_seq > last:
+                    # These are the channel's newest messages, so others that are caught up can share the read.
                     if waiting:
                         fan_out(self.context, waiting, last, messages)
                     break
@@ -257,21 +273,28 @@ class DeliveryRouter:
 
     def handle_acks(self, touched: dict[AckWindow, list[int]]) -> None:
         """Schedule progress and further deliveries, given the newly acked sequences of each ack window (B232, B249)."""
-        now_ns, probes, changed = self.context.monotonic_ns(), self.context.probes, self._progress.changed
+        now_ns = self.context.monotonic_ns()
+        probes = self.context.probes
+        changed = self._progress.changed
         behind: dict[int, Dispatcher] = {}
         for window, seqs in touched.items():
             if (online := self._by_subscription.get(window.subscription_id)) is None:
                 continue
             subscriber, dispatcher = online
-            dispatcher.acks += (count := len(seqs))
+
+            count = len(seqs)
+            dispatcher.acks += count
             subscriber.acks += count
             subscriber.last_acked = seqs[-1]
             probes.note_active(subscriber, now_ns)
-            if (retries := dispatcher.redelivery.retries) is not None and retries.acked(subscriber, seqs, now_ns):
+
+            retries = dispatcher.redelivery.retries
+            if retries is not None and retries.acked(subscriber, seqs, now_ns):
                 dispatcher.reconsider(subscriber)
                 self._scheduler.wake(dispatcher)
             changed[dispatcher.key] = dispatcher
-            next_seq, channel = dispatcher.window.next_seq, dispatcher.channel
+            next_seq = dispatcher.window.next_seq
+            channel = dispatcher.channel
             if next_seq <= channel.last_seq and next_seq <= channel.deliverable_seq:  # the first test saves a call
                 behind[dispatcher.key] = dispatcher
         for dispatcher in behind.values():
@@ -284,12 +307,15 @@ class DeliveryRouter:
             return ack_floor(record)
         if type(dispatcher) is QueueGroupDispatcher:
             dispatcher.window.holders.advance()
-        if (floor := dispatcher.window.oldest - 1) > ack_floor(record):
+        floor = dispatcher.window.oldest - 1
+        if floor > ack_floor(record):
             self._progress.hurry(dispatcher)
         return floor
 
     def last_sent(self, record: Record) -> int:
-        dispatcher = self.dispatchers.get(record.group_id if isinstance(record, QueueGroup) else record.subscription_id)
+        """Return the last sequence that a consumer was sent, even if that is not replicated yet."""
+        key = record.group_id if isinstance(record, QueueGroup) else record.subscription_id
+        dispatcher = self.dispatchers.get(key)
         if dispatcher is not None:
             return dispatcher.window.next_seq - 1
         return record.holders.last if isinstance(record, QueueGroup) else record.last_sent
@@ -321,8 +347,12 @@ class DeliveryRouter:
     def _add(self, record: Subscription, live: LiveChannel, start: StartReason) -> Dispatcher:
         """Start delivery and ack handling for a subscription, and return its dispatcher."""
         assert record.subscription_id not in self._by_subscription
-        context, state = self.context, self.state
-        channel, key = state.channels_by_id[record.channel_id], group_key(record)
+        context = self.context
+        state = self.state
+        channel = state.channels_by_id[record.channel_id]
+
+        # The members of a queue group share a dispatcher, which is created for the first of them.
+        key = group_key(record)
         dispatcher: Dispatcher | None = self._groups.get(key)
         is_first = dispatcher is None
         if dispatcher is None:
@@ -340,7 +370,9 @@ class DeliveryRouter:
         subscriber = self._probes.add(record, state.clients[record.client_id], dispatcher, is_new=is_new)
         subscriber.new_below = 0 if is_new else dispatcher.window.next_seq
         self._by_subscription[record.subscription_id] = (subscriber, dispatcher)
-        self._parser.add_window(record.ack_inbox.encode(), dispatcher.join(subscriber, start if is_first else None))
+
+        window = dispatcher.join(subscriber, start if is_first else None)
+        self._parser.add_window(record.ack_inbox.encode(), window)
         self._scheduler.wake(dispatcher)
         return dispatcher
 

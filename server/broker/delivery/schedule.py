@@ -39,7 +39,10 @@ Entry = tuple[int, int, int, int, Sequence[int], Sequence[int]]
 
 def backoff_ns(backoff: Sequence[int], count: int) -> int:
     """Return the backoff after a message's `count`-th redelivery, or 0 if the ack wait applies instead (B275)."""
-    return max(backoff[min(count, len(backoff)) - 1], BACKOFF_MIN_NS) if backoff and count else 0
+    if not backoff or not count:
+        return 0
+    index = min(count, len(backoff)) - 1  # the last delay repeats
+    return max(backoff[index], BACKOFF_MIN_NS)
 
 
 def next_periodic_deadline(due_ns: int, ack_wait_ns: int, now_ns: int) -> int:
@@ -77,24 +80,29 @@ class Schedule:
 
     def extend(self, first: int, last: int, due_ns: int, oldest: int) -> None:
         """Schedule a plain subscription's new messages `first..last`. `oldest` is its oldest pending sequence."""
-        newest = self._newest
-        if newest is not None and newest[1] >= oldest:
-            if newest[1] + 1 == first and due_ns < newest[3]:
-                self._newest = newest[0], last, due_ns, newest[3]
-                return
-            self._close_newest()
-            self.forget_below(oldest)
+        if self._newest is not None:
+            newest_first, newest_last, _, merge_until_ns = self._newest
+            if newest_last >= oldest:  # otherwise the whole range is acknowledged, and is simply replaced
+                if newest_last + 1 == first and due_ns < merge_until_ns:
+                    self._newest = newest_first, last, due_ns, merge_until_ns
+                    return
+                self._close_newest()
+                self.forget_below(oldest)
         self._newest = first, last, due_ns, due_ns + MERGE_NS
 
     def _close_newest(self) -> None:
         if self._newest is not None:
-            (first, last, due_ns, _), self._newest = self._newest, None
-            self.add(due_ns, range(first, last + 1), bytes(last + 1 - first), FIRST_EPOCH)
+            first, last, due_ns, _ = self._newest
+            self._newest = None
+            slots = bytes(last + 1 - first)  # a plain subscription holds all its messages in slot 0
+            self.add(due_ns, range(first, last + 1), slots, FIRST_EPOCH)
 
     def add(self, due_ns: int, seqs: Sequence[int], slots: Sequence[int], epoch: int | None = None) -> None:
         """Schedule the ascending `seqs`, which have no deadline, for `due_ns`. `slots` gives the holder of each."""
+        if epoch is None:
+            epoch = self._epoch
         self._number += 1
-        self._entries.push((due_ns, seqs[0], self._number, self._epoch if epoch is None else epoch, seqs, slots))
+        self._entries.push((due_ns, seqs[0], self._number, epoch, seqs, slots))
 
     def add_each(self, deadlines: Iterable[Deadline], epoch: int | None = None) -> None:
         """Schedule messages that may have different deadlines. They must be in ascending sequence order."""
@@ -109,8 +117,11 @@ class Schedule:
         """Schedule those of the ascending `seqs` that are pending, and replace the deadlines that they may have."""
         if not seqs:
             return
-        holder_of, valid_from = self._window.holder_of, self._valid_from
-        for _ in range(min(2 * len(seqs), len(valid_from))):  # forget some messages that are no longer pending
+        holder_of = self._window.holder_of
+        valid_from = self._valid_from
+
+        # Acks do not clean up `valid_from`, so each call checks twice as many items as it adds.
+        for _ in range(min(2 * len(seqs), len(valid_from))):
             seq, epoch = valid_from.popitem(last=False)
             if holder_of(seq) is not None:
                 valid_from[seq] = epoch
@@ -134,13 +145,20 @@ class Schedule:
         """
         self._close_newest()
         self.forget_below(self._window.oldest)
-        holder_of, valid_from, slot_valid_from = self._window.holder_of, self._valid_from, self._slot_valid_from.get
+
+        holder_of = self._window.holder_of
+        valid_from = self._valid_from
+        slot_valid_from = self._slot_valid_from.get
         due: list[Deadline] = []
         left = RANGE_MAX
-        while left and (entry := self._entries.peek()) is not None and entry[0] <= now_ns + SLACK_NS:
-            if by_deadline and due and entry[1] < due[-1][0]:
+        while left and (entry := self._entries.peek()) is not None:
+            due_ns, first_seq, _, epoch, seqs, slots = entry
+            if due_ns > now_ns + SLACK_NS:
                 break
-            due_ns, _, _, epoch, seqs, slots = self._entries.pop()
+            if by_deadline and due and first_seq < due[-1][0]:
+                break
+
+            self._entries.pop()
             if len(seqs) > left:
                 self.add(due_ns, seqs[left:], slots[left:], epoch)
                 seqs = seqs[:left]
@@ -167,8 +185,11 @@ class Schedule:
     def next_due_ns(self) -> int:
         """The earliest deadline, or NEVER_NS. It can be too early, because the deadline may be invalid."""
         entry = self._entries.peek()
-        return min(NEVER_NS if entry is None else entry[0], NEVER_NS if self._newest is None else self._newest[2])
+        heap_due_ns = NEVER_NS if entry is None else entry[0]
+        newest_due_ns = NEVER_NS if self._newest is None else self._newest[2]
+        return min(heap_due_ns, newest_due_ns)
 
 
 def _is_pending(window: Window, entry: Entry) -> bool:
-    return window.is_any_pending(entry[1], entry[4][-1])
+    _, first_seq, _, _, seqs, _ = entry
+    return window.is_any_pending(first_seq, seqs[-1])

@@ -165,7 +165,8 @@ class Scheduler(Generic[S]):
 
         All such calls share one time slice. Once that is over, the dispatcher waits in the background queue instead.
         """
-        clock, output = self.shell.monotonic_ns, self.shell.output
+        clock = self.shell.monotonic_ns
+        output = self.shell.output
         if self._serve_now_until_ns is None:
             self._serve_now_until_ns = clock() + TIME_SLICE_NS
             self._run_soon()
@@ -199,10 +200,12 @@ class Scheduler(Generic[S]):
             self._run_soon()
 
     def _run_acked_slice(self) -> None:
-        acked, clock = self._acked, self.shell.monotonic_ns
+        acked = self._acked
+        clock = self.shell.monotonic_ns
         end_ns = clock() + TIME_SLICE_NS
         while self.can_send():
-            acked.popitem(last=False)[1].deliver()
+            _, dispatcher = acked.popitem(last=False)
+            dispatcher.deliver()
             if not acked or clock() >= end_ns:
                 return
 
@@ -210,8 +213,10 @@ class Scheduler(Generic[S]):
         now_ns = self.shell.monotonic_ns()
         end_ns = now_ns + max(now_ns - self._background_paused_ns, BACKGROUND_MIN_NS)
         while self._background and self.can_send() and now_ns < end_ns:
-            self._background.popitem(last=False)[1].serve()
-            self._background_paused_ns = now_ns = self.shell.monotonic_ns()
+            _, dispatcher = self._background.popitem(last=False)
+            dispatcher.serve()
+            now_ns = self.shell.monotonic_ns()
+            self._background_paused_ns = now_ns
             yield
 
     def _run_soon(self) -> None:

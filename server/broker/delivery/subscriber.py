@@ -116,7 +116,8 @@ class Subscriber:
     @property
     def is_absent(self) -> bool:
         """Whether the client is failing, and a delivery has bounced since the subscriber's last sign of life."""
-        contact, receipts = self.contact, self.receipts
+        contact = self.contact
+        receipts = self.receipts
         if contact.failed_ns is None or receipts is None:
             return False
         return receipts.has_bounced and receipts.answers == contact.answers
@@ -136,8 +137,9 @@ class Subscriber:
 
         A single-threaded client may still be busy with another subscription when it answers an older probe.
         """
-        contact = self.contact
-        return self.active_ns >= due_ns or (contact.answered_ns >= due_ns and contact.read_until_ns >= sent_ns)
+        if self.active_ns >= due_ns:
+            return True
+        return self.contact.answered_ns >= due_ns and self.contact.read_until_ns >= sent_ns
 
 
 @dataclass(slots=True)

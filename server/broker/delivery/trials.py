@@ -32,8 +32,13 @@ class Trials:
     def __init__(
         self, dispatcher: DispatcherPort, pending: PendingMessages, probes: Probes, reservations: Reservations
     ) -> None:
-        self._dispatcher, self._schedule, self._subscribers = dispatcher, dispatcher.schedule, dispatcher.subscribers
-        self._pending, self._probes, self._reservations = pending, probes, reservations
+        self._dispatcher = dispatcher
+        self._schedule = dispatcher.schedule
+        self._subscribers = dispatcher.subscribers
+        self._pending = pending
+        self._probes = probes
+        self._reservations = reservations
+
         self._suspects: list[int] = []
         self._others: list[int] = []
         self._candidates: dict[Subscriber, None] = {}
@@ -89,7 +94,8 @@ class Trials:
 
     def narrow(self) -> None:
         """Send suspects one at a time, because one was interrupted."""
-        self._width, self._widen_ns = 1, NEVER_NS
+        self._width = 1
+        self._widen_ns = NEVER_NS
 
     def lift_width(self) -> None:
         """Send all suspects, because each trial takes a whole ack wait with a subscriber that does not acknowledge."""
@@ -113,7 +119,8 @@ class Trials:
     def acked(self, subscriber: Subscriber, now_ns: int) -> bool:
         """Note an ack, which may free the subscriber for a suspect. Return whether the dispatcher should be woken."""
         if now_ns >= self._widen_ns and self._suspects:
-            self._width, self._widen_ns = min(2 * self._width, WIDTH_MAX), now_ns + WIDEN_INTERVAL_NS
+            self._width = min(2 * self._width, WIDTH_MAX)
+            self._widen_ns = now_ns + WIDEN_INTERVAL_NS
         return self.consider(subscriber)
 
     def step(self, now_ns: int) -> tuple[Subscriber, list[int]] | None:
@@ -131,8 +138,10 @@ class Trials:
                 self._recheck_all()
             if seqs:
                 return chosen, seqs
-        left = RANGE_MAX
-        while self._candidates and (left := left - 1):
+
+        left = RANGE_MAX - 1
+        while self._candidates and left:
+            left -= 1
             subscriber, _ = self._candidates.popitem()
             if seqs := self._choose(subscriber, now_ns):
                 return subscriber, seqs
@@ -160,9 +169,10 @@ class Trials:
 
     def _choose(self, subscriber: Subscriber, now_ns: int) -> list[int]:
         """Return the oldest suspects, if the subscriber is ready for them."""
-        dispatcher, tried = self._dispatcher, self._pending.histories.get(self.suspect_of(subscriber))
-        if tried is not None and tried.state < PendingState.DUE:
-            return []
+        dispatcher = self._dispatcher
+        on_trial = self._pending.histories.get(self.suspect_of(subscriber))
+        if on_trial is not None and on_trial.state < PendingState.DUE:
+            return []  # its current trial has no outcome yet
         self._running.pop(subscriber, None)  # the suspect could not be read
         dispatcher.refresh(subscriber)
         width = self._width if dispatcher.limits.max_deliveries else WIDTH_MAX
@@ -174,10 +184,15 @@ class Trials:
             elif subscriber.contact.failed_ns is not None:
                 capacity = 0
                 self._probes.request_probe(subscriber)
-        if capacity <= 0 or width > 1:
+
+        if capacity <= 0:
             self._reservations.release(subscriber)
-        if capacity <= 0 or (width == 1 and not self._is_ready_for_trial(subscriber, now_ns)):
             return []
+        if width > 1:  # this is not a trial, so the client's other subscriptions need not wait
+            self._reservations.release(subscriber)
+        elif not self._is_ready_for_trial(subscriber, now_ns):
+            return []
+
         if seqs := self._take(self._suspects, min(capacity, RANGE_MAX)):
             self._widen_ns = min(self._widen_ns, now_ns + WIDEN_INTERVAL_NS)
         self.consider(subscriber)
@@ -202,11 +217,13 @@ class Trials:
         """
         is_idle = self._reservations.reserve(subscriber, now_ns)
         if is_idle and now_ns >= subscriber.subscribed_ns + QUIET_NS:
-            if subscriber.last_seen_ns > now_ns - QUIET_NS or subscriber is self._waiting:
+            has_responded = subscriber.last_seen_ns > now_ns - QUIET_NS
+            if has_responded or subscriber is self._waiting:
                 return True
             self._probes.request_probe(subscriber)
         if is_idle:
-            self._chosen, self._candidates = subscriber, {}
+            self._chosen = subscriber
+            self._candidates = {}
         self._recheck_ns = min(self._recheck_ns, now_ns + DRAIN_POLL_NS)
         return False
 

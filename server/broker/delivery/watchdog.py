@@ -58,11 +58,13 @@ class Watchdog:
     def _check(self) -> None:
         """Examine the next dispatchers. Report and wake any that has been stuck since the previous check."""
         self.start()
-        earlier, self._seemed_stuck = self._seemed_stuck, {}
+        earlier = self._seemed_stuck
+        self._seemed_stuck = {}
         is_behind = self.scheduler.has_jobs  # undelivered messages are then no sign of a bug
         if not self._keys:
             self._keys = list(self.dispatchers)
-        seen, self._keys = self._keys[:CHECK_MAX], self._keys[CHECK_MAX:]
+        seen = self._keys[:CHECK_MAX]
+        self._keys = self._keys[CHECK_MAX:]
         self._count([self.dispatchers[key] for key in seen if key in self.dispatchers], is_behind=is_behind)
         self._forget_removed()
         if is_behind:
@@ -85,18 +87,18 @@ class Watchdog:
     def _sample(self, dispatchers: list[Dispatcher]) -> Iterator[None]:
         for dispatcher in dispatchers:
             if self.dispatchers.get(dispatcher.key) is dispatcher and dispatcher.subscribers:
-                self.ages.setdefault(dispatcher.key, PendingAges()).sample(
-                    range(dispatcher.window.oldest, dispatcher.window.next_seq),
-                    dispatcher.statistics()[0],
-                    dispatcher.extensions,
-                    next(iter(dispatcher.subscribers.values())).subscribed_ns,
-                    self.shell.monotonic_ns(),
-                )
+                ages = self.ages.setdefault(dispatcher.key, PendingAges())
+                window = range(dispatcher.window.oldest, dispatcher.window.next_seq)
+                pending, _ = dispatcher.statistics()
+                online_since_ns = next(iter(dispatcher.subscribers.values())).subscribed_ns
+                ages.sample(window, pending, dispatcher.extensions, online_since_ns, self.shell.monotonic_ns())
                 dispatcher.redelivery.review_promises()
             yield
 
     def _forget_removed(self) -> None:
-        self._aged = self._aged or list(self.ages)
+        """Discard the ages of subscriptions and queue groups that no longer exist, checking up to CHECK_MAX of them."""
+        if not self._aged:
+            self._aged = list(self.ages)
         for key in self._aged[-CHECK_MAX:]:
             if key not in self.state.subscriptions and key not in self.state.groups:
                 self.ages.pop(key, None)
@@ -114,7 +116,8 @@ class Watchdog:
                 self.ages.pop(dispatcher.key, None)
             pending += held
             stalled += full
-            waiting += not is_behind and dispatcher.is_stuck()
+            if not is_behind and dispatcher.is_stuck():
+                waiting += 1
         if holding:
             self.shell.schedule_in_slices(self._sample(holding))
         self._sums = (pending, stalled, waiting)
