@@ -38,6 +38,7 @@ class ActiveRole:
     def __init__(self, group: QueueGroupPort, *, is_reloaded: bool = False) -> None:
         """With `is_reloaded`, all members have been working so far, and may finish their messages."""
         self.active: Subscriber | None = None
+        """The member that holds the role, or None while it is vacant."""
         self._inherited_ns = LONG_AGO_NS
         """The time at which this leader took the queue group over. Its clients may have to reconnect then."""
         self._inherited_last = 0
@@ -54,6 +55,7 @@ class ActiveRole:
 
         self._is_reloaded = is_reloaded
         self._vacant_ns = self._shell.monotonic_ns()
+        """The time at which the role became vacant. Only a later sign of life qualifies a successor."""
         self._was_vacated = False
         self._is_proposing = False
         self._is_shared = True
@@ -71,6 +73,7 @@ class ActiveRole:
             self._group.wake_at(self._inherited_due_ns)
         else:
             self._inherited_last = 0
+
         if self.active is not None and self.active.contact.failed_ns is not None:
             self.replace_if_silent(now_ns)
         if self.active is None:
@@ -79,7 +82,11 @@ class ActiveRole:
             self._propose(self.active)
 
     def replace_if_silent(self, now_ns: int) -> bool:
-        """Vacate the role if its member has not acknowledged anything for an ack wait, and another could take over."""
+        """Vacate the role if its member has not acknowledged anything for an ack wait, and another could take over.
+
+        Return whether it was vacated. Even a member whose client is failing gets the whole ack wait, because a failed
+        probe does not show that its handler has stopped.
+        """
         active = self.active
         if active is None:
             return False
@@ -89,6 +96,8 @@ class ActiveRole:
             silent_since_ns = max(active.sent_ns, active.active_ns)
         else:
             return False
+
+        # After an outage on the server's side, the client needs time to reconnect (B482).
         outage_ns = max(self._inherited_ns, self._probes.reconnected_ns, self._shell.resumed_ns or LONG_AGO_NS)
         due_ns = max(silent_since_ns + active.ack_wait_ns, outage_ns + self._probes.timeout_ns)
         if now_ns + SLACK_NS < due_ns:
@@ -118,26 +127,35 @@ class ActiveRole:
         return self._is_shared or window.is_any_pending(window.oldest, self._inherited_last)
 
     def _fill(self) -> None:
+        """Give the vacant role to the member that the log records as active, or else propose a successor."""
         group = self._group
         if self._is_proposing or not group.subscribers:
             return
+
         recorded = next((member for member in group.record.members.values() if member.is_active), None)
         if recorded is not None and not self._was_vacated:
             if (subscriber := group.subscribers.get(recorded.slot)) is not None:  # otherwise it is starting or leaving
                 self._activate(subscriber, inherits=False)
         elif (successor := self._successor()) is not None and not self._propose(successor):
+            # A node is too old for the log to record the choice, so there is no commit to wait for.
             self._activate(successor, inherits=True)
 
     def _successor(self) -> Subscriber | None:
-        """Return the newest member, once it shows a sign of life. A deployment stops it last, if at all."""
+        """Return the next active member, or None while the best candidate has yet to answer a probe.
+
+        The newest member is preferred, because a deployment stops it last, if at all. Members that have lost the role
+        before come after the others, and those whose client is failing come last.
+        """
 
         def rank(subscriber: Subscriber) -> tuple[bool, int, int]:
             return subscriber.contact.failed_ns is not None, subscriber.demoted_ns, -subscriber.record.subscription_id
 
         candidates = sorted(self._group.subscribers.values(), key=rank)[:PROBED_MAX]
         first = candidates[0]
+        # If the best candidate is failing, all are, so it gets the role without a sign of life (B481).
         if first.contact.failed_ns is not None or first.last_seen_ns >= self._vacant_ns:
             return first
+
         for candidate in candidates:
             if candidate.last_seen_ns < self._vacant_ns:
                 self._probes.request_probe(candidate)
@@ -155,6 +173,7 @@ class ActiveRole:
         group = self._group
         if group.role is not self or self._scheduler.is_stopped:
             return
+
         is_member = group.subscribers.get(subscriber.record.slot) is subscriber
         if self.active is None and is_member and not isinstance(result, Refusal):
             self._activate(subscriber, inherits=True)

@@ -17,7 +17,9 @@ class PendingAges:
     stalled_ns: int = 0
     """The time spent online since the last ack or in-progress request."""
     _settled: int = -1
+    """A count that grows whenever a sent message stops being pending, as of the latest sample."""
     _extensions: int = 0
+    """The dispatcher's number of in-progress requests, as of the latest sample."""
     _sampled_ns: int = 0
     _samples: tuple[tuple[int, int], ...] = ()
     """Ascending pairs of the last sent sequence and the time at which it was first seen."""
@@ -33,6 +35,8 @@ class PendingAges:
         self._settled = settled
         self._extensions = extensions
         self._sampled_ns = now_ns
+
+        # Discard the samples below the oldest pending message, and add one if more messages have been sent.
         samples = self._samples[bisect_left(self._samples, (window.start,)) :]
         if not samples or samples[-1][0] < window.stop - 1:
             kept = _thinned(samples, now_ns) if len(samples) >= SAMPLES_MAX else samples

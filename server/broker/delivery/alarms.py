@@ -80,9 +80,11 @@ class Alarms:
         self._timer_ns = NEVER_NS
 
     def _arm(self) -> None:
+        """Set the shared timer to the earliest deadline."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+
         entry = self._heap.peek()
         self._timer_ns = NEVER_NS if entry is None else entry[0]
         if entry is not None:
@@ -96,6 +98,7 @@ class Alarms:
             run_slice(self._ring_due(self._shell.monotonic_ns()), self._shell.monotonic_ns)
         except Exception as error:  # noqa: BLE001  one dispatcher must not stop the alarms of the others
             self._shell.report(error)
+
         if self._active_count:
             self._arm()
         else:

@@ -1,4 +1,4 @@
-"""Decides whether an expired ack wait is an attempt (B458). Pure.
+"""Decides whether an expired ack wait is an *attempt*, which counts towards `max_deliveries` (B458). Pure.
 
 A subscriber works through a *buffer* in its client, so an expired ack wait alone does not show that the handler has
 seen the message. The evidence is the order of its acks.
@@ -29,14 +29,18 @@ class RecentEvents:
         self._period_ns = period_ns
 
     def note(self, seq: int, now_ns: int) -> None:
+        """Record an event for message `seq`. Events within one period are merged into one."""
         events = self._events
         if events and events[-1][1] // self._period_ns == now_ns // self._period_ns:
             seq = min(seq, events[-1][0])
+        # This event supersedes the earlier ones with the same or a higher sequence.
         events[bisect_left(events, (seq,)) :] = [(seq, now_ns)]
+
         if events[0][1] < now_ns - 2 * self._span_ns:
             del events[: bisect_left(events, now_ns - self._span_ns, key=itemgetter(1))]
 
     def last_below_ns(self, seq: int) -> int:
+        """Return the time of the latest event for a sequence below `seq`, or LONG_AGO_NS."""
         index = bisect_left(self._events, (seq,))
         return self._events[index - 1][1] if index else LONG_AGO_NS
 
@@ -51,8 +55,11 @@ class SubscriberBuffer:
         self._highest_acked = self._received_below = 0
         self._acks = RecentEvents(ack_wait_ns, ack_wait_ns // ACK_PERIODS)
         self._pending = RecentEvents(ack_wait_ns, 1)
-        """The expiries, even of restarted ack waits, redeliveries and extensions. A message in flight has one per ack
-        wait, so they show whether an older message was pending during a whole ack wait, without a search."""
+        """The signs that a message was pending: its ack wait expired or was extended, or it was redelivered.
+
+        An expiry counts even if an ack has restarted the ack wait. A message in flight has one such event per ack
+        wait, so the events show without a search whether an older message was pending during a whole ack wait.
+        """
 
     def note_acked(self, seqs: list[int], now_ns: int) -> None:
         self._highest_acked = max(self._highest_acked, *seqs)
@@ -69,13 +76,19 @@ class SubscriberBuffer:
         self._pending.note(seq, now_ns)
 
     def note_redelivered(self, seq: int, new_below: int, now_ns: int) -> int:
-        """Return the lowest sequence above all that the subscriber has received, given that bound for new messages."""
+        """Record a redelivery, and return the lowest sequence above all that the subscriber has received.
+
+        `new_below` is above all the messages that it was sent as new ones.
+        """
         self._pending.note(seq, now_ns)
         self._received_below = max(self._received_below, new_below, seq + 1, self._highest_acked + 1)
         return self._received_below
 
     def restarted_until_ns(self, history: DeliveryHistory) -> int:
-        """Return the end of the ack wait that an ack ahead of the delivery has restarted, or LONG_AGO_NS."""
+        """Return when the message's ack wait ends if an ack has restarted it, and otherwise LONG_AGO_NS.
+
+        The ack of a message that may be ahead of it in the buffer restarts it, since it may still await its turn.
+        """
         acked_ns = self._acks.last_below_ns(history.followed_by)
         return acked_ns + self._ack_wait_ns if acked_ns > history.sent_ns else LONG_AGO_NS
 
@@ -87,6 +100,7 @@ class SubscriberBuffer:
         """
         if 0 < history.passed_from <= self._highest_acked:
             return True
+
         began_ns = max(history.sent_ns, self._acks.last_below_ns(history.followed_by))
         since_ns = min(began_ns, now_ns + SLACK_NS - self._ack_wait_ns)
         return self._pending.last_below_ns(seq) <= since_ns and not may_hold_older()

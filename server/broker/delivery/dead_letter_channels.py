@@ -50,6 +50,7 @@ class DeadLetterChannels:
         if not names.is_channel(name):
             self._refused(name, letter, "the channel name is invalid")
             return False
+
         try:
             if (local := self.destinations.resolve(name, reply, data)) is None:
                 return None
@@ -57,6 +58,7 @@ class DeadLetterChannels:
         except RequestError as error:
             self._refused(name, letter, error.wire_text)
             return False
+
         self.batches.publish(channel, reply, data)
         self.log_outcome(letter, f'is moved to "{name}"')
         return True

@@ -23,10 +23,11 @@ GIVE_UP_MAX: Final = 128
 """The maximum number of messages that are dropped or dead-lettered in one step. That many take about 4 ms."""
 
 GIVE_UP_RETRY_NS: Final = 1_000_000_000
+"""The delay before a message whose dead letter could not be stored yet is tried again."""
 
 
 class DeadLettering:
-    """Drops or dead-letters the messages of one dispatcher that have reached `max_deliveries`."""
+    """*Gives up* (drops or dead-letters) a dispatcher's messages that reached `max_deliveries` or were terminated."""
 
     def __init__(self, dispatcher: DispatcherPort, pending: PendingMessages, context: DeliveryContext) -> None:
         self._dispatcher = dispatcher
@@ -44,12 +45,14 @@ class DeadLettering:
         """The sequences of the messages whose move to the dead-letter channel is queued but not yet applied."""
 
     def terminate(self, seq: int, reply: Callable[[str], None]) -> None:
+        """Have a message given up when it is next due. `reply` is then called with an error, or "" for success."""
         self._terminated[seq] = reply
 
     def is_terminated(self, seq: int) -> bool:
         return seq in self._terminated
 
     def forget(self, seq: int) -> None:
+        """Note that a message is no longer pending, so that a request to terminate it has succeeded."""
         if seq in self._terminated:
             reply = self._terminated.pop(seq)
             reply("")
@@ -61,6 +64,7 @@ class DeadLettering:
         slots = {seq: slot for seq, slot, _ in due if seq in self._terminated}
         if not slots:
             return due
+
         kept, unread = self.give_up(list(slots), now_ns)
         self._schedule.postpone(unread, now_ns)
         for seq in kept:
@@ -84,6 +88,8 @@ class DeadLettering:
             if not self._give_up_one(seq, message, moved):
                 kept.append(seq)
         self._acknowledge(moved)
+
+        # The messages that are still pending need a new deadline, even if their move is queued.
         histories = self._pending.histories
         waiting = sorted({seq for seq in seqs[:done] if seq in histories}.difference(kept))
         # A subscriber can reject a message before its delivery is in the log, which takes only milliseconds.
@@ -108,6 +114,7 @@ class DeadLettering:
         stored = MsgProto.FromString(message)
         if DeadLetter.decode(stored.reply) is not None:  # already a dead letter: moving it again could loop
             return False
+
         deliveries = self._pending.histories[seq].attempts if limits.max_deliveries else self._window.counts[seq] + 1
         consumer = ConsumerNames.of(name, self._dispatcher.record)
         letter = DeadLetter(name, seq, consumer.durable, consumer.queue_group, deliveries, stored.reply)
@@ -116,6 +123,7 @@ class DeadLettering:
             self._dispatcher.drop(seq)
             self._context.count_dropped(self._dispatcher.given_up())
             return True
+
         if seq > self._log.last_sent or not self._targets.has_capacity:
             return True  # the log is lagging, so retry at the next deadline
         is_accepted = self._targets.append(target, letter, stored.data)

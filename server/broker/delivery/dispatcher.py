@@ -3,6 +3,9 @@
 A dispatcher sends at most SEND_AHEAD_MAX sequences beyond the last sent sequence that is replicated (B394). It sends
 nothing while the NATS connection is down (B236), and never skips an unreadable message (B238). Only the scheduler runs
 `serve` and `deliver`, and each call is one *step*, which does a bounded amount of work (B440).
+
+A message is *pending* from its first delivery until its ack. The subscriber that *holds* it is identified by a *slot*,
+which is 0 for a plain subscription. A client is *congested* while too many bytes are in transit to it.
 """
 
 import logging
@@ -100,6 +103,7 @@ class Dispatcher(ABC):
         self._probes = context.probes
         self._reservations = context.reservations
         self.limits = context.channels.limits.of(channel.name)
+
         self.subscribers: dict[int, Subscriber] = {}
         """The online subscribers by slot. Invariant: each refers to this dispatcher, and `Probes` tracks it."""
         self.window.counts = context.channels.offline_counts.pop(key, {})
@@ -110,6 +114,7 @@ class Dispatcher(ABC):
 
         Invariant: the role is vacant, or its holder is online.
         """
+
         last_sent = self.window.next_seq - 1
         self.log = LogPosition(last_sent, last_sent + SEND_AHEAD_MAX, self.record.lost)
         """How much of the delivery is replicated.
@@ -123,6 +128,7 @@ class Dispatcher(ABC):
         """The sum of `Subscriber.acks`, including the subscribers that have left."""
         self.extensions = 0
         """The number of in-progress requests so far."""
+
         self.alarm = Alarm(context.scheduler.alarms, partial(context.scheduler.wake, self))
         self._step_bytes = STEP_MAX_BYTES
         """The most that one step reads. It is lower once a subscriber is paced."""
@@ -174,10 +180,14 @@ class Dispatcher(ABC):
     # ---- subscribers
 
     def held(self, subscriber: Subscriber) -> int:
+        """Return the number of the subscriber's pending messages."""
         return self.window.held_by(subscriber.record.slot)
 
     def in_flight(self, subscriber: Subscriber, now_ns: int) -> int:
-        """Count the subscriber's pending messages that are not idle, or 0 after an ack wait without traffic."""
+        """Return how many messages the subscriber may still be processing, or 0 without `max_deliveries`.
+
+        Messages that wait for a redelivery do not count. None counts after an ack wait without a delivery or an ack.
+        """
         retries = self.redelivery.retries
         if retries is None or not self.limits.max_deliveries or now_ns + SLACK_NS >= subscriber.busy_until_ns:
             return 0
@@ -203,6 +213,7 @@ class Dispatcher(ABC):
             self._step_bytes = min(self._step_bytes, pacing.LIMIT_MIN_BYTES)
 
     def reconsider(self, subscriber: Subscriber) -> None:
+        """Decide again what to send to a subscriber whose state has changed, unless it has left meanwhile."""
         if self.subscribers.get(subscriber.record.slot) is subscriber:
             self.refresh(subscriber)
             self.redelivery.reconsider(subscriber)
@@ -223,13 +234,14 @@ class Dispatcher(ABC):
                 retries.acked(holder, seqs, now_ns)  # like an ack, this shows how far the holder is in its buffer
                 retries.reject(holder, seqs[0], request.delay_ns, now_ns)
             self.reconsider(holder)
+
         if request.action == "term":
             retries.terminate(request.sequences[0], reply)
         else:
             retries.promises.flush(reply)
 
     def promise(self, seq: int) -> Promise | None:
-        """Return the promise that was last made for a pending message, with its time in Unix nanoseconds."""
+        """Return a pending message's latest NAK delay, backoff or extension, with its time in Unix nanoseconds."""
         retries = self.redelivery.retries
         if retries is None or (promise := retries.promises.get(seq)) is None:
             return None
@@ -243,6 +255,7 @@ class Dispatcher(ABC):
         if limits.redelivery_backoff_ns != before.redelivery_backoff_ns:
             retries = self.redelivery.ensure_retries()
             self.redelivery.add_task(retries.review_delays(tuple(retries.pending.histories)))
+
         if bool(limits.max_deliveries) != bool(before.max_deliveries):
             self.redelivery.ensure_retries().count_from(self.window.next_seq)
             for subscriber in tuple(self.subscribers.values()):
@@ -303,6 +316,7 @@ class Dispatcher(ABC):
     def deliver(self) -> list[bytes]:
         """Send one batch of new messages, limited by MaxInflight (B230, B232), and return them as they are stored."""
         redelivery = self.redelivery
+        # This is `redelivery.blocks_new`, without the cost of a call.
         if redelivery.in_first_pass or (redelivery.retries is not None and redelivery.retries.trials.blocks_new):
             return []
 
@@ -322,6 +336,7 @@ class Dispatcher(ABC):
             if ahead <= 0:
                 self._wait_for_log()
                 break
+
             count = min(capacity, ahead, last_seq - next_seq + 1, STEP_MAX_MESSAGES)
             try:
                 first, messages = context.read(channel, next_seq, count, self._step_bytes, self._new_cursor)
@@ -331,11 +346,13 @@ class Dispatcher(ABC):
             except CorruptionError as error:
                 self._read_failed(next_seq, error)
                 break
+
             self._progress_queue.changed[self.key] = self
-            if first > next_seq:
+            if first > next_seq:  # channel limits have removed the messages in between
                 self._note_lost(first - next_seq)
                 window.skip_to(first)
                 continue  # the send-ahead limit counts from the replicated position, so check it again
+
             assert first == next_seq
             assert len(messages) <= count  # within MaxInflight, the send-ahead limit and the deliverable messages
             self._send_new(first, messages)
@@ -373,9 +390,14 @@ class Dispatcher(ABC):
         self._progress_queue.flush(self)
 
     def _take_counts(self) -> tuple[tuple[tuple[int, int], ...], int]:
-        """Return what to replicate: changed tallies by sequence, and the total lost to limits (0 if unchanged)."""
+        """Return the counts for the next progress operation, and mark them as reported.
+
+        They are the changed tallies (a message's attempts and interruptions) by sequence, and the total of the
+        messages lost to channel limits, which is 0 if it is unchanged.
+        """
         lost = 0 if self.log.is_lost_reported else self.log.lost
         self.log.is_lost_reported = True
+
         if (retries := self.redelivery.retries) is None:
             return (), lost
         tallies = retries.pending.take_tallies(TALLIES_MAX)
@@ -389,6 +411,7 @@ class Dispatcher(ABC):
         retries = self.redelivery.retries
         log.last_sent = max(log.last_sent, last_sent)
         log.send_limit = log.last_sent + SEND_AHEAD_MAX
+
         if log.unreported >= UNREPORTED_MAX or (retries is not None and retries.trials.blocks_new):
             self._scheduler.wake(self)
         elif self.window.next_seq <= self.channel.deliverable_seq:
@@ -428,10 +451,12 @@ class Dispatcher(ABC):
             marked = min(len(messages), self.record.maybe_sent_to - first + 1)
             self.window.counts.update(dict.fromkeys(range(first, first + marked), 1))
             sendable = [redelivered(message, 1) for message in messages[:marked]] + messages[marked:]
+
         size = sum(map(len, sendable))
         if size > context.max_payload and max(map(len, sendable)) > context.max_payload:
             self._skip_unsendable(first, messages)
             return
+
         self.send_new(first, sendable, size)
         context.totals.delivered += len(messages)
         context.sent(size)
@@ -468,7 +493,7 @@ class Dispatcher(ABC):
                 self._scheduler.wake_after(missing.load, self)
                 break
             except CorruptionError as error:
-                if is_readable:
+                if is_readable:  # only the first failure of a step is logged
                     self._log_unreadable(pending[done], error)
                 if isinstance(error, UnreachableError) and self.redelivery.blocks_new:
                     self._scheduler.wake_later(READ_RETRY_NS / 1e9, self)
@@ -477,6 +502,8 @@ class Dispatcher(ABC):
                 done += 1
                 continue
             budget -= max(sum(map(len, messages)), READ_MIN_BYTES)
+
+            # The messages below `first` have been removed. If the read found nothing, all the remaining ones have.
             end = bisect_left(pending, first + len(messages), done) if messages else len(pending)
             for seq in pending[done:end]:
                 if seq < first or not messages:

@@ -25,6 +25,7 @@ def fan_out(context: DeliveryContext, waiting: deque[Dispatcher], last: int, mes
     size = sum(map(len, messages))
     if size > context.max_payload or not context.scheduler.can_send():
         return
+
     seqs = range(last + 1 - count, last + 1)
     if served := take_caught_up(waiting, seqs, min(DELIVERIES_MAX, STEP_MAX_BYTES // size)):
         heads = [dispatcher.subscribers[0].frame_head for dispatcher in served for _ in messages]
@@ -58,6 +59,7 @@ def take_caught_up(waiting: deque[Dispatcher], seqs: range, max_taken: int) -> l
         contact = dispatcher.subscribers[0].contact
         if contact.limit_bytes or contact.congested_by or contact.failed_ns is not None:
             break
+
         waiting.popleft()
         taken.append(dispatcher)
     return taken

@@ -22,6 +22,8 @@ FAILING_LEVEL: Final = 2**32
 NO_KEY: Final = -1
 
 LEVEL_SHIFT: Final = 80
+"""The bit offset of a member's *level*, its pending count, in its integer heap key."""
+
 RANK_SHIFT: Final = 16
 """The bit offset of a member's round-robin position in its integer heap key, between the slot and the pending count."""
 
@@ -108,6 +110,8 @@ class MemberChoice(Generic[C]):
         while left > ROUNDS_MIN * len(members):
             chosen += self._assign_rounds(left)
             left = count - len(chosen)
+
+        # The rest is assigned one by one.
         self._capacity[is_failing] -= left
         heap = self._heap
         level_step = 0 if is_failing else 1 << LEVEL_SHIFT  # a failing member stays at FAILING_LEVEL
@@ -147,6 +151,7 @@ class MemberChoice(Generic[C]):
             rounds = 1
             for member in ready:
                 self._rotate(member)
+
         for member in ready:
             self._held[member.slot] += rounds
         self._update([member.slot for member in ready])
@@ -203,6 +208,7 @@ class MemberChoice(Generic[C]):
         return None
 
     def _rotate(self, member: C) -> None:
+        """Move a chosen member to the end of the round-robin order, if it is the first."""
         if next(iter(self.members)) == member.slot:
             self.members.move_to_end(member.slot)
             self._rank += 1
@@ -240,6 +246,7 @@ class MemberChoice(Generic[C]):
                 member.key = NO_KEY
             totals[member.is_failing] += capacity - member.capacity
             member.capacity = capacity
+
         if len(heap) > 4 * len(members) + STALE_MIN:
             self._heap = [member.key for member in members.values() if member.capacity]
             heapify(self._heap)

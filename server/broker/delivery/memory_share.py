@@ -44,6 +44,7 @@ class MemoryShare:
         if self._backlogs.total_bytes > pacing.SMALL_BYTES:  # otherwise backlogs are not what fills a follower
             growth_bytes = self._backlogs.growth_bytes(self.monotonic_ns())
             shares.append(pacing.follower_share(self.follower_memory(), growth_bytes, clients, step_bytes))
+        # A share of 0 means that no limit is needed.
         self.limit_bytes = min(filter(None, shares), default=0)
 
     def warn_of_holding_back(self, contact: ClientContact, now_ns: int) -> None:

@@ -111,10 +111,12 @@ class ClientBacklogs:
         self._lows[-1] = min(self._lows[-1], self.total_bytes)
 
     def growth_bytes(self, now_ns: int) -> int:
+        """Return how far the total is above its lowest value of the last REPORT_LAG_S seconds."""
         self._advance(now_ns)
         return self.total_bytes - min(self._lows)
 
     def _advance(self, now_ns: int) -> None:
+        """Add an item to `_lows` for each second that has begun since the last call."""
         second = now_ns // 1_000_000_000
         self._lows += [self.total_bytes] * min(second - self._second, REPORT_LAG_S)
         self._second = second

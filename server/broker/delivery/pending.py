@@ -1,8 +1,11 @@
 """Keeps the state of each pending message that was not acknowledged in time, and its counts (B453, B454). Pure.
 
 A message gets a `DeliveryHistory` when it is first due, interrupted or named in a request, so messages that are
-acknowledged in time cost nothing. An ack ends any state. The attempts and interruptions are replicated as one integer,
-the *tally*.
+acknowledged in time cost nothing. An ack ends any state.
+
+An *attempt* is a failed delivery that counts towards `max_deliveries`. An *interruption* is a delivery whose subscriber
+left or became unreachable. Repeated interruptions make a message a *suspect*, which may be crashing its subscribers,
+and is delivered alone in a *trial*. Both counts are replicated as one integer, the *tally*.
 """
 
 from collections import Counter
@@ -30,15 +33,15 @@ class PendingState(IntEnum):
     """What a pending message is waiting for. From DUE on, it is *idle*: no subscriber is expected to work on it."""
 
     IN_FLIGHT = 0
-    """An ack. Its deadline is the end of the ack wait."""
+    """The message waits for an ack. Its deadline is the end of the ack wait."""
     UNCONFIRMED = 1
-    """A sign of life, which shows whether the expired ack wait was an attempt. It has no deadline."""
+    """It waits for a sign of life, which shows whether the expired ack wait was an attempt. It has no deadline."""
     DUE = 2
-    """Its turn to be redelivered or given up. It has a deadline."""
+    """It waits for its turn to be redelivered or given up. It has a deadline."""
     DELAYED = 3
-    """The end of a NAK delay or a backoff, which is its deadline."""
+    """It waits for the end of a NAK delay or a backoff, which is its deadline."""
     PARKED = 4
-    """A trial, the end of other messages' trials, or an available subscriber. It has no deadline."""
+    """It waits for a trial, the end of other messages' trials, or an available subscriber. It has no deadline."""
 
 
 TRANSITIONS: Final = {
@@ -57,6 +60,7 @@ class DeliveryHistory:
     """The state and the deliveries of one pending message. Only `PendingMessages` changes it."""
 
     slot: int
+    """The slot of the subscriber that holds the message."""
     attempts: int
     interruptions: int
     """The message's interruptions, up to SUSPECT_AT. Reset if a subscriber holds it for an ack wait and survives."""
@@ -85,7 +89,10 @@ class PendingMessages:
     __slots__ = ("_changed", "_counts", "_record", "histories", "idle", "waiting_suspects")
 
     def __init__(self, record: Subscription | QueueGroup, counts: dict[int, int]) -> None:
-        """Each history adds an entry to the window's `counts`, because it reports acks only while it has some."""
+        """Share `counts`, the redelivery count of each sequence, with the ack window.
+
+        Each history adds an entry to it, because the window reports acks to `forget` only while it has entries.
+        """
         self.histories: dict[int, DeliveryHistory] = {}
         self.idle: Counter[int] = Counter()
         """The number of idle messages that each slot holds."""
@@ -161,7 +168,7 @@ class PendingMessages:
         history = self.histories[seq]
         assert history.state is PendingState.DUE
         self.extended(history, now_ns)
-        if slot != history.slot or not history.passed_from:
+        if slot != history.slot or not history.passed_from:  # this counts as the holder's first copy
             history.passed_from = followed_by
         history.slot = slot
         history.followed_by = followed_by
@@ -179,6 +186,7 @@ class PendingMessages:
             self._changed.pop(seq, None)
 
     def _add_to_totals(self, history: DeliveryHistory, sign: int) -> None:
+        """Add a message to `idle` and `waiting_suspects` where it counts, or with a `sign` of -1, subtract it."""
         if history.state >= PendingState.DUE:
             self.idle[history.slot] += sign
             if history.interruptions >= SUSPECT_AT and history.state is not PendingState.DELAYED:

@@ -41,6 +41,8 @@ class PlainDispatcher(Dispatcher):
         last = window.next_seq - 1
         self.subscribers[0] = subscriber
         self.refresh(subscriber)
+
+        # The messages that are already pending are listed lazily, one page per step. Slot 0 holds all of them.
         firsts = range(window.floor, last + 1, RANGE_MAX)
         pages = (window.pending(first, min(first + RANGE_MAX - 1, last)) for first in firsts)
         pages_with_slots = ((seqs, [0] * len(seqs)) for seqs in pages)
@@ -54,7 +56,7 @@ class PlainDispatcher(Dispatcher):
         return self.subscribers[0].contact.congested_by > 0 and not self.has_available()
 
     def is_paused(self) -> bool:
-        """A resumed durable receives its pending messages once even if its client is failing."""
+        """Return whether redelivery is paused because the client misses heartbeats or probes."""
         subscriber = self.subscribers[0]
         if subscriber.contact.failed_ns is None:
             return False
@@ -101,12 +103,14 @@ class PlainDispatcher(Dispatcher):
             subscribers.append(subscriber)
             changed[dispatcher.key] = dispatcher
             window.sent_to(stop)
+
             due_ns = now_ns + subscriber.ack_wait_ns
             dispatcher.schedule.extend(first, last, due_ns, window.floor)
             if due_ns < dispatcher.alarm.due_ns:
                 dispatcher.alarm.set(due_ns)
             if context.trace is not None:
                 context.trace.delivered(dispatcher.record, dispatcher.channel.name, seqs, is_redelivery=False)
+
         context.probes.note_sent(subscribers, seqs, size, now_ns, is_new=True)
 
     def resend(self, seqs: list[int], frames: list[bytes], subscriber: Subscriber | None) -> list[Subscriber]:
@@ -120,16 +124,18 @@ class PlainDispatcher(Dispatcher):
 
     def progress(self) -> Progress | None:
         window = self.window
-        floor = window.floor - 1
+        floor = window.floor - 1  # the window's floor is the oldest pending sequence, and the log's is the one before
         last_sent = window.next_seq - 1
         window.trim()
         window.check()
         assert last_sent >= self._reported[0]
         assert floor >= self._reported[1]
+
         tallies, lost = self._take_counts()
         is_same_position = (last_sent, floor) == self._reported
         if is_same_position and not (window.acked_ahead or window.skipped or tallies or lost):
             return None
+
         acked = _ranges([seq for seq in window.acked_ahead if seq > floor], window.skipped, floor)
         self._reported = (last_sent, floor)
         window.acked_ahead = []
@@ -147,6 +153,7 @@ def _ranges(sequences: list[int], skipped: list[tuple[int, int]], floor: int) ->
     ranges = [(seq, seq) for seq in sequences]
     ranges += [(max(first, floor + 1), last) for first, last in skipped if last > floor]
     ranges.sort()
+
     merged: list[tuple[int, int]] = []
     for first, last in ranges:
         if merged and first <= merged[-1][1] + 1:

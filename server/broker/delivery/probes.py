@@ -4,6 +4,10 @@ A probe is an extra heartbeat that never closes a client. One is sent when a sub
 shown no sign of life for QUIET_NS after a delivery, when many bytes are in transit, or when a dispatcher requests one.
 A probe travels behind the deliveries and clients answer in order, so its answer confirms that they have arrived. An
 answer that skips a probe shows that the connection was interrupted, whereas a client that was only busy answers all.
+
+A client is *failing* from a missed probe or heartbeat until its next sign of life. A delivery *bounces* if NATS reports
+no responders for it, which makes the subscriber of a failing client *absent*. A *paced* client has a limit on its bytes
+in transit. A client that has reached that limit, or its share of scarce memory, is *congested* and is sent nothing.
 """
 
 import logging
@@ -61,6 +65,7 @@ class Probes:
     heartbeats: Heartbeats
     timeout_ns: int
     pacing: str
+    """Which clients are paced: all ("always"), none ("never"), or those that NATS may have dropped ("auto")."""
     share: MemoryShare
     inbox_prefix: str = field(default_factory=lambda: f"_INBOX.{secrets.token_hex(11)}")
     """The prefix of reply subjects. It is random, so that late replies to an earlier leadership are not received."""
@@ -83,6 +88,7 @@ class Probes:
     _unanswered: OrderedDict[int, Probe] = field(default_factory=OrderedDict)
     """The outstanding probes by `ClientContact.number`, in the order in which they are repeated."""
     _notices: deque[Subscriber] = field(default_factory=deque)
+    """The subscribers that their dispatchers have yet to reconsider."""
     _alarm: Alarm = field(init=False)
     _is_stopped: bool = False
 
@@ -141,7 +147,10 @@ class Probes:
         contact.probe = None
 
     def address(self, subscriber: Subscriber, *, needs_receipts: bool) -> None:
-        """Set the start of the subscriber's PUB frames. Those to a failing client always have a reply subject."""
+        """Set the start of the subscriber's PUB frames.
+
+        With `needs_receipts`, or if the client is failing, they have a reply subject on which NATS reports bounces.
+        """
         needs_receipts |= subscriber.contact.failed_ns is not None
         has_receipts = subscriber.receipts is not None
         if not subscriber.frame_head or needs_receipts != has_receipts:
@@ -179,19 +188,23 @@ class Probes:
         stop = seqs[-1] + 1
         if size > self._step_bytes:  # noqa: PLR1730  saves a call on the hot path
             self._step_bytes = size
+
         for subscriber in subscribers:
             contact = subscriber.contact
             subscriber.sent_ns = now_ns
             if is_new:
                 subscriber.new_below = stop
+
             if (receipts := subscriber.receipts) is not None:
-                if receipts.answers != contact.answers:
+                if receipts.answers != contact.answers:  # the client has answered a probe since the record began
                     receipts = subscriber.receipts = Receipts(contact.answers)
                 receipts.seqs.update(seqs)
                 receipts.unbounced += len(seqs)
+
             contact.transit_bytes += size
             if contact.limit_bytes or contact.transit_bytes >= self._probed_bytes:
                 self._check_transit(contact, subscriber.record.subscription_id, now_ns)
+
             if subscriber.quiet_since_ns is None:
                 subscriber.quiet_since_ns = now_ns
                 if subscriber.unacked_since_ns is None:
@@ -200,6 +213,7 @@ class Probes:
                     self._schedule_quiet_check(subscriber, now_ns)
 
     def _schedule_quiet_check(self, subscriber: Subscriber, now_ns: int) -> None:
+        """Check after QUIET_NS whether the subscriber has acked. Deliveries within TICK_NS share one check."""
         if not self._quiet or self._quiet[-1][0] <= now_ns:
             self._quiet.append((now_ns + TICK_NS, []))
             self._alarm.set(now_ns + TICK_NS + QUIET_NS)
@@ -214,10 +228,13 @@ class Probes:
         subscriber.quiet_since_ns = subscriber.unacked_since_ns = None
         if subscriber.receipts is not None:
             subscriber.receipts = Receipts(contact.answers)
+
         if contact.probe is not None:
             contact.probe.waiting_since_ns = now_ns
+            # Once the subscription that congested the client has acked everything, all bytes count as arrived.
             if contact.congested_by == subscriber.record.subscription_id and not subscriber.dispatcher.held(subscriber):
                 self._confirm(contact, contact.transit_bytes, now_ns)
+
         if contact.failed_ns is not None:
             contact.returned_ns = now_ns
             self._revive(contact)
@@ -249,11 +266,17 @@ class Probes:
             self._send(contact.probe)
 
     def _check_transit(self, contact: ClientContact, last_receiver: int, now_ns: int) -> None:
+        """Act on a change of the bytes in transit: count the backlog, probe the client, and update its congestion.
+
+        `last_receiver` is the subscription ID that becomes `congested_by` if the bytes have reached a limit.
+        """
         self.share.count_backlog(contact, max(contact.transit_bytes - pacing.EVIDENCE_BYTES, 0), now_ns)
         if contact.transit_bytes < pacing.EVIDENCE_BYTES:
             contact.backlog_since_ns = None
         elif contact.backlog_since_ns is None:
             contact.backlog_since_ns = now_ns
+
+        # A paced client is probed at half of its limit.
         is_over_share = 0 < self.share.limit_bytes <= contact.transit_bytes
         is_large = contact.transit_bytes >= (contact.limit_bytes // 2 or self._probed_bytes)
         if (is_large or is_over_share) and self.pacing != "never":
@@ -270,6 +293,7 @@ class Probes:
         """Measure the memory, and set each client's share. A client that exceeds it waits after its next delivery."""
         if self.pacing == "never":
             return
+
         before = self.share.limit_bytes
         # Only the clients that have yet to answer a probe can have a backlog.
         self.share.measure(len(self._unanswered), self._step_bytes)
@@ -278,6 +302,7 @@ class Probes:
             self.shell.schedule_in_slices(self._release_steps())
 
     def _release_steps(self) -> Iterator[None]:
+        """Resume delivery to the clients that only their share of memory held back, one client per step."""
         for probe in tuple(self._unanswered.values()):
             if probe.contact.congested_by and probe.contact.probe is not None:
                 self._wake_unless_congested(probe.contact, self.shell.monotonic_ns())
@@ -345,12 +370,15 @@ class Probes:
                 self._answered(probe)
 
     def _bounced(self, subscriber: Subscriber) -> None:
+        """Record that NATS has found no responders for a delivery to the subscriber."""
         subscriber.bounced_ns = self.shell.monotonic_ns()
         self.request_probe(subscriber)
+
         if (receipts := subscriber.receipts) is not None and receipts.unbounced:
             is_first = not receipts.has_bounced
             receipts.has_bounced = True
             receipts.unbounced -= 1
+            # The first bounce stops the deliveries (B451), and the last one proves that none has arrived (B452).
             if subscriber.is_absent and (is_first or not receipts.unbounced):
                 self.notify([subscriber])
 
@@ -363,6 +391,7 @@ class Probes:
         contact.read_until_ns = probe.sent_ns
         contact.answers += 1
         del self._unanswered[contact.number]
+
         if probe.is_lost:
             contact.returned_ns = now_ns
             contact.confirmed_ns = LONG_AGO_NS  # the bytes may be lost, so they say nothing about the rate
@@ -424,8 +453,10 @@ class Probes:
     # ---- timer
 
     def _tick(self) -> None:
+        """Send the probes that are due for one time slice, and set the alarm for the earliest remaining work."""
         if self.share.limit_bytes:  # a congested client has an unanswered probe, so the ticks continue for it
             self.check_memory()
+
         if not run_slice(self._tick_steps(), self.shell.monotonic_ns):
             self._alarm.set(self.shell.monotonic_ns() + 1)
         if self._quiet:
@@ -436,6 +467,8 @@ class Probes:
 
     def _tick_steps(self) -> Iterator[None]:
         now_ns = self.shell.monotonic_ns()
+
+        # Probe the subscribers that hold messages, and have not acked within QUIET_NS of a delivery.
         quiet_ns = now_ns - QUIET_NS
         while self._quiet and self._quiet[0][0] <= quiet_ns:
             subscribers = self._quiet[0][1]
@@ -447,6 +480,8 @@ class Probes:
                         self._probe(subscriber.contact)
                 yield
             self._quiet.popleft()
+
+        # Repeat the unanswered probes, and mark the clients whose timeout has passed as failing.
         for _ in range(min(len(self._unanswered), REPEATS_PER_TICK)):
             probe = next(iter(self._unanswered.values()))
             if probe.repeat_ns > now_ns:
@@ -466,6 +501,7 @@ class Probes:
             self.shell.output.send(contact.heartbeat_inbox, b"", reply)
         else:
             probe.waiting_since_ns = probe.repeat_ns  # the client cannot answer before the next attempt
+
         self._unanswered[contact.number] = probe
         self._unanswered.move_to_end(contact.number)
         self._alarm.set(probe.repeat_ns)

@@ -81,9 +81,11 @@ class ProgressQueue(Generic[S]):
         if not self._next:
             self._next = list(self.changed.values())[::-1]
             self.changed = {}
+
         taken = self._next[-max_count:] + list(self._urgent.values())
         del self._next[-max_count:]
         self._urgent.clear()
+
         if self._next:
             self.batches.want_progress(at_once=True)
         elif not self.changed:

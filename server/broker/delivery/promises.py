@@ -1,5 +1,8 @@
 """Keeps the times before which pending messages are not redelivered, and replicates them (B464).
 
+Such a time is a *promise*. It comes from a NAK with a delay, from a backoff, or from an in-progress request, with which
+the subscriber that holds the message extends the ack wait of its *job*.
+
 The store holds each promise as one integer, whose two lowest bits are the reason. The rest is the Unix time in
 nanoseconds or, for a job in progress, identifies its holder. The log entry that replaces the holder therefore also ends
 the job, and no crash can separate the two.
@@ -88,13 +91,16 @@ class Promises:
         self._known: dict[int, Promise | None] = {}
         """The promises that this dispatcher has made, ended or read from the store."""
         self._changed: dict[int, None] = {}
+        """The sequences whose promise has yet to be proposed, with the latest change last."""
         self._proposed: deque[SetDelays] = deque()
+        """The operations that are proposed and not applied yet, oldest first."""
 
     @property
     def wall_offset_ns(self) -> int:
         return self._context.wall_ns() - self._context.monotonic_ns()
 
     def get(self, seq: int) -> Promise | None:
+        """Return the message's latest promise, whose time may have passed."""
         if seq in self._known:
             return self._known[seq]
         if (stored := stored_promise(self._dispatcher.record, seq)) is None:
@@ -119,6 +125,7 @@ class Promises:
         self._changed[seq] = None
 
     def end(self, seqs: Iterable[int], reason: PromiseReason) -> None:
+        """End those promises for `seqs` that were made for `reason`."""
         for seq in seqs:
             if (promise := self.get(seq)) is not None and promise.reason is reason:
                 self.set(seq, None)
@@ -156,6 +163,7 @@ class Promises:
             self._batches.add(operation)
 
     def _take(self) -> SetDelays | None:
+        """Take up to RANGE_MAX of the latest changes as an operation. Return None if none can be replicated now."""
         if not self._changed or not self._batches.feature_level.claim(SetDelays.level):
             return None
 

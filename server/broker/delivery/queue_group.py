@@ -61,6 +61,7 @@ class QueueGroupDispatcher(Dispatcher):
         self.window = GroupWindow(live, record.holders.copy())
         super().__init__(record.group_id, channel, context)
         self._stored = state.subscriptions
+
         self._members: dict[int, QueueMember] = {}
         """The online members by slot, reachable or not, with the same keys as `subscribers`. A new member is added only
         once the messages of its slot's previous owner are reassigned."""
@@ -75,6 +76,7 @@ class QueueGroupDispatcher(Dispatcher):
         self._congestions = context.probes.congestions
         self._ack_waits: Counter[int] = Counter()
         """For each ack wait in use, in nanoseconds, the number of active queue members that have it."""
+
         self._owners = {slot: member.subscription_id for slot, member in record.members.items()}
         """The subscription ID of the member in each slot. A departed member stays until its messages are reassigned."""
         self._is_vacate_queued = False
@@ -85,6 +87,7 @@ class QueueGroupDispatcher(Dispatcher):
 
         Invariant: none of their slots is in `_members`.
         """
+
         if self.limits.single_active:
             self.role = ActiveRole(self)
 
@@ -94,6 +97,7 @@ class QueueGroupDispatcher(Dispatcher):
         record = subscriber.record
         assert record.slot not in self._members
         assert record.slot not in self._joining
+
         if start is not None:
             waits_ns = {slot: member.ack_wait_s * 1_000_000_000 for slot, member in self.record.members.items()}
             self.redelivery.start(start, self._count(self.window.holders.copy()), waits_ns)
@@ -102,6 +106,7 @@ class QueueGroupDispatcher(Dispatcher):
             elif self.role is not None and len(waits_ns) == 1:
                 self.role.active = subscriber  # no leader could choose another, so this need not wait for the log
                 self.role.review(self.context.monotonic_ns())  # record it now: steps wait for a full write buffer
+
         self._joining[record.slot] = QueueMember(record.slot, record.max_in_flight, subscriber)
         self._activate_joining()
         return MemberWindow(self.window.channel, record.subscription_id, record.max_in_flight, self.window, record.slot)
@@ -147,6 +152,7 @@ class QueueGroupDispatcher(Dispatcher):
         return bool(self._present) and self._present <= self._congested
 
     def _skip_congested(self) -> None:
+        """Remove the members whose clients have become congested from the candidates for delivery."""
         if self._congestions != self._probes.congestions:
             self._congestions = self._probes.congestions
             for subscriber in self.subscribers.values():
@@ -165,6 +171,7 @@ class QueueGroupDispatcher(Dispatcher):
             choice.set_failing(self._members[slot], is_failing=subscriber.contact.failed_ns is not None)
         elif slot in choice.members:
             choice.remove(slot)
+
         if subscriber.contact.congested_by:
             self._congested.add(slot)
         else:
@@ -215,6 +222,7 @@ class QueueGroupDispatcher(Dispatcher):
                     break
             if seqs:
                 self._move(seqs, self._successors(closing), self.context.monotonic_ns() + TRANSFER_NS)
+
             if searched:
                 yield
             elif self.orphaned_count() > REASSIGNED_MAX:  # they inherited more, or other members have left
@@ -229,12 +237,15 @@ class QueueGroupDispatcher(Dispatcher):
         holders = window.holders
         successors.sort(key=window.held.__getitem__)  # least loaded first: there may be more members than sequences
         slots = array("H", islice(cycle(successors), len(seqs)))
+
         changes = Counter(slots)
         changes.subtract(Counter(map(holders.at, seqs)))
         for slot, difference in changes.items():
             window.count(slot, difference)
         for seq, slot in zip(seqs, slots, strict=True):
             holders.put(seq, slot)
+
+        # Messages that are not reported as sent yet need no move: their first report names the new holder.
         window.moved.update(seqs[: bisect_right(seqs, window.reported_last)])
         self._schedule_reassigned(seqs, slots, due_ns)
 
@@ -262,10 +273,12 @@ class QueueGroupDispatcher(Dispatcher):
         if self._joining.pop(slot, None) is not None:
             return
         assert self.redelivery.in_first_pass or self.window.held[slot] >= 0
+
         ack_wait_ns = self._members.pop(slot).subscriber.ack_wait_ns
         self._ack_waits[ack_wait_ns] -= 1
         if not self._ack_waits[ack_wait_ns]:
             del self._ack_waits[ack_wait_ns]
+
         if slot in self._choice.members:
             self._choice.remove(slot)
         if self.role is not None and self.role.active is self.subscribers[slot]:
@@ -317,7 +330,7 @@ class QueueGroupDispatcher(Dispatcher):
             slot = record.holders.at(seq)
             window.count(window.holders.at(seq), -1)
             window.holders.put(seq, slot)
-            if not slot:
+            if not slot:  # the message is not pending in the replicated state
                 window.forget(seq)
             else:
                 window.count(slot, 1)
@@ -326,6 +339,7 @@ class QueueGroupDispatcher(Dispatcher):
                 self._owners.setdefault(slot, 0 if owner is None else owner.subscription_id)
                 taken.append(seq)
                 slots.append(slot)
+
         if taken:
             self._schedule_reassigned(taken, slots, due_ns)
 
@@ -385,12 +399,14 @@ class QueueGroupDispatcher(Dispatcher):
         schedule = self.schedule
         holders = self.window.holders
         assert first == holders.last + 1
+
         chosen = self._choice.distribute(len(messages))
         seqs = range(first, first + len(messages))
         slots = array("H", [member.slot for member in chosen])
         holders.append(slots)
         now_ns = self._write(chosen, seqs, messages, size, is_new=True)
-        if len(self._ack_waits) == 1:
+
+        if len(self._ack_waits) == 1:  # all members have the same ack wait, so the messages share a deadline
             due_ns = now_ns + chosen[0].subscriber.ack_wait_ns
             schedule.add(due_ns, seqs, slots)
         else:
@@ -401,7 +417,11 @@ class QueueGroupDispatcher(Dispatcher):
             self.alarm.set(schedule.next_due_ns)
 
     def resend(self, seqs: list[int], frames: list[bytes], subscriber: Subscriber | None) -> list[Subscriber]:
-        """Any member may receive a message, even a failing one (B269, B309). The first pass prefers the holder."""
+        """Queue redeliveries to `subscriber`, or else to members chosen by load, and return the receiver of each.
+
+        Any member may be chosen, even a failing one (B269, B309). In the first pass, such as after a restart, each
+        message goes to its holder if that is available (B363).
+        """
         window = self.window
         members = self._choice.members
         slots = list(map(window.holders.at, seqs))
@@ -414,7 +434,10 @@ class QueueGroupDispatcher(Dispatcher):
             chosen = [members.get(slot) or self._choice.redistribute([slot])[0] for slot in slots]
         else:
             chosen = self._choice.redistribute(slots)
+
         self._write(chosen, seqs, frames, sum(map(len, frames)), is_new=False)
+
+        # Record the new holders. The log needs a move only for the messages that are already reported as sent.
         for seq, slot, member in zip(seqs, slots, chosen, strict=True):
             if member.slot != slot:
                 window.holders.put(seq, member.slot)
@@ -431,6 +454,8 @@ class QueueGroupDispatcher(Dispatcher):
         context = self.context
         now_ns = context.monotonic_ns()
         delivery_frames_to([member.subscriber.frame_head for member in chosen], frames, context.output.parts)
+
+        # `Probes` tracks the bytes in transit. For small messages, each receiver is charged an equal part of the batch.
         is_small = size <= SMALL_BYTES * len(frames)
         indexes: dict[Subscriber, list[int]] = {}  # for those whose own sequences and sizes must be recorded
         estimated: list[Subscriber] = []
@@ -441,6 +466,7 @@ class QueueGroupDispatcher(Dispatcher):
             else:
                 indexes[member.subscriber] = []
         context.probes.note_sent(estimated, seqs, size // len(receivers), now_ns, is_new=is_new)
+
         if indexes:
             for index, member in enumerate(chosen):
                 if member.subscriber in indexes:
@@ -449,6 +475,7 @@ class QueueGroupDispatcher(Dispatcher):
                 own_size = sum(map(len, map(frames.__getitem__, own)))
                 own_seqs = list(map(seqs.__getitem__, own))
                 context.probes.note_sent([subscriber], own_seqs, own_size, now_ns, is_new=is_new)
+
         if context.trace is not None:
             for member, seq in zip(chosen, seqs, strict=True):
                 context.trace.delivered(member.subscriber.record, self.channel.name, [seq], is_redelivery=not is_new)

@@ -1,4 +1,8 @@
-"""Redelivers the pending messages of one dispatcher when they are due, and sets their next deadlines (B260 to B273)."""
+"""Redelivers the pending messages of one dispatcher when they are due, and sets their next deadlines (B260 to B273).
+
+A dispatcher *inherits* the messages that are already pending when it is created. In its *first pass*, it redelivers
+those that are due before it sends any new message. A *task* is a generator that sets many deadlines in short steps.
+"""
 
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -55,7 +59,9 @@ class Redelivery:
         self._scheduler = scheduler
         self._probes = probes
         self.retries: Retries | None = None
+        """The rules for `max_deliveries`, backoffs and subscribers' requests. None until one of them applies."""
         self.resent = 0
+        """The number of redeliveries so far."""
         self.in_first_pass = False
         """Whether new messages wait for redeliveries: after a resume (B284) or restart (B363), or to keep the order."""
         self._first_pass_ns = NEVER_NS
@@ -74,6 +80,8 @@ class Redelivery:
         dispatcher = self._dispatcher
         window = dispatcher.window
         now_ns = dispatcher.context.monotonic_ns()
+
+        # If a consumer resumes, the end of its previous subscription has interrupted the deliveries (B454).
         if start is not StartReason.SUBSCRIBED:
             inherited = InheritedMessages(window.next_seq - 1, reconnected_by_ns=now_ns + self._probes.timeout_ns)
         elif isinstance(dispatcher.record, QueueGroup) or window.held_by(0) > 1:
@@ -82,6 +90,7 @@ class Redelivery:
             inherited = InheritedMessages(window.next_seq - 1, interruptions=SUSPECT_AT)
         if dispatcher.limits.max_deliveries or dispatcher.limits.redelivery_backoff_ns or dispatcher.record.delays:
             self.ensure_retries(inherited)
+
         if window.oldest < window.next_seq:
             self.in_first_pass = True
             self.add_task(self._schedule_inherited(start, pages, ack_waits_ns, now_ns))
@@ -89,11 +98,14 @@ class Redelivery:
     def _schedule_inherited(
         self, start: StartReason, pages: Iterable[PendingPage], waits_ns: dict[int, int], now_ns: int
     ) -> Iterator[None]:
+        """Give each inherited message a deadline, one ack wait after the time at which it counts as sent."""
         dispatcher = self._dispatcher
         offset_ns = dispatcher.context.monotonic_ns() - dispatcher.context.wall_ns()
         long_past_ns = now_ns - max(waits_ns.values())  # earlier deadlines make no difference (B264)
         for seqs, slots in pages:
             sent_ns = dict.fromkeys(seqs, now_ns if start is StartReason.MOVED else LONG_AGO_NS)
+
+            # After a recovery, a message counts as sent when it was published, so its timestamp must be read (B363).
             unread = seqs if start is StartReason.RECOVERED else []
             while unread:
                 done, read_seqs, messages = dispatcher.read_pending(unread)
@@ -105,10 +117,12 @@ class Redelivery:
                 unread = unread[done:]
                 if unread:
                     yield
+
             if dispatcher.record.delays:  # their promises decide, but overdue messages keep their order
                 for seq in seqs:
                     if stored_promise(dispatcher.record, seq):
                         sent_ns[seq] = min(sent_ns[seq], long_past_ns)
+
             due_ns = (max(sent_ns[seq] + waits_ns[slot], long_past_ns) for seq, slot in zip(seqs, slots, strict=True))
             dispatcher.schedule.add_each(zip(seqs, slots, due_ns, strict=True), FIRST_EPOCH)
             yield
@@ -178,19 +192,24 @@ class Redelivery:
         retries = self.retries
         if role is not None:
             role.review(now_ns)
+
         while self._tasks:
             is_finished = next(self._tasks[0], True)  # a task yields None
             if not is_finished:
                 return now_ns
             self._tasks.popleft()
+
         if dispatcher.is_congested():
             self._paused_until_ns = NEVER_NS
             return NEVER_NS
+
+        # Messages that are suspected of crashing their subscribers go before all others (B455).
         if retries is not None and (trial := retries.trials.step(now_ns)) is not None:
             subscriber, seqs = trial
             done = self._send([(seq, 0, now_ns) for seq in seqs], now_ns, subscriber)
             retries.trials.begin(subscriber, seqs, done)
             return now_ns
+
         if dispatcher.is_paused():
             self._paused_until_ns = NEVER_NS
             due_ns = NEVER_NS
@@ -221,6 +240,7 @@ class Redelivery:
         retries = self.retries
         if retries is not None:
             due = retries.classify(due, now_ns)
+
         # Deliveries are judged first, or a message on which every active member hangs would never be given up.
         if role is not None and (retries is None or not retries.is_confirming) and role.replace_if_silent(now_ns):
             self._dispatcher.schedule.add_each(due)
@@ -233,6 +253,7 @@ class Redelivery:
         dispatcher = self._dispatcher
         counts = dispatcher.window.counts
         done, seqs, messages = dispatcher.read_pending([seq for seq, _, _ in due])
+
         frames: list[bytes] = []
         for seq, message in zip(seqs, messages, strict=True):
             count = counts.get(seq, 0) % COUNT_MAX + 1

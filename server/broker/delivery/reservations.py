@@ -1,4 +1,7 @@
-"""Keeps a client's other subscriptions idle while one of them is in a trial (B455)."""
+"""Keeps a client's other subscriptions idle while one of them is in a trial (B455).
+
+In a *trial*, a message that may be crashing its subscribers is delivered alone, so that a crash can be blamed on it.
+"""
 
 from dataclasses import dataclass, field
 from typing import Final
@@ -19,6 +22,7 @@ class Reservations:
     """For each reserved client, the subscriber chosen for the trial, and those that may have messages in flight."""
 
     def holder(self, contact: ClientContact) -> Subscriber | None:
+        """Return the subscriber for which the client is reserved, if any."""
         return self._reserved[contact][0] if contact in self._reserved else None
 
     def reserve(self, subscriber: Subscriber, now_ns: int) -> bool:
@@ -28,6 +32,8 @@ class Reservations:
             others = [other for other in contact.subscribers.values() if other is not subscriber]
             self._reserved[contact] = subscriber, others
             self.probes.notify(others)
+
+        # Only subscriptions with `max_deliveries` count, and those receive nothing now, so an idle one stays idle.
         _, unchecked = self._reserved[contact]
         for _ in range(min(len(unchecked), CHECKS_PER_STEP)):
             other = unchecked[-1]

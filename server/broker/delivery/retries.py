@@ -6,6 +6,10 @@ A message that is due passes these stages, and is redelivered only if none keeps
 2. It waits for a NAK delay or a backoff (B464).
 3. It is given up if it has had its attempts (B276).
 4. It waits for the trials of suspects (B455).
+
+An *attempt* counts towards `max_deliveries`. An *interruption* is a delivery whose subscriber left or became
+unreachable. Repeated interruptions make a message a *suspect*, which is delivered alone in a *trial* to see whether it
+crashes its subscriber. A *promise* is a time before which a message is not redelivered. `pending` defines the states.
 """
 
 from bisect import bisect_left
@@ -60,6 +64,7 @@ class Retries:
         """The expired deadlines of each subscriber's UNCONFIRMED messages, which none may overtake. Some are stale."""
         self._stored_from = 0
         """The channel's first sequence when the delays of removed messages were last ended."""
+
         self._window.forget = self.forget
         if isinstance(self._window, GroupWindow):
             self._window.acked_by_other = self.acked_by_other
@@ -136,6 +141,7 @@ class Retries:
         return history.state is PendingState.DUE
 
     def _inherit(self, seq: int, slot: int) -> None:
+        """Make a message DUE whose delivery was not tracked, and is therefore not an attempt (B279)."""
         if self._is_rejected(seq):  # its subscriber had finished with it
             self.pending.failed(seq, is_attempt=False)
         else:
@@ -147,18 +153,22 @@ class Retries:
         probes = self._probes
         buffer = self._buffer_of(subscriber)
         has_arrived = probes.has_arrived(subscriber, history.sent_ns, MERGE_NS)
+
         if (failed_ns := subscriber.contact.failed_ns) is not None:
+            # Outside a trial, a message that crashed its client looks like one sent to a client that had just died.
             is_attempt = has_arrived and self.trials.suspect_of(subscriber) == seq
             was_sent_before_failure = history.sent_ns - MERGE_NS < failed_ns
             self._interrupt(seq, slot, is_attempt=is_attempt, interruptions=int(was_sent_before_failure))
         elif not has_arrived:
             self.pending.lost(seq, slot)
         elif subscriber in self._unconfirmed or not subscriber.has_outlived(history.sent_ns, due_ns - SLACK_NS):
+            # The judgement needs a sign of life after the deadline (B453), and must not overtake earlier ones.
             self.pending.enter(history, PendingState.UNCONFIRMED)
             self._unconfirmed.setdefault(subscriber, []).append(deadline)
             probes.request_probe(subscriber)
             return
         else:
+            # The subscriber is alive, and has left the message unacknowledged.
             if history.is_suspect:
                 self.trials.lift_width()
             has_limit = self._dispatcher.limits.max_deliveries > 0
@@ -174,11 +184,14 @@ class Retries:
         histories = self.pending.histories
         if due_ns >= histories[seq].sent_ns + subscriber.ack_wait_ns:
             return False
+
         for other in islice(self._dispatcher.pending_seqs(), SEARCH_MAX):
             if other == seq:
                 return False
             if holder_of(other) == slot and (other not in histories or histories[other].state < PendingState.DUE):
                 return True
+
+        # The search was inconclusive, so any other message in flight may be older.
         return self._dispatcher.in_flight(subscriber, now_ns) > 1
 
     def _interrupt(
@@ -201,7 +214,7 @@ class Retries:
             self.trials.narrow()
 
     def _is_due(self, deadline: Deadline, now_ns: int, later: list[Deadline]) -> bool:
-        """Return whether no promise covers a DUE message. Otherwise delay it."""
+        """Return whether a DUE message may proceed. If a promise delays it, add its new deadline to `later` instead."""
         seq, slot, _ = deadline
         dispatcher = self._dispatcher
         promise = self.promises.get(seq)
@@ -212,6 +225,7 @@ class Retries:
             return True  # a limit or a purge has removed the message, which ends its delay (B462)
         if promise.reason is PromiseReason.NAK and 0 < dispatcher.limits.max_deliveries <= history.attempts:
             return True  # it is given up at once (B462)
+
         if promise.reason is PromiseReason.BACKOFF and (holder := dispatcher.subscribers.get(slot)) is not None:
             latest_ns = now_ns + max((holder.ack_wait_ns, *dispatcher.limits.redelivery_backoff_ns))
             if promise.until_ns > latest_ns:  # the operator has shortened the backoff (B275)
@@ -234,6 +248,8 @@ class Retries:
         wait_ns = backoff_ns(limits.redelivery_backoff_ns, redeliveries)
         was_promised = self.promises.get(seq) is not None
         self.promises.set(seq, Promise(PromiseReason.BACKOFF, now_ns + wait_ns) if wait_ns else None)
+
+        # A short backoff does not shorten the last attempt (B453) or a trial (B455).
         is_last = history.attempts + 1 == limits.max_deliveries
         if limits.max_deliveries and (is_last or history.is_suspect or not wait_ns):
             return ack_wait_ns
@@ -342,11 +358,14 @@ class Retries:
         """Count a NAK as an attempt, and make the message due after `delay_ns` unless that was its last (B462)."""
         if self._dead_lettering.is_terminated(seq):
             return
+
         self.pending.history_of(seq, holder.record.slot, now_ns)
         is_attempt = self._dispatcher.limits.max_deliveries > 0 and not self._is_rejected(seq)
         self.pending.failed(seq, is_attempt=is_attempt)
         self.trials.end(seq, holder.record.slot)
         self.promises.set(seq, Promise(PromiseReason.NAK, now_ns + delay_ns) if delay_ns else None)
+
+        # Even a delayed message is due at once: `classify` then either applies the promise or gives the message up.
         self._schedule.postpone([seq], now_ns)
 
     def _is_rejected(self, seq: int) -> bool:
@@ -380,7 +399,10 @@ class Retries:
 
 
 def _may_be_scaled_down(subscriber: Subscriber, history: DeliveryHistory) -> bool:
-    """Return whether a queue member is too old to be the restart of one that the message has stopped.
+    """Return whether a queue member's clean close during a trial is excused, and so is not an attempt (B455).
+
+    A member that joined before the message was last blamed cannot be the restart of the worker that it stopped then.
+    A member that joined under an earlier leader is excused too.
 
     An excused close must not advance `blamed_ns`. In a pool of restarting workers, the next one has always joined
     before the latest close, so that none would ever count.

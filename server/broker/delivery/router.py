@@ -63,6 +63,7 @@ class DeliveryRouter:
         """
         if self._scheduler.is_stopped:
             return
+
         joined = self._groups.get(group_key(record))
         is_busy = joined is not None and self._scheduler.is_waiting(joined)
         dispatcher = self._add(record, channel, StartReason.SUBSCRIBED)
@@ -109,6 +110,7 @@ class DeliveryRouter:
         for dispatcher in dispatchers:
             while (operation := dispatcher.progress()) is not None:  # each holds a limited number of delivery counts
                 self._batches.add(operation)
+
         for number in channel.subscription_ids:
             if number in self._by_subscription:
                 self._remove(number)
@@ -128,6 +130,7 @@ class DeliveryRouter:
         self._note_activity(subscription.channel_id)
         if subscription.subscription_id not in self._by_subscription:
             return 0
+
         subscriber, dispatcher = self._remove(subscription.subscription_id)
         dispatcher.redelivery.left(subscriber, is_clean=is_clean)
         if type(dispatcher) is QueueGroupDispatcher:  # `isinstance` is slow with an ABC, and closes come in bulk
@@ -136,6 +139,7 @@ class DeliveryRouter:
             self._progress.hurry(dispatcher)
             self._scheduler.wake(dispatcher)  # only failing members may have capacity now (B306)
             return cost
+
         is_durable = bool(subscription.durable_name)  # only a durable's progress outlives it
         if is_durable and (progress := dispatcher.progress()) is not None:
             self._batches.add(progress)
@@ -219,6 +223,7 @@ class DeliveryRouter:
         self._scheduler.stop()
 
     def adopt_limits(self) -> Iterator[None]:
+        """Apply reloaded channel limits to all dispatchers, in steps. A dispatcher may be removed between two steps."""
         for dispatcher in tuple(self.dispatchers.values()):
             if self._is_current(dispatcher) and not self._scheduler.is_stopped:
                 for _ in dispatcher.adopt_limits(self._channels.limits.of(dispatcher.channel.name)):
@@ -292,11 +297,13 @@ class DeliveryRouter:
             if retries is not None and retries.acked(subscriber, seqs, now_ns):
                 dispatcher.reconsider(subscriber)
                 self._scheduler.wake(dispatcher)
+
             changed[dispatcher.key] = dispatcher
             next_seq = dispatcher.window.next_seq
             channel = dispatcher.channel
             if next_seq <= channel.last_seq and next_seq <= channel.deliverable_seq:  # the first test saves a call
                 behind[dispatcher.key] = dispatcher
+
         for dispatcher in behind.values():
             self._scheduler.wake_acked(dispatcher)
 
@@ -305,6 +312,7 @@ class DeliveryRouter:
         key = record.group_id if isinstance(record, QueueGroup) else record.subscription_id
         if (dispatcher := self.dispatchers.get(key)) is None:
             return ack_floor(record)
+
         if type(dispatcher) is QueueGroupDispatcher:
             dispatcher.window.holders.advance()
         floor = dispatcher.window.oldest - 1
@@ -364,10 +372,12 @@ class DeliveryRouter:
             assert dispatcher.key not in self.dispatchers
             self.dispatchers[dispatcher.key] = dispatcher
             self._by_channel.setdefault(channel.channel_id, {})[dispatcher.key] = dispatcher
+
         is_new = start is StartReason.SUBSCRIBED
         if is_new and is_first and record.durable_name:
             dispatcher.lost_at_resume = lost_while_offline(dispatcher.record, channel.first_seq)
         subscriber = self._probes.add(record, state.clients[record.client_id], dispatcher, is_new=is_new)
+        # The log does not record who received a message, so an inherited subscriber may have received all (B279).
         subscriber.new_below = 0 if is_new else dispatcher.window.next_seq
         self._by_subscription[record.subscription_id] = (subscriber, dispatcher)
 
@@ -395,6 +405,7 @@ class DeliveryRouter:
             given_up.lost = lost
         if keep_counts:
             dispatcher.redelivery.hand_over_promises()
+
         dispatcher.close()
         self._scheduler.forget(dispatcher)
         self._progress.forget(dispatcher)
@@ -405,5 +416,6 @@ class DeliveryRouter:
             del self._by_channel[dispatcher.channel.channel_id]
         if type(dispatcher) is QueueGroupDispatcher:
             del self._groups[dispatcher.channel.channel_id, dispatcher.record.durable_name, dispatcher.record.name]
+
         if keep_counts and dispatcher.window.counts:
             self._offline_counts[dispatcher.key] = dispatcher.window.counts

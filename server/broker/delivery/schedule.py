@@ -91,6 +91,7 @@ class Schedule:
         self._newest = first, last, due_ns, due_ns + MERGE_NS
 
     def _close_newest(self) -> None:
+        """Move the range that `extend` was merging into to the heap."""
         if self._newest is not None:
             first, last, due_ns, _ = self._newest
             self._newest = None
@@ -125,6 +126,7 @@ class Schedule:
             seq, epoch = valid_from.popitem(last=False)
             if holder_of(seq) is not None:
                 valid_from[seq] = epoch
+
         self._epoch += 1
         valid_from.update(dict.fromkeys(seqs, self._epoch))
         self.add_each((seq, slot, due_ns) for seq in seqs if (slot := holder_of(seq)) is not None)
@@ -163,6 +165,8 @@ class Schedule:
                 self.add(due_ns, seqs[left:], slots[left:], epoch)
                 seqs = seqs[:left]
             left -= len(seqs)
+
+            # Skip the deadlines that an ack, a new holder, a departure or `postpone` has invalidated.
             due += [
                 (seq, slot, due_ns)
                 for seq, slot in zip(seqs, slots, strict=False)
@@ -170,6 +174,7 @@ class Schedule:
                 and slot_valid_from(slot, FIRST_EPOCH) <= epoch
                 and not (valid_from and valid_from.get(seq, FIRST_EPOCH) > epoch)
             ]
+
         due.sort()
         return due
 

@@ -76,6 +76,7 @@ class Scheduler(Generic[S]):
     # ---- queueing work
 
     def submit(self, steps: Iterator[None]) -> None:
+        """Queue the job that delivers an applied entry, after those of the earlier entries."""
         self._jobs.append(steps)
         if not self._is_scheduled:
             self._is_scheduled = True
@@ -108,7 +109,7 @@ class Scheduler(Generic[S]):
         key = dispatcher.key
 
         def wake() -> None:
-            if self._loading.get(key) is loads:
+            if self._loading.get(key) is loads:  # otherwise `forget` has removed the dispatcher
                 loads.remove(load)
                 if not loads:
                     del self._loading[key]
@@ -170,6 +171,8 @@ class Scheduler(Generic[S]):
         if self._serve_now_until_ns is None:
             self._serve_now_until_ns = clock() + TIME_SLICE_NS
             self._run_soon()
+
+        # Run steps until one of them has sent something.
         size = len(output.parts)
         try:
             while dispatcher.key in self._background and self.can_send() and clock() < self._serve_now_until_ns:
@@ -196,6 +199,7 @@ class Scheduler(Generic[S]):
                 run_slice(self._background_steps(), self.shell.monotonic_ns)
         except Exception as error:  # noqa: BLE001  one dispatcher must not stop the others, and the watchdog wakes it again
             self.shell.report(error)
+
         if self._jobs or ((self._acked or self._background) and self.can_send()):
             self._run_soon()
 
@@ -210,6 +214,7 @@ class Scheduler(Generic[S]):
                 return
 
     def _background_steps(self) -> Iterator[None]:
+        """Serve the background queue for as long as other work has run since its last time slice."""
         now_ns = self.shell.monotonic_ns()
         end_ns = now_ns + max(now_ns - self._background_paused_ns, BACKGROUND_MIN_NS)
         while self._background and self.can_send() and now_ns < end_ns:

@@ -1,6 +1,8 @@
 """The leader's records of whether online subscriptions and their clients are reachable. Pure.
 
-Only `Probes` changes these records, except that the router counts the acks. All times are on the monotonic clock.
+A *probe* is an extra heartbeat, whose answer also confirms that earlier deliveries have arrived. `Probes` maintains
+these records. The router counts the acks and sets the first `new_below`, and `ActiveRole` notes changes of the role.
+All times are on the monotonic clock.
 """
 
 from dataclasses import dataclass, field
@@ -12,7 +14,7 @@ LONG_AGO_NS: Final = -(2**62)
 
 
 class SubscriberDispatcher(Protocol):
-    """What concerns a single subscriber in `Dispatcher`."""
+    """The methods of `Dispatcher` that concern a single subscriber."""
 
     def held(self, subscriber: "Subscriber") -> int:
         """Return the number of the subscriber's pending messages."""
@@ -48,6 +50,7 @@ class ClientContact:
     answers: int = 0
     """The number of probes that the client has answered."""
     probe: "Probe | None" = None
+    """The outstanding probe, if any."""
     transit_bytes: int = 0
     """The size of the deliveries that are not known to have reached the client."""
     counted_bytes: int = 0
@@ -75,6 +78,7 @@ class Probe:
     waiting_since_ns: int
     """The start of the timeout, which the client's acks restart."""
     repeat_ns: int = 0
+    """The time at which the next copy is sent."""
     is_lost: bool = False
     """Whether NATS has reported no responders for a copy, or the client has skipped one."""
 
@@ -106,6 +110,7 @@ class Subscriber:
     quiet_tick_ns: int = LONG_AGO_NS
     """Deliveries before this time need not schedule a check for missing acks, as an earlier delivery's covers them."""
     frame_head: bytes = b""
+    """The start of the PUB frame of each delivery, with the inbox and any reply subject."""
     receipts: "Receipts | None" = None
     """None unless deliveries carry a reply subject, on which NATS reports those that have no responders (B451)."""
     bounced_ns: int = LONG_AGO_NS

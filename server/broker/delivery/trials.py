@@ -1,5 +1,8 @@
 """Finds out which message crashes its subscribers, by delivering the suspects alone (B455, B456).
 
+A *suspect* is a message whose subscribers have repeatedly left or become unreachable while they held it. A due message
+that cannot be sent yet is *parked* here, without a deadline.
+
 While suspects are waiting, the dispatcher sends nothing else. Each is sent to a client that has nothing in flight, and
 only the loss of the client during such a *trial* counts as an attempt. While no client is lost, more and more suspects
 are sent at a time, to finish sooner.
@@ -40,7 +43,9 @@ class Trials:
         self._reservations = reservations
 
         self._suspects: list[int] = []
+        """A heap of the sequences of the parked suspects."""
         self._others: list[int] = []
+        """A heap of the other parked sequences, which wait for the suspects or for an available subscriber."""
         self._candidates: dict[Subscriber, None] = {}
         """An ordered set of the subscribers that may have finished a trial or become ready for one."""
         self._chosen: Subscriber | None = None
@@ -52,6 +57,7 @@ class Trials:
         self._width = 1
         """How many suspects a subscriber may have in flight. Only if it is 1 is a delivery a trial."""
         self._widen_ns = NEVER_NS
+        """The time from which an ack doubles `_width`."""
         self._waiting: Subscriber | None = None
         """The subscriber that was ready for a trial whose suspect had to be loaded first."""
         self._released_ns: int | None = None
@@ -70,12 +76,14 @@ class Trials:
         return holder is None or not self._dispatcher.limits.max_deliveries
 
     def suspect_of(self, subscriber: Subscriber) -> int:
+        """Return the sequence of the suspect in the subscriber's trial, or 0 if it is not in one."""
         return self._running.get(subscriber, 0)
 
     def park(self, due: list[Deadline]) -> list[Deadline]:
         """Return the DUE messages if they can be redelivered now, and otherwise park them."""
         if not self._pending.waiting_suspects and self._dispatcher.has_available():
             return due
+
         for seq, _, _ in due:
             history = self._pending.histories[seq]
             self._pending.enter(history, PendingState.PARKED)
@@ -131,6 +139,8 @@ class Trials:
             self._recheck_all()
         elif now_ns + SLACK_NS >= self._recheck_ns:
             self._recheck_all()
+
+        # The subscriber that was nearly ready goes first. `_choose` sets `_chosen` again if it still has to wait.
         if (chosen := self._chosen) is not None and self._candidates:
             self._chosen = None
             seqs = self._choose(chosen, now_ns)
@@ -145,6 +155,7 @@ class Trials:
             subscriber, _ = self._candidates.popitem()
             if seqs := self._choose(subscriber, now_ns):
                 return subscriber, seqs
+
         if self._can_release():
             self._schedule.postpone(self._take(self._others, RANGE_MAX), now_ns)
             self._released_ns = now_ns
@@ -160,6 +171,7 @@ class Trials:
         return now_ns if self._candidates or self._can_release() else self._recheck_ns
 
     def _can_release(self) -> bool:
+        """Return whether the parked messages that are not suspects can be redelivered now."""
         return bool(self._others) and not self._pending.waiting_suspects and self._dispatcher.has_available()
 
     def _recheck_all(self) -> None:
@@ -175,6 +187,7 @@ class Trials:
             return []  # its current trial has no outcome yet
         self._running.pop(subscriber, None)  # the suspect could not be read
         dispatcher.refresh(subscriber)
+
         width = self._width if dispatcher.limits.max_deliveries else WIDTH_MAX
         capacity = 0
         if self._suspects and dispatcher.is_available(subscriber):
@@ -221,6 +234,7 @@ class Trials:
             if has_responded or subscriber is self._waiting:
                 return True
             self._probes.request_probe(subscriber)
+
         if is_idle:
             self._chosen = subscriber
             self._candidates = {}

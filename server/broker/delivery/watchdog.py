@@ -24,6 +24,7 @@ INTERVAL_S: Final = 1.0
 """The interval between checks. It exceeds any normal delay in delivery, to avoid false alarms."""
 
 CHECK_MAX: Final = 2000
+"""The most dispatchers that one check takes from the current pass."""
 
 
 @dataclass(slots=True)
@@ -46,7 +47,10 @@ class Watchdog:
     _keys: list[int] = field(default_factory=list)
     """The IDs of the dispatchers that the current pass has yet to examine."""
     _seemed_stuck: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """(next sequence, redelivery total) by ID of each dispatcher that seemed stuck. No change confirms it next time."""
+    """The next sequence and the number of redeliveries of each dispatcher that seemed stuck, by its ID.
+
+    It is reported if it still seems stuck at the next check, and neither number has changed.
+    """
     _sums: tuple[int, int, int] = (0, 0, 0)
     """The current pass's running totals of pending messages, subscriptions at MaxInflight and stuck dispatchers."""
     _aged: list[int] = field(default_factory=list)
@@ -61,6 +65,7 @@ class Watchdog:
         earlier = self._seemed_stuck
         self._seemed_stuck = {}
         is_behind = self.scheduler.has_jobs  # undelivered messages are then no sign of a bug
+
         if not self._keys:
             self._keys = list(self.dispatchers)
         seen = self._keys[:CHECK_MAX]
@@ -69,6 +74,7 @@ class Watchdog:
         self._forget_removed()
         if is_behind:
             return
+
         for key in {*earlier, *seen}:
             dispatcher = self.dispatchers.get(key)
             if dispatcher is None or not dispatcher.is_stuck():
@@ -85,6 +91,7 @@ class Watchdog:
                 self._seemed_stuck[key] = position
 
     def _sample(self, dispatchers: list[Dispatcher]) -> Iterator[None]:
+        """Sample the ages of each dispatcher's pending messages and review their delays, one dispatcher per step."""
         for dispatcher in dispatchers:
             if self.dispatchers.get(dispatcher.key) is dispatcher and dispatcher.subscribers:
                 ages = self.ages.setdefault(dispatcher.key, PendingAges())
@@ -120,6 +127,7 @@ class Watchdog:
                 waiting += 1
         if holding:
             self.shell.schedule_in_slices(self._sample(holding))
+
         self._sums = (pending, stalled, waiting)
         if not self._keys:  # the pass is complete
             self.pending, self.stalled, self.waiting = self._sums
