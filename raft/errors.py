@@ -42,7 +42,10 @@ class CorruptionError(RaftError):
 
     def __init__(self, file: Path | str, offset: int, *, expected: str, found: str) -> None:
         super().__init__(f"{file} is damaged at byte {offset}: expected {expected}, found {found}")
-        self.file, self.offset, self.expected, self.found = Path(file), offset, expected, found
+        self.file = Path(file)
+        self.offset = offset
+        self.expected = expected
+        self.found = found
 
 
 class VersionError(RaftError):
@@ -50,7 +53,9 @@ class VersionError(RaftError):
 
     def __init__(self, file: Path | str, *, found: int, supported: int) -> None:
         super().__init__(f"{file} has journal format version {found}, but this release reads only version {supported}")
-        self.file, self.found, self.supported = Path(file), found, supported
+        self.file = Path(file)
+        self.found = found
+        self.supported = supported
 
 
 class IdentityError(RaftError):
@@ -61,7 +66,10 @@ class IdentityError(RaftError):
             f"journal directory {directory} has {field} {found!r}, but this node has {expected!r}:"
             " point the node to its own directory"
         )
-        self.directory, self.field, self.expected, self.found = Path(directory), field, expected, found
+        self.directory = Path(directory)
+        self.field = field
+        self.expected = expected
+        self.found = found
 
 
 class JournalInUseError(RaftError):
@@ -81,7 +89,8 @@ class SyncFailedError(RaftError):
 
     def __init__(self, file: Path | str, reason: str) -> None:
         super().__init__(f"the journal file {file} could not be written durably: {reason}")
-        self.file, self.reason = Path(file), reason
+        self.file = Path(file)
+        self.reason = reason
 
 
 class WireError(RaftError):

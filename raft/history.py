@@ -40,7 +40,9 @@ def extended(history: History, first: EntryId) -> History:
 
 def identify(history: History, index: int, term: int) -> EntryId:
     """Return the identity of an entry, given the history as of that entry."""
-    return EntryId(index, term, history[-1].leadership if history and history[-1].term == term else 0)
+    if history and history[-1].term == term:
+        return EntryId(index, term, history[-1].leadership)
+    return EntryId(index, term, leadership=0)
 
 
 def lacks(history: History, entry: EntryId) -> bool:

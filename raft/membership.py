@@ -153,12 +153,13 @@ class Configurations:
 
     def restored(self, applied: Configuration | None, index: int) -> None:
         """Replace the configurations up to `index` with `applied`, the configuration of an installed snapshot."""
-        kept = [item for item in self._items if item[0] > index]
-        self._items = ([] if applied is None else [(0, applied)]) + kept
+        later = [item for item in self._items if item[0] > index]
+        self._items = later if applied is None else [(0, applied), *later]
         self.current = self._items[-1][1] if self._items else None
 
 
 def digest_of_peers(node_ids: Sequence[str]) -> int:
     """Return an order-independent checksum of the initial peers, to detect nodes started with different peer lists."""
-    names = sorted(set(node_ids))
-    return int(google_crc32c.value(b"".join(struct.pack("<I", len(name.encode())) + name.encode() for name in names)))
+    names = [node_id.encode() for node_id in sorted(set(node_ids))]
+    encoded = b"".join(struct.pack("<I", len(name)) + name for name in names)
+    return int(google_crc32c.value(encoded))

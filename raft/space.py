@@ -52,8 +52,10 @@ def headroom_mib(above_reserve_bytes: int) -> int:
     that it rarely changes, because every change is announced to every node.
     """
     mib = max(above_reserve_bytes >> 20, 1)
+    if mib >= PLENTY_MIB:
+        return 0
     dropped_bits = max(mib.bit_length() - 4, 0)
-    return 0 if mib >= PLENTY_MIB else mib >> dropped_bits << dropped_bits
+    return mib >> dropped_bits << dropped_bits
 
 
 def room_mib(room_bytes: int) -> int:
@@ -81,10 +83,10 @@ def quorum_headroom_mib(configuration: Configuration, headrooms: Mapping[Member,
 
     `headrooms` holds the value that each reachable member reports.
     """
-    known = sorted(
-        (headrooms[member] or PLENTY_MIB for member in configuration.members if member in headrooms), reverse=True
-    )
-    return known[configuration.majority - 1] if len(known) >= configuration.majority else PLENTY_MIB
+    reported = [headrooms[member] or PLENTY_MIB for member in configuration.members if member in headrooms]
+    if len(reported) < configuration.majority:
+        return PLENTY_MIB
+    return sorted(reported, reverse=True)[configuration.majority - 1]
 
 
 def members_blocking_publishes(configuration: Configuration, levels: Mapping[Member, SpaceLevel]) -> list[str]:
@@ -94,7 +96,8 @@ def members_blocking_publishes(configuration: Configuration, levels: Mapping[Mem
     """
     reachable = [member for member in configuration.members if member in levels]
     short = [member.node_id for member in reachable if levels[member] is not SpaceLevel.OK]
-    return sorted(short) if len(reachable) - len(short) < configuration.majority else []
+    has_quorum_with_space = len(reachable) - len(short) >= configuration.majority
+    return [] if has_quorum_with_space else sorted(short)
 
 
 def can_commit_without_full_members(configuration: Configuration, levels: Mapping[Member, SpaceLevel]) -> bool:
@@ -135,12 +138,15 @@ class TransferBackoff:
     def is_due(self, *, is_needed: bool) -> bool:
         """Count a check, and return whether to transfer leadership now."""
         if not is_needed:
-            self.short_checks, self.calm_checks = 0, self.calm_checks + 1
+            self.short_checks = 0
+            self.calm_checks += 1
             if self.calm_checks >= SETTLED_CHECKS:
                 self.required_checks = TRANSFER_CHECKS_MIN
             return False
-        self.short_checks, self.calm_checks = self.short_checks + 1, 0
+        self.short_checks += 1
+        self.calm_checks = 0
         if self.short_checks < self.required_checks:
             return False
-        self.short_checks, self.required_checks = 0, min(2 * self.required_checks, TRANSFER_CHECKS_MAX)
+        self.short_checks = 0
+        self.required_checks = min(2 * self.required_checks, TRANSFER_CHECKS_MAX)
         return True

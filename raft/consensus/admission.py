@@ -112,12 +112,14 @@ class Admission:
 
     def end(self) -> None:
         """Drop all learners and fail all pending changes, because leadership has ended."""
-        self._is_serving = self.is_self_removed = False
+        self._is_serving = False
+        self.is_self_removed = False
         self._learners.clear()
         self._catch_ups.clear()
         self._refusal_log = RateLimit(REFUSAL_LOG_INTERVAL_NS)
         self._removed.clear()
-        changes, self._changes = self._changes, []
+        changes = self._changes
+        self._changes = []
         for change in changes:
             change.done(LEADERSHIP_LOST)
 
@@ -188,11 +190,11 @@ class Admission:
             self.replica.flush()
 
     def _complete_changes(self, configuration: Configuration) -> None:
-        done = [
-            change for change in self._changes if (configuration.find(change.node_id) is not None) is change.is_addition
-        ]
-        self._changes = [change for change in self._changes if change not in done]
-        for change in done:
+        """Report success for each request that the committed `configuration` fulfils."""
+        node_ids = configuration.node_ids
+        completed = [change for change in self._changes if (change.node_id in node_ids) == change.is_addition]
+        self._changes = [change for change in self._changes if change not in completed]
+        for change in completed:
             if not change.is_addition:
                 # The node may have requested to join, or connected, before its removal was committed.
                 self._removed.update(change.members, self._drop_learners(change.node_id))
@@ -241,10 +243,11 @@ class Admission:
             if not self._has_caught_up(member):
                 continue
             known = configuration.find(member.node_id)
-            has_old = known is not None and bool(known.incarnation)
-            wanted = configuration.without(member.node_id) if has_old else configuration.with_member(member)
+            # An old member with the same ID is removed first. A later call then adds the learner.
+            replaces_member = known is not None and bool(known.incarnation)
+            wanted = configuration.without(member.node_id) if replaces_member else configuration.with_member(member)
             if self._has_quorum(wanted):
-                if has_old:
+                if replaces_member:
                     logger.info(
                         'node "%s" rejoins with a new Raft log: removing its old membership before adding it again',
                         member.node_id,
@@ -260,10 +263,16 @@ class Admission:
         progress = None if self.replica.sender is None else self.replica.sender.find(learner)
         if progress is None or progress.is_probing or not self.peers.is_up(learner):
             return False
-        last_index, catch_up, now = self.replica.consensus.last_index, self._catch_ups[learner], self.clock()
-        catch_up.sample(last_index, progress.match_index, now)
-        is_close = progress.next_index > last_index and last_index - progress.match_index <= LEARNER_LAG_MAX
-        return is_close or now - catch_up.current_s <= LEARNER_LAG_MAX_S
+
+        last_index = self.replica.consensus.last_index
+        lag = self._catch_ups[learner]
+        now = self.clock()
+        lag.sample(last_index, progress.match_index, now)
+
+        is_all_sent = progress.next_index > last_index
+        is_close_in_entries = is_all_sent and last_index - progress.match_index <= LEARNER_LAG_MAX
+        is_close_in_time = now - lag.current_s <= LEARNER_LAG_MAX_S
+        return is_close_in_entries or is_close_in_time
 
     def _has_appeared(self, learner: Member) -> bool:
         """Return whether `learner` has ever responded, or is reachable. A dead node seems reachable for two seconds."""
@@ -279,7 +288,7 @@ class Admission:
         )
         if is_learner or self.clock() - change.since_s < APPEARANCE_TIMEOUT_S:
             return None
-        return configuration.with_member(Member(change.node_id, ""))
+        return configuration.with_member(Member(change.node_id, incarnation=""))
 
     def _has_quorum(self, configuration: Configuration) -> bool:
         reached = sum(member == self.replica.me or self.peers.is_up(member) for member in configuration.members)

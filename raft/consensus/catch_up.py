@@ -32,8 +32,11 @@ class CatchUp:
         """Record the leader's commit index as the next target, unless the node has yet to reach the previous one."""
         if held_index >= self._target_index or self._target_index == math.inf:
             self.current_s = self.current_as_of(held_index)
-            self._target_index, self._target_s = commit_index, now
+            self._target_index = commit_index
+            self._target_s = now
 
     def current_as_of(self, held_index: int) -> float:
         """Return the latest clock time for which the node holds everything that was committed by then."""
-        return max(self.current_s, self._target_s) if held_index >= self._target_index else self.current_s
+        if held_index >= self._target_index:
+            return max(self.current_s, self._target_s)
+        return self.current_s

@@ -33,7 +33,8 @@ class Ballot:
 
     def count(self, voter: Member, term: int, configuration: Configuration | None) -> bool:
         """Record a vote and return True. Return False for a duplicate, a vote of another term, or a non-member's."""
-        if term != self.term or voter in self.voters or configuration is None or voter not in configuration.members:
+        is_member = configuration is not None and voter in configuration.members
+        if term != self.term or voter in self.voters or not is_member:
             return False
         self.voters.add(voter)
         return True

@@ -43,7 +43,9 @@ class HistoryCheck:
         if self._random is None or configuration is None:
             self.follow(())
             return None
-        first = EntryId(self._log[-1].index + 1, self._log.getCurrentTerm(), 1 + int(self._random.random() * 2**53))
+
+        leadership = 1 + int(self._random.random() * 2**53)  # a float has 53 random bits, and 0 means "no ID"
+        first = EntryId(self._log[-1].index + 1, self._log.getCurrentTerm(), leadership)
         self.follow(extended(configuration.history, first))
         configuration = replace(configuration, history=self.followed_history)
         self._log.substitute_next(CONFIGURATION + configuration.encode())
@@ -55,7 +57,8 @@ class HistoryCheck:
 
     def follow(self, history: History) -> None:
         """Record that the log has no entry that could be mistaken for one of the leader with `history`."""
-        self.followed, self.followed_history = history[-1].leadership if history else 0, history
+        self.followed = history[-1].leadership if history else 0
+        self.followed_history = history
         self._refused.clear()
 
     def first_conflict(self, history: History, commit_index: int) -> int | None:
@@ -63,13 +66,17 @@ class HistoryCheck:
 
         The result is above `commit_index` only if no committed entry is known to be lacking.
         """
-        own = applied_entries(self._store.configuration(), *self._store.last_applied())
-        later = list(self._first_entries(after=own[-1].index))
-        own += [entry for entry in later if entry.index <= commit_index]
+        committed = applied_entries(self._store.configuration(), *self._store.last_applied())
+        unapplied = list(self._first_entries(after=committed[-1].index))
+        committed += [entry for entry in unapplied if entry.index <= commit_index]
+
+        # The other log may have the start of a leadership but not its later entries, so check the last committed one.
+        newest = committed[-1]
         position = commit_index - self._log.first_index
-        if commit_index > own[-1].index and position >= 0 and self._log[position].term == own[-1].term:
-            own.append(own[-1]._replace(index=commit_index))
-        conflict = first_lacking(history, (*own, *later))
+        if commit_index > newest.index and position >= 0 and self._log[position].term == newest.term:
+            committed.append(newest._replace(index=commit_index))
+
+        conflict = first_lacking(history, (*committed, *unapplied))
         return None if conflict is None else conflict.index
 
     def _first_entries(self, after: int) -> Iterator[EntryId]:
@@ -80,7 +87,8 @@ class HistoryCheck:
             position = bisect_right(log, log[position].term, lo=position, key=attrgetter("term"))
             if position < len(log):
                 command, index, term = log[position]
-                yield identify(_history_in(command[1:] if command[:1] == CONFIGURATION else b""), index, term)
+                history = _history_in(command[1:]) if command[:1] == CONFIGURATION else ()
+                yield identify(history, index, term)
 
     def refuses(self, candidate: Member, request: PreVoteRequest | VoteRequest, commit_index: int) -> bool:
         """Return whether a candidate lacks a committed entry, although its last index and term would earn it a vote."""
@@ -88,7 +96,8 @@ class HistoryCheck:
         if not is_up_to_date(request.last_term, request.last_index, last.term, last.index):
             return False
         conflict = self.first_conflict(decode_history(request.history), commit_index)
-        if request.last_index >= commit_index and (conflict is None or conflict > commit_index):
+        lacks_committed = conflict is not None and conflict <= commit_index
+        if request.last_index >= commit_index and not lacks_committed:
             return False
         if candidate not in self._refused:
             self._refused.add(candidate)
@@ -116,7 +125,9 @@ def align_history(log: Log, store: StateMachine) -> None:
 
 def has_other_history(log: Sequence[LogEntry], store: StateMachine) -> bool:
     latest = next((command[1:] for command, _, _ in reversed(log) if command[:1] == CONFIGURATION), b"")
-    return first_lacking(_history_in(latest), applied_entries(store.configuration(), *store.last_applied())) is not None
+    history = _history_in(latest)
+    applied = applied_entries(store.configuration(), *store.last_applied())
+    return first_lacking(history, applied) is not None
 
 
 def _history_in(configuration: bytes) -> History:

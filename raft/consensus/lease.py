@@ -41,7 +41,7 @@ class Voters(NamedTuple):
     def round_trip_s(self) -> float:
         """The time in which a quorum responds, or 0 if that is unknown."""
         times_s = sorted(one.round_trip_s for one in self.progress if one.round_trip_s)
-        needed = self.majority - self.is_member
+        needed = self.majority - 1 if self.is_member else self.majority
         return times_s[needed - 1] if 0 < needed <= len(times_s) else 0.0
 
 
@@ -53,6 +53,8 @@ def confirmed_until(confirmed_s: Iterable[float], *, majority: int, is_member: b
     """
     times = sorted((time for time in confirmed_s if time >= 0), reverse=True)
     needed = majority - 1 if is_member else majority
-    if needed == 0:
+    if needed == 0:  # the leader is a quorum by itself
         return math.inf
-    return times[needed - 1] + lease_s if len(times) >= needed else -math.inf
+    if len(times) < needed:
+        return -math.inf
+    return times[needed - 1] + lease_s

@@ -177,10 +177,13 @@ class Replica:
     @property
     def voters(self) -> Voters:
         """What this leader knows of the other voters. On any other node, they have confirmed nothing."""
-        sender, configuration = self.sender, self.configuration
+        sender = self.sender
+        configuration = self.configuration
         if sender is None or configuration is None:
-            return Voters([], 1, is_member=False)
-        return Voters([*filter(None, map(sender.find, configuration.members))], configuration.majority, self.is_voter)
+            return Voters([], majority=1, is_member=False)
+        # The sender has no record of this node, or of a member that has never connected.
+        progress = [*filter(None, map(sender.find, configuration.members))]
+        return Voters(progress, configuration.majority, self.is_voter)
 
     def resign(self) -> None:
         """Step down by moving to the next term without voting.
@@ -219,7 +222,7 @@ class Replica:
         leader can build on it. It is committed like any other entry.
         """
         assert self._log[-1].index == 1
-        self._log_configuration(configuration, 0)
+        self._log_configuration(configuration, term=0)
 
     def flush(self) -> None:
         self.spares = []
@@ -228,14 +231,16 @@ class Replica:
 
     def flush_to_quorum(self) -> None:
         """Send new entries only to the most up-to-date followers that make a quorum. `flush` must follow soon."""
-        sender, configuration = self.sender, self._configurations.current
+        sender = self.sender
+        configuration = self._configurations.current
         assert sender is not None
         assert configuration is not None
         followers = sender.progress()
         if not self.spares:
             voters = [progress for progress in followers if progress.member in configuration.members]
             voters.sort(key=attrgetter("match_index"), reverse=True)
-            self.spares = [progress.member for progress in voters[configuration.majority - self.is_voter :]]
+            followers_needed = configuration.majority - 1 if self.is_voter else configuration.majority
+            self.spares = [progress.member for progress in voters[followers_needed:]]
         for progress in followers:
             if progress.member not in self.spares:
                 sender.send_to(progress.member)
@@ -249,20 +254,30 @@ class Replica:
         return self.is_voter and self._ports.may_apply() and not (self.history_check.is_diverged or self.is_withdrawn)
 
     def _election_due(self) -> None:
-        consensus, configuration = self.consensus, self.configuration
+        """Handle an expired election timeout: keep waiting, start an election, or ask for pre-votes."""
+        consensus = self.consensus
+        configuration = self.configuration
         if not self._may_stand or configuration is None:
             consensus.postpone_election()
-        elif self.is_alone or consensus.is_taking_over:
+            return
+
+        # The only member needs no pre-vote, and neither does one that the leader has asked to take over.
+        if self.is_alone or consensus.is_taking_over:
             consensus.elect(self.history_check.encode(configuration))
-        elif self._clock() < (earliest_s := max(self._defers_until_s, self._stickiness.promised_s)):
+            return
+
+        earliest_s = max(self._defers_until_s, self._stickiness.promised_s)
+        if self._clock() < earliest_s:
             consensus.postpone_election(earliest_s)
-        else:
-            consensus.postpone_election()
-            self._pre_votes.open(consensus.term, self.me)
-            last, history = self._log[-1], self.history_check.encode(configuration)
-            for member in configuration.members:
-                if member != self.me and self._ports.is_up(member):
-                    self._ports.send(member, PreVoteRequest(consensus.term, last.index, last.term, history))
+            return
+
+        consensus.postpone_election()  # the next timeout repeats the pre-vote if this one fails
+        self._pre_votes.open(consensus.term, self.me)
+        last = self._log[-1]
+        history = self.history_check.encode(configuration)
+        for member in configuration.members:
+            if member != self.me and self._ports.is_up(member):
+                self._ports.send(member, PreVoteRequest(consensus.term, last.index, last.term, history))
 
     # ---- links
 
@@ -282,7 +297,8 @@ class Replica:
         assert self.is_configuration_committed
         if not self.consensus.is_leader:
             return None
-        return self._log_configuration(configuration, self.consensus.term), self.consensus.term
+        index = self._log_configuration(configuration, self.consensus.term)
+        return index, self.consensus.term
 
     def _log_configuration(self, configuration: Configuration, term: int) -> int:
         index = self._log[-1].index + 1
@@ -300,11 +316,14 @@ class Replica:
             return
         if self.is_voter and not self._is_excluded:
             logger.warning("this node was removed from its cluster: stop it, or add it again")
-        self._leader_term, self._is_excluded = term, True
+        self._leader_term = term
+        self._is_excluded = True
 
     def _included(self, term: int) -> None:
+        """Record that the leader of `term` replicates to this node, or is this node."""
         if term >= self._leader_term:
-            self._leader_term, self._is_excluded = term, False
+            self._leader_term = term
+            self._is_excluded = False
 
     def set_learners(self, learners: Iterable[Member]) -> None:
         self._learners = tuple(learners)
@@ -347,7 +366,8 @@ class Replica:
                 if self.sender is not None:
                     self.sender.disputed(member, message, self.voters.confirmed_s)
             case Overruled():
-                if message.leadership == self.history_check.disputed != self.history_check.followed:
+                is_disputed = message.leadership == self.history_check.disputed
+                if is_disputed and message.leadership != self.history_check.followed:
                     self.diverge()
             case TimeoutNow():
                 if message.term == self.consensus.term and member == self.consensus.leader and self._may_stand:
@@ -387,17 +407,25 @@ class Replica:
         return True
 
     def _hear_leader(self) -> None:
-        self._stickiness.heard_s = now = self._clock()
+        """Record that the leader is alive: refuse votes for another timeout, and abandon any pre-vote."""
+        now = self._clock()
+        self._stickiness.heard_s = now
         if self.is_patient:
             self._stickiness.promised_s = now + self._timing.stretch * self._timing.election_min_s
         self._pre_votes.close()
 
     def _accepts_history(self, member: Member, message: AppendEntries | SnapshotOffer) -> bool:
         """Dispute a new leader that lacks a committed entry. Otherwise drop the entries it lacks, and follow it."""
-        history, committed = decode_history(message.history), self.consensus.commit_index
-        if message.leadership and not history:  # the rejection makes the leader probe
-            self._hear_leader()  # it also renews the lease
-            self._ports.send(member, AppendResponse(self.consensus.term, committed + 1, message.round, False, True))
+        history = decode_history(message.history)
+        committed = self.consensus.commit_index
+        if message.leadership and not history:
+            # An ordinary append carries no history. A rejection makes the leader send a probe, which does. It also
+            # renews the leader's lease, so this node must refuse votes as after any other response.
+            self._hear_leader()
+            self._ports.send(
+                member,
+                AppendResponse(self.consensus.term, committed + 1, message.round, is_success=False, is_rejection=True),
+            )
             return False
         conflict = self.history_check.first_conflict(history, committed)
         if conflict is not None and conflict <= committed:
@@ -432,7 +460,10 @@ class Replica:
     def _append(self, member: Member, message: AppendEntries) -> None:
         if not self._accepts_leader(member, message):
             return
-        if (now := self._stickiness.heard_s) >= self._sample_due_s:
+
+        # Measure how far this node lags behind the leader, for `is_in_sync`.
+        now = self._stickiness.heard_s  # `_accepts_leader` has just read the clock
+        if now >= self._sample_due_s:
             # After a gap, this process may have been paused, and the message may have waited in its socket.
             if now < self._sample_due_s + self._timing.election_max_s:
                 self._catch_up.sample(message.commit_index, self._held_index, now)
@@ -442,19 +473,10 @@ class Replica:
         is_stuck = self._log.bytes_in_memory > UNAPPLIED_MAX_BYTES and self.consensus.is_paused()
         is_stuck |= self.declines_entries
         if message.entries and (is_stuck or not self._claim_space(sum(map(len, map(_COMMAND, message.entries))))):
-            self.consensus.heartbeat(member, message.term)
-            # Applying the entries that the log already has may free disk space.
-            sent = [
-                (message.previous_index, message.previous_term),
-                *((entry.index, entry.term) for entry in message.entries),
-            ]
-            matched = max((index for index, term in sent if self.log_has(index, term)), default=0)
-            self.consensus.raise_commit(min(message.commit_index, matched))
-            self._ports.send(
-                member,
-                AppendResponse(self.consensus.term, committed + 1, message.round, is_success=False, is_rejection=False),
-            )
+            self._decline_entries(member, message, committed)
             return
+
+        # PySyncObj also deletes entries that do not conflict with the append. `end_append` restores those.
         self._log.begin_append()
         try:
             self.consensus.append(member, message)
@@ -466,17 +488,32 @@ class Replica:
             self.consensus.raise_commit(min(committed, self.consensus.last_index))
         self._track_configurations(message.entries, truncated)
 
+    def _decline_entries(self, leader: Member, message: AppendEntries, committed: int) -> None:
+        """Treat an append as a heartbeat, and answer with a keepalive, which neither accepts nor rejects it."""
+        self.consensus.heartbeat(leader, message.term)
+
+        # Applying the entries that the log already has may free disk space.
+        sent = [(message.previous_index, message.previous_term)]
+        sent += [(entry.index, entry.term) for entry in message.entries]
+        matched = max((index for index, term in sent if self.log_has(index, term)), default=0)
+        self.consensus.raise_commit(min(message.commit_index, matched))
+
+        self._ports.send(
+            leader,
+            AppendResponse(self.consensus.term, committed + 1, message.round, is_success=False, is_rejection=False),
+        )
+
     def _track_configurations(self, entries: list[LogEntry], truncated: int | None) -> None:
         """Adopt the membership changes in the appended `entries`, and undo any from index `truncated` onwards."""
         before = self._configurations.current
         if truncated is not None:
             self._configurations.truncated(truncated)
         for command, index, term in entries:
-            if (
-                command[:1] == CONFIGURATION
-                and max(self._configurations.index, self.consensus.applied_index) < index
-                and self.log_has(index, term)
-            ):
+            if command[:1] != CONFIGURATION:
+                continue
+            # The append may have repeated known entries, or may have been rejected.
+            is_new = index > max(self._configurations.index, self.consensus.applied_index)
+            if is_new and self.log_has(index, term):
                 self._configurations.added(index, decode_configuration(command[1:]))
         if before is not self._configurations.current and before != self._configurations.current:
             self._configuration_changed()
@@ -513,7 +550,8 @@ class Replica:
         )
 
     def log_has(self, index: int, term: int) -> bool:
-        first, last = self._log[0].index, self._log[-1].index
+        first = self._log[0].index
+        last = self._log[-1].index
         return first <= index <= last and self._log[index - first].term == term
 
     def installed(self, index: int, term: int, configuration: Configuration | None) -> None:
@@ -529,7 +567,7 @@ class Replica:
         leader = self.consensus.leader
         if leader is not None and leader != self.me:
             self._ports.send(
-                leader, AppendResponse(self.consensus.term, index + 1, 0, is_success=True, is_rejection=False)
+                leader, AppendResponse(self.consensus.term, index + 1, round=0, is_success=True, is_rejection=False)
             )
 
     def _vote_request(self, member: Member, message: VoteRequest) -> None:
@@ -553,22 +591,26 @@ class Replica:
 
     def _pre_vote_request(self, member: Member, message: PreVoteRequest) -> None:
         consensus = self.consensus
-        last = self._log[-1]
         if message.term < consensus.term:
             self._ports.send(member, TermNotice(consensus.term))
-        elif (
-            not consensus.is_leader
-            and not self._stickiness.holds(self._clock())
-            and is_up_to_date(message.last_term, message.last_index, last.term, last.index)
-            and not self.history_check.refuses(member, message, consensus.commit_index)
-        ):
+            return
+        if consensus.is_leader or self._stickiness.holds(self._clock()):
+            return
+
+        last = self._log[-1]
+        if not is_up_to_date(message.last_term, message.last_index, last.term, last.index):
+            return
+        if not self.history_check.refuses(member, message, consensus.commit_index):
             self._ports.send(member, PreVoteResponse(message.term))
 
     def _pre_vote_response(self, member: Member, message: PreVoteResponse) -> None:
-        consensus, configuration = self.consensus, self.configuration
+        consensus = self.consensus
+        configuration = self.configuration
         if consensus.is_leader or message.term != consensus.term or configuration is None:
             return
-        if self._pre_votes.count(member, message.term, configuration) and self._pre_votes.is_won(configuration):
+
+        is_counted = self._pre_votes.count(member, message.term, configuration)
+        if is_counted and self._pre_votes.is_won(configuration):
             self._pre_votes.close()
             if self._may_stand:
                 consensus.elect(self.history_check.encode(configuration))
@@ -599,10 +641,13 @@ class Replica:
 
     def role_changed(self, old: Role, new: Role) -> None:
         if old is Role.LEADER:
-            self._catch_up.current_s = max(self._catch_up.current_s, min(self._clock(), self.lease_until_s))
+            # This node was up to date for as long as it had the lease, which is computed from the sender.
+            led_until_s = min(self._clock(), self.lease_until_s)
+            self._catch_up.current_s = max(self._catch_up.current_s, led_until_s)
             self.sender = None
             self._learners = ()
         if new is Role.LEADER:
             self._included(self.consensus.term)
-            if (configuration := self.history_check.begin_leadership(self.configuration)) is not None:
+            configuration = self.history_check.begin_leadership(self.configuration)
+            if configuration is not None:
                 self._configurations.added(configuration.history[-1].index, configuration)

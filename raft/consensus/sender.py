@@ -133,8 +133,10 @@ class MemberProgress:
             self.confirmed_s = sent_s.popleft()[1]
         if answer.is_patient:
             self.patient_s = self.confirmed_s
-        weight = SAMPLE_WEIGHT if self.round_trip_s else 1.0
-        self.round_trip_s += weight * (self.heard_s - self.confirmed_s - self.round_trip_s)
+
+        sample_s = self.heard_s - self.confirmed_s
+        weight = SAMPLE_WEIGHT if self.round_trip_s else 1.0  # the first sample starts the average
+        self.round_trip_s += weight * (sample_s - self.round_trip_s)
 
     def probe(self) -> None:
         """Start probing. The appends in flight are treated as lost, and their responses as stale."""
@@ -175,7 +177,9 @@ class LogSender:
         """
         self._slow_round_trip_s = slow_round_trip_s
         self._is_distant = is_distant
-        self._first_index, _, self._leadership = history[-1] if history else (0, 0, 0)
+        self._first_index = history[-1].index if history else 0
+        """The index of the first entry of this leadership, or 0 if the leader records no history."""
+        self._leadership = history[-1].leadership if history else 0
         self._history = encode_history(history)
         self._log = log
         self.term = term
@@ -196,12 +200,14 @@ class LogSender:
         Members that have never connected are skipped.
         """
         known = self._progress
-        self._progress = {
-            member: known.get(member)
-            or MemberProgress(member, self._log[-1].index, round=self._round, heard_s=self._clock())
-            for member in members
-            if member.incarnation
-        }
+        self._progress = {}
+        for member in members:
+            if member in known:
+                self._progress[member] = known[member]
+            elif member.incarnation:
+                self._progress[member] = MemberProgress(
+                    member, next_index=self._log[-1].index, round=self._round, heard_s=self._clock()
+                )
 
     def progress(self) -> list[MemberProgress]:
         return list(self._progress.values())
@@ -268,10 +274,10 @@ class LogSender:
                 progress.next_index = progress.match_index + 1
             progress.next_index = max(progress.next_index, progress.match_index + 1)
         elif answer.is_rejection and answer.round > progress.barrier:
-            if (
-                answer.round == progress.probe_round
-                and progress.probe_index <= progress.match_index >= answer.next_index
-            ):
+            answers_probe = answer.round == progress.probe_round
+            probed_acknowledged_entry = progress.probe_index <= progress.match_index
+            asks_for_acknowledged_entry = answer.next_index <= progress.match_index
+            if answers_probe and probed_acknowledged_entry and asks_for_acknowledged_entry:
                 # The follower lacks an entry that it acknowledged: it ran without fsync and lost power (O418).
                 logger.error(
                     "a member has lost entries that it had acknowledged node=%s acknowledged=%d has_at_most=%d",
@@ -323,7 +329,8 @@ class LogSender:
                 progress.in_flight_bytes += size
             self._start_round(progress, now)
             if progress.is_probing and not progress.probe_round:
-                progress.probe_round, progress.probe_index = progress.round, previous.index
+                progress.probe_round = progress.round
+                progress.probe_index = previous.index
             message = AppendEntries(
                 self.term,
                 self._commit_index(),
@@ -335,8 +342,10 @@ class LogSender:
             )
             if progress.is_probing:
                 message.history = self._history
-            round_trip_s = progress.round_trip_s
-            message.is_patient = round_trip_s > self._slow_round_trip_s if round_trip_s else self._is_distant
+            if progress.round_trip_s:
+                message.is_patient = progress.round_trip_s > self._slow_round_trip_s
+            else:
+                message.is_patient = self._is_distant
             self._send(progress.member, message)
             must_send = False
 

@@ -199,14 +199,22 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         committed: int = self._SyncObj__raftCommitIndex
         if committed == self._log[-1].index:
             return False
-        matches, nodes = self._SyncObj__raftMatchIndex, self._SyncObj__otherNodes
+
+        nodes = self._SyncObj__otherNodes
+        durable = self._log.durable_index
         if nodes == _ALONE:
-            return committed < self._log.durable_index >= (self.noop_index or 0)
-        self._set_match(OWN_JOURNAL, self._log.durable_index, math.inf)
-        count = 0
+            # A leader commits entries of earlier terms only along with one of its own (Raft paper, section 5.4.2).
+            is_noop_durable = durable >= (self.noop_index or 0)
+            return durable > committed and is_noop_durable
+
+        self._set_match(OWN_JOURNAL, durable, math.inf)
+        match_indexes = self._SyncObj__raftMatchIndex
+        members_ahead = 0
         for node in nodes:
-            count += matches[node] > committed
-        return 2 * count >= len(nodes)
+            if match_indexes[node] > committed:
+                members_ahead += 1
+        # `nodes` includes COUNTERWEIGHT, so half of them are more than half of the members.
+        return 2 * members_ahead >= len(nodes)
 
     # From a proposal to its callback.
 
@@ -220,7 +228,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     def _applyCommand(self, parts: Sequence[bytes | memoryview], callback: ResultCallback | None, _: int) -> None:  # noqa: N802
         """Log a call of the replicated method at once. PySyncObj would queue it for its own thread's next tick."""
-        index, term = self._log[-1].index + 1, self._SyncObj__raftCurrentTerm
+        index = self._log[-1].index + 1
+        term = self._SyncObj__raftCurrentTerm
         self._log.add(b"".join((REGULAR, *parts)), index, term)
         if callback is not None:
             self._SyncObj__commandsWaitingCommit[index].append((term, callback))
@@ -254,10 +263,12 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
             position = index - log.first_index
             if position < 0:
                 raise InvariantError(f"committed entry {index} is not in the log, which begins at {log.first_index}")
-            command, _, term = entry = log[position]
-            if command == UNLOADED:
-                command, _, term = entry = load(entry)
-            kind, data = command[:1], memoryview(command)[1:]
+            entry = log[position]
+            if entry.command == UNLOADED:
+                entry = load(entry)
+            command, _, term = entry
+            kind = command[:1]
+            data = memoryview(command)[1:]
             if kind == REGULAR:
                 committed = CommittedEntry(index, term, data, False, self._ports.encoded_from(index, term))
                 if self.awaits_read or not self._store.is_ready_for(committed, self._resume):
@@ -296,8 +307,10 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     def postpone_election(self, earliest_s: float | None = None) -> None:
         """Restart the election timeout with a new random duration, whose minimum ends at `earliest_s` if given."""
-        shortest, longest = self.conf.raftMinTimeout, self.conf.raftMaxTimeout
-        earliest_s = self._clock() + shortest if earliest_s is None else earliest_s
+        shortest = self.conf.raftMinTimeout
+        longest = self.conf.raftMaxTimeout
+        if earliest_s is None:
+            earliest_s = self._clock() + shortest
         self._set_election_deadline(earliest_s + (longest - shortest) * self._random.random())
 
     def stretch_timeouts(self, factor: float) -> None:
@@ -412,7 +425,10 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         if count is not None and first <= self._SyncObj__raftCommitIndex:
             return self._entries_to_apply(first, count)
         position = first - self._log.first_index
-        return [] if position < 0 else self._log[position : None if count is None else position + count]
+        if position < 0:
+            return []
+        end = None if count is None else position + count
+        return self._log[position:end]
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         """Replace PySyncObj's sender, which lacks flow control and pickles large entries, with `LogSender`."""
@@ -427,10 +443,12 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     def translate_and_send(self, member: Member, message: LibraryMessage) -> None:
         match message["type"]:
             case "next_node_idx":
-                index, reset = message["next_node_idx"], message["reset"]
-                if reset:  # committed entries always match the leader's log (Raft paper, section 5.4)
+                index = message["next_node_idx"]
+                is_rejection = message["reset"]
+                if is_rejection:  # committed entries always match the leader's log (Raft paper, section 5.4)
                     index = min(index, max(self.commit_index, self.applied_index) + 1)
-                self._ports.send(member, AppendResponse(self.term, index, self._round, message["success"], reset))
+                response = AppendResponse(self.term, index, self._round, message["success"], is_rejection)
+                self._ports.send(member, response)
             case "request_vote":
                 last = message["last_log_index"], message["last_log_term"]
                 self._ports.send(member, VoteRequest(message["term"], *last, self._is_forced, self._history))
@@ -464,7 +482,10 @@ class PortTransport(Transport):  # type: ignore[misc]  # pysyncobj has no types
 
     def allow_election(self, *, is_allowed: bool) -> None:
         """Allow or forbid elections by faking a peer's connection, since PySyncObj starts none without one."""
-        (self._onNodeConnected if is_allowed else self._onNodeDisconnected)(OWN_JOURNAL)
+        if is_allowed:
+            self._onNodeConnected(OWN_JOURNAL)
+        else:
+            self._onNodeDisconnected(OWN_JOURNAL)
 
     def destroy(self) -> None:
         """Do nothing, because this transport holds no resources."""

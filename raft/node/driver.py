@@ -53,12 +53,12 @@ class FsyncGate:
 
     def hold(self, member: Member, message: Message) -> bool:
         """Queue `message` and return True if it must wait. Otherwise return False, and the caller sends it."""
-        lsn = self._log.lsn if isinstance(message, GATED) else 0
+        records_needed = self._log.lsn if isinstance(message, GATED) else 0
         if member not in self.waiting:
-            if lsn <= self._log.synced:
+            if records_needed <= self._log.synced:
                 return False
             self.waiting[member] = deque()
-        self.waiting[member].append((lsn, message))
+        self.waiting[member].append((records_needed, message))
         return True
 
     def release(self) -> Iterator[tuple[Member, Message]]:
@@ -66,7 +66,8 @@ class FsyncGate:
         for member in list(self.waiting):
             waiting = self.waiting[member]
             while waiting and waiting[0][0] <= self._log.synced:
-                yield member, waiting.popleft()[1]
+                _, message = waiting.popleft()
+                yield member, message
             if not waiting:
                 del self.waiting[member]
 
@@ -123,7 +124,8 @@ class Driver:
         self._became_idle: asyncio.Event | None = None
         self.is_closed = False
         """Whether the node has been closed or has failed."""
-        self.ticks = self.writes = 0
+        self.ticks = 0
+        self.writes = 0
 
     async def wait_idle(self) -> None:
         """Wait until no journal write is in progress and the entries that the writes committed are applied.
@@ -150,13 +152,16 @@ class Driver:
     def _receive(self, peers: Peers, frames: Iterable[bytes | memoryview]) -> None:
         # If a step is already scheduled, leave the tick to it. It may be applying a backlog, and one loop iteration
         # must not run two time slices of that.
-        finish = self.write if self._step_is_due else self._step
-        self._step_is_due = True
+        was_step_pending = self._step_is_due
+        self._step_is_due = True  # the handlers of these frames need not schedule a step
         try:
             for frame in frames:
                 peers.receive(frame)
         finally:
-            finish()
+            if was_step_pending:
+                self.write()
+            else:
+                self._step()
 
     def tick(self) -> None:
         """Force a tick and reschedule the timer for Raft's timeouts: now, or in the next step if one is scheduled."""
@@ -206,7 +211,10 @@ class Driver:
         if self._carrier is not None:
             self._carrier.flush()
         log = self._log
-        if log.synced != log.lsn and log.in_flight is None and (group := log.take()) is not None:
+        if log.synced == log.lsn or log.in_flight is not None:
+            return
+        group = log.take()
+        if group is not None:
             self.writes += 1
             self._writer.submit(group, self._on_written)
 
@@ -219,7 +227,8 @@ class Driver:
     def _step(self) -> None:
         """Send, write, commit and apply, and schedule another step if that leaves work."""
         self._step_is_due = True
-        is_forced, self._tick_is_due = self._tick_is_due, False
+        is_forced = self._tick_is_due
+        self._tick_is_due = False
         has_backlog = False
         try:
             if self._gate.waiting and not self.is_closed:
@@ -248,13 +257,17 @@ class Driver:
 
         It can if its newest entry is small and uncommitted, because the leader will then send another message.
         """
-        consensus, last = self._consensus, self._log[-1]
+        consensus = self._consensus
+        last = self._log[-1]
         if consensus.applied_index >= last.index:
             return False
         if consensus.is_leader:
             return consensus.can_commit() or consensus.has_committed_unapplied
-        committed = consensus.commit_index
-        if committed < min(last.index, consensus.applied_index + UNAPPLIED_MAX) and len(last.command) < SMALL_BYTES:
+
+        # A follower applies small entries in batches. While its newest entry is uncommitted, it can wait, because the
+        # leader will send another message.
+        batch_end = min(last.index, consensus.applied_index + UNAPPLIED_MAX)
+        if consensus.commit_index < batch_end and len(last.command) < SMALL_BYTES:
             return False
         return consensus.has_committed_unapplied
 

@@ -51,14 +51,16 @@ class FollowUps:
         """
         assert not self._is_running
         self._is_running = True
-        queue, clock = self._queue, self._loop.time
+        queue = self._queue
+        clock = self._loop.time
         end_s = clock() + FOLLOW_UP_WITHIN_S
         try:
             handler()
             for _ in range(FOLLOW_UPS_MAX):
                 if not queue or clock() >= end_s:
                     break
-                queue.popleft()()
+                follow_up = queue.popleft()
+                follow_up()
         finally:
             self._is_running = False
             while queue:

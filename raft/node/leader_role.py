@@ -128,12 +128,18 @@ class LeaderRole:
 
     def _request_election(self) -> None:
         """During a leadership transfer, once a successor is ready, revoke the lease and ask it to start an election."""
-        successor = None if self._transfer is None else self._transfer.successor()
-        if self._transfer is not None and successor is not None:
-            self._transfer.is_requested = True
-            self._lease.revoke()
-            self._node.send_now(successor, TimeoutNow(self._consensus.term))
-            self._driver.flush_links()
+        transfer = self._transfer
+        if transfer is None:
+            return
+        successor = transfer.successor()
+        if successor is None:
+            return
+
+        # Members vote for the successor even if they have just heard from this leader, so the lease must end first.
+        transfer.is_requested = True
+        self._lease.revoke()
+        self._node.send_now(successor, TimeoutNow(self._consensus.term))
+        self._driver.flush_links()
 
 
 class LeadershipTransfer:
@@ -153,14 +159,14 @@ class LeadershipTransfer:
 
         Returns None if no member is ready yet, or if a member has already been asked to take over.
         """
-        sender, configuration, consensus = self._replica.sender, self._replica.configuration, self._replica.consensus
-        if (
-            self.is_requested
-            or sender is None
-            or configuration is None
-            or consensus.commit_index < consensus.last_index
-        ):
+        sender = self._replica.sender
+        configuration = self._replica.configuration
+        consensus = self._replica.consensus
+        if self.is_requested or sender is None or configuration is None:
             return None
+        if consensus.commit_index < consensus.last_index:
+            return None
+
         for progress in sender.progress():
             member = progress.member
             if not self._may_lead(member) or member not in configuration.members:
@@ -180,7 +186,8 @@ class LeadershipTransfer:
         return configuration is not None and any(map(self._may_lead, configuration.members))
 
     def _may_lead(self, member: Member) -> bool:
-        return self._node_id in ("", member.node_id) and self._node.is_up(member) and not self._node.is_full(member)
+        is_wanted = self._node_id in ("", member.node_id)
+        return is_wanted and self._node.is_up(member) and not self._node.is_full(member)
 
     async def wait(self, timeout_s: float) -> None:
         """Wait up to `timeout_s` for this node's leadership to end. Return at once if no member is eligible."""

@@ -48,7 +48,9 @@ class LeaseKeeper:
         self._until_s = self._replica.lease_until_s
 
     def end(self) -> None:
-        self._is_serving = self._is_revoked = self.is_suspended = False
+        self._is_serving = False
+        self._is_revoked = False
+        self.is_suspended = False
         self._until_s = -math.inf
         self._wakeup.set(None)
 
@@ -68,11 +70,14 @@ class LeaseKeeper:
             return
         self._until_s = -math.inf if self._is_revoked else self._replica.lease_until_s
         is_confirmed = self._loop.time() < self._until_s
-        self._wakeup.set(self._until_s if is_confirmed and self._until_s != math.inf else None)
-        if is_confirmed is not self.is_suspended:
+        will_expire = is_confirmed and self._until_s != math.inf
+        self._wakeup.set(self._until_s if will_expire else None)
+
+        was_confirmed = not self.is_suspended
+        if is_confirmed == was_confirmed:
             return
         self.is_suspended = not is_confirmed
-        if self._is_revoked:
+        if self._is_revoked:  # a planned transfer needs no warning
             self._events.on_suspended()
         elif self.is_suspended:
             logger.warning("no majority confirms this leader: not serving clients until quorum is restored")

@@ -88,7 +88,10 @@ class RaftNode(Queries):
         self.follow_ups = FollowUps(self._loop)
         """The queue of follow-ups. The server uses it too, so that a publish can complete in one loop iteration."""
         self._proposals = Proposals()
-        self._trailing_bounds = TrailingBounds(0, 0) if network is None else trailing or TrailingBounds()
+        if network is None:  # a standalone node has no lagging members to keep entries for
+            self._trailing_bounds = TrailingBounds(0, 0)
+        else:
+            self._trailing_bounds = trailing or TrailingBounds()
         missing_up_to = align_journal(log, *state_machine.last_applied(), can_fetch=snapshots is not None)
         self._need = SnapshotNeed(missing_up_to, copier)
         self._may_fetch = True
@@ -177,11 +180,15 @@ class RaftNode(Queries):
         May be called from `done` and from `on_leading`. Raises NotLeaderError, and logs no entry, unless the
         node is serving.
         """
-        if not self._leader_role.is_serving or self._leader_role.is_stopped:
+        if self._leader_role.is_stopped:
+            raise NotLeaderError(None)
+        if not self._leader_role.is_serving:
             leader = self._consensus.leader
-            raise NotLeaderError(None if self._leader_role.is_stopped or leader is None else leader.node_id)
+            raise NotLeaderError(None if leader is None else leader.node_id)
+
         index = self._log[-1].index + 1
-        self._consensus.propose(parts, self._proposals.add(index, self._consensus.term, done, encoded_from))
+        on_result = self._proposals.add(index, self._consensus.term, done, encoded_from)
+        self._consensus.propose(parts, on_result)
         self._driver.replicate()
         return index
 
@@ -327,7 +334,8 @@ class RaftNode(Queries):
 
     def on_applied(self, entries: list[LogEntry]) -> None:
         index = entries[-1].index
-        size, has_configuration = 0, False
+        size = 0
+        has_configuration = False
         for command, _, _ in entries:
             size += len(command)
             has_configuration |= command[:1] == CONFIGURATION
@@ -380,8 +388,11 @@ class RaftNode(Queries):
     @property
     def required_entry(self) -> tuple[int, int]:
         """The index and term of a committed entry that a snapshot must contain, or this node would forget entries."""
-        index, applied = max(self._need.missing_up_to, 1), self._state_machine.last_applied()
-        return applied if applied[0] >= index else (index, self._log[index - self._log.first_index].term)
+        index = max(self._need.missing_up_to, 1)
+        applied_index, applied_term = self._state_machine.last_applied()
+        if applied_index >= index:
+            return applied_index, applied_term
+        return index, self._log[index - self._log.first_index].term
 
     def _read_flag(self) -> None:
         """Read whether the store holds an unfinished copy, and decide whether the replica accepts entries."""
@@ -411,16 +422,19 @@ class RaftNode(Queries):
 
     def install_snapshot(self, prepared: PreparedSnapshot) -> None:
         """Replace the store's state with a fetched snapshot, unless it contains nothing new or has another history."""
+        # A damaged or incomplete store can use a snapshot of its own index. An intact one needs a newer snapshot.
+        is_store_unusable = self.is_replacing_store or self._need.is_incomplete
+        min_index = self.last_applied if is_store_unusable else self.last_applied + 1
         check = self._history_check
-        oldest = self.last_applied if self.is_replacing_store or self._need.is_incomplete else self.last_applied + 1
-        if self._driver.is_closed or prepared.index < oldest or check.is_abandoned(prepared):
+        if self._driver.is_closed or prepared.index < min_index or check.is_abandoned(prepared):
             prepared.discard()
             return
         if check.would_lose_entries(prepared):  # the leader is of a release that sends no history
             prepared.discard()
             self._replica.diverge()
             return
-        index, term = prepared.index, prepared.term
+        index = prepared.index
+        term = prepared.term
         logger.info("restoring from snapshot index=%d term=%d", index, term)
         try:
             assert self._exchange is not None
@@ -503,7 +517,7 @@ class RaftNode(Queries):
         if self._driver.is_closed or self._history_check.is_diverged:
             return
         if self._replica.fragment_received(member):
-            self._send_keepalive(member, self._consensus.term, 0, 0)
+            self._send_keepalive(member, self._consensus.term, next_index=0, round_number=0)
 
     def on_message(self, member: Member, message: Message) -> None:
         if self._driver.is_closed or self._history_check.is_diverged:

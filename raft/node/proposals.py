@@ -49,14 +49,19 @@ class Proposals:
 
     def encoded_from(self, index: int, term: int) -> object:
         """Return an entry's unencoded form, to save decoding it, if it is the oldest waiting proposal, or else None."""
-        waiting = self._waiting
-        return waiting[0][2] if waiting and waiting[0][0] == (index, term) else None
+        if not self._waiting:
+            return None
+        oldest, _, encoded_from = self._waiting[0]
+        return encoded_from if oldest == (index, term) else None
 
     def _settle(self, entry: tuple[int, int], result: object, reason: int) -> None:
+        """Pass PySyncObj's result for `entry`, an index and a term, to its callback, unless it was abandoned."""
         if self._waiting and self._waiting[0][0] == entry:
-            self._waiting.popleft()[1](Applied(result) if reason == SUCCESS else _UNKNOWN)
+            done = self._waiting.popleft()[1]
+            done(Applied(result) if reason == SUCCESS else _UNKNOWN)
 
     def abandon(self) -> None:
         """Complete every waiting proposal as `Unknown`, because leadership has ended."""
         while self._waiting:
-            self._waiting.popleft()[1](_UNKNOWN)
+            done = self._waiting.popleft()[1]
+            done(_UNKNOWN)

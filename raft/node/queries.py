@@ -100,8 +100,12 @@ class Queries:
 
     def match_index(self, member: Member) -> int | None:
         """Return the last entry that `member` has acknowledged, or None unless it is a connected follower."""
-        progress = None if self._replica.sender is None else self._replica.sender.find(member)
-        return progress.match_index if progress is not None and self.is_up(member) else None
+        if self._replica.sender is None:
+            return None
+        progress = self._replica.sender.find(member)
+        if progress is None or not self.is_up(member):
+            return None
+        return progress.match_index
 
     def is_alive(self, member: Member) -> bool:
         return self._peers is not None and self._peers.is_alive(member)
@@ -110,10 +114,11 @@ class Queries:
         return [] if self._peers is None else self._peers.up_members()
 
     def statistics(self) -> NodeStatistics:
+        leader = self._replica.live_leader
         return NodeStatistics(
             role=self._consensus.role,
             term=self._consensus.term,
-            leader_id=None if (leader := self._replica.live_leader) is None else leader.node_id,
+            leader_id=None if leader is None else leader.node_id,
             is_member=self._replica.is_member,
             is_in_sync=self._replica.is_in_sync and not self._need.is_incomplete,
             is_diverged=self._history_check.is_diverged,

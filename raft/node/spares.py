@@ -45,9 +45,11 @@ class SpareBatcher:
         """Send the entry that was just proposed to the followers that must have it now."""
         previous_s = self._proposed_s
         self._proposed_s = self._loop.time()
-        is_due = self._proposed_s >= self._due_s or self._proposed_s > previous_s + BUSY_S
-        # While this node's own disk is behind, the quorum needs one more follower.
-        if is_due or self._log.in_flight is not None or len(self._log[-1].command) >= SMALL_BYTES:
+        is_batch_due = self._proposed_s >= self._due_s
+        is_traffic_light = self._proposed_s > previous_s + BUSY_S
+        is_own_disk_behind = self._log.in_flight is not None  # the quorum then needs one more follower
+
+        if is_batch_due or is_traffic_light or is_own_disk_behind or len(self._log[-1].command) >= SMALL_BYTES:
             self._flush_spares()
         else:
             had_spares = bool(self._replica.spares)
@@ -61,10 +63,13 @@ class SpareBatcher:
 
     def _check_for_stall(self) -> None:
         """Keep the spares waiting only while new entries arrive and the earlier ones are committed without them."""
-        committed = self._replica.consensus.commit_index
-        if self._awaited_index <= min(committed, self._log[-1].index - 1) and self._replica.spares:
+        if not self._replica.spares:
+            return
+        is_committed = self._replica.consensus.commit_index >= self._awaited_index
+        has_newer_entry = self._log[-1].index > self._awaited_index
+        if is_committed and has_newer_entry:
             self._await_commit()
-        elif self._replica.spares:
+        else:
             self._flush_spares()
 
     def _flush_spares(self) -> None:

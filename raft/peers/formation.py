@@ -64,16 +64,19 @@ def decide(me: Member, peers: Sequence[str], peer_infos: Mapping[Member, NodeInf
 
     `peers` may include this node.
     """
-    by_id = {member.node_id: (member, info) for member, info in peer_infos.items()}
-    for node_id, (_, info) in sorted(by_id.items()):
+    members = {member.node_id: member for member in peer_infos}
+    infos = {member.node_id: info for member, info in peer_infos.items()}
+    for node_id, info in sorted(infos.items()):
         if info.genesis or not info.is_fresh:
             return Join(node_id)
     others = sorted(set(peers) - {me.node_id})
     digest = peers_digest(me.node_id, others)
     for node_id in others:
-        if node_id in by_id and by_id[node_id][1].peers_digest != digest:
+        if node_id in infos and infos[node_id].peers_digest != digest:
             return PeerListMismatch(node_id)
-    missing = tuple(node_id for node_id in others if node_id not in by_id)
-    if missing or any(node_id < me.node_id for node_id in others):
+
+    missing = tuple(node_id for node_id in others if node_id not in infos)
+    has_lowest_id = all(me.node_id < node_id for node_id in others)
+    if missing or not has_lowest_id:
         return Wait(missing)
-    return Form((me, *(by_id[node_id][0] for node_id in others)))
+    return Form((me, *(members[node_id] for node_id in others)))

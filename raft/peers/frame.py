@@ -150,7 +150,8 @@ def fragment_max_bytes(max_bytes: int, source: Member, destination: str, *, is_a
     If the result is below `FRAGMENT_MIN_BYTES`, the transport cannot be used.
     """
     string_bytes = len(source.node_id.encode()) + len(source.incarnation) + len(destination.encode())
-    return max_bytes - _LENGTH.size - HEADER_FIXED_BYTES - string_bytes - (MAC_BYTES if is_authenticated else 0)
+    mac_bytes = MAC_BYTES if is_authenticated else 0
+    return max_bytes - _LENGTH.size - HEADER_FIXED_BYTES - string_bytes - mac_bytes
 
 
 def split_fragments(parts: Sequence[bytes | memoryview], limit: int) -> Iterator[list[bytes | memoryview]]:
@@ -166,7 +167,8 @@ def split_fragments(parts: Sequence[bytes | memoryview], limit: int) -> Iterator
             buffers.append(memoryview(part)[start : start + remaining])
             yield buffers
             start += remaining
-            buffers, remaining = [], limit
+            buffers = []
+            remaining = limit
         buffers.append(memoryview(part)[start:] if start else part)
         remaining -= len(part) - start
     yield buffers
@@ -193,7 +195,8 @@ def encode_frame(header: Header, body: Sequence[bytes | memoryview], key: bytes 
     checksum = google_crc32c.value(encoded)
     for buffer in body:
         checksum = google_crc32c.extend(checksum, buffer)
-    parts = [_LENGTH.pack(len(encoded) + _CHECKSUM.size) + encoded + _CHECKSUM.pack(_CHECKSUM_TAG, checksum), *body]
+    header_length = _LENGTH.pack(len(encoded) + _CHECKSUM.size)
+    parts = [header_length + encoded + _CHECKSUM.pack(_CHECKSUM_TAG, checksum), *body]
     if key is not None:
         code = hmac.new(key, digestmod=hashlib.sha256)
         for part in parts:
@@ -205,7 +208,8 @@ def encode_frame(header: Header, body: Sequence[bytes | memoryview], key: bytes 
 def authenticate(data: bytes | memoryview, key: bytes) -> memoryview:
     """Verify the frame's HMAC with `key`, and return the frame without it. Raises WireError if it does not match."""
     view = memoryview(data)
-    content, code = view[:-MAC_BYTES], view[-MAC_BYTES:]
+    content = view[:-MAC_BYTES]
+    code = view[-MAC_BYTES:]
     if not hmac.compare_digest(hmac.new(key, content, hashlib.sha256).digest(), code):
         raise WireError(
             f"frame of {len(data)} bytes is not authenticated; allowed: frames signed with this node's secret"

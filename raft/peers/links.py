@@ -206,7 +206,8 @@ class Links:
         if (leader_term, wanted) == (self._leader_term, self._followers):
             return
         before = [(peer, self._excluded_in_term(peer)) for peer in self._recipients()]
-        self._leader_term, self._followers = leader_term, wanted
+        self._leader_term = leader_term
+        self._followers = wanted
         for peer, term in before:
             if self._excluded_in_term(peer) != term:
                 self._send_hello(peer)
@@ -224,7 +225,8 @@ class Links:
         self._own_sessions.append(self._session)
         lost = self.up_members()
         for peer in (*self._peers.values(), self._self):
-            peer.is_up = peer.is_heard = False
+            peer.is_up = False
+            peer.is_heard = False
             peer.session.restarted()
         for member in lost:
             self._events.on_down(member, "the connection to NATS was lost or re-established")
@@ -326,24 +328,27 @@ class Links:
         member = self._members.get(header.source.node_id)
         if self._is_rival(header, member):
             return
-        before, was_heard, advertised_session = peer.session.member, peer.is_heard, peer.heard_session
-        is_reclaimed = header.source == member and before != member
-        hello = peer.session.accept_hello(
-            header, own_session=self._session, is_forgotten=is_reclaimed or peer.heard_s + FORGET_S <= now
-        )
-        other_incarnation = before if before != header.source else None
+
+        previous_member = peer.session.member
+        was_heard = peer.is_heard
+        advertised_session = peer.heard_session
+        # A cluster member takes its node ID back from another process, even with a session that had been replaced.
+        is_reclaimed = header.source == member and previous_member != member
+        is_forgotten = is_reclaimed or peer.heard_s + FORGET_S <= now
+        hello = peer.session.accept_hello(header, own_session=self._session, is_forgotten=is_forgotten)
+
+        other_incarnation = previous_member if previous_member != header.source else None
         if other_incarnation is not None and (was_heard or not isinstance(hello, AcceptedHello)):
             self._warn_of_duplicate_id(header, other_incarnation)
         if not isinstance(hello, AcceptedHello):
             self._drop(hello, header)
             return
-        peer.is_heard, peer.heard_s = True, now
+
+        peer.is_heard = True
+        peer.heard_s = now
         if hello.is_new:
-            self._down(
-                peer,
-                "the node has a new incarnation" if other_incarnation else "the node started a new session",
-                before,
-            )
+            reason = "the node has a new incarnation" if other_incarnation else "the node started a new session"
+            self._down(peer, reason, previous_member)
         elif header.destination_session != self._session:
             self._down(peer, "the node is not receiving our frames")
         if peer.heard_session != advertised_session:
@@ -354,20 +359,21 @@ class Links:
 
     def _update_info(self, peer: _Peer, header: Header, info: NodeInfo) -> None:
         """Store the status that a peer has announced, and report a link that has come up or a change in the status."""
-        is_new, peer.info = info != peer.info, info
+        has_changed = info != peer.info
+        peer.info = info
         if header.destination_session == self._session and not peer.is_up:
             peer.is_up = True
             self._events.on_up(header.source, info)
-        elif peer.is_up and is_new:
+        elif peer.is_up and has_changed:
             self._events.on_info(header.source, info)
 
     def _is_rival(self, header: Header, member: Member | None) -> bool:
         """Return whether the sender is a second process with the node ID of the live `member`. If so, log a drop."""
-        is_rival = member is not None and member != header.source and self.is_alive(member)
-        if is_rival and member is not None:
-            self._warn_of_duplicate_id(header, member)
-            self._drop(DropReason.RIVAL, header)
-        return is_rival
+        if member is None or member == header.source or not self.is_alive(member):
+            return False
+        self._warn_of_duplicate_id(header, member)
+        self._drop(DropReason.RIVAL, header)
+        return True
 
     def _note_hello(self, member: Member, now: float) -> None:
         if member not in self._hello_heard_s and len(self._hello_heard_s) >= PEERS_MAX:
@@ -405,16 +411,18 @@ class Links:
     def _peer(self, node_id: str) -> _Peer | None:
         """Return the link state for `node_id`, creating it if necessary. Return None if the table is full."""
         peer = self._peers.get(node_id)
-        if peer is None:
-            if len(self._peers) >= PEERS_MAX:
-                silent = [
-                    known for known in self._peers.values() if not known.is_heard and known.node_id not in self._targets
-                ]
-                if not silent:
-                    return None
-                self._forget(min(silent, key=lambda known: (known.heard_s, known.node_id)).node_id)
-            peer = self._add(node_id)
-        return peer
+        if peer is not None:
+            return peer
+
+        if len(self._peers) >= PEERS_MAX:
+            evictable = [
+                known for known in self._peers.values() if not known.is_heard and known.node_id not in self._targets
+            ]
+            if not evictable:
+                return None
+            longest_silent = min(evictable, key=lambda known: (known.heard_s, known.node_id))
+            self._forget(longest_silent.node_id)
+        return self._add(node_id)
 
     def _add(self, node_id: str) -> _Peer:
         """Create the link state for a node that is new, or was evicted from the table of known nodes.
@@ -426,7 +434,8 @@ class Links:
         return peer
 
     def _forget(self, node_id: str) -> None:
-        self._sequence_floor = max(self._sequence_floor, self._peers.pop(node_id).session.sequence_out)
+        peer = self._peers.pop(node_id)
+        self._sequence_floor = max(self._sequence_floor, peer.session.sequence_out)
 
     def _down(self, peer: _Peer, reason: str, member: Member | None = None) -> None:
         """Mark the link to `peer` as down, and call `on_down` if it was up.
@@ -472,12 +481,19 @@ class Links:
             self._send_hello(peer)
 
     def _excluded_in_term(self, peer: _Peer) -> int:
-        return self._leader_term if peer.is_heard and peer.session.member not in self._followers else 0
+        """Return this leader's term if it hears `peer` but does not replicate to it, and otherwise 0.
+
+        A removed node never receives the entry that removes it. It learns of its removal from this field of a hello,
+        and then reports that it is not a member.
+        """
+        is_excluded = peer.is_heard and peer.session.member not in self._followers
+        return self._leader_term if is_excluded else 0
 
     def _send_hello(self, peer: _Peer) -> None:
         term = self._excluded_in_term(peer)
-        body = encode_info(replace(self._info, excluded_in_term=term) if term else self._info)
-        assert len(body) <= FRAGMENT_MIN_BYTES
+        info = replace(self._info, excluded_in_term=term) if term else self._info
+        body = encode_info(info)
+        assert len(body) <= FRAGMENT_MIN_BYTES  # a hello is never fragmented
         if self._body_limit(peer) is not None:
             self._send_frame(peer, FrameKind.HELLO, [body])
 

@@ -84,7 +84,7 @@ class Peers:
         self._events = events
         self._clock = clock
         self._configuration: Configuration | None = None
-        self._peers: tuple[str, ...] = ()
+        self._extra_targets: tuple[str, ...] = ()
         self._peers_digest = 0
         self._settings_digest = network.settings_digest
         self._yields_settings = network.yields_settings
@@ -137,7 +137,7 @@ class Peers:
         is the hash of the configured peer list that hellos carry. Passing 0 keeps the previous hash, because peers that
         are still forming the cluster compare it with their own.
         """
-        self._peers = tuple(node_ids)
+        self._extra_targets = tuple(node_ids)
         self._peers_digest = peers_digest or self._peers_digest
 
     def configure(self, configuration: Configuration | None, *, is_new: bool, newcomers: Iterable[str]) -> None:
@@ -148,7 +148,7 @@ class Peers:
         self._configuration = configuration
         members = () if configuration is None else configuration.members
         self._links.set_members(member for member in members if member.incarnation)
-        wanted = dict.fromkeys((*(member.node_id for member in members), *self._peers, *newcomers))
+        wanted = dict.fromkeys((*(member.node_id for member in members), *self._extra_targets, *newcomers))
         self._links.set_targets([node_id for node_id in wanted if node_id != self._me.node_id])
         genesis = b"" if configuration is None else configuration.genesis
         self._info = replace(
@@ -209,7 +209,8 @@ class Peers:
     # ---- link events
 
     def on_up(self, member: Member, info: NodeInfo) -> None:
-        if self._down_since.pop(member, 0.0) == math.inf:
+        down_since_s = self._down_since.pop(member, None)
+        if down_since_s == math.inf:  # it was reported as unreachable
             logger.info('node "%s" can be reached again', member.node_id)
         self._update_info(member, info)
         self._events.on_connected(member)
@@ -242,8 +243,9 @@ class Peers:
             self._events.on_excluded(info.excluded_in_term)
 
     def _check_ignored(self, member: Member, info: NodeInfo) -> None:
-        own = b"" if self._configuration is None else self._configuration.genesis
-        is_foreign = own and info.genesis and own != info.genesis
+        """Decide from its status whether to ignore `member`, and log the reason when that begins."""
+        own_genesis = b"" if self._configuration is None else self._configuration.genesis
+        is_foreign = own_genesis and info.genesis and own_genesis != info.genesis
         if not is_foreign and not info.is_diverged and self._accepts_level(info.feature_level):
             self._ignored.discard(member)
         elif member not in self._ignored:
@@ -265,7 +267,8 @@ class Peers:
         for member in members:
             if member == self._me or self.is_up(member):
                 continue
-            if self._down_since.setdefault(member, now) + UNREACHABLE_S < now:
+            down_since_s = self._down_since.setdefault(member, now)
+            if down_since_s + UNREACHABLE_S < now:
                 self._down_since[member] = math.inf
                 logger.warning('node "%s" cannot be reached for %.0f seconds', member.node_id, UNREACHABLE_S)
         for member in [down for down in self._down_since if down not in members]:

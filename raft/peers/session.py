@@ -86,13 +86,18 @@ class LinkSession:
         if is_known:
             if header.sequence <= self.last_sequence:
                 return DropReason.REPEATED
-        elif header.source_session > self.session or (
-            header.destination_session == own_session and (is_forgotten or header.source_session not in self._replaced)
-        ):
-            self._replaced.append(self.session)
-            self.member, self.session = header.source, header.source_session
         else:
-            return DropReason.OLD_SESSION
+            is_newer = header.source_session > self.session
+            # A session with a lower number can be the current one too, if the peer's clock was set back.
+            hears_this_node = header.destination_session == own_session
+            is_replaced = not is_forgotten and header.source_session in self._replaced
+            if not is_newer and (is_replaced or not hears_this_node):
+                return DropReason.OLD_SESSION
+            self._replaced.append(self.session)
+            self.member = header.source
+            self.session = header.source_session
+
+        # The fragments of a message are consecutive, so a hello in the middle of one also means a loss.
         is_gap = is_known and (header.sequence != self.last_sequence + 1 or self._fragment_count > 0)
         self.last_sequence = header.sequence
         self._discard_fragments()
@@ -105,11 +110,14 @@ class LinkSession:
             return DropReason.OLD_SESSION if header.source_session <= self.session else DropReason.NO_HELLO
         if header.destination_session != own_session:
             return DropReason.OTHER_DESTINATION
-        return DropReason.REPEATED if header.sequence <= self.last_sequence else None
+        if header.sequence <= self.last_sequence:
+            return DropReason.REPEATED
+        return None
 
     def accept(self, frame: Frame) -> FragmentResult:
         """Add a data frame to the message being reassembled. `drop_reason` must have returned None for it."""
-        header, body = frame.header, frame.body
+        header = frame.header
+        body = frame.body
         assert header.sequence > self.last_sequence
         is_gap = header.sequence != self.last_sequence + 1
         self.last_sequence = header.sequence
@@ -138,7 +146,9 @@ class LinkSession:
         self._is_gap_reported = False
         if header.fragment_count == 1:
             return FragmentResult([body], is_gap=is_gap or is_unfinished, dropped=dropped)
-        self._fragments, self._size, self._fragment_count = [body], len(body), header.fragment_count
+        self._fragments = [body]
+        self._size = len(body)
+        self._fragment_count = header.fragment_count
         return FragmentResult(None, is_gap=is_gap or is_unfinished, dropped=dropped)
 
     def _discard_message(self, reason: DropReason, *, is_gap: bool) -> FragmentResult:
@@ -148,4 +158,5 @@ class LinkSession:
 
     def _discard_fragments(self) -> None:
         self._fragments = []
-        self._size = self._fragment_count = 0
+        self._size = 0
+        self._fragment_count = 0

@@ -76,10 +76,15 @@ def decode(data: bytes | memoryview, *more: bytes | memoryview) -> Message:
     Raises WireError with the invalid field, its value and the allowed values.
     """
     if more and len(data) < _LENGTH.size + int.from_bytes(data[: _LENGTH.size], "little"):
-        data, more = b"".join((data, *more)), ()  # the head itself is fragmented
+        # The head itself is fragmented.
+        data = b"".join((data, *more))
+        more = ()
     head, start = _read_head(data)
-    if more:  # without the head, the result is the command of a single entry, which needs no second copy
-        data, start = b"".join((memoryview(data)[start:], *more)), 0
+    if more:
+        # Leave the head out. If the message has one entry, the result is then its command, and needs no second copy.
+        data = b"".join((memoryview(data)[start:], *more))
+        start = 0
+
     kind = head.WhichOneof("kind")
     if kind is None:
         raise WireError(f"cannot decode a Raft message: kind of message is unknown; allowed: {', '.join(_READERS)}")
@@ -130,7 +135,9 @@ def _read_head(data: _Raw) -> tuple[pb.MessageHead, int]:
 
 
 def _write_append(head: pb.MessageHead, message: AppendEntries) -> Sequence[_Raw]:
-    target, entries = head.append, message.entries
+    """Fill in `head` for an append, and return the commands that follow it as raw bytes."""
+    target = head.append
+    entries = message.entries
     if entries:
         assert entries[0].index == message.previous_index + 1
         assert entries[-1].index == message.previous_index + len(entries)
@@ -152,9 +159,15 @@ def _write_append(head: pb.MessageHead, message: AppendEntries) -> Sequence[_Raw
 
 def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntries:
     head = message.append
-    term, previous_index, previous_term = head.term, head.previous_index, head.previous_term
-    commit_index, round_number, terms, sizes = head.commit_index, head.round, head.terms[:], head.sizes[:]
-    leadership, history = head.leadership, head.history
+    term = head.term
+    previous_index = head.previous_index
+    previous_term = head.previous_term
+    commit_index = head.commit_index
+    round_number = head.round
+    terms = head.terms[:]
+    sizes = head.sizes[:]
+    leadership = head.leadership
+    history = head.history
     check_integers(
         ("term", term, 0, INTEGER_MAX),
         ("previous_index", previous_index, 1, INTEGER_MAX - len(sizes)),
@@ -231,8 +244,8 @@ def _checked(message: Message) -> Message:
         if message.is_success and message.is_rejection:
             raise WireError("invalid append response: both is_success and is_rejection True; allowed: one of them")
         check_integer("next_index", message.next_index, 1)
-    for name, low, highest in _BOUNDS[type(message)]:
-        high = getattr(message, highest) if highest else INTEGER_MAX
+    for name, low, limiting_field in _BOUNDS[type(message)]:
+        high = getattr(message, limiting_field) if limiting_field else INTEGER_MAX
         # Compared inline: every append gets a response, so a function call per integer would be measurable.
         if not low <= getattr(message, name) <= high:
             check_integer(name, getattr(message, name), low, high)
