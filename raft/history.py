@@ -47,8 +47,10 @@ def identify(history: History, index: int, term: int) -> EntryId:
 
 def lacks(history: History, entry: EntryId) -> bool:
     """Return whether `history` proves that its log does not contain `entry`. The end of the log is not considered."""
+    # Find the leadership that the history lists for this index.
     first = next((first for first in reversed(history) if first.index <= entry.index), None)
     if first is None:
+        # The index precedes the history, where the log has only entries of earlier terms.
         return bool(history) and entry.term >= history[0].term
     if entry.term > first.term:  # only a leadership without an ID can be missing from the history
         return entry.leadership != 0
@@ -56,6 +58,7 @@ def lacks(history: History, entry: EntryId) -> bool:
 
 
 def first_lacking(history: History, entries: Iterable[EntryId]) -> EntryId | None:
+    """Return the first of `entries` that `history` proves to be absent from its log, or None."""
     return next((entry for entry in entries if lacks(history, entry)), None)
 
 

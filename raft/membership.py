@@ -43,7 +43,7 @@ class Member(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The voting members of a cluster, sorted by node ID, and the cluster's genesis."""
+    """The voting members of a cluster, sorted by node ID, and its *genesis*: the random ID that it was formed with."""
 
     genesis: bytes
     members: tuple[Member, ...]
@@ -92,10 +92,12 @@ def decode_configuration(data: bytes | memoryview) -> Configuration:
         record = pb.Configuration.FromString(bytes(data))
     except DecodeError as error:
         raise WireError(f"a configuration of {len(data)} bytes cannot be decoded: {error}") from error
+
     if len(record.genesis) != GENESIS_BYTES:
         raise WireError(f"genesis of {len(record.genesis)} bytes; allowed: {GENESIS_BYTES}")
     if not 0 < len(record.members) <= MEMBERS_MAX:
         raise WireError(f"invalid cluster configuration of {len(record.members)} members; allowed: 1 to {MEMBERS_MAX}")
+
     members = [Member(member.node_id, member.incarnation) for member in record.members]
     for member in members:
         check_member(member)
@@ -124,6 +126,7 @@ class Configurations:
 
     def __init__(self, applied: Configuration | None) -> None:
         self._items: list[tuple[int, Configuration]] = [] if applied is None else [(0, applied)]
+        """The configurations with their log indexes, oldest first. One that came from the store has index 0."""
         self.current = applied
         """The configuration in effect, or None if this node has never received one."""
 

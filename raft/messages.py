@@ -32,7 +32,7 @@ class AppendEntries:
     leadership: int = 0
     """The leader's leadership ID, or 0 if it has none."""
     history: bytes = b""
-    """Sent only while the leader probes the follower."""
+    """The leader's history. It is sent only while the leader is searching for the point at which the logs match."""
     is_patient: bool = False
     """Whether the follower responds slowly, and should stretch its timeouts (`raft.consensus.lease`)."""
 
@@ -178,10 +178,14 @@ class SnapshotGone:
 
 @dataclass(frozen=True, slots=True)
 class CatchUpRequest:
-    """Lets the leader send up to `wanted` replies, in total, to call `number`. The call's first request has its `body`.
+    """A lagging member's request for a part of the leader's store, with flow control.
 
-    The member has checked the history of `leadership`. It knows that entry (`index`, `term`) is committed, and cannot
-    use an older store. With `holds_log`, it will need the entries that follow the leader's store.
+    A *call* is one query, which `number` identifies and which can have many replies. Its first request carries the
+    query in `body`. Each request permits the leader to send up to `wanted` replies, counted from the start of the call.
+
+    `leadership` is the ID of the leadership whose history the member has checked. The member knows that entry
+    (`index`, `term`) is committed, and cannot use an older store. With `holds_log`, it asks the leader not to trim the
+    entries that follow the leader's store.
     """
 
     number: int
@@ -195,7 +199,10 @@ class CatchUpRequest:
 
 @dataclass(frozen=True, slots=True)
 class CatchUpReply:
-    """A reply to call `number`, after `position` earlier ones. Without `data`, it only reports that count."""
+    """A reply to the `CatchUpRequest` with this `number`.
+
+    `position` is the count of earlier replies to that call. A reply without `data` only reports the count.
+    """
 
     number: int
     position: int

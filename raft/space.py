@@ -20,8 +20,11 @@ PLENTY_MIB: Final = 4096
 """Headroom of this size or more is reported as 0, for "plenty". It far exceeds what a leader has yet to store."""
 
 SCARCE_MIB: Final = 8
-"""Headroom that is too small to count: maintenance leaves it to a member of an earlier release, and a leader does not
-transfer leadership to members that have no more."""
+"""Headroom up to this size counts as none.
+
+Maintenance adds nothing to the store of an earlier release that reports so little, and a leader does not transfer
+leadership to such a member.
+"""
 
 TRANSFER_CHECKS_MIN: Final = 3
 """The number of checks in a row at which a leader must be short of space before it transfers leadership.
@@ -32,7 +35,7 @@ Until then it may recover by deleting spare journal files, and the followers' re
 TRANSFER_CHECKS_MAX: Final = 600
 
 SETTLED_CHECKS: Final = 30
-"""The number of checks in a row without a need to transfer leadership that ends the backoff. An election is shorter."""
+"""The backoff is reset after this many checks in a row that needed no transfer. That is longer than an election."""
 
 
 class SpaceLevel(IntEnum):
@@ -133,7 +136,7 @@ class TransferBackoff:
     short_checks: int = 0
     """The number of checks in a row at which a transfer was needed and possible."""
     calm_checks: int = 0
-    """The number of checks since the last such one."""
+    """The number of checks in a row at which no transfer was needed, or none was possible."""
 
     def is_due(self, *, is_needed: bool) -> bool:
         """Count a check, and return whether to transfer leadership now."""
@@ -143,10 +146,12 @@ class TransferBackoff:
             if self.calm_checks >= SETTLED_CHECKS:
                 self.required_checks = TRANSFER_CHECKS_MIN
             return False
+
         self.short_checks += 1
         self.calm_checks = 0
         if self.short_checks < self.required_checks:
             return False
+
         self.short_checks = 0
         self.required_checks = min(2 * self.required_checks, TRANSFER_CHECKS_MAX)
         return True

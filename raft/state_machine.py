@@ -104,6 +104,8 @@ class SnapshotStore(Protocol):
         The store takes ownership of `directory`, which must be on the same file system as the data directory. The
         directory is removed after a failure, `discard` or `install`. The call blocks, and may be made from any thread.
         It raises a store error if the snapshot is damaged or belongs to another cluster.
+
+        With `may_mend`, a file store accepts a snapshot with damaged messages, and keeps its own copies of them.
         """
 
     def install(self, prepared: PreparedSnapshot) -> None:

@@ -69,6 +69,8 @@ class Reachability(Protocol):
 
 @dataclass(slots=True, eq=False)
 class _Change:
+    """An operator's request to add or remove a node, from its arrival at `since_s` until `done` is called."""
+
     node_id: str
     is_addition: bool
     done: MembershipCallback
@@ -118,6 +120,7 @@ class Admission:
         self._catch_ups.clear()
         self._refusal_log = RateLimit(REFUSAL_LOG_INTERVAL_NS)
         self._removed.clear()
+
         changes = self._changes
         self._changes = []
         for change in changes:
@@ -132,6 +135,8 @@ class Admission:
         if member in self._removed:
             done(REMOVED)
             return
+
+        # A rival has the same node ID, but another journal. It can be replaced only after it has stopped.
         known = configuration.find(member.node_id)
         rivals = [learner for learner in self._learners if learner.node_id == member.node_id and learner != member]
         if known is not None and known.incarnation and known != member:
@@ -145,6 +150,7 @@ class Admission:
                 )
             done(f'another running node has the id "{member.node_id}"')
             return
+
         if known != member and member not in self._learners:
             for rival in rivals:
                 self._learners.pop(rival, None)
@@ -163,6 +169,7 @@ class Admission:
             self._changes.append(_Change(node_id, is_addition=True, done=done, since_s=self.clock()))
 
     def remove(self, node_id: str, done: MembershipCallback) -> None:
+        """Queue an operator's request to remove a node. A learner with that ID is dropped at once."""
         configuration = self.replica.configuration
         if not self._is_serving or configuration is None:
             done(NOT_LEADER)
@@ -178,11 +185,15 @@ class Admission:
         configuration = self.replica.configuration
         if not self._is_serving or configuration is None or not self.replica.is_configuration_committed:
             return
+
+        # `LeaderRole` reports this leader's own removal after the call, so that the request is answered first.
         self.is_self_removed = not self.replica.is_voter
         self._complete_changes(configuration)
+
         self._add_awaited_learners(configuration)
         self._prune_learners(configuration)
         self.replica.set_learners(self._learners)
+
         wanted = self._next_configuration(configuration)
         if wanted is not None:
             logger.info("configuration proposed members=%s", ", ".join(wanted.node_ids))
@@ -216,6 +227,7 @@ class Admission:
                 self._learners[member] = self.clock()
 
     def _prune_learners(self, configuration: Configuration) -> None:
+        """Forget the learners that have become members, or have been unreachable for too long."""
         now = self.clock()
         for member in list(self._learners):
             if self.peers.is_up(member):
@@ -227,10 +239,12 @@ class Admission:
             elif now - self._learners[member] > LEARNER_TIMEOUT_S:
                 logger.warning('node "%s" stopped responding while joining the cluster: join abandoned', member.node_id)
                 del self._learners[member]
+
         self._catch_ups = {member: self._catch_ups.get(member) or CatchUp() for member in self._learners}
 
     def _next_configuration(self, configuration: Configuration) -> Configuration | None:
         """Return the next configuration to propose, which differs by one member, or None if no change is ready."""
+        # An operator's requests take precedence over joining nodes.
         for change in list(self._changes):
             wanted = self._configuration_after(configuration, change)
             if wanted is None:
@@ -239,6 +253,7 @@ class Admission:
                 return wanted
             self._changes.remove(change)
             change.done(NO_QUORUM)
+
         for member in self._learners:
             if not self._has_caught_up(member):
                 continue
@@ -283,6 +298,8 @@ class Admission:
         """Return the configuration that results from `change`, or None if the change must wait."""
         if not change.is_addition:
             return configuration.without(change.node_id) if len(configuration.members) > 1 else None
+
+        # A node that connects is added as soon as it has caught up. Any other is added without an incarnation.
         is_learner = any(
             learner.node_id == change.node_id and self._has_appeared(learner) for learner in self._learners
         )

@@ -19,6 +19,7 @@ class Ballot:
     """The votes, or the pre-votes, that this node has received in one term."""
 
     term: int = -1
+    """The term whose votes are being counted, or -1 if no count is open."""
     voters: set[Member] = field(default_factory=set)
 
     def open(self, term: int, me: Member) -> None:
@@ -52,9 +53,10 @@ class Stickiness:
     """The clock time at which this node last heard from a leader, or initially the time at which it started."""
 
     promised_s: float = -math.inf
-    """The clock time until which this node has promised a leader to be patient."""
+    """The clock time until which this node has promised not to vote, so that a distant leader has a longer lease."""
 
     def holds(self, now: float) -> bool:
+        """Return whether this node must still refuse its vote."""
         return now - self.heard_s < self.election_min_s or now < self.promised_s
 
 

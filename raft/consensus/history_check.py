@@ -95,10 +95,12 @@ class HistoryCheck:
         last = self._log[-1]
         if not is_up_to_date(request.last_term, request.last_index, last.term, last.index):
             return False
+
         conflict = self.first_conflict(decode_history(request.history), commit_index)
         lacks_committed = conflict is not None and conflict <= commit_index
         if request.last_index >= commit_index and not lacks_committed:
             return False
+
         if candidate not in self._refused:
             self._refused.add(candidate)
             logger.warning('not voting for node "%s": it lacks entries that this node has committed', candidate.node_id)
@@ -124,6 +126,7 @@ def align_history(log: Log, store: StateMachine) -> None:
 
 
 def has_other_history(log: Sequence[LogEntry], store: StateMachine) -> bool:
+    """Return whether the history in the log's latest configuration lacks an entry that the store has applied."""
     latest = next((command[1:] for command, _, _ in reversed(log) if command[:1] == CONFIGURATION), b"")
     history = _history_in(latest)
     applied = applied_entries(store.configuration(), *store.last_applied())

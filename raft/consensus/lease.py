@@ -27,6 +27,7 @@ class Voters(NamedTuple):
     is_member: bool
 
     def lease_until_s(self, timing: Timing) -> float:
+        """Return the clock time at which the lease expires. A patient follower's response is valid for longer."""
         extra_s = (timing.stretch - 1) * timing.lease_s
         times = [max(one.confirmed_s, one.patient_s + extra_s) for one in self.progress]
         return confirmed_until(times, majority=self.majority, is_member=self.is_member, lease_s=timing.lease_s)

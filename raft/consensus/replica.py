@@ -92,6 +92,7 @@ class Replica:
         self._timing = timing
         self.history_check = HistoryCheck(log, store, random if records_history else None, is_diverged=is_diverged)
         self._configurations = Configurations(applied)
+
         self._pre_votes = Ballot()
         self._votes = Ballot()
         self._stickiness = Stickiness(timing.election_min_s, clock())
@@ -99,6 +100,7 @@ class Replica:
         """Whether this follower has stretched its timeouts at the leader's request."""
         if log and log[-1].index > 1 and timing.stretch > 1:  # the previous process may have made a promise
             self._stickiness.promised_s = clock() + timing.stretch * timing.election_min_s
+
         self._catch_up = CatchUp()
         self._sample_due_s = float("-inf")  # the leader's commit index is sampled once per heartbeat interval
         self.sender: LogSender | None = None
@@ -109,6 +111,7 @@ class Replica:
         self._defers_until_s = float("-inf")  # after resigning, this node starts no election until then
         self._leader_term = 0  # the latest term in which this node heard from a leader or was the leader
         self._is_excluded = False  # whether the leader of that term does not replicate to this node
+
         self.consensus = Consensus(
             me=me,
             log=log,
@@ -118,6 +121,8 @@ class Replica:
             random=random,
             timing=timing,
         )
+
+        # Configurations that are logged but not yet applied are in effect too.
         for command, index, _ in log:
             if index > self.consensus.applied_index and command[:1] == CONFIGURATION:
                 self._configurations.added(index, decode_configuration(command[1:]))
@@ -147,11 +152,13 @@ class Replica:
     @property
     def is_in_sync(self) -> bool:
         """Whether this node has fsynced and applied everything that was committed a few election timeouts ago."""
+        # A leader is up to date for as long as its lease is valid.
         current_s = max(self._catch_up.current_as_of(self._held_index), self.lease_until_s)
         return self._clock() - current_s < LAG_MAX_TIMEOUTS * self._timing.election_max_s
 
     @property
     def _held_index(self) -> int:
+        """The index of the last entry that is both fsynced and applied."""
         return min(self._log.durable_index, self.consensus.applied_index)
 
     @property
@@ -225,6 +232,7 @@ class Replica:
         self._log_configuration(configuration, term=0)
 
     def flush(self) -> None:
+        """Send new entries to all followers, including those that `flush_to_quorum` has skipped."""
         self.spares = []
         if self.sender is not None:
             self.sender.send(is_heartbeat=False)
@@ -235,12 +243,14 @@ class Replica:
         configuration = self._configurations.current
         assert sender is not None
         assert configuration is not None
+
         followers = sender.progress()
         if not self.spares:
             voters = [progress for progress in followers if progress.member in configuration.members]
             voters.sort(key=attrgetter("match_index"), reverse=True)
             followers_needed = configuration.majority - 1 if self.is_voter else configuration.majority
             self.spares = [progress.member for progress in voters[followers_needed:]]
+
         for progress in followers:
             if progress.member not in self.spares:
                 sender.send_to(progress.member)
@@ -251,6 +261,7 @@ class Replica:
 
     @property
     def _may_stand(self) -> bool:
+        """Whether this node may stand for election."""
         return self.is_voter and self._ports.may_apply() and not (self.history_check.is_diverged or self.is_withdrawn)
 
     def _election_due(self) -> None:
@@ -397,10 +408,12 @@ class Replica:
             return False
         if message.leadership != self.history_check.followed and not self._accepts_history(member, message):
             return False
+
         if term > self._leader_term or self._is_excluded:
             self._included(term)
         if isinstance(message, AppendEntries) and message.is_patient is not self.is_patient:
-            # A promise needs a log on disk, by which the next process knows that there may have been one.
+            # A patient follower promises to refuse its vote for longer. After a restart, it keeps that promise only if
+            # it finds entries in its log, so it must not promise before one is on disk.
             self.is_patient = message.is_patient and self._timing.stretch > 1 and self._log.durable_index > 1
             self.consensus.stretch_timeouts(self._timing.stretch if self.is_patient else 1.0)
         self._hear_leader()
@@ -427,11 +440,13 @@ class Replica:
                 AppendResponse(self.consensus.term, committed + 1, message.round, is_success=False, is_rejection=True),
             )
             return False
+
         conflict = self.history_check.first_conflict(history, committed)
         if conflict is not None and conflict <= committed:
             self.history_check.disputed = message.leadership
             self._ports.send(member, Dispute(message.leadership))
             return False
+
         if conflict is not None:
             self.consensus.heartbeat(member, message.term)  # a leader must step down before its log is truncated
             self._log.deleteEntriesFrom(conflict - self._log.first_index)
@@ -458,6 +473,7 @@ class Replica:
         return True
 
     def _append(self, member: Member, message: AppendEntries) -> None:
+        """Handle a leader's entries or heartbeat."""
         if not self._accepts_leader(member, message):
             return
 
@@ -468,6 +484,7 @@ class Replica:
             if now < self._sample_due_s + self._timing.election_max_s:
                 self._catch_up.sample(message.commit_index, self._held_index, now)
             self._sample_due_s = now + self._timing.heartbeat_s
+
         committed = max(self.consensus.commit_index, self.consensus.applied_index)
         # A log that can be neither applied nor trimmed must not grow without bound (R20).
         is_stuck = self._log.bytes_in_memory > UNAPPLIED_MAX_BYTES and self.consensus.is_paused()
@@ -482,6 +499,7 @@ class Replica:
             self.consensus.append(member, message)
         finally:
             truncated = self._log.end_append()
+
         if truncated is not None and truncated <= committed:
             raise InvariantError(f"leader {member.key} of term {message.term} contradicts committed entry {truncated}")
         if self.consensus.commit_index < committed:  # PySyncObj has adopted a lower index from the message
@@ -508,6 +526,7 @@ class Replica:
         before = self._configurations.current
         if truncated is not None:
             self._configurations.truncated(truncated)
+
         for command, index, term in entries:
             if command[:1] != CONFIGURATION:
                 continue
@@ -515,6 +534,7 @@ class Replica:
             is_new = index > max(self._configurations.index, self.consensus.applied_index)
             if is_new and self.log_has(index, term):
                 self._configurations.added(index, decode_configuration(command[1:]))
+
         if before is not self._configurations.current and before != self._configurations.current:
             self._configuration_changed()
 
@@ -525,24 +545,29 @@ class Replica:
         progress = sender.answered(member, message)
         if progress is None:
             return
+
         configuration = self._configurations.current
-        if configuration is not None and member in configuration.members:
+        if configuration is not None and member in configuration.members:  # a learner is not part of any quorum
             self.consensus.acknowledged(member, progress.match_index)
         if member not in self.spares:
             sender.send_to(member)
 
     def _snapshot_offer(self, member: Member, message: SnapshotOffer) -> None:
+        """Fetch a snapshot, unless this node already has the *base*: the entry after which the leader can send."""
         if not self._accepts_leader(member, message):
             return
         consensus = self.consensus
         consensus.heartbeat(member, message.term)
+
+        # The leader trims only committed entries, so a log that has the base is committed up to it.
         has_base = self.log_has(message.base_index, message.base_term)
         if has_base:
             consensus.raise_commit(message.base_index)
         is_covered = has_base or message.base_index <= consensus.applied_index
         if not is_covered:
-            self._catch_up = CatchUp()
+            self._catch_up = CatchUp()  # a node that needs a snapshot is not in sync
             self._ports.on_snapshot_needed(member, message.base_index)
+
         next_index = max(consensus.applied_index, consensus.commit_index) + 1
         self._ports.send(
             member,
@@ -564,6 +589,7 @@ class Replica:
         self.consensus.continue_after(index)
         self._configurations.restored(configuration, index)
         self._configuration_changed()
+
         leader = self.consensus.leader
         if leader is not None and leader != self.me:
             self._ports.send(
@@ -575,6 +601,7 @@ class Replica:
         if message.term < consensus.term:
             self._ports.send(member, TermNotice(consensus.term))
             return
+        # The leader's lease relies on this refusal. In a leadership transfer, the leader has revoked its lease.
         if not message.is_forced and not consensus.is_leader and self._stickiness.holds(self._clock()):
             return
         if not self.history_check.refuses(member, message, consensus.commit_index):
@@ -622,7 +649,10 @@ class Replica:
         self._configurations.applied(index)
 
     def send_heartbeats(self) -> float:
-        """Send heartbeats if they are needed, and return the clock time at which the next may be."""
+        """Send heartbeats if they are needed, and return the clock time at which to call again.
+
+        The first call of a leadership creates its `sender`.
+        """
         term = self.consensus.term
         if self.sender is None or self.sender.term != term:
             self.sender = LogSender(
@@ -646,6 +676,7 @@ class Replica:
             self._catch_up.current_s = max(self._catch_up.current_s, led_until_s)
             self.sender = None
             self._learners = ()
+
         if new is Role.LEADER:
             self._included(self.consensus.term)
             configuration = self.history_check.begin_leadership(self.configuration)

@@ -11,6 +11,7 @@ converges:
 - The placeholder entries of a reset log are never sent, because their content exists only in a snapshot.
 - Probes and snapshot offers carry the leader's history, which a follower checks before it accepts anything.
 
+A *patient* follower has stretched its election timeouts, so that its responses give a longer lease (see `lease`).
 The state in this module lasts for one leadership.
 """
 
@@ -129,6 +130,7 @@ class MemberProgress:
         sent_s = self.sent_s
         if not sent_s or sent_s[0][0] > answer.round:
             return
+
         while sent_s and sent_s[0][0] <= answer.round:
             self.confirmed_s = sent_s.popleft()[1]
         if answer.is_patient:
@@ -239,7 +241,10 @@ class LogSender:
                 self._send_to(progress, now, is_heartbeat=is_heartbeat)
 
     def keep_confirmed(self, interval_s: float) -> float:
-        """Send heartbeats unless all followers have answered a message of the last interval. Return when to repeat."""
+        """Send heartbeats to keep the lease valid, and return the clock time at which to call again.
+
+        None are needed if every reachable follower has answered a message that was sent within the last `interval_s`.
+        """
         oldest_s = min((one.confirmed_s for one in self._progress.values() if self._is_up(one.member)), default=-1)
         if oldest_s < 0 or oldest_s + interval_s <= self._clock():
             self.send(is_heartbeat=True)
@@ -263,10 +268,13 @@ class LogSender:
         last = self._log[-1].index
         if answer.round > progress.round or answer.next_index - 1 > last:
             return progress  # this leader sent no such message
+
         progress.confirm(answer)
+        # A keepalive frees no room in the window, so that sending to a follower with a stalled disk stops.
         if answer.is_success or answer.is_rejection:
             while progress.in_flight and progress.in_flight[0][0] <= answer.round:
                 progress.in_flight_bytes -= progress.in_flight.popleft()[1]
+
         if answer.is_success:
             progress.match_index = max(progress.match_index, answer.next_index - 1)
             if progress.is_probing and answer.round > progress.barrier:
@@ -304,10 +312,13 @@ class LogSender:
         progress.disputed_s = min(progress.disputed_s, self._clock())
 
     def _send_to(self, progress: MemberProgress, now: float, *, is_heartbeat: bool) -> None:
+        """Send one follower as many appends as its window allows, or offer it a snapshot if it needs one."""
         log = self._log
         last = log[-1].index
         if progress.next_index > last and not is_heartbeat:
             return
+
+        # Only the entries after `base` can be sent. A log that was reset begins with two placeholders.
         first = log.first_index
         base = log[1] if len(log) > 1 and log[1].command == BASE_COMMAND else log[0]
         if progress.next_index <= base.index:
@@ -316,8 +327,10 @@ class LogSender:
                 offer = SnapshotOffer(self.term, progress.round, base.index, base.term, self._leadership, self._history)
                 self._send(progress.member, offer)
             return
+
         if is_heartbeat and progress.in_flight and now - progress.heard_s > IN_FLIGHT_TIMEOUT_S:
             progress.probe()
+
         must_send = is_heartbeat
         while (has_entries := progress.next_index <= last and progress.can_send) or must_send:
             previous = log[progress.next_index - 1 - first]
@@ -325,12 +338,14 @@ class LogSender:
             if has_entries:
                 entries, size = self._entries_from(progress.next_index - first)
                 progress.next_index = entries[-1].index + 1
-                progress.in_flight.append((self._round + 1, size))
+                progress.in_flight.append((self._round + 1, size))  # the round that `_start_round` assigns below
                 progress.in_flight_bytes += size
+
             self._start_round(progress, now)
             if progress.is_probing and not progress.probe_round:
                 progress.probe_round = progress.round
                 progress.probe_index = previous.index
+
             message = AppendEntries(
                 self.term,
                 self._commit_index(),

@@ -143,6 +143,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self._random = random
         self._ports = ports
         self._nodes = PeerNodes()
+
         self.role = Role.FOLLOWER
         self.is_leader = False
         """Whether this node has the leader role. It may serve only after it has applied its term's no-op entry."""
@@ -153,9 +154,12 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         """
         self.awaits_read = False
         """Whether applying is paused until the store has read what the next entry needs."""
+
+        # PySyncObj's messages lack these fields, so they are kept here until `translate_and_send` adds them.
         self._round = 0
         self._history = b""
         self._is_forced = False
+
         self._transport = PortTransport(self)
         syncobj.monotonicTime = clock
         syncobj.pickle = codec
@@ -192,6 +196,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     @property
     def has_committed_unapplied(self) -> bool:
+        """Whether there are committed entries that the store can apply now."""
         return self.commit_index > self.applied_index and not self.awaits_read and self._ports.may_apply()
 
     def can_commit(self) -> bool:
@@ -241,7 +246,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         """
         syncobj.monotonicTime = self._clock
         if self.is_leader:
-            self._set_match(OWN_JOURNAL, self._log.durable_index, math.inf)
+            self._set_match(OWN_JOURNAL, self._log.durable_index, math.inf)  # the own journal never times out
         self.doTick()  # it reads the entries to apply from `_entries_to_apply`
 
     def _entries_to_apply(self, first: int, count: int) -> Iterator[tuple[CommittedCommand | bytes, int, int]]:
@@ -260,6 +265,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         for index in range(first, first + min(count, APPLY_ENTRIES_MAX)):
             if not self._ports.may_apply() or (applied and self._clock() >= end_s):
                 break
+
             position = index - log.first_index
             if position < 0:
                 raise InvariantError(f"committed entry {index} is not in the log, which begins at {log.first_index}")
@@ -269,6 +275,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
             command, _, term = entry
             kind = command[:1]
             data = memoryview(command)[1:]
+
             if kind == REGULAR:
                 committed = CommittedEntry(index, term, data, False, self._ports.encoded_from(index, term))
                 if self.awaits_read or not self._store.is_ready_for(committed, self._resume):
@@ -281,6 +288,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
             else:
                 raise InvariantError(f"cannot apply entry {index} of type 0x{kind.hex()}; allowed: 0x00, 0x01, 0x04")
             applied.append(entry)
+
         if applied:
             self._ports.on_applied(applied)
 
@@ -297,11 +305,14 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         """
         self._history = history
         self._is_forced = self.is_taking_over  # PySyncObj clears the flag before it requests votes
+
+        # PySyncObj starts an election in a tick that finds the deadline expired and a peer connected.
         self._set_election_deadline(-math.inf)
         self._transport.allow_election(is_allowed=True)
         self.tick()
         self._transport.allow_election(is_allowed=False)
         self._is_forced = False
+
         # The own vote may count before its fsync, because the vote requests and every commit wait for that fsync.
         self._receive(OWN_JOURNAL, {"type": "response_vote", "term": self.term})
 
@@ -422,8 +433,10 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     def _SyncObj__getEntries(self, first: int, count: int | None = None) -> Iterable[object]:  # noqa: N802
         """Return log entries from index `first` to PySyncObj. Entries to apply are limited to one time slice."""
+        # PySyncObj requests a bounded range of committed entries only in order to apply them.
         if count is not None and first <= self._SyncObj__raftCommitIndex:
             return self._entries_to_apply(first, count)
+
         position = first - self._log.first_index
         if position < 0:
             return []
@@ -441,6 +454,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         """Save time in each tick: the configuration never makes a snapshot due."""
 
     def translate_and_send(self, member: Member, message: LibraryMessage) -> None:
+        """Convert a message that PySyncObj sends to this package's type, and send it to `member`."""
         match message["type"]:
             case "next_node_idx":
                 index = message["next_node_idx"]

@@ -45,6 +45,7 @@ def check(module: ModuleType) -> None:
     version = getattr(module, "VERSION", None)
     if version != ALLOWED_VERSION:
         raise SelfCheckError(f"pysyncobj {version} is installed; allowed: exactly {ALLOWED_VERSION}")
+
     missing = _absent(REPLACED_GLOBALS, vars(module))
     missing += _absent(PRIVATE_METHODS, vars(module.SyncObj))
     missing += _absent(PRIVATE_ATTRIBUTES, module.SyncObj.__init__.__code__.co_names)

@@ -113,15 +113,20 @@ class Driver:
         self._exchange = exchange
         self._loop = loop
         self._follow_ups = follow_ups
+
         self._wakeup = Wakeup(loop, self._on_timer)
         self._spares = SpareBatcher(replica, log, loop)
         self._timer_role = Role.FOLLOWER
         """The Raft role that this node had when the timer was last set. Each role has different deadlines."""
         self._step_is_due = False
-        """Whether a step is scheduled or running."""
+        """Whether a step is scheduled, is running, or will follow the frames that are being received.
+
+        While it is true, no other step is scheduled. Only `_step` clears it, when it leaves no work.
+        """
         self._tick_is_due = False
         """Whether the next step must tick and set the timer, even if there is nothing to commit or apply."""
         self._became_idle: asyncio.Event | None = None
+        """The event for which `wait_idle` waits, or None if nothing is waiting."""
         self.is_closed = False
         """Whether the node has been closed or has failed."""
         self.ticks = 0
@@ -197,6 +202,7 @@ class Driver:
         if self.is_closed:
             return
         self._timer_role = self._consensus.role
+
         deadline = self._replica.next_deadline_s
         if self._peers is not None:
             deadline = min(deadline, self._peers.next_deadline())
@@ -210,6 +216,7 @@ class Driver:
             return
         if self._carrier is not None:
             self._carrier.flush()
+
         log = self._log
         if log.synced == log.lsn or log.in_flight is not None:
             return
@@ -230,33 +237,36 @@ class Driver:
         is_forced = self._tick_is_due
         self._tick_is_due = False
         has_backlog = False
+
         try:
             if self._gate.waiting and not self.is_closed:
                 for member, message in self._gate.release():
                     self._node.send_now(member, message)
             self.write()  # the disk writes the next records while the tick applies these
+
             if not self.is_closed and (is_forced or self._should_tick()):
                 self.ticks += 1
                 self._replica.tick()
                 self.write()
                 has_backlog = self._should_tick()
-            if is_forced or self._consensus.role is not self._timer_role:  # a commit makes no deadline earlier
+
+            # A commit makes no deadline earlier, so an ordinary step leaves the timer as it is.
+            if is_forced or self._consensus.role is not self._timer_role:
                 self.set_timer()
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
             self._node.fail(error)
+
         if (has_backlog or self._tick_is_due) and not self.is_closed:
             self._follow_ups.postpone(self._step)  # the sockets are read between two time slices
             return
+
         self._step_is_due = False
         if self._became_idle is not None and self._log.in_flight is None:
             self._became_idle.set()
             self._became_idle = None
 
     def _should_tick(self) -> bool:
-        """Return whether there are entries to commit or apply, unless a follower can apply them later with others.
-
-        It can if its newest entry is small and uncommitted, because the leader will then send another message.
-        """
+        """Return whether there are entries that should be committed or applied now."""
         consensus = self._consensus
         last = self._log[-1]
         if consensus.applied_index >= last.index:

@@ -54,6 +54,7 @@ class FollowUps:
         queue = self._queue
         clock = self._loop.time
         end_s = clock() + FOLLOW_UP_WITHIN_S
+
         try:
             handler()
             for _ in range(FOLLOW_UPS_MAX):

@@ -75,6 +75,7 @@ class LeaderRole:
         if self.is_serving:
             self.is_serving = False
             self._events.on_lost()
+
         self._admission.end()
         self._proposals.abandon()
         if self._transfer is not None:
@@ -120,6 +121,7 @@ class LeaderRole:
             self._request_election()
             await self._transfer.wait(timeout_s)
             self._transfer = None
+
         if keep_running and not self._driver.is_closed:
             self._replica.resign()
             self.is_stopped = False

@@ -1,4 +1,8 @@
-"""Watches the leader's lease with a timer, and reports when it lapses and when it is renewed (B401)."""
+"""Watches the leader's lease with a timer, and reports when it lapses and when it is renewed (B401).
+
+The *lease* is the time during which no other node can have been elected (`raft.consensus.lease`). A leader with a valid
+lease is *confirmed*. Without one it is *suspended*: it keeps its role, but must send nothing to clients.
+"""
 
 import logging
 import math
@@ -32,14 +36,17 @@ class LeaseKeeper:
         self._is_serving = False
         self._is_revoked = False
         self._until_s = -math.inf
+        """The clock time at which the lease expires. It is infinite for the only member of a cluster."""
         self.is_suspended = False
 
     @property
     def excessive_round_trip_s(self) -> float:
+        """The time in which a quorum responds if that is too long to keep the lease, and otherwise 0."""
         round_trip_s = self._replica.voters.round_trip_s
         return round_trip_s if round_trip_s > self._round_trip_max_s else 0.0
 
     def is_confirmed(self) -> bool:
+        """Return whether the lease is valid now. This reads the clock, because the timer may fire late."""
         return not self.is_suspended and self._loop.time() < self._until_s
 
     def begin(self) -> None:
@@ -68,6 +75,7 @@ class LeaseKeeper:
         """Recompute the lease's expiry and set the timer. Notify the server if it has just lapsed or been renewed."""
         if not self._is_serving:
             return
+
         self._until_s = -math.inf if self._is_revoked else self._replica.lease_until_s
         is_confirmed = self._loop.time() < self._until_s
         will_expire = is_confirmed and self._until_s != math.inf

@@ -88,16 +88,20 @@ class RaftNode(Queries):
         self.follow_ups = FollowUps(self._loop)
         """The queue of follow-ups. The server uses it too, so that a publish can complete in one loop iteration."""
         self._proposals = Proposals()
+
         if network is None:  # a standalone node has no lagging members to keep entries for
             self._trailing_bounds = TrailingBounds(0, 0)
         else:
             self._trailing_bounds = trailing or TrailingBounds()
+
+        # Reconcile the log with the store before the replica reads either.
         missing_up_to = align_journal(log, *state_machine.last_applied(), can_fetch=snapshots is not None)
         self._need = SnapshotNeed(missing_up_to, copier)
         self._may_fetch = True
         if not missing_up_to:
             align_history(log, state_machine)
         self._trailing = TrailingEntries(log, self.last_applied)
+
         self._peers = None if network is None else Peers(member, network, self, self._loop.time)
         self._gate = FsyncGate(log)
         self._keepalive_sent_s = float("-inf")
@@ -120,6 +124,7 @@ class RaftNode(Queries):
         if self._replica.is_alone:
             # There is no member to fetch a snapshot from, so missing entries raise RecoveryError.
             align_journal(log, *state_machine.last_applied(), can_fetch=False)
+
         self._consensus = self._replica.consensus
         self._lease = LeaseKeeper(self._replica, self._loop, self._timing, events)
         self.check_lease = self._lease.is_confirmed
@@ -149,6 +154,7 @@ class RaftNode(Queries):
         )
         self.receive = self._driver.receive
         """Handles frames from other nodes. Responses that need no fsync are sent before it returns."""
+
         if is_diverged and self._peers is not None:
             self._peers.set_diverged()
         self.configure_peers()
@@ -199,12 +205,15 @@ class RaftNode(Queries):
         applying had paused because the store had too much unwritten data, it resumes.
         """
         index = self._trailing.trim_index(durable_index, self._trailing_bounds)
+        # A snapshot transfer may delay the trim only while the log is within its memory limit.
         if self._exchange is not None and self._log.bytes_in_memory < self._trailing_bounds.hold_bytes_max:
             index = self._exchange.trim_limit(index, self._log.first_index)
+
         if index and not self._need.missing_up_to:
             self._log.trim(index)
             if self._exchange is not None:
                 self._exchange.server.set_log_start(self._log[0].index)
+
         if self._consensus.has_committed_unapplied:  # the state machine was full
             self._driver.tick_soon()
 
@@ -340,6 +349,7 @@ class RaftNode(Queries):
             size += len(command)
             has_configuration |= command[:1] == CONFIGURATION
         self._trailing.applied(index, len(entries), size)
+
         if has_configuration:
             self._replica.configuration_applied(index)
             self._leader_role.advance_admission()
@@ -383,6 +393,7 @@ class RaftNode(Queries):
 
     @property
     def is_replacing_store(self) -> bool:
+        """Whether this node waits for a snapshot because its store is damaged (see `replace_store`)."""
         return 0 < self._need.missing_up_to == self.last_applied
 
     @property
@@ -433,6 +444,7 @@ class RaftNode(Queries):
             prepared.discard()
             self._replica.diverge()
             return
+
         index = prepared.index
         term = prepared.term
         logger.info("restoring from snapshot index=%d term=%d", index, term)
@@ -447,6 +459,7 @@ class RaftNode(Queries):
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
             self.fail(error)
             return
+
         logger.info("done restoring from snapshot index=%d term=%d", index, term)
         self._driver.tick_soon()
 
@@ -454,7 +467,8 @@ class RaftNode(Queries):
         if self._exchange is None:
             return
         if isinstance(message, CatchUpRequest):
-            if message.leadership != self.leadership:  # this node's disk may have reverted since then
+            # The member has checked the history of one leadership. This node's disk may have reverted since then.
+            if message.leadership != self.leadership:
                 return
             self._leader_role.commit_reported(message.index, message.term)
             if message.holds_log:
@@ -522,6 +536,7 @@ class RaftNode(Queries):
     def on_message(self, member: Member, message: Message) -> None:
         if self._driver.is_closed or self._history_check.is_diverged:
             return
+
         try:
             if isinstance(message, SnapshotMessage):
                 self._on_snapshot_message(member, message)
@@ -530,8 +545,11 @@ class RaftNode(Queries):
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
             self.fail(error)
             return
+
         if isinstance(message, AppendResponse):
             self._leader_role.response_received()
+
+        # The leader offers a snapshot only for entries that it has trimmed, so a node with an unusable store must ask.
         needs_snapshot = self._need.missing_up_to or self._need.is_incomplete
         if needs_snapshot and self.leader == member and self._loop.time() >= self._need.fetch_after_s:
             self.on_snapshot_needed(member, self.last_applied)

@@ -20,7 +20,7 @@ from .statistics import NodeStatistics, peer_statistics
 
 
 class Queries:
-    """Reads the components that `RaftNode` builds."""
+    """The read-only methods of `RaftNode`, which inherits them and sets the attributes below."""
 
     _consensus: Consensus
     _driver: Driver

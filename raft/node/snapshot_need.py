@@ -24,15 +24,16 @@ class SnapshotNeed:
         self.missing_up_to = missing_up_to
         """The index that a snapshot must reach, or 0 if the store is intact and the log continues from it."""
         self.is_incomplete = False
-        """The store's flag for an unfinished copy, as of the last `read_flag`."""
+        """Whether the store holds an unfinished copy of the leader's messages, as of the last `read_flag`."""
         self.fetch_after_s = -math.inf
         """The clock time before which the node requests no snapshot unless the leader offers one."""
 
     @property
     def declines_entries(self) -> bool:
-        """Whether the log must not grow. A node that cannot be elected must not get a longer log than those that can.
+        """Whether this node must accept no new entries.
 
-        A node that has lost only its store still has a current log, and the quorum may need it.
+        A node with an unfinished copy cannot be elected, so its log must not grow longer than the logs of those that
+        can. The exception is a node that has lost only its store: its log is current, and the quorum may need it.
         """
         return self.is_incomplete and not self.missing_up_to
 

@@ -45,9 +45,10 @@ class Wakeup:
                 self._timer.cancel()
                 self._timer = None
             return
+
         if self._timer is not None:
             if self._fires_at <= deadline + SLACK_S:
-                return
+                return  # `_fire` sets the timer again if it fires too early
             self._timer.cancel()
         self._fires_at = deadline + SLACK_S
         self._timer = self._loop.call_at(self._fires_at, self._fire)

@@ -69,6 +69,7 @@ def decide(me: Member, peers: Sequence[str], peer_infos: Mapping[Member, NodeInf
     for node_id, info in sorted(infos.items()):
         if info.genesis or not info.is_fresh:
             return Join(node_id)
+
     others = sorted(set(peers) - {me.node_id})
     digest = peers_digest(me.node_id, others)
     for node_id in others:

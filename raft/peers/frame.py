@@ -57,7 +57,7 @@ NODE_ID_CACHE_SIZE: Final = 256
 _GENESIS_SIZES: Final = (0, GENESIS_BYTES)
 _LENGTH: Final = struct.Struct("<H")
 _CHECKSUM: Final = struct.Struct("<BI")
-_CHECKSUM_TAG: Final = pb.FrameHeader.CHECKSUM_FIELD_NUMBER << 3 | 5
+_CHECKSUM_TAG: Final = pb.FrameHeader.CHECKSUM_FIELD_NUMBER << 3 | 5  # 5 is the wire type of a fixed32
 """The protobuf tag of the header's checksum field, with which the checksum is appended to the encoded header."""
 _KEY_LABEL: Final = b"streaming.raft frame 1\x00"
 
@@ -101,10 +101,10 @@ class Frame:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeInfo:
-    """The status that a node announces in every hello."""
+    """The status that a node announces in every *hello*, the periodic frame that shows that it is alive."""
 
     genesis: bytes = b""
-    """The genesis of the node's cluster. It is empty while the node knows of no cluster."""
+    """The random ID with which the node's cluster was formed. It is empty while the node knows of no cluster."""
     is_fresh: bool = False
     """Whether the node has never belonged to a cluster."""
     peers_digest: int = 0
@@ -113,6 +113,7 @@ class NodeInfo:
     Nodes compare it to check that they agree on the initial members before they form a cluster.
     """
     release: str = ""
+    """The version of the protocol between nodes (`raft.peers.peers.RELEASE`), not that of the server."""
     settings_digest: int = 0
     """Digest of the settings that should be identical on all members, or 0 if the node does not report one."""
     yields_settings: bool = False
@@ -121,7 +122,7 @@ class NodeInfo:
     """The leader's term if it is telling the recipient that it is neither a member nor a learner, and otherwise 0."""
     space: SpaceLevel = SpaceLevel.OK
     headroom_mib: int = 0
-    """The node's headroom, or 0 if it has plenty or does not report it."""
+    """The node's free disk space above its reserve (`raft.space`), or 0 if it has plenty or does not report it."""
     feature_level: int = 0
     """The highest feature level that the node can apply, or 0 if it reports none. The server defines the numbers."""
     is_diverged: bool = False
@@ -179,6 +180,7 @@ def encode_frame(header: Header, body: Sequence[bytes | memoryview], key: bytes 
     body_size = sum(map(len, body))
     if body_size < JOIN_BELOW_BYTES * len(body):
         body = [b"".join(body)]
+
     encoded = pb.FrameHeader(
         version=FRAME_FORMAT_VERSION,
         kind=header.kind,
@@ -192,11 +194,14 @@ def encode_frame(header: Header, body: Sequence[bytes | memoryview], key: bytes 
         fragment_count=header.fragment_count,
         body_size=body_size,
     ).SerializeToString()
+
+    # The checksum covers the encoded header, so it is appended afterwards as one more protobuf field.
     checksum = google_crc32c.value(encoded)
     for buffer in body:
         checksum = google_crc32c.extend(checksum, buffer)
     header_length = _LENGTH.pack(len(encoded) + _CHECKSUM.size)
     parts = [header_length + encoded + _CHECKSUM.pack(_CHECKSUM_TAG, checksum), *body]
+
     if key is not None:
         code = hmac.new(key, digestmod=hashlib.sha256)
         for part in parts:
@@ -230,6 +235,7 @@ def decode_frame(content: bytes | memoryview) -> Frame:
         raise WireError(
             f"truncated frame of {len(content)} bytes, whose header ends at {end}; allowed: within the frame"
         )
+
     header = bytes(content[_LENGTH.size : end])
     try:
         encoded = pb.FrameHeader.FromString(header)
@@ -239,6 +245,7 @@ def decode_frame(content: bytes | memoryview) -> Frame:
         ) from error
     if encoded.version != FRAME_FORMAT_VERSION:
         raise WireError(f"unsupported format version {encoded.version} of a frame; allowed: {FRAME_FORMAT_VERSION}")
+
     body_size = len(content) - end
     if body_size == encoded.body_size + MAC_BYTES:
         raise WireError(
@@ -249,6 +256,7 @@ def decode_frame(content: bytes | memoryview) -> Frame:
         raise WireError(
             f"wrong length: frame body of {body_size} bytes; allowed: {encoded.body_size}, the size in the header"
         )
+
     body = bytes(content[end:]) if body_size < JOIN_BELOW_BYTES else memoryview(content)[end:]
     checksum = int(google_crc32c.extend(google_crc32c.value(header[: -_CHECKSUM.size]), body))
     if checksum != encoded.checksum:
@@ -268,6 +276,7 @@ def _checked(encoded: pb.FrameHeader) -> Header:
         )
     source = _checked_source(encoded.source_node_id, encoded.source_incarnation)
     _checked_destination(encoded.destination_node_id)
+
     is_data = kind is FrameKind.DATA
     header = Header(
         kind=kind,
@@ -318,6 +327,7 @@ def decode_info(body: bytes | memoryview) -> NodeInfo:
         raise WireError(
             f"invalid handshake from a node: hello of {len(body)} bytes cannot be decoded: {error}; allowed: protobuf"
         ) from error
+
     if len(encoded.genesis) not in _GENESIS_SIZES:
         raise WireError(
             f"invalid cluster formation ID in a node status:"
@@ -329,6 +339,7 @@ def decode_info(body: bytes | memoryview) -> NodeInfo:
             f"protocol version in a node status is too long:"
             f" release of {release_bytes} bytes; allowed: at most {RELEASE_MAX_BYTES}"
         )
+
     values = {name: getattr(encoded, name) for name in _INFO_FIELDS}
     values["space"] = SpaceLevel(min(encoded.space, SpaceLevel.FULL))  # a later release may define more severe levels
     return NodeInfo(**values)

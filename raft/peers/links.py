@@ -1,6 +1,8 @@
 """Maintains the links to all other nodes: liveness, hellos, and in-order, at-most-once delivery of messages.
 
-A *session* is a link session. A *target* is a node that is sent hellos even if it does not respond.
+A *hello* is a periodic frame with the sender's status. A *target* is a node that is sent hellos even if it does not
+respond. A node starts a new *session*, with a higher number, whenever it starts or reconnects. A *gap* is a loss of
+frames within a session.
 
 The module is pure: the caller provides the clock. All methods run on one thread, and the order of events depends only
 on the order of the calls.
@@ -120,6 +122,8 @@ class LinkEvents(Protocol):
 
 @dataclass(slots=True)
 class _Peer:
+    """The state of the link to one node ID."""
+
     node_id: str
     session: LinkSession = field(default_factory=LinkSession)
     info: NodeInfo = field(default_factory=NodeInfo)
@@ -158,6 +162,7 @@ class Links:
         self._clock = clock
         self._new_session = new_session
         self._events = events
+
         self._session = new_session()
         self._own_sessions = deque([self._session], maxlen=OWN_SESSIONS_KEPT)
         self._info = NodeInfo()
@@ -165,13 +170,14 @@ class Links:
         self._members: dict[str, Member] = {}
         self._leader_term = 0  # 0 unless this node is the leader
         self._followers: frozenset[Member] = frozenset()
+
         self._hello_heard_s: dict[Member, float] = {}  # time of each recent sender's last hello
         self._peers: dict[str, _Peer] = {}
         self._sequence_floor = 0  # highest sequence sent to any evicted node
-        self._self = _Peer(me.node_id)
+        self._self = _Peer(me.node_id)  # for the hellos to this node's own ID
         self._hello_s = clock()
         self._drops = Drops(clock)
-        self._duplicates: dict[tuple[str, str, str], None] = {}
+        self._duplicates: dict[tuple[str, str, str], None] = {}  # the ID conflicts that were logged, oldest first
 
     def set_info(self, info: NodeInfo) -> None:
         """Set the status that this node's hellos carry. A change is announced immediately."""
@@ -189,6 +195,8 @@ class Links:
                 self._add(node_id)
             if node_id not in known:
                 self._send_hello(self._peers[node_id])
+
+        # A former target that has never sent a hello needs no link state.
         for node_id in sorted(known.difference(self._targets)):
             if self._peers[node_id].session.member is None:
                 self._forget(node_id)
@@ -205,6 +213,7 @@ class Links:
         wanted = frozenset(followers)
         if (leader_term, wanted) == (self._leader_term, self._followers):
             return
+
         before = [(peer, self._excluded_in_term(peer)) for peer in self._recipients()]
         self._leader_term = leader_term
         self._followers = wanted
@@ -223,6 +232,7 @@ class Links:
         """
         self._session = max(self._new_session(), self._session + 1)
         self._own_sessions.append(self._session)
+
         lost = self.up_members()
         for peer in (*self._peers.values(), self._self):
             peer.is_up = False
@@ -237,19 +247,22 @@ class Links:
         if not self.is_up(member):
             self._drops.note(DropReason.UNREACHABLE, f"dropped a message to {member.key!r}: the link is down")
             return
+
         peer = self._peers[member.node_id]
         parts = encode(message)
         size = sum(map(len, parts))
         assert size <= MESSAGE_MAX_BYTES, size
+
         limit = self._body_limit(peer)
         if limit is None:
             return
         if size > COPY_FRAME_BYTES and isinstance(message, CatchUpReply):
             limit = min(limit, COPY_FRAME_BYTES)
+
         if size <= limit:
             self._send_frame(peer, FrameKind.DATA, parts)
             return
-        count = -(-size // limit)
+        count = -(-size // limit)  # rounded up
         for number, buffers in enumerate(split_fragments(parts, limit)):
             self._send_frame(peer, FrameKind.DATA, buffers, number=number, count=count)
 
@@ -275,12 +288,14 @@ class Links:
             except WireError as error:
                 self._drops.note(DropReason.UNAUTHENTICATED, str(error))
                 return
+
         try:
             frame = decode_frame(data)
             info = decode_info(frame.body) if frame.header.kind is FrameKind.HELLO else None
         except WireError as error:
             self._drops.note(DropReason.MALFORMED, str(error))
             return
+
         header = frame.header
         if header.destination != self._me.node_id:
             self._drop(DropReason.MISADDRESSED, header)
@@ -319,6 +334,7 @@ class Links:
         )
 
     def _receive_hello(self, header: Header, info: NodeInfo) -> None:
+        """Accept or drop a hello, and bring the link up or down according to the sessions that it names."""
         peer = self._peer(header.source.node_id)
         if peer is None:
             self._drop(DropReason.TOO_MANY_PEERS, header)
@@ -351,6 +367,8 @@ class Links:
             self._down(peer, reason, previous_member)
         elif header.destination_session != self._session:
             self._down(peer, "the node is not receiving our frames")
+
+        # The peer's end of the link comes up only when a hello names its session, so send one at once.
         if peer.heard_session != advertised_session:
             self._send_hello(peer)
         if peer.is_up and hello.is_gap:
@@ -376,6 +394,7 @@ class Links:
         return True
 
     def _note_hello(self, member: Member, now: float) -> None:
+        """Record the time of a hello for `is_alive`. A full table drops its silent senders, or else all of them."""
         if member not in self._hello_heard_s and len(self._hello_heard_s) >= PEERS_MAX:
             living = {sender: heard_s for sender, heard_s in self._hello_heard_s.items() if heard_s + SILENCE_S > now}
             self._hello_heard_s = living if len(living) < PEERS_MAX else {}
@@ -391,6 +410,7 @@ class Links:
         if drop_reason is not None or not peer.is_up:
             self._drop(drop_reason or DropReason.NOT_UP, header)
             return
+
         result = peer.session.accept(frame)
         peer.heard_s = self._clock()
         if result.dropped is not None:
@@ -401,6 +421,7 @@ class Links:
             if result.dropped is None:
                 self._events.on_fragment(header.source)
             return
+
         try:
             message = decode(*result.fragments)
         except WireError as error:
@@ -460,6 +481,7 @@ class Links:
         pair = (header.source.node_id, first, second)
         if pair in self._duplicates:
             return
+
         if len(self._duplicates) >= DUPLICATES_MAX:
             del self._duplicates[next(iter(self._duplicates))]
         self._duplicates[pair] = None

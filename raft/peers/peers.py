@@ -150,6 +150,7 @@ class Peers:
         self._links.set_members(member for member in members if member.incarnation)
         wanted = dict.fromkeys((*(member.node_id for member in members), *self._extra_targets, *newcomers))
         self._links.set_targets([node_id for node_id in wanted if node_id != self._me.node_id])
+
         genesis = b"" if configuration is None else configuration.genesis
         self._info = replace(
             self._info,
@@ -160,6 +161,7 @@ class Peers:
             yields_settings=self._yields_settings(),
         )
         self._links.set_info(self._info)
+
         for member, info in self.peer_infos().items():
             self._check_ignored(member, info)
 
@@ -271,5 +273,6 @@ class Peers:
             if down_since_s + UNREACHABLE_S < now:
                 self._down_since[member] = math.inf
                 logger.warning('node "%s" cannot be reached for %.0f seconds', member.node_id, UNREACHABLE_S)
+
         for member in [down for down in self._down_since if down not in members]:
             del self._down_since[member]

@@ -61,7 +61,9 @@ class LinkSession:
     member: Member | None = None
     session: int = 0
     last_sequence: int = 0
+    """The sequence of the last frame that was accepted from the peer."""
     sequence_out: int = 0
+    """The sequence of the last frame that was sent to the peer."""
     _replaced: deque[int] = field(default_factory=lambda: deque(maxlen=REPLACED_KEPT))
     _fragments: list[bytes | memoryview] = field(default_factory=list, init=False)
     _size: int = field(default=0, init=False)  # the total of `_fragments`, in bytes
@@ -124,13 +126,16 @@ class LinkSession:
         if is_gap:
             self._discard_fragments()
             self._is_gap_reported = True
+
         if header.fragment_number == 0:
             return self._begin(header, body, is_gap=is_gap)
         if header.fragment_number != len(self._fragments) or header.fragment_count != self._fragment_count:
+            # After a loss, every remaining fragment of the message arrives here, but the gap is reported only once.
             return self._discard_message(DropReason.FRAGMENT, is_gap=is_gap or not self._is_gap_reported)
         self._size += len(body)
         if self._size > MESSAGE_MAX_BYTES:
             return self._discard_message(DropReason.OVERSIZED, is_gap=True)
+
         fragments = self._fragments
         fragments.append(body)
         if len(fragments) < self._fragment_count:
@@ -139,11 +144,13 @@ class LinkSession:
         return FragmentResult(fragments, is_gap=False, dropped=None)
 
     def _begin(self, header: Header, body: bytes | memoryview, *, is_gap: bool) -> FragmentResult:
+        """Start a message with its first fragment. An unfinished earlier message is dropped, and counts as a gap."""
         is_unfinished = self._fragment_count > 0
         dropped = DropReason.FRAGMENT if is_unfinished else None
         if is_unfinished:
             self._discard_fragments()
         self._is_gap_reported = False
+
         if header.fragment_count == 1:
             return FragmentResult([body], is_gap=is_gap or is_unfinished, dropped=dropped)
         self._fragments = [body]

@@ -120,6 +120,7 @@ def _read_head(data: _Raw) -> tuple[pb.MessageHead, int]:
         raise WireError(
             f"truncated Raft message of {len(data)} bytes, whose head ends at {end}; allowed: within the message"
         )
+
     try:
         head = pb.MessageHead.FromString(bytes(data[_LENGTH.size : end]))
     except DecodeError as error:
@@ -141,6 +142,7 @@ def _write_append(head: pb.MessageHead, message: AppendEntries) -> Sequence[_Raw
     if entries:
         assert entries[0].index == message.previous_index + 1
         assert entries[-1].index == message.previous_index + len(entries)
+
     target.term = message.term
     target.commit_index = message.commit_index
     target.previous_index = message.previous_index
@@ -150,6 +152,7 @@ def _write_append(head: pb.MessageHead, message: AppendEntries) -> Sequence[_Raw
     target.is_patient = message.is_patient
     if message.history:
         target.history = message.history
+
     commands, _, terms = zip(*entries, strict=True) if entries else ((), (), ())
     assert all(commands)
     target.terms.extend(terms)
@@ -158,6 +161,7 @@ def _write_append(head: pb.MessageHead, message: AppendEntries) -> Sequence[_Raw
 
 
 def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntries:
+    """Validate an append's head, and cut its entries out of `data`, in which the commands begin at `start`."""
     head = message.append
     term = head.term
     previous_index = head.previous_index
@@ -168,6 +172,7 @@ def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntri
     sizes = head.sizes[:]
     leadership = head.leadership
     history = head.history
+
     check_integers(
         ("term", term, 0, INTEGER_MAX),
         ("previous_index", previous_index, 1, INTEGER_MAX - len(sizes)),
@@ -177,8 +182,9 @@ def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntri
         ("leadership", leadership, 0, INTEGER_MAX),
     )
     if history:
-        decode_history(history)
+        decode_history(history)  # only to validate it
     _check_terms(terms, previous_term, term)
+
     if len(sizes) != len(terms):
         raise WireError(
             f"invalid append message:"
@@ -192,6 +198,7 @@ def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntri
             f"wrong length of entry data:"
             f" raw bytes of an append: {len(data) - start}; allowed: {sum(sizes)}, the sum of its sizes"
         )
+
     entries: list[LogEntry] = []
     index = previous_index
     for size, entry_term in zip(sizes, terms, strict=True):
@@ -212,6 +219,7 @@ def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntri
 def _check_terms(terms: list[int], previous: int, last: int) -> None:
     """Raise WireError unless `terms` never decrease and all lie between `previous` and `last`."""
     if terms and (terms[0] < previous or terms[-1] > last or terms != sorted(terms)):
+        # Find the offending term for the error message.
         for term in terms:
             check_integer("term of an entry", term, previous, last)
             previous = term
@@ -244,14 +252,16 @@ def _checked(message: Message) -> Message:
         if message.is_success and message.is_rejection:
             raise WireError("invalid append response: both is_success and is_rejection True; allowed: one of them")
         check_integer("next_index", message.next_index, 1)
+
     for name, low, limiting_field in _BOUNDS[type(message)]:
         high = getattr(message, limiting_field) if limiting_field else INTEGER_MAX
         # Compared inline: every append gets a response, so a function call per integer would be measurable.
         if not low <= getattr(message, name) <= high:
             check_integer(name, getattr(message, name), low, high)
+
     match message:
         case VoteRequest() | PreVoteRequest() | SnapshotOffer():
-            decode_history(message.history)
+            decode_history(message.history)  # only to validate it
         case SnapshotRequest(snapshot_id=snapshot_id) | SnapshotGone(snapshot_id=snapshot_id):
             if len(snapshot_id) not in _SNAPSHOT_ID_SIZES:
                 raise WireError(
@@ -298,6 +308,8 @@ _NARROWER: Final = {
     (SnapshotChunk, "index"): (1, ""),
     (SnapshotChunk, "offset"): (0, "size"),
 }
+"""The integer fields whose range is narrower than 0 to `INTEGER_MAX`. `_BOUNDS` explains the values."""
+
 _BOUNDS: Final = {
     kind: [(name, *_NARROWER.get((kind, name), (0, ""))) for name, hint in get_type_hints(kind).items() if hint is int]
     for kind in get_args(Message)
