@@ -20,7 +20,7 @@ from typing import Final, Protocol, TypeAlias
 from raft.membership import Configuration, Member
 from stan_common.rate_limit import RateLimit
 
-from .catch_up import CatchUp
+from .catch_up import LagTracker
 from .replica import Replica
 
 logger = logging.getLogger(__name__)
@@ -91,7 +91,7 @@ class Admission:
     _is_serving: bool = False
     _learners: dict[Member, float] = field(default_factory=dict)
     """The nodes that are catching up, each with the clock time at which it was last reachable."""
-    _catch_ups: dict[Member, CatchUp] = field(default_factory=dict)
+    _lags: dict[Member, LagTracker] = field(default_factory=dict)
     _changes: list[_Change] = field(default_factory=list)
     _refusal_log: RateLimit = field(default_factory=lambda: RateLimit(REFUSAL_LOG_INTERVAL_NS))
     _removed: set[Member] = field(default_factory=set)
@@ -117,7 +117,7 @@ class Admission:
         self._is_serving = False
         self.is_self_removed = False
         self._learners.clear()
-        self._catch_ups.clear()
+        self._lags.clear()
         self._refusal_log = RateLimit(REFUSAL_LOG_INTERVAL_NS)
         self._removed.clear()
 
@@ -240,7 +240,7 @@ class Admission:
                 logger.warning('node "%s" stopped responding while joining the cluster: join abandoned', member.node_id)
                 del self._learners[member]
 
-        self._catch_ups = {member: self._catch_ups.get(member) or CatchUp() for member in self._learners}
+        self._lags = {member: self._lags.get(member) or LagTracker() for member in self._learners}
 
     def _next_configuration(self, configuration: Configuration) -> Configuration | None:
         """Return the next configuration to propose, which differs by one member, or None if no change is ready."""
@@ -280,13 +280,13 @@ class Admission:
             return False
 
         last_index = self.replica.consensus.last_index
-        lag = self._catch_ups[learner]
+        lag = self._lags[learner]
         now = self.clock()
         lag.sample(last_index, progress.match_index, now)
 
         is_all_sent = progress.next_index > last_index
         is_close_in_entries = is_all_sent and last_index - progress.match_index <= LEARNER_LAG_MAX
-        is_close_in_time = now - lag.current_s <= LEARNER_LAG_MAX_S
+        is_close_in_time = now - lag.up_to_date_s <= LEARNER_LAG_MAX_S
         return is_close_in_entries or is_close_in_time
 
     def _has_appeared(self, learner: Member) -> bool:

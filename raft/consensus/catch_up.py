@@ -18,10 +18,10 @@ LAG_MAX_TIMEOUTS: Final = 5
 
 
 @dataclass(slots=True)
-class CatchUp:
+class LagTracker:
     """Measures how far a node lags behind its leader, in time."""
 
-    current_s: float = -math.inf
+    up_to_date_s: float = -math.inf
     """The latest clock time for which the node is known to hold everything that was committed by then."""
     _target_index: float = math.inf
     """The commit index that the node has yet to reach, or infinity if there is no sample."""
@@ -31,12 +31,12 @@ class CatchUp:
     def sample(self, commit_index: int, held_index: int, now: float) -> None:
         """Record the leader's commit index as the next target, unless the node has yet to reach the previous one."""
         if held_index >= self._target_index or self._target_index == math.inf:
-            self.current_s = self.current_as_of(held_index)
+            self.up_to_date_s = self.up_to_date_as_of(held_index)
             self._target_index = commit_index
             self._target_s = now
 
-    def current_as_of(self, held_index: int) -> float:
+    def up_to_date_as_of(self, held_index: int) -> float:
         """Return the latest clock time for which the node holds everything that was committed by then."""
         if held_index >= self._target_index:
-            return max(self.current_s, self._target_s)
-        return self.current_s
+            return max(self.up_to_date_s, self._target_s)
+        return self.up_to_date_s

@@ -43,7 +43,7 @@ from raft.messages import (
 from raft.state_machine import StateMachine
 from stan_common.memory_budget import scaled
 
-from .catch_up import LAG_MAX_TIMEOUTS, CatchUp
+from .catch_up import LAG_MAX_TIMEOUTS, LagTracker
 from .election import Ballot, Stickiness, is_up_to_date
 from .history_check import HistoryCheck
 from .lease import Voters
@@ -101,7 +101,7 @@ class Replica:
         if log and log[-1].index > 1 and timing.stretch > 1:  # the previous process may have made a promise
             self._stickiness.promised_s = clock() + timing.stretch * timing.election_min_s
 
-        self._catch_up = CatchUp()
+        self._lag = LagTracker()
         self._sample_due_s = float("-inf")  # the leader's commit index is sampled once per heartbeat interval
         self.sender: LogSender | None = None
         """The leader's replication state, or None if this node is not the leader. Its term is the current one."""
@@ -153,8 +153,8 @@ class Replica:
     def is_in_sync(self) -> bool:
         """Whether this node has fsynced and applied everything that was committed a few election timeouts ago."""
         # A leader is up to date for as long as its lease is valid.
-        current_s = max(self._catch_up.current_as_of(self._held_index), self.lease_until_s)
-        return self._clock() - current_s < LAG_MAX_TIMEOUTS * self._timing.election_max_s
+        up_to_date_s = max(self._lag.up_to_date_as_of(self._held_index), self.lease_until_s)
+        return self._clock() - up_to_date_s < LAG_MAX_TIMEOUTS * self._timing.election_max_s
 
     @property
     def _held_index(self) -> int:
@@ -482,7 +482,7 @@ class Replica:
         if now >= self._sample_due_s:
             # After a gap, this process may have been paused, and the message may have waited in its socket.
             if now < self._sample_due_s + self._timing.election_max_s:
-                self._catch_up.sample(message.commit_index, self._held_index, now)
+                self._lag.sample(message.commit_index, self._held_index, now)
             self._sample_due_s = now + self._timing.heartbeat_s
 
         committed = max(self.consensus.commit_index, self.consensus.applied_index)
@@ -565,7 +565,7 @@ class Replica:
             consensus.raise_commit(message.base_index)
         is_covered = has_base or message.base_index <= consensus.applied_index
         if not is_covered:
-            self._catch_up = CatchUp()  # a node that needs a snapshot is not in sync
+            self._lag = LagTracker()  # a node that needs a snapshot is not in sync
             self._ports.on_snapshot_needed(member, message.base_index)
 
         next_index = max(consensus.applied_index, consensus.commit_index) + 1
@@ -673,7 +673,7 @@ class Replica:
         if old is Role.LEADER:
             # This node was up to date for as long as it had the lease, which is computed from the sender.
             led_until_s = min(self._clock(), self.lease_until_s)
-            self._catch_up.current_s = max(self._catch_up.current_s, led_until_s)
+            self._lag.up_to_date_s = max(self._lag.up_to_date_s, led_until_s)
             self.sender = None
             self._learners = ()
 

@@ -118,12 +118,12 @@ class Driver:
         self._spares = SpareBatcher(replica, log, loop)
         self._timer_role = Role.FOLLOWER
         """The Raft role that this node had when the timer was last set. Each role has different deadlines."""
-        self._step_is_due = False
+        self._is_step_pending = False
         """Whether a step is scheduled, is running, or will follow the frames that are being received.
 
         While it is true, no other step is scheduled. Only `_step` clears it, when it leaves no work.
         """
-        self._tick_is_due = False
+        self._is_tick_forced = False
         """Whether the next step must tick and set the timer, even if there is nothing to commit or apply."""
         self._became_idle: asyncio.Event | None = None
         """The event for which `wait_idle` waits, or None if nothing is waiting."""
@@ -137,7 +137,7 @@ class Driver:
 
         Frames are dropped meanwhile, because a busy leader would never let a follower become idle.
         """
-        if not self.is_closed and (self._step_is_due or self._log.in_flight is not None):
+        if not self.is_closed and (self._is_step_pending or self._log.in_flight is not None):
             self._became_idle = self._became_idle or asyncio.Event()
             await self._became_idle.wait()
 
@@ -157,8 +157,8 @@ class Driver:
     def _receive(self, peers: Peers, frames: Iterable[bytes | memoryview]) -> None:
         # If a step is already scheduled, leave the tick to it. It may be applying a backlog, and one loop iteration
         # must not run two time slices of that.
-        was_step_pending = self._step_is_due
-        self._step_is_due = True  # the handlers of these frames need not schedule a step
+        was_step_pending = self._is_step_pending
+        self._is_step_pending = True  # the handlers of these frames need not schedule a step
         try:
             for frame in frames:
                 peers.receive(frame)
@@ -170,19 +170,19 @@ class Driver:
 
     def tick(self) -> None:
         """Force a tick and reschedule the timer for Raft's timeouts: now, or in the next step if one is scheduled."""
-        self._tick_is_due = True
-        if not self._step_is_due:
+        self._is_tick_forced = True
+        if not self._is_step_pending:
             self._step()
 
     def tick_soon(self) -> None:
         """Schedule a step that ticks even if there is nothing to commit or apply."""
-        self._tick_is_due = True
+        self._is_tick_forced = True
         self.step_soon()
 
     def step_soon(self) -> None:
         """Schedule one step, to run as soon as the current event has been handled."""
-        if not self._step_is_due and not self.is_closed:
-            self._step_is_due = True
+        if not self._is_step_pending and not self.is_closed:
+            self._is_step_pending = True
             self._follow_ups.add(self._step)
 
     def flush_links(self) -> None:
@@ -228,14 +228,14 @@ class Driver:
     def _on_written(self, group: WriteGroup) -> None:
         if not self.is_closed:
             self._log.done(group)
-            if not self._step_is_due:
+            if not self._is_step_pending:
                 self._follow_ups.run(self._step)
 
     def _step(self) -> None:
         """Send, write, commit and apply, and schedule another step if that leaves work."""
-        self._step_is_due = True
-        is_forced = self._tick_is_due
-        self._tick_is_due = False
+        self._is_step_pending = True
+        is_forced = self._is_tick_forced
+        self._is_tick_forced = False
         has_backlog = False
 
         try:
@@ -256,11 +256,11 @@ class Driver:
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
             self._node.fail(error)
 
-        if (has_backlog or self._tick_is_due) and not self.is_closed:
+        if (has_backlog or self._is_tick_forced) and not self.is_closed:
             self._follow_ups.postpone(self._step)  # the sockets are read between two time slices
             return
 
-        self._step_is_due = False
+        self._is_step_pending = False
         if self._became_idle is not None and self._log.in_flight is None:
             self._became_idle.set()
             self._became_idle = None

@@ -8,7 +8,7 @@ through small protocols, which document the `on_` methods. An entry takes this p
 2. `Driver.replicate` sends it to the followers, and submits it to the journal writer.
 3. `Driver._step` follows the fsync (`_on_written`) and each response (`receive`), and ticks once a quorum has it.
 4. In `Consensus.tick`, PySyncObj commits the entry, and applies it to the store through `ReplicatedStore.apply`.
-5. `Proposals._settle` passes the store's result to the proposer's callback.
+5. `Proposals._complete` passes the store's result to the proposer's callback.
 
 After the first failure, the node reports the error to `on_fatal`, and applies, proposes and writes nothing more.
 """
@@ -40,7 +40,7 @@ from .follow_ups import FollowUps
 from .leader_role import LeaderRole
 from .lease_keeper import LeaseKeeper
 from .proposals import Done, Proposals
-from .queries import Queries
+from .queries import NodeQueries
 from .snapshot_need import SnapshotNeed
 from .wakeup import CallScheduler
 
@@ -48,7 +48,7 @@ logger = logging.getLogger(__name__)
 engine_logger = logging.getLogger("raft.engine")  # for Raft-internal events (O429)
 
 
-class RaftNode(Queries):
+class RaftNode(NodeQueries):
     """One member of a Raft cluster. Call `start`, then `propose` while `is_serving` is true, and finally `close`.
 
     All calls and callbacks run on the event loop's thread. The journal writer must report completion on that thread,
@@ -119,7 +119,7 @@ class RaftNode(Queries):
             records_history=network is not None,
             is_diverged=is_diverged,
         )
-        self._read_flag()
+        self._update_declines_entries()
         self._history_check = self._replica.history_check
         if self._replica.is_alone:
             # There is no member to fetch a snapshot from, so missing entries raise RecoveryError.
@@ -245,7 +245,7 @@ class RaftNode(Queries):
         self._may_fetch = may_fetch
         if self._exchange is not None and not may_fetch:
             self._exchange.stop_fetching()
-        self._read_flag()
+        self._update_declines_entries()
 
     def set_space(self, level: SpaceLevel, headroom_mib: int, room_mib: int = 0) -> None:
         """Report this node's free disk space to the other nodes (O603)."""
@@ -372,7 +372,7 @@ class RaftNode(Queries):
     def on_snapshot_needed(self, leader: Member, base_index: int) -> None:
         if self._exchange is not None and self._may_fetch:
             self._exchange.fetch_snapshot(leader, max(base_index, self._need.missing_up_to))
-            self._read_flag()
+            self._update_declines_entries()
 
     def on_diverged(self) -> None:
         if self._peers is not None:
@@ -405,9 +405,9 @@ class RaftNode(Queries):
             return applied_index, applied_term
         return index, self._log[index - self._log.first_index].term
 
-    def _read_flag(self) -> None:
+    def _update_declines_entries(self) -> None:
         """Read whether the store holds an unfinished copy, and decide whether the replica accepts entries."""
-        self._need.read_flag()
+        self._need.read_is_incomplete()
         self._replica.declines_entries = self._replica.is_withdrawn or self._need.declines_entries
 
     def replace_store(self) -> None:
@@ -453,7 +453,7 @@ class RaftNode(Queries):
             self._exchange.ports.install(prepared)
             self._exchange.stop_fetching()
             self._need.store_usable()
-            self._read_flag()
+            self._update_declines_entries()
             self._replica.installed(index, term, decode_optional_configuration(self._state_machine.configuration()))
             self._trailing = TrailingEntries(self._log, index)
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it

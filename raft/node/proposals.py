@@ -45,7 +45,7 @@ class Proposals:
         """Register `done` for the outcome of the next entry, and return the callback to pass to PySyncObj."""
         assert not self._waiting or self._waiting[-1][0] < (index, term)
         self._waiting.append(((index, term), done, encoded_from))
-        return partial(self._settle, (index, term))
+        return partial(self._complete, (index, term))
 
     def encoded_from(self, index: int, term: int) -> object:
         """Return an entry's unencoded form, to save decoding it, if it is the oldest waiting proposal, or else None."""
@@ -54,7 +54,7 @@ class Proposals:
         oldest, _, encoded_from = self._waiting[0]
         return encoded_from if oldest == (index, term) else None
 
-    def _settle(self, entry: tuple[int, int], result: object, reason: int) -> None:
+    def _complete(self, entry: tuple[int, int], result: object, reason: int) -> None:
         """Pass PySyncObj's result for `entry`, an index and a term, to its callback, unless it was abandoned."""
         if self._waiting and self._waiting[0][0] == entry:
             done = self._waiting.popleft()[1]

@@ -19,7 +19,7 @@ from .snapshot_need import SnapshotNeed
 from .statistics import NodeStatistics, peer_statistics
 
 
-class Queries:
+class NodeQueries:
     """The read-only methods of `RaftNode`, which inherits them and sets the attributes below."""
 
     _consensus: Consensus

@@ -24,7 +24,7 @@ class SnapshotNeed:
         self.missing_up_to = missing_up_to
         """The index that a snapshot must reach, or 0 if the store is intact and the log continues from it."""
         self.is_incomplete = False
-        """Whether the store holds an unfinished copy of the leader's messages, as of the last `read_flag`."""
+        """Whether the store holds an unfinished copy of the leader's messages, as of the last `read_is_incomplete`."""
         self.fetch_after_s = -math.inf
         """The clock time before which the node requests no snapshot unless the leader offers one."""
 
@@ -37,7 +37,7 @@ class SnapshotNeed:
         """
         return self.is_incomplete and not self.missing_up_to
 
-    def read_flag(self) -> None:
+    def read_is_incomplete(self) -> None:
         self.is_incomplete = self._copier is not None and self._copier.is_incomplete
 
     def store_damaged(self, last_applied: int, now_s: float) -> None:

@@ -46,10 +46,10 @@ class SpareBatcher:
         previous_s = self._proposed_s
         self._proposed_s = self._loop.time()
         is_batch_due = self._proposed_s >= self._due_s
-        is_traffic_light = self._proposed_s > previous_s + BUSY_S
+        is_after_pause = self._proposed_s > previous_s + BUSY_S
         is_own_disk_behind = self._log.in_flight is not None  # the quorum then needs one more follower
 
-        if is_batch_due or is_traffic_light or is_own_disk_behind or len(self._log[-1].command) >= SMALL_BYTES:
+        if is_batch_due or is_after_pause or is_own_disk_behind or len(self._log[-1].command) >= SMALL_BYTES:
             self._flush_spares()
         else:
             had_spares = bool(self._replica.spares)

@@ -264,10 +264,10 @@ def decode_frame(content: bytes | memoryview) -> Frame:
             f"corrupt data: frame checksum {encoded.checksum:#010x}; allowed: {checksum:#010x},"
             " the checksum of header and body"
         )
-    return Frame(_checked(encoded), body)
+    return Frame(_checked_header(encoded), body)
 
 
-def _checked(encoded: pb.FrameHeader) -> Header:
+def _checked_header(encoded: pb.FrameHeader) -> Header:
     """Validate the fields of a protobuf header and convert it to a `Header`. Raises WireError."""
     kind = _KINDS.get(encoded.kind)
     if kind is None:
@@ -275,7 +275,7 @@ def _checked(encoded: pb.FrameHeader) -> Header:
             f"unknown kind {encoded.kind} of a frame; allowed: {', '.join(f'{kind:d}' for kind in FrameKind)}"
         )
     source = _checked_source(encoded.source_node_id, encoded.source_incarnation)
-    _checked_destination(encoded.destination_node_id)
+    _check_destination(encoded.destination_node_id)
 
     is_data = kind is FrameKind.DATA
     header = Header(
@@ -309,7 +309,7 @@ def _checked_source(node_id: str, incarnation: str) -> Member:
 
 
 @lru_cache(maxsize=NODE_ID_CACHE_SIZE)
-def _checked_destination(node_id: str) -> None:
+def _check_destination(node_id: str) -> None:
     check_member(Member(node_id, ""))
 
 

@@ -175,7 +175,7 @@ class Links:
         self._peers: dict[str, _Peer] = {}
         self._sequence_floor = 0  # highest sequence sent to any evicted node
         self._self = _Peer(me.node_id)  # for the hellos to this node's own ID
-        self._hello_s = clock()
+        self._next_hello_s = clock()
         self._drops = Drops(clock)
         self._duplicates: dict[tuple[str, str, str], None] = {}  # the ID conflicts that were logged, oldest first
 
@@ -253,7 +253,7 @@ class Links:
         size = sum(map(len, parts))
         assert size <= MESSAGE_MAX_BYTES, size
 
-        limit = self._body_limit(peer)
+        limit = self._body_limit_or_drop(peer)
         if limit is None:
             return
         if size > COPY_FRAME_BYTES and isinstance(message, CatchUpReply):
@@ -313,12 +313,12 @@ class Links:
             if peer.is_heard and peer.heard_s + SILENCE_S <= now:
                 peer.is_heard = False
                 self._down(peer, f"no response for {SILENCE_S} s")
-        if self._hello_s <= now:
+        if self._next_hello_s <= now:
             self._hello_all()
 
     def next_deadline(self) -> float:
         silences = [peer.heard_s + SILENCE_S for peer in self._peers.values() if peer.is_heard]
-        return min((self._hello_s, *silences))
+        return min((self._next_hello_s, *silences))
 
     # ---- receiving
 
@@ -342,7 +342,7 @@ class Links:
         now = self._clock()
         self._note_hello(header.source, now)
         member = self._members.get(header.source.node_id)
-        if self._is_rival(header, member):
+        if self._drop_if_rival(header, member):
             return
 
         previous_member = peer.session.member
@@ -385,7 +385,7 @@ class Links:
         elif peer.is_up and has_changed:
             self._events.on_info(header.source, info)
 
-    def _is_rival(self, header: Header, member: Member | None) -> bool:
+    def _drop_if_rival(self, header: Header, member: Member | None) -> bool:
         """Return whether the sender is a second process with the node ID of the live `member`. If so, log a drop."""
         if member is None or member == header.source or not self.is_alive(member):
             return False
@@ -498,7 +498,7 @@ class Links:
         return [self._peers[node_id] for node_id in sorted({*self._targets, *heard})]
 
     def _hello_all(self) -> None:
-        self._hello_s = self._clock() + HELLO_S
+        self._next_hello_s = self._clock() + HELLO_S
         for peer in (*self._recipients(), self._self):
             self._send_hello(peer)
 
@@ -516,10 +516,10 @@ class Links:
         info = replace(self._info, excluded_in_term=term) if term else self._info
         body = encode_info(info)
         assert len(body) <= FRAGMENT_MIN_BYTES  # a hello is never fragmented
-        if self._body_limit(peer) is not None:
+        if self._body_limit_or_drop(peer) is not None:
             self._send_frame(peer, FrameKind.HELLO, [body])
 
-    def _body_limit(self, peer: _Peer) -> int | None:
+    def _body_limit_or_drop(self, peer: _Peer) -> int | None:
         """Return the maximum frame body size for this peer. If it is too small to use, count a drop and return None."""
         max_bytes = self._carrier.max_bytes
         limit = fragment_max_bytes(max_bytes, self._me, peer.node_id, is_authenticated=self._key is not None)

@@ -5,7 +5,7 @@ from dataclasses import replace
 from raft.consensus.replica import Replica
 from raft.node import RaftNode
 from raft.node.leader_role import LeaderRole
-from raft.node.queries import Queries
+from raft.node.queries import NodeQueries
 from raft.node.statistics import NodeStatistics
 from raft.snapshot.holds import LogHolds
 from server.cluster.catch_up.rounds import Rounds
@@ -19,7 +19,7 @@ from store.machine.state import Channel, State
 from .defects import DEFECTS, Defect
 
 _make_room = Rounds._make_room
-_read_flag = RaftNode._read_flag
+_update_declines_entries = RaftNode._update_declines_entries
 _statistics = RaftNode.statistics
 _supply_for = Supplier._supply_for
 _vote_request = Replica._vote_request
@@ -31,7 +31,7 @@ async def _make_room_last(rounds: Rounds, catalog: State) -> list[Channel]:
 
 
 def _accept_entries(node: RaftNode) -> None:
-    _read_flag(node)
+    _update_declines_entries(node)
     node._replica.declines_entries = False
 
 
@@ -69,7 +69,7 @@ DEFECTS["no_comparison"] = Defect(
 )
 DEFECTS["copy_bound_to_a_term"] = Defect(
     "a copy continues as long as the leader and its term are the same",
-    lambda: [(Queries, "leadership", Queries.term)],
+    lambda: [(NodeQueries, "leadership", NodeQueries.term)],
     "reverted_leader_returns_in_the_same_term",
     ("R6",),
 )
@@ -93,7 +93,7 @@ DEFECTS["blocks_not_written"] = Defect(
 )
 DEFECTS["flagged_node_acknowledges"] = Defect(
     "a flagged member accepts new entries",
-    lambda: [(RaftNode, "_read_flag", _accept_entries)],
+    lambda: [(RaftNode, "_update_declines_entries", _accept_entries)],
     "leader_with_a_store_older_than_the_members",
     ("flagged node",),
 )
@@ -105,7 +105,7 @@ DEFECTS["flagged_node_stands"] = Defect(
 )
 DEFECTS["flagged_node_is_ready"] = Defect(
     "a flagged member reports that it is in sync",
-    lambda: [(Queries, "statistics", _claim_sync)],
+    lambda: [(NodeQueries, "statistics", _claim_sync)],
     "election_during_a_copy",
     ("flagged node",),
 )
