@@ -23,7 +23,7 @@ SCARCE_MIB: Final = 8
 """Headroom up to this size counts as none.
 
 Maintenance adds nothing to the store of an earlier release that reports so little, and a leader does not transfer
-leadership to such a member.
+leadership to any member that has so little.
 """
 
 TRANSFER_CHECKS_MIN: Final = 3

@@ -246,7 +246,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         """
         syncobj.monotonicTime = self._clock
         if self.is_leader:
-            self._set_match(OWN_JOURNAL, self._log.durable_index, math.inf)  # the own journal never times out
+            self._set_match(OWN_JOURNAL, self._log.durable_index, math.inf)  # this peer never times out
         self.doTick()  # it reads the entries to apply from `_entries_to_apply`
 
     def _entries_to_apply(self, first: int, count: int) -> Iterator[tuple[CommittedCommand | bytes, int, int]]:
