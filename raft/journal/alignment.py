@@ -32,8 +32,10 @@ def align_journal(log: Log, applied_index: int, applied_term: int, *, can_fetch:
         if applied_index > 1:  # entry 1 is the same in every log and is simply written again
             _reset_log(log, applied_index, applied_term, "is empty", level)
         return 0
-    first, last = log[0].index, log[-1].index
-    while first <= last and log[first - log[0].index].command == BASE_COMMAND:
+    start = log[0].index
+    last = log[-1].index
+    first = start
+    while first <= last and log[first - start].command == BASE_COMMAND:
         first += 1  # a placeholder has no content to apply
     if applied_index + 1 < first:
         message = (
@@ -43,13 +45,13 @@ def align_journal(log: Log, applied_index: int, applied_term: int, *, can_fetch:
         if not can_fetch:
             raise RecoveryError(f"{message}; cannot start without a store that has at least entry {first - 1}")
         logger.warning("%s and are fetched from the leader", message)
-        return max(first - 1, log[0].index)
+        return max(first - 1, start)
     if applied_index > last:
         # This is normal for a cluster member: it may be killed after it has applied an entry that a quorum of other
         # members committed, but before it has written that entry to its own journal.
         _reset_log(log, applied_index, applied_term, f"ends with entry {last}", logging.INFO if can_fetch else level)
-    elif applied_index >= log[0].index:
-        journal_term = log[applied_index - log[0].index].term
+    elif applied_index >= start:
+        journal_term = log[applied_index - start].term
         if journal_term != applied_term:
             _reset_log(log, applied_index, applied_term, f"has term {journal_term} at that index", level)
     return 0

@@ -49,7 +49,8 @@ class Appender:
 
     def start(self, descriptor: int, end: int) -> None:
         """Switch to the segment file `descriptor`, at offset `end`. The caller must no longer read or write it."""
-        self._descriptor, self._end = descriptor, end
+        self._descriptor = descriptor
+        self._end = end
         kept = end % PAGE_BYTES
         self._staging[:kept] = read_at(descriptor, kept, end - kept)
         self.is_direct = self._may_be_direct and set_direct(descriptor, is_direct=True)
@@ -64,8 +65,10 @@ class Appender:
                     raise
                 self.is_direct = False
         if not self.is_direct:
-            if self._fills_pages and size > -self._end % PAGE_BYTES:
-                buffers = [*buffers, _ZEROS[: -(self._end + size) % PAGE_BYTES]]
+            left_in_page = -self._end % PAGE_BYTES
+            if self._fills_pages and size > left_in_page:
+                padding = -(self._end + size) % PAGE_BYTES
+                buffers = [*buffers, _ZEROS[:padding]]
             write_all(self._descriptor, buffers, self._end)
         self._end += size
 
@@ -76,15 +79,19 @@ class Appender:
         for buffer in buffers:
             rest = buffer
             while (end := used + len(rest)) > STAGING_BYTES:
-                view, room = memoryview(rest), STAGING_BYTES - used
-                staging[used:], rest = view[:room], view[room:]
+                view = memoryview(rest)
+                room = STAGING_BYTES - used
+                staging[used:] = view[:room]
+                rest = view[room:]
                 write_all(self._descriptor, [staging], offset)
-                offset, used = offset + STAGING_BYTES, 0
+                offset += STAGING_BYTES
+                used = 0
             staging[used:end] = rest
             used = end
-        padding, kept = -used % PAGE_BYTES, used % PAGE_BYTES
+        padding = -used % PAGE_BYTES
         staging[used : used + padding] = _ZEROS[:padding]
         write_all(self._descriptor, [staging[: used + padding]], offset)
+        kept = used % PAGE_BYTES
         staging[:kept] = staging[used - kept : used]
 
 

@@ -58,5 +58,8 @@ def is_paired(file: Path) -> bool:
 
 
 def recorded_extents(directory: Path) -> dict[Path, Extent]:
-    matches = {file: _STEM.fullmatch(file.stem) for file in directory.glob(f"*{EXTENT_SUFFIX}")}
-    return {file: Extent(*map(int, match.groups())) for file, match in matches.items() if match}
+    extents = {}
+    for file in directory.glob(f"*{EXTENT_SUFFIX}"):
+        if match := _STEM.fullmatch(file.stem):
+            extents[file] = Extent(*map(int, match.groups()))
+    return extents

@@ -129,9 +129,16 @@ def open_journal(  # noqa: PLR0913  # keyword-only settings
     except BaseException:
         os.close(lock)
         raise
-    recovered = recovery.log
+    _log_recovery(recovery)
+    return OpenJournal(
+        log=recovery.log.to_log(), files=files, identity=identity, is_new=is_new, torn_bytes=recovery.torn_bytes
+    )
+
+
+def _log_recovery(recovery: JournalRecovery) -> None:
+    """Warn about everything that recovery has discarded or corrected."""
+    last = recovery.log.next_index - 1
     if recovery.torn_bytes:
-        last = recovered.next_index - 1
         logger.warning(
             "discarded an incomplete write at the end of the journal bytes=%d last_index=%d", recovery.torn_bytes, last
         )
@@ -142,11 +149,8 @@ def open_journal(  # noqa: PLR0913  # keyword-only settings
     if recovery.has_discarded_frames:
         logger.warning(
             "truncated the journal: its end had not reached the disk when the machine stopped last_index=%d",
-            recovered.next_index - 1,
+            last,
         )
-    return OpenJournal(
-        log=recovered.to_log(), files=files, identity=identity, is_new=is_new, torn_bytes=recovery.torn_bytes
-    )
 
 
 class JournalFiles:
@@ -167,13 +171,15 @@ class JournalFiles:
     ) -> None:
         self._fence = fence
         self._is_synced = is_synced
-        self._unsynced: list[Path] = []
+        self._unsynced_segments: list[Path] = []
         """The finished segments that still need an fsync. Used only when per-write fsync is disabled."""
         self._directory = directory
         self._segment_bytes = segment_bytes
         self._seed = recovery.seed
-        self._cipher = recovery.cipher if recovery.cipher is not None and recovery.cipher.is_sealing else None
-        self._sequence, self._checksum = recovery.sequence, recovery.checksum
+        is_encrypting = recovery.cipher is not None and recovery.cipher.is_sealing
+        self._cipher = recovery.cipher if is_encrypting else None
+        self._sequence = recovery.sequence
+        self._checksum = recovery.checksum
         self._first_index = recovery.log.first_index
         self._segments = recovery.segments or [LiveSegment(1, segment_file(directory, 1))]
         self._retire_unused()
@@ -186,7 +192,7 @@ class JournalFiles:
         self._has_extent = False
         self._is_usable = True
         self._should_prepare = True
-        self._is_growing = True
+        self._keeps_full_spares = True
         """Whether full-size spares are preallocated and kept, rather than only the ballast.
 
         Freeing disk space turns this off until the next segment starts, so that new spares do not take the space again.
@@ -237,7 +243,7 @@ class JournalFiles:
             rewritten.append(self._directory / "*.extent")
 
         if rewritten:  # the identity file holds the extent too
-            with self._durably(self._active.file):
+            with self._failing_on_error(self._active.file):
                 self._sync_segments()
                 self._record_extent()
         return rewritten
@@ -246,14 +252,16 @@ class JournalFiles:
         return self._held.is_gone(self._active)
 
     def _open_active(self, file: Path) -> None:
-        self._descriptor, former = open_file(file, os.O_RDWR, is_synced=self._is_synced), self._descriptor
+        former = self._descriptor
+        self._descriptor = open_file(file, os.O_RDWR, is_synced=self._is_synced)
         os.close(former)
         self._fence.hold(self._descriptor)
         self._appender.start(self._descriptor, 0)
 
     def write(self, group: WriteGroup) -> None:
         """Write `group` as one frame, which is durable on return unless fsync is disabled. Raises SyncFailedError."""
-        parts, record_bytes = group.parts, group.record_bytes
+        parts = group.parts
+        record_bytes = group.record_bytes
         if self._cipher is not None:
             parts = encrypt_parts(parts, self._cipher)
             record_bytes = sum(map(len, parts))
@@ -261,24 +269,25 @@ class JournalFiles:
         if active.end and active.end + frame_size(record_bytes) > self._segment_bytes:
             self.roll()
             active = self._active
-        is_first = not active.end
-        if is_first:
+        starts_segment = not active.end
+        if starts_segment:
             parts = [encode_state(group.before), *parts]
         frame = encode_frame(parts, sequence=self._sequence + 1, previous=self._checksum, seed=self._seed)
         assert self._is_usable
-        try:  # `_durably` would cost six calls for each write
+        try:  # `_failing_on_error` would cost six calls for each write
             self._appender.append(frame.buffers, frame.size)
         except OSError as error:
             raise self._failure(active.file, error) from error
-        self._sequence, self._checksum = self._sequence + 1, frame.checksum
+        self._sequence += 1
+        self._checksum = frame.checksum
         active.end += frame.size
         if group.is_reset:
             for segment in self._segments:
                 segment.last_index = 0
         active.last_index = group.last_index
         self._first_index = group.first_index
-        if is_first and self._is_synced:
-            with self._durably(active.file):
+        if starts_segment and self._is_synced:
+            with self._failing_on_error(active.file):
                 self._record_extent()
 
     def _record_extent(self, *, is_final: bool = False) -> bool:
@@ -293,15 +302,19 @@ class JournalFiles:
             return False
         is_fixed = self._is_synced and not is_final
         size = os.fstat(self._descriptor).st_size
-        wanted = max(active.end, self._segment_bytes if is_fixed else min(active.allocated, self._segment_bytes))
+        if is_fixed:
+            wanted = max(active.end, self._segment_bytes)
+            extent = Extent(active.number, self._sequence, file_bytes=wanted)
+        else:
+            preallocated = min(active.allocated, self._segment_bytes)
+            wanted = max(active.end, preallocated)
+            extent = Extent(active.number, self._sequence, file_bytes=0)
         try:
             if is_fixed:
                 if size < wanted:
                     os.ftruncate(self._descriptor, wanted)
                 sync_data(self._descriptor)  # an earlier process may have set the size without an fsync
-            record_extent(
-                self._directory, Extent(active.number, self._sequence, wanted if is_fixed else 0), self._fence
-            )
+            record_extent(self._directory, extent, self._fence)
             if size > wanted:  # it ends with a hole, or was preallocated for a larger volume
                 os.ftruncate(self._descriptor, wanted)
         except OSError as error:
@@ -325,7 +338,7 @@ class JournalFiles:
         while self.has_obsolete_segments and not self._is_wiped():
             segment = self._segments.pop(0)
             self._held.release(segment.file)
-            with self._durably(segment.file):
+            with self._failing_on_error(segment.file):
                 try:
                     self._remove(segment)
                 except FileNotFoundError as error:
@@ -334,8 +347,9 @@ class JournalFiles:
                 sync_directory(self._directory)
 
     def _remove(self, segment: LiveSegment) -> None:
-        if self._is_growing and self._is_worth_keeping(segment.file):
-            spare, allocated = self._make_spare(segment.file), max(segment.end, segment.allocated)
+        if self._keeps_full_spares and self._is_worth_keeping(segment.file):
+            spare = self._make_spare(segment.file)
+            allocated = max(segment.end, segment.allocated)
             if spare.stat().st_size > allocated:  # a hole would pass for preallocated space
                 self._fence.truncate(spare, allocated)
             self._spares.append(spare)
@@ -345,13 +359,13 @@ class JournalFiles:
     @property
     def can_shrink(self) -> bool:
         """Whether the journal may have obsolete or preallocated files that `shrink` could delete to free disk space."""
-        return self.has_obsolete_segments or self._is_growing
+        return self.has_obsolete_segments or self._keeps_full_spares
 
     def shrink(self) -> None:
         """Free disk space by deleting obsolete segments, and all spares but the ballast. Raises SyncFailedError."""
         self.recycle()
-        self._is_growing = False
-        with self._durably(self._directory):
+        self._keeps_full_spares = False
+        with self._failing_on_error(self._directory):
             while len(self._spares) > 1:
                 self._fence.remove(self._spares.pop(), missing_ok=True)
             if self._spares and self._spares[0].stat().st_size > BALLAST_BYTES:
@@ -372,21 +386,21 @@ class JournalFiles:
         """
         if self._is_synced:
             return
-        with self._durably(self._active.file):
+        with self._failing_on_error(self._active.file):
             self._sync_segments()
             self._record_extent()
 
     def _sync_segments(self) -> None:
         sync_data(self._descriptor)
-        for file in self._unsynced:
+        for file in self._unsynced_segments:
             with suppress(FileNotFoundError):  # it has been recycled or deleted
                 _sync(file)
-        self._unsynced = []
+        self._unsynced_segments = []
 
     def finish(self) -> None:
         """Record that no write is torn, at an orderly stop. Only `close` may follow. Raises SyncFailedError."""
         if self._is_synced:
-            with self._durably(self._directory):
+            with self._failing_on_error(self._directory):
                 self._record_extent(is_final=True)
         else:
             self.sync()
@@ -402,21 +416,24 @@ class JournalFiles:
         A full disk only stops preallocation: writes that still fit are unaffected. Other errors raise SyncFailedError.
         """
         try:
-            with self._durably(self._directory):
+            with self._failing_on_error(self._directory):
                 volume = read_volume(self._directory)
             active = self._active
+            allocated = max(active.end, active.allocated)
             if not may_preallocate(volume) or self._is_wiped():
                 self._should_prepare = False
-            elif (allocated := max(active.end, active.allocated)) < self._segment_bytes:
+            elif allocated < self._segment_bytes:
                 active.allocated = self._fill(active.file, allocated)
+            elif self._keeps_full_spares and may_keep_spares(volume):
+                self._should_prepare = self._prepare_spare(self._segment_bytes)
             else:
-                is_whole = self._is_growing and may_keep_spares(volume)
-                self._should_prepare = self._prepare_spare(self._segment_bytes if is_whole else BALLAST_BYTES)
+                self._should_prepare = self._prepare_spare(BALLAST_BYTES)
         except SyncFailedError as failure:
             error = failure.__cause__
             if not isinstance(error, OSError) or error.errno not in _DISK_FULL:
                 raise
-            self._is_usable, self._should_prepare = True, False
+            self._is_usable = True
+            self._should_prepare = False
             logger.warning("the disk is too full to preallocate journal files directory=%s", self._directory)
 
     def close(self) -> None:
@@ -432,7 +449,7 @@ class JournalFiles:
         number = self._active.number + 1
         file = segment_file(self._directory, number)
         while self._active.number < number and not self._is_wiped():  # a deleted spare interrupts the attempt
-            with self._durably(file):
+            with self._failing_on_error(file):
                 if not self._spares:
                     self._spares.append(self._new_spare())
                 self._fence.rename(self._spares[0], file)
@@ -441,19 +458,22 @@ class JournalFiles:
                 self._open_active(file)
                 self._held.hold(file)
                 if not self._is_synced:
-                    self._unsynced.append(self._active.file)
+                    self._unsynced_segments.append(self._active.file)
                 self._segments.append(LiveSegment(number, file, allocated=os.fstat(self._descriptor).st_size))
-        self._should_prepare = self._is_growing = True
+        self._should_prepare = True
+        self._keeps_full_spares = True
 
     def _prepare_spare(self, wanted_bytes: int) -> bool:
         """Preallocate one more chunk of the next spare, and return whether to continue towards `wanted_bytes`."""
         wanted_bytes = min(wanted_bytes, self._segment_bytes)
         is_short = True
-        with self._durably(self._directory):
+        with self._failing_on_error(self._directory):
             if not self._spares:
                 self._spares.append(self._new_spare())
             size = self._spares[0].stat().st_size
-            is_short = size < wanted_bytes and self._fill(self._spares[0], size) < wanted_bytes
+            if size < wanted_bytes:
+                size = self._fill(self._spares[0], size)
+            is_short = size < wanted_bytes
         # A deleted spare may be the start of a wipe, and a new one would keep `rm -rf` from removing the directory.
         return is_short and bool(self._spares)
 
@@ -461,7 +481,7 @@ class JournalFiles:
         """Write one chunk of zeros at `offset`, and return the offset after it."""
         # The chunk ends at a page boundary, or the next one would have to read that page from a busy disk.
         size = min(len(_ZEROS) - offset % PAGE_BYTES, self._segment_bytes - offset)
-        with self._durably(file):
+        with self._failing_on_error(file):
             descriptor = open_file(file, os.O_WRONLY, is_synced=self._is_synced)
             try:
                 self._fence.hold(descriptor)
@@ -501,12 +521,13 @@ class JournalFiles:
         does. The rewrite also repairs a flipped bit that recovery corrected in this frame.
         """
         active = self._active
-        frame = read_frame(read_at(self._descriptor, active.end - active.last_frame, active.last_frame), 0, self._seed)
+        data = read_at(self._descriptor, active.end - active.last_frame, active.last_frame)
+        frame = read_frame(data, 0, self._seed)
         if frame is not None:  # otherwise nothing has been written yet
             write_all(self._descriptor, [reencode_frame(frame)], active.last_frame)
 
     @contextmanager
-    def _durably(self, file: Path) -> Iterator[None]:
+    def _failing_on_error(self, file: Path) -> Iterator[None]:
         """Convert an OSError into SyncFailedError, and mark the journal unusable so that no file is touched again.
 
         If another program has deleted a spare or the active segment, the rest of the `with` block is skipped instead.
@@ -596,4 +617,5 @@ def _record_sync_mode(directory: Path, fence: Fence, *, is_synced: bool) -> None
 
 
 def _free_spare_file(directory: Path) -> Path:
-    return next(file for number in range(1, 1_000_000) if not (file := directory / f"{number}{SPARE_SUFFIX}").exists())
+    candidates = (directory / f"{number}{SPARE_SUFFIX}" for number in range(1, 1_000_000))
+    return next(file for file in candidates if not file.exists())

@@ -147,7 +147,8 @@ def _corrected_header(data: SegmentData, at: int, seed: int) -> JournalHeader | 
 
 def _corrected(data: bytes, seed: int, checksum: int) -> bytes | None:
     """Return `data` with the single bit flipped that makes it match `checksum`, or None if there is no such bit."""
-    bit = _bits_by_syndrome(len(data)).get(google_crc32c.extend(seed, data) ^ checksum)
+    syndrome = google_crc32c.extend(seed, data) ^ checksum
+    bit = _bits_by_syndrome(len(data)).get(syndrome)
     return None if bit is None else _flipped(data, bit)
 
 
@@ -182,7 +183,8 @@ def decode_header(data: SegmentData, at: int, seed: int) -> JournalHeader | None
 def decode_content(data: SegmentData, at: int, header: JournalHeader) -> bytes | None:
     """Return the records and padding of the frame at offset `at`, or None if they are incomplete or corrupt."""
     content = data[at + HEADER_BYTES : at + header.frame_bytes]
-    if len(content) != header.frame_bytes - HEADER_BYTES or google_crc32c.value(content) != header.content_checksum:
+    is_incomplete = len(content) != header.frame_bytes - HEADER_BYTES
+    if is_incomplete or google_crc32c.value(content) != header.content_checksum:
         return None
     return content
 

@@ -75,7 +75,9 @@ def decode_identity(content: bytes, file: Path) -> tuple[JournalIdentity, Extent
     if version != JOURNAL_FORMAT_VERSION:
         raise VersionError(file, found=version, supported=JOURNAL_FORMAT_VERSION)
     _, first_value = pairs[0]
-    return JournalIdentity(**fields), Extent(*first_value) if isinstance(first_value, list) else None
+    identity = JournalIdentity(**fields)
+    extent = Extent(*first_value) if isinstance(first_value, list) else None
+    return identity, extent
 
 
 def lock_directory(directory: Path) -> int:
@@ -103,7 +105,8 @@ def read_identity(directory: Path) -> JournalIdentity | None:
 def read_paired_extent(directory: Path) -> Extent:
     """Return the extent in the identity file, or an empty one. Raises CorruptionError, VersionError or OSError."""
     file = directory / IDENTITY_FILE
-    return decode_identity(file.read_bytes(), file)[1] or Extent()
+    _, extent = decode_identity(file.read_bytes(), file)
+    return extent or Extent()
 
 
 def remove_remnants(directory: Path, fence: Fence) -> None:

@@ -69,11 +69,13 @@ def repair_journal(
         entries += rescue(entries, salvage)
     for entry in entries:
         log.add(*entry)
-    log.setCurrentTerm(max(1, recovery.log.term, *(entry.term for entry in log)), None)
+    highest_term = max(1, recovery.log.term, *(entry.term for entry in log))
+    log.setCurrentTerm(highest_term, None)
     for loss in salvage.losses:
         logger.error("%s", loss)
     numbers = segment_numbers(directory)
-    _write(directory, lock, recovery, log, max([recovery.extent.segment, *numbers]) + 1)
+    new_number = max([recovery.extent.segment, *numbers]) + 1
+    _write(directory, lock, recovery, log, new_number)
     for number in numbers:
         segment_file(directory, number).unlink()
         sync_directory(directory)

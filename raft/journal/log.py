@@ -118,7 +118,8 @@ class Log(list[LogEntry]):
         if self._detached and self._restore_if_same(index, term):
             return
         if self._substitute:
-            command, self._substitute = self._substitute, b""
+            command = self._substitute
+            self._substitute = b""
         if self:
             last = self[-1]
             if index != last.index + 1 or term < last.term:
@@ -146,7 +147,8 @@ class Log(list[LogEntry]):
         tail = self[position:]
         del self[position:]
         if self._is_appending:
-            self._detached, self._restored_count = tail, 0
+            self._detached = tail
+            self._restored_count = 0
         elif tail:
             self._truncated(tail)
 
@@ -155,7 +157,8 @@ class Log(list[LogEntry]):
         if term < self._term:
             raise InvariantError(f"cannot lower the current Raft term from {self._term} to {term}")
         if (term, votedForNodeId) != (self._term, self._voted_for):
-            self._term, self._voted_for = term, votedForNodeId
+            self._term = term
+            self._voted_for = votedForNodeId
             self._emit(encode_vote(term, votedForNodeId))
 
     def getCurrentTerm(self) -> int:  # noqa: N802
@@ -215,7 +218,8 @@ class Log(list[LogEntry]):
             if self._restored_count == len(self._detached):
                 self._detached = []
             return True
-        tail, self._detached = self._detached[self._restored_count :], []
+        tail = self._detached[self._restored_count :]
+        self._detached = []
         self._truncated(tail)
         return False
 
@@ -243,8 +247,10 @@ class Log(list[LogEntry]):
         self[:] = [LogEntry(BASE_COMMAND, index - 1, prev_term), LogEntry(BASE_COMMAND, index, term)]
         self.first_index = index - 1
         self.bytes_in_memory = _memory(self)
-        self.durable_index = self._taken_index = 0
-        self._is_reset, self._is_trimmed = True, False
+        self.durable_index = 0
+        self._taken_index = 0
+        self._is_reset = True
+        self._is_trimmed = False
         self._emit(encode_reset(index, term, prev_term))
 
     def trim(self, index: int) -> None:
@@ -281,7 +287,8 @@ class Log(list[LogEntry]):
             return None
         if self._is_trimmed:
             self.record_trim()
-        parts, self._pending = self._pending, []
+        parts = self._pending
+        self._pending = []
         last_index = self[-1].index if self else 0
         group = WriteGroup(
             parts=parts,
@@ -293,7 +300,8 @@ class Log(list[LogEntry]):
             is_reset=self._is_reset,
         )
         self._before = StateRecord(self._term, self._voted_for, self.first_index, last_index + 1)
-        self.in_flight, self._taken_index = group, last_index
+        self.in_flight = group
+        self._taken_index = last_index
         self._is_reset = False
         return group
 
@@ -317,11 +325,13 @@ class MemoryLog(Log):
     """The log of a node that has no journal. It produces no records, and each change counts as durable at once."""
 
     def _emit(self, record: bytes) -> None:  # noqa: ARG002
-        self.synced = self.lsn = self.lsn + 1
+        self.lsn += 1
+        self.synced = self.lsn
         self.durable_index = self[-1].index if self else 0
 
     def _emit_entry(self, command: bytes, index: int, term: int) -> None:  # noqa: ARG002
-        self.synced = self.lsn = self.lsn + 1
+        self.lsn += 1
+        self.synced = self.lsn
         self.durable_index = index
 
 

@@ -22,10 +22,11 @@ _CANNOT_REPLACE: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EACCES)
 
 def record_extent(directory: Path, extent: Extent, fence: Fence) -> None:
     """Durably record `extent` in the identity file, if that is possible, and in the extent file."""
-    write_extent(directory, extent, fence, has_pair=_write_pair(directory, extent, fence))
+    has_pair = _record_in_identity(directory, extent, fence)
+    write_extent(directory, extent, fence, has_pair=has_pair)
 
 
-def _write_pair(directory: Path, extent: Extent, fence: Fence) -> bool:
+def _record_in_identity(directory: Path, extent: Extent, fence: Fence) -> bool:
     try:
         identity = read_identity(directory)
         if identity is None:

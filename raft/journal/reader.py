@@ -8,7 +8,7 @@ from typing import Final
 from raft.errors import CorruptionError
 from stan_common.memory_budget import scaled
 
-from .extent import recorded_extents
+from .extent import Extent, recorded_extents
 from .frame import SegmentData, journal_seed, read_frame
 from .identity import IDENTITY_FILE, SEGMENT_SUFFIX, SPARE_SUFFIX, read_identity, segment_file
 from .overlay import find_extent
@@ -54,10 +54,7 @@ def read_journal(
     )
     numbers = segment_numbers(directory)
     if is_overlaid:
-        # Segments above every recorded extent cannot be left over, so they belong to a copy that is the newer state.
-        recorded = max(one.segment for one in recorded_extents(directory).values())
-        reached = extent.segment or max((number for number in numbers if number > recorded), default=0)
-        own = next((chain for chain in _chains(directory, numbers, seed) if chain[-1] >= reached), numbers)
+        own = _restored_segments(directory, numbers, extent, seed)
         recovery.leftovers = [segment_file(directory, number) for number in numbers if number not in own]
         recovery.leftovers += directory.glob(f"*{SPARE_SUFFIX}")  # their frames may be newer than the copy's
         numbers = own
@@ -70,6 +67,22 @@ def read_journal(
             recovery.report(CorruptionError(file, 0, expected="a segment", found="no file"))
     recovery.finish()
     return recovery
+
+
+def _restored_segments(directory: Path, numbers: list[int], extent: Extent, seed: int) -> list[int]:
+    """Return those of the segment `numbers` that belong to a copy which was restored over the directory.
+
+    They are the first chain that reaches the segment of the copy's `extent`. If no chain does, all are returned.
+    """
+    # Segments above every recorded extent cannot be left over, so they belong to a copy that is the newer state.
+    highest_recorded = max(recorded.segment for recorded in recorded_extents(directory).values())
+    unrecorded = [number for number in numbers if number > highest_recorded]
+    reached = extent.segment or max(unrecorded, default=0)
+
+    for chain in _chains(directory, numbers, seed):
+        if chain[-1] >= reached:
+            return chain
+    return numbers
 
 
 def _chains(directory: Path, numbers: list[int], seed: int) -> list[list[int]]:
@@ -99,12 +112,13 @@ def read_last_index(directory: Path) -> int:
     Every entry that was written before the call is found. Raises CorruptionError, VersionError or OSError.
     """
     seed = _seed(directory)
-    for _ in range(ATTEMPTS_MAX):
+    for _attempt in range(ATTEMPTS_MAX):
         with suppress(FileNotFoundError):
             # The newest segment may be a reused file that still has only old frames, with lower sequence numbers.
             ends = [_end_of(directory, number, seed) for number in segment_numbers(directory)[-2:]]
             if ends:
-                return max(ends)[1]
+                _sequence, last_index = max(ends)
+                return last_index
     raise CorruptionError(directory, 0, expected=f"files named *{SEGMENT_SUFFIX}", found="none")
 
 

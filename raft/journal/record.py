@@ -179,7 +179,7 @@ def locate_records(content: bytes, end: int, *, file: Path, offset: int) -> Iter
         if body + length > end:
             raise _truncated_record_error(file, offset + at, fields.size + length, end - at)
         stop = body + length
-        yield _record(kind, values, content[body:stop], file=file, offset=offset + at), offset + stop
+        yield _decode_record(kind, values, content[body:stop], file=file, offset=offset + at), offset + stop
         at = stop
 
 
@@ -210,21 +210,21 @@ def _payload_length(kind: int, values: tuple[int, ...]) -> int:
     return 0
 
 
-def _record(kind: int, values: tuple[int, ...], tail: bytes, *, file: Path, offset: int) -> Record:
-    match kind:
-        case 1 | 7:
-            return EntryRecord(values[0], values[1], tail, is_sealed=kind == _KIND_SEALED_ENTRY)
-        case 2:
-            return TruncateRecord(values[0])
-        case 3:
-            return VoteRecord(values[0], _decode_name(values[1], tail, file, offset))
-        case 4:
-            return ResetRecord(*values)
-        case 5:
-            return TrimRecord(values[0])
-        case _:
-            term, first_index, next_index, length = values
-            return StateRecord(term, _decode_name(length, tail, file, offset), first_index, next_index)
+def _decode_record(kind: int, values: tuple[int, ...], payload: bytes, *, file: Path, offset: int) -> Record:
+    if kind in _ENTRY_KINDS:
+        index, term, _ = values
+        return EntryRecord(index, term, payload, is_sealed=kind == _KIND_SEALED_ENTRY)
+    if kind == _KIND_TRUNCATE:
+        return TruncateRecord(*values)
+    if kind == _KIND_VOTE:
+        term, length = values
+        return VoteRecord(term, _decode_name(length, payload, file, offset))
+    if kind == _KIND_RESET:
+        return ResetRecord(*values)
+    if kind == _KIND_TRIM:
+        return TrimRecord(*values)
+    term, first_index, next_index, length = values
+    return StateRecord(term, _decode_name(length, payload, file, offset), first_index, next_index)
 
 
 def _encode_name(name: str | None) -> tuple[int, bytes]:

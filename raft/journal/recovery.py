@@ -114,9 +114,10 @@ class JournalRecovery:
     def finish(self) -> None:
         """Raise CorruptionError if, with all segments replayed, the log's newest or oldest entries are missing."""
         start = self.log.start_index
+        has_reported_loss = self.salvage is not None and bool(self.salvage.losses)
         if self._lost_end is not None:
             self.report(self._lost_end)
-        elif start > self.log.first_index and not (self.salvage and self.salvage.losses):
+        elif start > self.log.first_index and not has_reported_loss:
             file = self.segments[0].file
             error = CorruptionError(file, 0, expected=f"entry {self.log.first_index}", found=f"entry {start}")
             self.report(error, is_gap=False)
@@ -132,9 +133,11 @@ class JournalRecovery:
 
         A file that has lost only unused space is accepted, because release 0.7.0 may have shortened it.
         """
-        extent, size = self.extent, len(data)
+        extent = self.extent
+        size = len(data)
+        is_shortened = self.was_synced and size < extent.file_bytes
         reaches_end = size < at + HEADER_BYTES or size == at + self._torn_bytes(data, at)
-        if self.was_synced and size < extent.file_bytes and reaches_end:
+        if is_shortened and reaches_end:
             self._lost_end = CorruptionError(
                 file, at, expected=f"a file of {extent.file_bytes} bytes", found=f"{size} bytes"
             )
@@ -153,7 +156,12 @@ class JournalRecovery:
         if frame is None:
             self.report(CorruptionError(file, 0, expected="a complete frame", found=_describe_header(data, 0)))
             return
-        self.sequence, self.checksum = frame.header.sequence - 1, frame.header.previous
+        self._continue_at(frame.header)
+
+    def _continue_at(self, header: JournalHeader) -> None:
+        """Accept the frame with `header` as the next one, although its predecessor has not been read."""
+        self.sequence = header.sequence - 1
+        self.checksum = header.previous
 
     def _next_frame(self, file: Path, data: SegmentData, at: int) -> JournalFrame | None:
         frame = read_frame(data, at, self.seed)
@@ -161,31 +169,35 @@ class JournalRecovery:
             return None
         header = frame.header
         if header.previous != self.checksum:
-            expected, actual = f"a frame that follows checksum {self.checksum:08x}", f"{header.previous:08x}"
-            self.report(CorruptionError(file, at, expected=expected, found=actual))
+            expected = f"a frame that follows checksum {self.checksum:08x}"
+            self.report(CorruptionError(file, at, expected=expected, found=f"{header.previous:08x}"))
         self._lost_end = None
-        self.sequence, self.checksum, self.torn_bytes = header.sequence, header.checksum, 0
+        self.sequence = header.sequence
+        self.checksum = header.checksum
+        self.torn_bytes = 0
         return frame
 
     def _replay(self, segment: LiveSegment, at: int, header: JournalHeader, content: bytes) -> None:
-        file, offset = segment.file, at + HEADER_BYTES
-        is_head = at == 0
+        file = segment.file
+        offset = at + HEADER_BYTES
+        starts_segment = at == 0
         for stored, end in locate_records(content, header.record_bytes, file=file, offset=offset):
             record = stored
-            if isinstance(record, StateRecord) != is_head:
+            if isinstance(record, StateRecord) != starts_segment:
                 expected = "a state record at the start of a segment, and only there"
                 raise CorruptionError(file, offset, expected=expected, found=_describe_record(record))
-            begins_log = is_head and len(self.segments) == 1
-            is_head = False
+            begins_log = starts_segment and len(self.segments) == 1
+            starts_segment = False
             if not self.keeps_commands and isinstance(record, EntryRecord):
                 record = EntryRecord(record.index, record.term, b"")
             record = decrypt_record(record, self.cipher, file=file, offset=offset)
             if self.salvage is not None and self.salvage.losses:
                 self.salvage.apply(self.log, record)
                 continue
-            problem = (
-                self.log.begin(record) if begins_log and isinstance(record, StateRecord) else self.log.apply(record)
-            )
+            if begins_log and isinstance(record, StateRecord):
+                problem = self.log.begin(record)
+            else:
+                problem = self.log.apply(record)
             if problem is not None:
                 raise CorruptionError(file, offset, expected=problem, found=_describe_record(record))
             if self.unloader is not None and isinstance(stored, EntryRecord):
@@ -193,7 +205,8 @@ class JournalRecovery:
             if isinstance(record, ResetRecord):
                 for obsolete in self.segments:
                     obsolete.last_index = 0
-        segment.last_frame, segment.end = at, at + header.frame_bytes
+        segment.last_frame = at
+        segment.end = at + header.frame_bytes
         segment.last_index = self.log.next_index - 1
 
     def _check_nothing_newer(self, number: int, file: Path, data: SegmentData, at: int) -> int | None:
@@ -204,24 +217,27 @@ class JournalRecovery:
         """
         missing = self.sequence + 1
         newer = find_newer_header(data, at, missing, self.seed)
-        if newer is not None and not self.was_synced and number >= self.extent.segment and self._lost_end is None:
+        if newer is None:
+            if at or self._stopped_at is None:
+                self._stopped_at = file, at
+            self.torn_bytes = max(self.torn_bytes, self._torn_bytes(data, at))
+            return None
+
+        has_reached_extent = number >= self.extent.segment and self._lost_end is None
+        if not self.was_synced and has_reached_extent:
             self.has_discarded_frames = True
             return None
-        if newer is not None:
-            newer_at, header = newer
-            if newer_at == 0 and self._stopped_at is not None:
-                # This segment starts with a valid header, so the frame was lost at the end of the previous segment.
-                file, at = self._stopped_at
-                actual = f"frame {header.sequence} in a later segment"
-            else:
-                actual = f"{_describe_header(data, at)}, and frame {header.sequence} at byte {newer_at}"
-            self.report(CorruptionError(file, at, expected=f"frame {missing}", found=actual))
-            self.sequence, self.checksum = header.sequence - 1, header.previous
-            return newer_at
-        if at or self._stopped_at is None:
-            self._stopped_at = file, at
-        self.torn_bytes = max(self.torn_bytes, self._torn_bytes(data, at))
-        return None
+
+        newer_at, header = newer
+        if newer_at == 0 and self._stopped_at is not None:
+            # This segment starts with a valid header, so the frame was lost at the end of the previous segment.
+            file, at = self._stopped_at
+            actual = f"frame {header.sequence} in a later segment"
+        else:
+            actual = f"{_describe_header(data, at)}, and frame {header.sequence} at byte {newer_at}"
+        self.report(CorruptionError(file, at, expected=f"frame {missing}", found=actual))
+        self._continue_at(header)
+        return newer_at
 
     def _torn_bytes(self, data: SegmentData, at: int) -> int:
         """Return the size of the incomplete frame at offset `at`. Leftovers from a reused file count as 0."""

@@ -47,8 +47,10 @@ class ReplayedLog:
         """
         if not 0 <= state.first_index <= state.next_index:
             return "a first index that does not exceed the next index"
-        self.term, self.voted_for = state.term, state.voted_for
-        self.first_index, self.next_index = state.first_index, state.next_index
+        self.term = state.term
+        self.voted_for = state.voted_for
+        self.first_index = state.first_index
+        self.next_index = state.next_index
         return None
 
     def apply(self, record: Record) -> str | None:
@@ -89,7 +91,8 @@ class ReplayedLog:
     def _vote(self, vote: VoteRecord) -> str | None:
         if vote.term < self.term:
             return f"a vote in term {self.term} or later"
-        self.term, self.voted_for = vote.term, vote.voted_for
+        self.term = vote.term
+        self.voted_for = vote.voted_for
         return None
 
     def _reset(self, reset: ResetRecord) -> str | None:
@@ -99,7 +102,8 @@ class ReplayedLog:
             LogEntry(BASE_COMMAND, reset.index - 1, reset.previous_term),
             LogEntry(BASE_COMMAND, reset.index, reset.term),
         ]
-        self.first_index, self.next_index = reset.index - 1, reset.index + 1
+        self.first_index = reset.index - 1
+        self.next_index = reset.index + 1
         return None
 
     def _trim(self, index: int) -> str | None:
@@ -139,30 +143,39 @@ class Salvage:
                 self.stranded.pop()
         match record:
             case EntryRecord():
-                self._last_index = record.index
-                log.cut(record.index)
-                # The lost records may have replaced earlier entries, unless the same leader wrote those and this one.
-                follows = record.index == log.next_index and (
-                    self._gap is None or (bool(log.entries) and log.entries[-1].term == record.term)
-                )
-                if not follows:
-                    continues_store = record.index == self.applied_index + 1 and record.term >= self.applied_term
-                    if record.index > self.applied_index and not continues_store:
-                        self.stranded.append(LogEntry(record.command, record.index, record.term))
-                        return
-                    log.entries, log.next_index = [], record.index
-                self._gap = None
-                log.apply(record)
+                self._apply_entry(log, record)
             case TruncateRecord():
                 self._last_index = record.index - 1
                 log.cut(record.index)
             case ResetRecord():
-                self._gap, self._last_index, self.stranded = None, 0, []
+                self._gap = None
+                self._last_index = 0
+                self.stranded = []
                 log.apply(record)
             case VoteRecord() | StateRecord():
                 log.term = max(log.term, record.term)
             case _:
                 pass  # a trim can be ignored: surplus old entries do no harm
+
+    def _apply_entry(self, log: ReplayedLog, record: EntryRecord) -> None:
+        """Append the entry to `log`, restart `log` with it, or add it to `stranded` if an entry before it is lost."""
+        self._last_index = record.index
+        log.cut(record.index)
+
+        # The lost records may have replaced earlier entries, unless the same leader wrote those and this one.
+        has_same_leader = bool(log.entries) and log.entries[-1].term == record.term
+        continues_log = record.index == log.next_index and (self._gap is None or has_same_leader)
+        if not continues_log:
+            continues_store = record.index == self.applied_index + 1 and record.term >= self.applied_term
+            if record.index > self.applied_index and not continues_store:
+                self.stranded.append(LogEntry(record.command, record.index, record.term))
+                return
+            # The store has all earlier entries, so the log can start here.
+            log.entries = []
+            log.next_index = record.index
+
+        self._gap = None
+        log.apply(record)
 
     def unapplied(self, replayed: ReplayedLog) -> list[LogEntry]:
         """Return the entries that a restart would apply to the store, and add those that it could not to `losses`."""
@@ -171,7 +184,8 @@ class Salvage:
             align_journal(log, self.applied_index, self.applied_term, can_fetch=False, is_quiet=True)
             entries = [entry for entry in log if entry.index > self.applied_index]
         except RecoveryError:
-            entries, self._last_index = [], max(self._last_index, log[-1].index)
+            entries = []
+            self._last_index = max(self._last_index, log[-1].index)
         last = self.applied_index + len(entries)
         if self._last_index > last:
             self.losses.append(

@@ -14,8 +14,10 @@ from .trailing import TrailingBounds
 
 def segment_bytes_for(volume: Volume) -> int:
     """Return the segment size for `volume`: 1/128 of its size in whole MiB, between 1 MiB and `SEGMENT_BYTES`."""
-    steps = volume.total_bytes // 128 // PREPARE_STEP_BYTES
-    return min(max(steps, 1) * PREPARE_STEP_BYTES, SEGMENT_BYTES) if volume.total_bytes else SEGMENT_BYTES
+    if not volume.total_bytes:  # the file system does not report its size
+        return SEGMENT_BYTES
+    steps = max(volume.total_bytes // 128 // PREPARE_STEP_BYTES, 1)
+    return min(steps * PREPARE_STEP_BYTES, SEGMENT_BYTES)
 
 
 def trailing_bounds_for(volume: Volume, wanted: TrailingBounds) -> TrailingBounds:

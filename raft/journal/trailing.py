@@ -65,12 +65,13 @@ class TrailingEntries:
         Only entries that exceed `bounds` qualify, up to the store's `durable_index`. The result never decreases.
         """
         batches = self._batches
-        while (
-            batches
-            and batches[0][0] <= durable_index
-            and (self._entries > bounds.entries_max or self._bytes > bounds.bytes_max)
-        ):
-            self._trim_index, entries, size = batches.popleft()
+        while batches:
+            last_index, entries, size = batches[0]
+            exceeds_bounds = self._entries > bounds.entries_max or self._bytes > bounds.bytes_max
+            if last_index > durable_index or not exceeds_bounds:
+                break
+            batches.popleft()
+            self._trim_index = last_index
             self._entries -= entries
             self._bytes -= size
         return self._trim_index

@@ -91,9 +91,11 @@ class Unloader:
 
     def added(self, log: ReplayedLog, record: EntryRecord, file: Path, end: int) -> None:
         """Count the last entry of `log`, which was replayed from `record`. That ends at offset `end` of `file`."""
-        loaded, size = self._loaded, len(record.command)
+        loaded = self._loaded
+        size = len(record.command)
         while loaded and loaded[-1][0] >= record.index:  # a truncation or a reset has removed them
-            self._bytes -= loaded.pop()[1].size
+            _, removed = loaded.pop()
+            self._bytes -= removed.size
         # A placeholder saves nothing on a small command. Only those can be in a frame that has a corrected bit.
         if size >= FRAME_ALIGNMENT and log.entries[-1].command[:1] == _REGULAR:
             checksum = google_crc32c.value(record.command)
@@ -102,11 +104,21 @@ class Unloader:
         while self._bytes > self.bytes_max:
             index, stored = loaded.popleft()
             self._bytes -= stored.size
-            position = index - log.start_index
-            # Since then, the entry may have been trimmed, or replaced by a placeholder of a reset.
-            if position >= 0 and (entry := log.entries[position]).command[:1] == _REGULAR:
-                command = UnloadedCommand(UNLOADED)
-                command.stored, command.cipher, command.length = stored, self.cipher, len(entry.command)
-                command.segment = self._segments.get(stored.file) or OpenSegment(stored.file)
-                self._segments[stored.file] = command.segment
-                log.entries[position] = entry._replace(command=command)
+            self._unload(log, index, stored)
+
+    def _unload(self, log: ReplayedLog, index: int, stored: StoredCommand) -> None:
+        """Replace the command of entry `index` with a placeholder that refers to `stored`."""
+        position = index - log.start_index
+        if position < 0:  # the entry has been trimmed
+            return
+        entry = log.entries[position]
+        if entry.command[:1] != _REGULAR:  # a reset has replaced it
+            return
+
+        command = UnloadedCommand(UNLOADED)
+        command.stored = stored
+        command.cipher = self.cipher
+        command.length = len(entry.command)
+        command.segment = self._segments.get(stored.file) or OpenSegment(stored.file)
+        self._segments[stored.file] = command.segment
+        log.entries[position] = entry._replace(command=command)
