@@ -32,11 +32,13 @@ def align_journal(log: Log, applied_index: int, applied_term: int, *, can_fetch:
         if applied_index > 1:  # entry 1 is the same in every log and is simply written again
             _reset_log(log, applied_index, applied_term, "is empty", level)
         return 0
+
     start = log[0].index
     last = log[-1].index
-    first = start
+    first = start  # the first entry that the journal can replay
     while first <= last and log[first - start].command == BASE_COMMAND:
         first += 1  # a placeholder has no content to apply
+
     if applied_index + 1 < first:
         message = (
             f"the journal begins with entry {first}, the store ends with entry {applied_index}: entries between them"
@@ -46,6 +48,7 @@ def align_journal(log: Log, applied_index: int, applied_term: int, *, can_fetch:
             raise RecoveryError(f"{message}; cannot start without a store that has at least entry {first - 1}")
         logger.warning("%s and are fetched from the leader", message)
         return max(first - 1, start)
+
     if applied_index > last:
         # This is normal for a cluster member: it may be killed after it has applied an entry that a quorum of other
         # members committed, but before it has written that entry to its own journal.

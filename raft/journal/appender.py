@@ -44,6 +44,7 @@ class Appender:
         self._fills_pages = fills_pages
         self._descriptor = -1
         self._end = 0
+        """The offset in the segment at which the next frame starts."""
         self._staging = memoryview(mmap.mmap(-1, STAGING_BYTES, access=mmap.ACCESS_COPY))
         """The aligned buffer for direct writes. It begins with the partly filled page that the next write repeats."""
 
@@ -64,6 +65,8 @@ class Appender:
                 if error.errno != errno.EINVAL or not set_direct(self._descriptor, is_direct=False):
                     raise
                 self.is_direct = False
+
+        # This also repeats a direct write that the file system has just refused.
         if not self.is_direct:
             left_in_page = -self._end % PAGE_BYTES
             if self._fills_pages and size > left_in_page:
@@ -73,9 +76,11 @@ class Appender:
         self._end += size
 
     def _write_pages(self, buffers: Sequence[bytes | memoryview]) -> None:
+        """Copy a frame into the aligned buffer, and write all the pages that it touches."""
         staging = self._staging
         used = self._end % PAGE_BYTES
         offset = self._end - used
+
         for buffer in buffers:
             rest = buffer
             while (end := used + len(rest)) > STAGING_BYTES:
@@ -88,9 +93,12 @@ class Appender:
                 used = 0
             staging[used:end] = rest
             used = end
+
         padding = -used % PAGE_BYTES
         staging[used : used + padding] = _ZEROS[:padding]
         write_all(self._descriptor, [staging[: used + padding]], offset)
+
+        # The next write repeats the partly filled last page.
         kept = used % PAGE_BYTES
         staging[:kept] = staging[used - kept : used]
 
@@ -104,6 +112,8 @@ def write_all(descriptor: int, buffers: Sequence[bytes | memoryview], offset: in
         offset += written
         if offset == end:
             return
+
+        # The write was partial, so drop the buffers and bytes that it has covered.
         done = 0
         while written >= len(rest[done]):
             written -= len(rest[done])

@@ -18,11 +18,14 @@ EXTENT_SUFFIX: Final = ".extent"
 _STEM: Final = re.compile(r"(\d+)-(\d+)-(\d+)")
 
 _PAIRED_PREFIX: Final = "0"
-"""Release 0.8.0 accepts a leading zero, and drops it when it records an extent without updating the identity file."""
+"""Marks an extent file as *paired*, which means that the same extent was written to the identity file.
+
+Release 0.8.0 accepts a leading zero, and drops it when it records an extent without updating the identity file.
+"""
 
 
 class Extent(NamedTuple):
-    """The number of a segment, and the sequence number of a complete frame in it."""
+    """A point that the journal is known to reach: a segment, and the sequence number of a complete frame in it."""
 
     segment: int = 0
     sequence: int = 0
@@ -36,14 +39,20 @@ def read_extent(directory: Path) -> Extent:
 
 
 def lowest_extent(extents: Iterable[Extent]) -> Extent:
-    """Return what is true of a journal if any one of `extents` is its own."""
+    """Return an extent that the journal reaches, whichever of `extents` is its current one.
+
+    A copy of a journal that was updated later can have several extent files. The file size in the lowest one may then
+    be outdated, so it is left out.
+    """
     lowest, *others = sorted(extents) or [Extent()]
     return lowest._replace(file_bytes=0) if others else lowest
 
 
 def write_extent(directory: Path, extent: Extent, fence: Fence, *, has_pair: bool) -> None:
+    """Durably replace all extent files with one for `extent`. `has_pair` is whether the identity file has it too."""
     prefix = _PAIRED_PREFIX if has_pair else ""
     file = directory / f"{prefix}{extent.segment}-{extent.sequence}-{extent.file_bytes}{EXTENT_SUFFIX}"
+
     recorded = recorded_extents(directory)
     if not recorded:
         fence.touch(file)
@@ -58,6 +67,7 @@ def is_paired(file: Path) -> bool:
 
 
 def recorded_extents(directory: Path) -> dict[Path, Extent]:
+    """Return each extent file in `directory`, with the extent that its name records."""
     extents = {}
     for file in directory.glob(f"*{EXTENT_SUFFIX}"):
         if match := _STEM.fullmatch(file.stem):

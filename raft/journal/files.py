@@ -107,6 +107,7 @@ def open_journal(  # noqa: PLR0913  # keyword-only settings
     if segment_bytes is not None and segment_bytes < SEGMENT_MIN_BYTES:
         raise ValueError(f"segment_bytes={segment_bytes}: allowed: at least {SEGMENT_MIN_BYTES}")
     new_identity = JournalIdentity(cluster_id=cluster_id, node_id=node_id, incarnation=new_incarnation)
+
     _create_directory(directory)
     segment_bytes = segment_bytes or segment_bytes_for(read_volume(directory))
     lock = lock_directory(directory)
@@ -117,6 +118,7 @@ def open_journal(  # noqa: PLR0913  # keyword-only settings
             _create(directory, new_identity, fence)
             identity = new_identity
         check_identity(directory, identity, cluster_id=cluster_id, node_id=node_id)
+
         recovery = read_journal(directory, cipher, loaded_max_bytes=loaded_max_bytes)
         _remove_leftovers(directory, recovery.leftovers, fence)
         if not recovery.was_synced:
@@ -129,6 +131,7 @@ def open_journal(  # noqa: PLR0913  # keyword-only settings
     except BaseException:
         os.close(lock)
         raise
+
     _log_recovery(recovery)
     return OpenJournal(
         log=recovery.log.to_log(), files=files, identity=identity, is_new=is_new, torn_bytes=recovery.torn_bytes
@@ -178,10 +181,15 @@ class JournalFiles:
         self._seed = recovery.seed
         is_encrypting = recovery.cipher is not None and recovery.cipher.is_sealing
         self._cipher = recovery.cipher if is_encrypting else None
+
+        # The next frame continues the sequence number and header checksum of the last one.
         self._sequence = recovery.sequence
         self._checksum = recovery.checksum
         self._first_index = recovery.log.first_index
+        """The oldest entry that is still needed, according to the frames that have been written."""
         self._segments = recovery.segments or [LiveSegment(1, segment_file(directory, 1))]
+        """The segments in use, oldest first. The last one is the active segment."""
+
         self._retire_unused()
         self._spares: list[Path] = []
         for spare in sorted(directory.glob(f"*{SPARE_SUFFIX}")):
@@ -189,14 +197,18 @@ class JournalFiles:
                 self._spares.append(spare)
             else:
                 fence.remove(spare)
+
         self._has_extent = False
+        """Whether the last attempt to record the extent succeeded, so that its file should exist."""
         self._is_usable = True
+        """False after an I/O error, when nothing more may be written."""
         self._should_prepare = True
         self._keeps_full_spares = True
         """Whether full-size spares are preallocated and kept, rather than only the ballast.
 
         Freeing disk space turns this off until the next segment starts, so that new spares do not take the space again.
         """
+
         self._appender = Appender(may_be_direct=is_synced and fence.allows_direct_io, fills_pages=not is_synced)
         self._descriptor = open_file(self._active.file, os.O_RDWR, is_synced=is_synced)
         self._held = HeldFiles(directory, lock, fence)
@@ -249,6 +261,7 @@ class JournalFiles:
         return rewritten
 
     def _is_wiped(self) -> bool:
+        """Return whether another program has deleted or replaced the active segment."""
         return self._held.is_gone(self._active)
 
     def _open_active(self, file: Path) -> None:
@@ -265,41 +278,49 @@ class JournalFiles:
         if self._cipher is not None:
             parts = encrypt_parts(parts, self._cipher)
             record_bytes = sum(map(len, parts))
+
         active = self._segments[-1]
         if active.end and active.end + frame_size(record_bytes) > self._segment_bytes:
             self.roll()
             active = self._active
         starts_segment = not active.end
         if starts_segment:
+            # Recovery starts from this record once the earlier segments have been removed.
             parts = [encode_state(group.before), *parts]
+
         frame = encode_frame(parts, sequence=self._sequence + 1, previous=self._checksum, seed=self._seed)
         assert self._is_usable
         try:  # `_failing_on_error` would cost six calls for each write
             self._appender.append(frame.buffers, frame.size)
         except OSError as error:
             raise self._failure(active.file, error) from error
+
         self._sequence += 1
         self._checksum = frame.checksum
         active.end += frame.size
-        if group.is_reset:
+        if group.is_reset:  # it makes all earlier segments obsolete
             for segment in self._segments:
                 segment.last_index = 0
         active.last_index = group.last_index
         self._first_index = group.first_index
+
         if starts_segment and self._is_synced:
             with self._failing_on_error(active.file):
                 self._record_extent()
 
     def _record_extent(self, *, is_final: bool = False) -> bool:
-        """Record the last frame, which must be durable, and set the size of the active segment's file.
+        """Record that the journal reaches its last frame, which must be durable, and set the active segment's size.
 
-        Return whether it was recorded, which includes an fsync of the directory.
+        `is_final` means that no more frames follow. Return whether the extent was recorded, which includes an fsync of
+        the directory.
         """
         active = self._active
         if not active.end:  # recovery removes a segment that has no frame
             return False
         if self._is_wiped():
             return False
+
+        # With a fixed size, recovery can tell a file that was cut short from a write that a crash interrupted.
         is_fixed = self._is_synced and not is_final
         size = os.fstat(self._descriptor).st_size
         if is_fixed:
@@ -309,6 +330,8 @@ class JournalFiles:
             preallocated = min(active.allocated, self._segment_bytes)
             wanted = max(active.end, preallocated)
             extent = Extent(active.number, self._sequence, file_bytes=0)
+
+        # The file grows before the record and shrinks after it, so it is never shorter than the extent says.
         try:
             if is_fixed:
                 if size < wanted:
@@ -347,6 +370,7 @@ class JournalFiles:
                 sync_directory(self._directory)
 
     def _remove(self, segment: LiveSegment) -> None:
+        """Turn an obsolete segment into a spare if one is wanted, or else delete it."""
         if self._keeps_full_spares and self._is_worth_keeping(segment.file):
             spare = self._make_spare(segment.file)
             allocated = max(segment.end, segment.allocated)
@@ -432,6 +456,7 @@ class JournalFiles:
             error = failure.__cause__
             if not isinstance(error, OSError) or error.errno not in _DISK_FULL:
                 raise
+            # Only zeros failed to be written, so the frames are unaffected.
             self._is_usable = True
             self._should_prepare = False
             logger.warning("the disk is too full to preallocate journal files directory=%s", self._directory)
@@ -455,6 +480,7 @@ class JournalFiles:
                 self._fence.rename(self._spares[0], file)
                 del self._spares[0]
                 sync_directory(self._directory)
+
                 self._open_active(file)
                 self._held.hold(file)
                 if not self._is_synced:
@@ -474,6 +500,7 @@ class JournalFiles:
             if size < wanted_bytes:
                 size = self._fill(self._spares[0], size)
             is_short = size < wanted_bytes
+
         # A deleted spare may be the start of a wipe, and a new one would keep `rm -rf` from removing the directory.
         return is_short and bool(self._spares)
 
@@ -544,6 +571,7 @@ class JournalFiles:
             raise self._failure(file, error) from error
 
     def _failure(self, file: Path, error: OSError) -> SyncFailedError:
+        """Mark the journal unusable, and return the error to raise."""
         self._is_usable = False
         return SyncFailedError(file, str(error))
 
@@ -578,7 +606,10 @@ def _create(directory: Path, identity: JournalIdentity, fence: Fence) -> None:
 
 
 def _remove_leftovers(directory: Path, leftovers: list[Path], fence: Fence) -> None:
-    """Durably take the files out of the journal. Once a new extent is recorded, they could no longer be recognised."""
+    """Durably take the segments and spares that a restored copy did not replace out of the journal (see `overlay`).
+
+    This must precede the recording of a new extent, after which they could no longer be recognised.
+    """
     for file in leftovers:
         if file.suffix == SPARE_SUFFIX:
             fence.remove(file)
@@ -599,6 +630,8 @@ def _finalize_unsynced(directory: Path, recovery: JournalRecovery, fence: Fence)
         if number > last.number:
             fence.remove(segment_file(directory, number))
             sync_directory(directory)
+
+    # Withdraw a recorded file size first, or the truncation would look like damage.
     if recovery.extent.file_bytes:
         record_extent(directory, recovery.extent._replace(file_bytes=0), fence)
     fence.truncate(last.file, last.end)

@@ -100,6 +100,7 @@ def encode_frame(parts: Sequence[bytes], *, sequence: int, previous: int, seed: 
     record_bytes = sum(map(len, chunks))
     size = frame_size(record_bytes)
     chunks.append(_ZEROS[: size - HEADER_BYTES - record_bytes])
+
     content_checksum = 0
     for chunk in chunks:
         content_checksum = google_crc32c.extend(content_checksum, chunk)
@@ -126,7 +127,9 @@ def read_frame(data: SegmentData, at: int, seed: int) -> JournalFrame | None:
         header = _corrected_header(data, at, seed)
         if header is None:
             return None
+
     content = decode_content(data, at, header)
+    # Only a frame of one sector cannot be torn. In a longer one, a stale sector could look like a flipped bit.
     if content is None and not is_corrected and header.frame_bytes == FRAME_ALIGNMENT:
         is_corrected = True
         content = _corrected(data[at + HEADER_BYTES : at + FRAME_ALIGNMENT], 0, header.content_checksum)
@@ -134,6 +137,7 @@ def read_frame(data: SegmentData, at: int, seed: int) -> JournalFrame | None:
 
 
 def _corrected_header(data: SegmentData, at: int, seed: int) -> JournalHeader | None:
+    """Return the header at offset `at` if flipping one bit makes it valid, or else None."""
     if len(data) - at < HEADER_BYTES:
         return None
     fields = data[at : at + _FIELDS.size]
@@ -156,7 +160,8 @@ def _corrected(data: bytes, seed: int, checksum: int) -> bytes | None:
 def _bits_by_syndrome(length: int) -> dict[int, int]:
     """Return a table that locates a single flipped bit in `length` bytes of data.
 
-    It maps the XOR of the expected and the actual CRC to the bit's position. That XOR does not depend on the data.
+    It maps the *syndrome*, which is the XOR of the expected and the actual CRC, to the bit's position. The syndrome
+    does not depend on the data.
     """
     zeros = bytes(length)
     zeros_checksum = google_crc32c.value(zeros)
@@ -201,6 +206,7 @@ def find_newer_header(data: SegmentData, at: int, sequence: int, seed: int) -> t
 
 
 def _join_small(parts: Sequence[bytes]) -> list[bytes]:
+    """Return `parts` with each run of small buffers joined into one."""
     chunks: list[bytes] = []
     small: list[bytes] = []
     for part in parts:

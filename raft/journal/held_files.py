@@ -41,6 +41,7 @@ class HeldFiles:
         self._contents: dict[Path, bytes] = {}
 
     def start(self, segments: Sequence[LiveSegment]) -> None:
+        """Open the segments and the key file, and remember the content of the small files."""
         directory = self._directory
         for segment in segments:
             self.hold(segment.file)
@@ -89,7 +90,7 @@ class HeldFiles:
         rewritten = []
         lock_file = self._directory / LOCK_FILE
         fate = fate_of(lock_file, self._lock)
-        if fate is Fate.MOVED:
+        if fate is Fate.MOVED:  # the files still exist, in a directory that was renamed or unmounted
             return []
         if fate.is_gone:
             former = self._lock

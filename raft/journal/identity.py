@@ -35,7 +35,10 @@ _VERSION_KEY: Final = "format_version"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JournalIdentity:
-    """The cluster and node that own a journal, and its incarnation."""
+    """The cluster and node that own a journal, and its incarnation.
+
+    The *incarnation* is a random ID that distinguishes this journal from any other, also of the same node.
+    """
 
     cluster_id: str
     node_id: str
@@ -60,6 +63,7 @@ def is_incarnation(text: str) -> bool:
 def encode_identity(identity: JournalIdentity, extent: Extent | None) -> bytes:
     line = json.dumps({_VERSION_KEY: JOURNAL_FORMAT_VERSION, **asdict(identity)}).encode()
     if extent is not None:
+        # The version's key is repeated on purpose: older releases read only its last value.
         line = f'{{"{_VERSION_KEY}": {json.dumps(extent)}, '.encode() + line.removeprefix(b"{")
     return line + b"\n" + _checksum_line(line)
 
@@ -69,11 +73,13 @@ def decode_identity(content: bytes, file: Path) -> tuple[JournalIdentity, Extent
     line, _, rest = content.partition(b"\n")
     if rest != _checksum_line(line):
         raise CorruptionError(file, len(line) + 1, expected=_checksum_line(line).decode().strip(), found=repr(rest))
+
     pairs = json.loads(line, object_pairs_hook=list)
     fields = dict(pairs)
     version = fields.pop(_VERSION_KEY)
     if version != JOURNAL_FORMAT_VERSION:
         raise VersionError(file, found=version, supported=JOURNAL_FORMAT_VERSION)
+
     _, first_value = pairs[0]
     identity = JournalIdentity(**fields)
     extent = Extent(*first_value) if isinstance(first_value, list) else None
@@ -123,6 +129,7 @@ def remove_remnants(directory: Path, fence: Fence) -> None:
 
 
 def _has_been_written(directory: Path) -> bool:
+    """Return whether `directory` has more than the empty first segment that an interrupted creation leaves."""
     files = (file for file in directory.glob("*") if file.suffix in (SEGMENT_SUFFIX, SPARE_SUFFIX, EXTENT_SUFFIX))
     return any(file != segment_file(directory, 1) or file.stat().st_size for file in files)
 

@@ -48,19 +48,25 @@ def repair_journal(
 ) -> bool:
     """Repair the journal in `directory` if it is corrupt, and return whether a repair was needed.
 
-    `applied_index` and `applied_term` identify the store's last entry. `cipher` decrypts encrypted entries. Given the
-    entries that are kept, `rescue` returns further ones, which it derives from `Salvage.stranded`. The call blocks.
-    Raises CorruptionError if the identity file is corrupt, JournalInUseError or OSError.
+    `applied_index` and `applied_term` identify the store's last entry. `cipher` decrypts encrypted entries.
+
+    Intact entries that follow a lost one cannot be kept as they are (`Salvage.stranded`). If there are any, `rescue` is
+    called with the entries that are kept, and returns further entries that save what it can of the stranded ones.
+
+    The call blocks. Raises CorruptionError if the identity file is corrupt, JournalInUseError or OSError.
     """
     identity = read_identity(directory)
     if identity is None:
         return False
+
     lock = lock_directory(directory)
     salvage = Salvage(identity.incarnation, applied_index, applied_term)
     recovery = read_journal(directory, cipher, salvage=salvage, loaded_max_bytes=0)
     if not salvage.losses:
         os.close(lock)
         return False
+
+    # Build a log that continues from the store's last entry.
     log = Log()
     if applied_index:
         log.reset(applied_index, applied_term, applied_term)
@@ -73,6 +79,8 @@ def repair_journal(
     log.setCurrentTerm(highest_term, None)
     for loss in salvage.losses:
         logger.error("%s", loss)
+
+    # The old segments stay until the new one is durable, so that the repair can be repeated after a crash.
     numbers = segment_numbers(directory)
     new_number = max([recovery.extent.segment, *numbers]) + 1
     _write(directory, lock, recovery, log, new_number)
@@ -86,11 +94,13 @@ def _write(directory: Path, lock: int, recovery: JournalRecovery, log: Log, numb
     """Write `log` durably to a new segment with the given number, and close the `lock` descriptor."""
     file = segment_file(directory, number)
     file.touch(mode=0o600)
+
     # The new frame must not continue the old segments, so that an interrupted repair is noticed.
     sequence = 0 if number == 1 else recovery.sequence + 1
     begin = JournalRecovery(
         recovery.seed, segments=[LiveSegment(number, file)], sequence=sequence, cipher=recovery.cipher
     )
+
     # With this size, all spares are deleted. Their old frames may be newer than the last readable one.
     files = JournalFiles(directory, begin, lock=lock, segment_bytes=1)
     try:

@@ -101,11 +101,12 @@ class Log(list[LogEntry]):
         self._detached: list[LogEntry] = []  # the tail that the current append has detached
         self._restored_count = 0  # number of entries at the start of `_detached` that are back in the log
 
-        self._pending: list[bytes] = []
+        self._pending: list[bytes] = []  # the encoded records of the next write group
         self._is_trimmed = False  # whether a trim has yet to be recorded
         self._is_reset = False  # whether the pending records include a reset
         self._taken_index = 0  # last index of the write group in flight that has not been truncated
         self._before = StateRecord(term, voted_for, self.first_index, self.durable_index + 1)
+        """The state of the log before the pending records."""
 
     # PySyncObj's journal interface, which addresses entries by list position, not by index.
 
@@ -120,6 +121,7 @@ class Log(list[LogEntry]):
         if self._substitute:
             command = self._substitute
             self._substitute = b""
+
         if self:
             last = self[-1]
             if index != last.index + 1 or term < last.term:
@@ -131,6 +133,7 @@ class Log(list[LogEntry]):
             raise InvariantError(f"cannot append entry {index} as the first entry of an empty log; allowed: 1")
         if len(command) > ENTRY_MAX_BYTES:
             raise InvariantError(f"entry {index} has {len(command)} bytes; allowed: at most {ENTRY_MAX_BYTES}")
+
         self.append(LogEntry(command, index, term))
         self.bytes_in_memory += len(command) + ENTRY_OVERHEAD_BYTES
         self._emit_entry(command, index, term)
@@ -218,16 +221,19 @@ class Log(list[LogEntry]):
             if self._restored_count == len(self._detached):
                 self._detached = []
             return True
+
         tail = self._detached[self._restored_count :]
         self._detached = []
         self._truncated(tail)
         return False
 
     def _truncated(self, tail: list[LogEntry]) -> None:
+        """Record that the entries of `tail`, which have already left the list, are deleted for good."""
         index = tail[0].index
         self._truncated_index = index
         self.bytes_in_memory -= _memory(tail)
         self.durable_index = min(self.durable_index, index - 1)
+        # The write in flight may hold deleted entries. Its completion must not count their replacements as durable.
         self._taken_index = min(self._taken_index, index - 1)
         self._emit(encode_truncate(index))
 
@@ -244,9 +250,12 @@ class Log(list[LogEntry]):
                 f"cannot reset the log to entry {index} of term {term}, preceded by term {prev_term}:"
                 " the index must be positive, and terms must not be negative or decrease"
             )
+
         self[:] = [LogEntry(BASE_COMMAND, index - 1, prev_term), LogEntry(BASE_COMMAND, index, term)]
         self.first_index = index - 1
         self.bytes_in_memory = _memory(self)
+
+        # Nothing of the new log is durable until the reset is, even if the write in flight completes.
         self.durable_index = 0
         self._taken_index = 0
         self._is_reset = True
@@ -287,6 +296,7 @@ class Log(list[LogEntry]):
             return None
         if self._is_trimmed:
             self.record_trim()
+
         parts = self._pending
         self._pending = []
         last_index = self[-1].index if self else 0
@@ -299,6 +309,7 @@ class Log(list[LogEntry]):
             last_index=last_index,
             is_reset=self._is_reset,
         )
+
         self._before = StateRecord(self._term, self._voted_for, self.first_index, last_index + 1)
         self.in_flight = group
         self._taken_index = last_index

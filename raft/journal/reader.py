@@ -18,6 +18,7 @@ from .sealing import EntryCipher
 from .unloaded import Unloader
 
 UNSYNCED_FILE: Final = "unsynced"
+"""An empty file that exists while the journal is written without fsync."""
 
 COPY_MAX_BYTES: Final = scaled(256 * 1024 * 1024)
 """The size of the largest segment that is copied into memory to be read."""
@@ -52,12 +53,15 @@ def read_journal(
         keeps_commands=keeps_commands,
         unloader=None if loaded_max_bytes is None else Unloader(cipher, loaded_max_bytes),
     )
+
     numbers = segment_numbers(directory)
     if is_overlaid:
         own = _restored_segments(directory, numbers, extent, seed)
         recovery.leftovers = [segment_file(directory, number) for number in numbers if number not in own]
         recovery.leftovers += directory.glob(f"*{SPARE_SUFFIX}")  # their frames may be newer than the copy's
         numbers = own
+
+    # Segments are numbered consecutively and reach at least the extent, so any missing number is damage.
     newest = max(1, extent.segment, *numbers)
     for number in range(min(numbers, default=newest), newest + 1):
         file = segment_file(directory, number)
@@ -86,7 +90,10 @@ def _restored_segments(directory: Path, numbers: list[int], extent: Extent, seed
 
 
 def _chains(directory: Path, numbers: list[int], seed: int) -> list[list[int]]:
-    """Group the segments whose frames continue each other. A segment without a first frame is in no group."""
+    """Group the segments into *chains*, in which each frame names the checksum of the frame before it.
+
+    A segment without a first frame is in no chain.
+    """
     chains: list[list[int]] = []
     checksum = None
     for number in numbers:
@@ -98,6 +105,8 @@ def _chains(directory: Path, numbers: list[int], seed: int) -> list[list[int]]:
             chains.append([])
             checksum = frame.header.previous
         chains[-1].append(number)
+
+        # Find the checksum of the segment's last frame, which the next segment must continue.
         at = 0
         while frame is not None and frame.header.previous == checksum:
             checksum = frame.header.checksum

@@ -172,12 +172,14 @@ def locate_records(content: bytes, end: int, *, file: Path, offset: int) -> Iter
         body = at + fields.size
         if body > end:
             raise _truncated_record_error(file, offset + at, fields.size, end - at)
+
         values = fields.unpack_from(content, at)[1:]
         length = _payload_length(kind, values)
         if length > _LENGTH_MAX[kind]:
             raise CorruptionError(file, offset + at, expected=f"at most {_LENGTH_MAX[kind]} bytes", found=str(length))
         if body + length > end:
             raise _truncated_record_error(file, offset + at, fields.size + length, end - at)
+
         stop = body + length
         yield _decode_record(kind, values, content[body:stop], file=file, offset=offset + at), offset + stop
         at = stop
@@ -228,6 +230,7 @@ def _decode_record(kind: int, values: tuple[int, ...], payload: bytes, *, file: 
 
 
 def _encode_name(name: str | None) -> tuple[int, bytes]:
+    """Return the length field and the bytes for the node ID of a vote. None means that there is no vote."""
     if name is None:
         return _NO_VOTE, b""
     encoded = name.encode()

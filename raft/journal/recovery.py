@@ -45,7 +45,9 @@ class LiveSegment:
     number: int
     file: Path
     last_frame: int = 0
+    """The offset at which the last complete frame starts."""
     end: int = 0
+    """The offset at which the last complete frame ends, or 0 if there is none."""
     last_index: int = 0
     """The log's last index at the end of this segment, or 0 if a later reset of the log made the segment obsolete."""
     allocated: int = 0
@@ -60,10 +62,13 @@ class JournalRecovery:
     """
 
     seed: int
+    """The seed of this journal's header checksums."""
     was_synced: bool = True
+    """Whether each frame was fsynced before the next one was written."""
     cipher: EntryCipher | None = None
     """Cipher for decrypting encrypted entries, or None if no key is configured."""
     extent: Extent = field(default_factory=Extent)
+    """The point that the journal is known to have reached."""
     leftovers: list[Path] = field(default_factory=list)
     """The segments and spares that a restored copy did not replace. They are not part of the journal."""
     salvage: Salvage | None = None
@@ -94,6 +99,8 @@ class JournalRecovery:
             return
         if self._stopped_at is None and number > 1:
             self._begin_trimmed(file, data)
+
+        # The outer loop repeats only in a salvage, which resumes at the next frame after the damage.
         at: int | None = 0
         while at is not None:
             while (frame := self._next_frame(file, data, at)) is not None:
@@ -107,6 +114,7 @@ class JournalRecovery:
                     self.report(error)
                 at += frame.header.frame_bytes
                 del frame  # or two frames would be in memory while the next one is read
+
             if number == self.extent.segment:
                 self._check_extent(file, data, at)
             at = self._check_nothing_newer(number, file, data, at)
@@ -129,7 +137,7 @@ class JournalRecovery:
         self.salvage.skip(error, is_gap=is_gap)
 
     def _check_extent(self, file: Path, data: SegmentData, at: int) -> None:
-        """Compare the extent with its segment, whose frames end at offset `at`.
+        """Set `_lost_end` if the extent's segment, whose frames end at offset `at`, has less than the extent records.
 
         A file that has lost only unused space is accepted, because release 0.7.0 may have shortened it.
         """
@@ -164,6 +172,7 @@ class JournalRecovery:
         self.checksum = header.previous
 
     def _next_frame(self, file: Path, data: SegmentData, at: int) -> JournalFrame | None:
+        """Advance to the frame at offset `at` and return it, if it is complete and has the next sequence number."""
         frame = read_frame(data, at, self.seed)
         if frame is None or frame.header.sequence != self.sequence + 1:
             return None
@@ -171,6 +180,7 @@ class JournalRecovery:
         if header.previous != self.checksum:
             expected = f"a frame that follows checksum {self.checksum:08x}"
             self.report(CorruptionError(file, at, expected=expected, found=f"{header.previous:08x}"))
+
         self._lost_end = None
         self.sequence = header.sequence
         self.checksum = header.checksum
@@ -178,6 +188,7 @@ class JournalRecovery:
         return frame
 
     def _replay(self, segment: LiveSegment, at: int, header: JournalHeader, content: bytes) -> None:
+        """Apply the records of the frame at offset `at` to the log, and extend `segment` to include that frame."""
         file = segment.file
         offset = at + HEADER_BYTES
         starts_segment = at == 0
@@ -188,9 +199,12 @@ class JournalRecovery:
                 raise CorruptionError(file, offset, expected=expected, found=_describe_record(record))
             begins_log = starts_segment and len(self.segments) == 1
             starts_segment = False
+
             if not self.keeps_commands and isinstance(record, EntryRecord):
                 record = EntryRecord(record.index, record.term, b"")
             record = decrypt_record(record, self.cipher, file=file, offset=offset)
+
+            # After damage, records may no longer fit the log, so the salvage decides which of them to keep.
             if self.salvage is not None and self.salvage.losses:
                 self.salvage.apply(self.log, record)
                 continue
@@ -200,11 +214,13 @@ class JournalRecovery:
                 problem = self.log.apply(record)
             if problem is not None:
                 raise CorruptionError(file, offset, expected=problem, found=_describe_record(record))
+
             if self.unloader is not None and isinstance(stored, EntryRecord):
                 self.unloader.added(self.log, stored, file, end)
             if isinstance(record, ResetRecord):
                 for obsolete in self.segments:
                     obsolete.last_index = 0
+
         segment.last_frame = at
         segment.end = at + header.frame_bytes
         segment.last_index = self.log.next_index - 1
@@ -223,6 +239,7 @@ class JournalRecovery:
             self.torn_bytes = max(self.torn_bytes, self._torn_bytes(data, at))
             return None
 
+        # Without fsync, a power failure can leave gaps, but only after the extent, which follows each fsync.
         has_reached_extent = number >= self.extent.segment and self._lost_end is None
         if not self.was_synced and has_reached_extent:
             self.has_discarded_frames = True

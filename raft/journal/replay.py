@@ -132,6 +132,10 @@ class Salvage:
     """The index of the last entry that was read after damage, whether it was accepted or not."""
 
     def skip(self, error: CorruptionError, *, is_gap: bool) -> None:
+        """Add damage to `losses`, unless it continues a gap in the same file.
+
+        `is_gap` means that records are missing at the current position of the replay.
+        """
         if self._gap is None or self._gap.file != error.file:
             self.losses.append(f"dropped unreadable journal data: {error}")
             self._gap = error if is_gap else None
@@ -139,8 +143,10 @@ class Salvage:
     def apply(self, log: ReplayedLog, record: Record) -> None:
         """Apply a record that follows damage, and so may not fit the log."""
         if isinstance(record, EntryRecord | TruncateRecord):
+            # Either record supersedes the entries from its index onwards.
             while self.stranded and self.stranded[-1].index >= record.index:
                 self.stranded.pop()
+
         match record:
             case EntryRecord():
                 self._apply_entry(log, record)
@@ -183,9 +189,10 @@ class Salvage:
         try:
             align_journal(log, self.applied_index, self.applied_term, can_fetch=False, is_quiet=True)
             entries = [entry for entry in log if entry.index > self.applied_index]
-        except RecoveryError:
+        except RecoveryError:  # entries are missing between the store and the log
             entries = []
             self._last_index = max(self._last_index, log[-1].index)
+
         last = self.applied_index + len(entries)
         if self._last_index > last:
             self.losses.append(

@@ -38,6 +38,7 @@ class EntryCipher(Protocol):
 
 
 def encrypt_parts(parts: Sequence[bytes], cipher: EntryCipher) -> list[bytes]:
+    """Return the buffers of a batch of encoded records, with the command of each entry encrypted."""
     return list(_encrypt(iter(parts), cipher))
 
 
@@ -55,6 +56,7 @@ def decrypt_record(record: Record, cipher: EntryCipher | None, *, file: Path, of
     """Return `record` with its command decrypted, or unchanged if it is not encrypted. Raises CorruptionError."""
     if not isinstance(record, EntryRecord) or not record.is_sealed:
         return record
+
     actual = f"entry {record.index} of term {record.term}, encrypted"
     if cipher is None:
         raise CorruptionError(file, offset, expected="unencrypted entries, as the key file is missing", found=actual)

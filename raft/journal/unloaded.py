@@ -1,8 +1,11 @@
 """Leaves the oldest commands of a recovered log on disk if they do not fit the memory budget (O883).
 
-The previous process may have had a larger budget, and so a larger log. Such a command is read again when its entry is
-applied or sent, which blocks the event loop. That ends soon after the start: the commands in memory fill the trailing
-log by themselves, so an unloaded entry is trimmed once the store has made it durable. Its segment stays until then.
+A *command* is the payload of a log entry. The previous process may have had a larger budget, and so a larger log. An
+unloaded command is read again when its entry is applied or sent, which blocks the event loop.
+
+That ends soon after the start. The commands in memory already fill the *trailing log*, the applied entries that are
+kept for lagging members. An unloaded entry is therefore trimmed once the store has made it durable. Its segment stays
+until then.
 """
 
 import os
@@ -69,6 +72,7 @@ def load(entry: LogEntry) -> LogEntry:
     command, index, term = entry
     if not isinstance(command, UnloadedCommand):
         return entry
+
     file, offset, size, checksum, is_sealed = command.stored
     data = read_at(command.segment.descriptor, size, offset)
     if google_crc32c.value(data) != checksum:
@@ -87,20 +91,27 @@ class Unloader:
     _loaded: deque[tuple[int, StoredCommand]] = field(default_factory=deque)
     """The commands that may be unloaded, by ascending index. The oldest ones may have been trimmed."""
     _bytes: int = 0
+    """The total stored size of the commands in `_loaded`."""
     _segments: weakref.WeakValueDictionary[Path, OpenSegment] = field(default_factory=weakref.WeakValueDictionary)
 
     def added(self, log: ReplayedLog, record: EntryRecord, file: Path, end: int) -> None:
-        """Count the last entry of `log`, which was replayed from `record`. That ends at offset `end` of `file`."""
+        """Count the entry that was just appended to `log`, and unload the oldest commands that exceed the limit.
+
+        `record` is that entry as it is stored, which may be encrypted. It ends at offset `end` of `file`.
+        """
         loaded = self._loaded
         size = len(record.command)
         while loaded and loaded[-1][0] >= record.index:  # a truncation or a reset has removed them
             _, removed = loaded.pop()
             self._bytes -= removed.size
-        # A placeholder saves nothing on a small command. Only those can be in a frame that has a corrected bit.
+
+        # A placeholder saves nothing on a small command. Also, only a small command can have had a flipped bit
+        # corrected, which reading it again would not do.
         if size >= FRAME_ALIGNMENT and log.entries[-1].command[:1] == _REGULAR:
             checksum = google_crc32c.value(record.command)
             loaded.append((record.index, StoredCommand(file, end - size, size, checksum, record.is_sealed)))
             self._bytes += size
+
         while self._bytes > self.bytes_max:
             index, stored = loaded.popleft()
             self._bytes -= stored.size

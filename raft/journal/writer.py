@@ -26,6 +26,7 @@ from .log import WriteGroup
 logger = logging.getLogger(__name__)
 
 Done: TypeAlias = Callable[[WriteGroup], object]
+"""The callback that receives a write group once it has been written."""
 
 _T = TypeVar("_T")
 
@@ -172,6 +173,7 @@ class FileWriter:
             self._files.close()
 
     def _finish(self) -> None:
+        """Record in the journal that this is an orderly stop."""
         try:
             self._guard()
             self._files.finish()
@@ -185,6 +187,7 @@ class FileWriter:
         self._write_s += perf_counter() - begin
         self._writes += 1
         self._record_bytes += group.record_bytes
+
         self._post(done, group)
         self._files.recycle()
 
