@@ -224,7 +224,7 @@ class Store:
             self._submit_changes()
         return results
 
-    def _apply_one(self, entry: EncodedEntry) -> list[Result]:
+    def _apply_one(self, entry: EncodedEntry) -> list[Result]:  # noqa: C901
         if entry.index != self._index + 1:
             raise InvariantError(f"cannot apply entry {entry.index}: the last applied entry is {self._index}")
         # This is `is_full`, without the cost of a call.
@@ -237,12 +237,16 @@ class Store:
             encoded_from: list[Operation] | None = entry.encoded_from  # type: ignore[assignment]  # opaque to Raft
             if self._decoded is not None and self._decoded[0] == entry.index:
                 decoded = self._decoded[1]
+            elif encoded_from is None:
+                decoded = decode(entry.data)
             else:
-                decoded = decode(entry.data) if encoded_from is None else decode_own(entry.data, encoded_from)
+                decoded = decode_own(entry.data, encoded_from)
             self._decoded = None
             apply = self._apply_with_notes if decoded.notes else apply_entry
             results = apply(self.state, decoded, entry.index, self._backend)
-        self._index, self._term = entry.index, entry.term
+
+        self._index = entry.index
+        self._term = entry.term
         if self.is_commit_point:
             self._hide(results)
         self._tail.evict(self._progress.durable_index)
@@ -319,10 +323,13 @@ class Store:
         """Take a step in each recount, up to the first that needs more, and schedule the next step."""
         self._report_damage()
         for channel_id in list(self.state.recounts):
-            channel, schedule = self.state.channels_by_id[channel_id], self._callbacks.post
+            channel = self.state.channels_by_id[channel_id]
+            measurer = self.reads.measurer or self._backend
             try:
-                if not recounts.step(self.state, channel, self._backend, self.reads.measurer or self._backend):
+                has_more = recounts.step(self.state, channel, self._backend, measurer)
+                if not has_more:
                     continue
+                schedule = self._callbacks.post
             except NotLoadedError as missing:
                 schedule = missing.load.when_done
             if not self._is_step_posted:
@@ -445,12 +452,14 @@ class Store:
                 self._check_usable()
                 assert self.is_written
                 prepared.match(self.state)
-            backend, self._broken = self._backend.install(prepared), None
+            backend = self._backend.install(prepared)
+            self._broken = None  # a store that needed a replacement is usable again
         except BaseException as error:
             self._broken = error
             raise
         threading.Thread(target=free_gradually, args=[self.state], name=CLOSER_THREAD_NAME).start()
-        self.replacements += backend is not self._backend
+        if backend is not self._backend:
+            self.replacements += 1
         self.reads.close()
         self._start_from(backend, prepared.state, prepared.index, prepared.term, is_reported=False)
         self._wake()
@@ -538,21 +547,21 @@ class Store:
         """
         if self._collect_part() or not self._writer.is_idle:
             return
+
         changes = self.state.changes
-        if (
-            self._index > self._progress.submitted_index
-            or changes.trimmed
-            or changes.recounts
-            or changes.is_copy_changed
-            or self._backend.has_background_work
-        ):
-            changes_copy = changes.is_copy_changed
-            if self.maintenance is not None:
-                self.maintenance.set_joining(has_room=not self._is_space_tight)
-            transaction = self._backend.collect(self.state, self._index, self._term)
-            self._progress.submitted(transaction, changes_copy=changes_copy)
-            postponed_s = self._budget.spend(transaction.operations, monotonic())
-            self._writer.submit(transaction, 0.0 if self._is_space_tight else postponed_s)
+        has_new_entries = self._index > self._progress.submitted_index
+        # Repairs, recounts and copying from the leader change the state without a log entry.
+        has_changes = has_new_entries or changes.trimmed or changes.recounts or changes.is_copy_changed
+        if not has_changes and not self._backend.has_background_work:
+            return
+
+        changes_copy = changes.is_copy_changed
+        if self.maintenance is not None:
+            self.maintenance.set_joining(has_room=not self._is_space_tight)
+        transaction = self._backend.collect(self.state, self._index, self._term)
+        self._progress.submitted(transaction, changes_copy=changes_copy)
+        postponed_s = self._budget.spend(transaction.operations, monotonic())
+        self._writer.submit(transaction, 0.0 if self._is_space_tight else postponed_s)
 
     def _collect_part(self) -> bool:
         """If many state changes are unwritten, encode some of them for the next transaction and return True.
@@ -586,7 +595,8 @@ class Store:
             self._progress.reported()
             self._callbacks.on_durable(self._progress.durable_index)
         while self._waiters and self._waiters[0][0] <= self._progress.durable_index:
-            self._waiters.popleft()[1]()
+            _, callback = self._waiters.popleft()
+            callback()
         if self.state.is_incomplete:
             waiters = self._copy_waiters
             self._copy_waiters = []

@@ -43,7 +43,11 @@ class SharedRegions:
         if len(self._readers) >= REMEMBERED_MAX:
             self._readers.clear()
         number = value.start // REGION_BYTES
-        if len(value) > SMALL_MAX_BYTES or self._readers.setdefault(number, channel) == channel:
+        if len(value) > SMALL_MAX_BYTES:
+            return []
+
+        first_channel = self._readers.setdefault(number, channel)
+        if first_channel == channel:
             return []
         self._readers.pop(number, None)
         return [_region(number)]

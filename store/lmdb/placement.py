@@ -90,13 +90,20 @@ def check_place(cursor: "lmdb.Cursor[Data]", data: bytes | memoryview, name: str
         if has_previous:
             _check_neighbour(cursor, span(*cursor.item()).end, own.start)
     finally:
-        (cursor.next if has_previous else cursor.first)()
+        if has_previous:
+            cursor.next()
+        else:
+            cursor.first()
+
     has_next = cursor.next()
     try:
         if has_next:
             _check_neighbour(cursor, own.end, span(*cursor.item()).start)
     finally:
-        (cursor.prev if has_next else cursor.last)()
+        if has_next:
+            cursor.prev()
+        else:
+            cursor.last()
 
 
 def _check_neighbour(cursor: "lmdb.Cursor[Data]", end: Place, start: Place) -> None:

@@ -5,6 +5,7 @@
 - An exception leaves the state unusable. The node must stop before that state is written to the backend.
 """
 
+from collections.abc import Sequence
 from itertools import groupby
 from typing import get_args
 
@@ -42,8 +43,10 @@ def apply_entry(state: State, entry: Entry, index: int, reader: LengthReader) ->
             continue
         if kind.level > UNRECORDED_LEVEL:
             state.use_level(kind.level)
-        handler, names = HANDLERS[kind]
-        arguments = [reader if name == "reader" else entry.time_ns for name in names] if names else ()
+        handler, parameter_names = HANDLERS[kind]
+        arguments: Sequence[LengthReader | int] = ()
+        if parameter_names:
+            arguments = [reader if name == "reader" else entry.time_ns for name in parameter_names]
         for operation in run:
             results.append(handler(state, operation, *arguments))  # noqa: PERF401  a comprehension is a call
     is_clean_stop = bool(entry.operations) and type(entry.operations[-1]) is CleanStop

@@ -31,9 +31,9 @@ class MissingRange(NamedTuple):
         return self.seqs[-count:] if self.is_backward else self.seqs[:count]
 
     def after(self, count: int) -> "MissingRange":
-        return MissingRange(
-            self.channel_id, self.seqs[:-count] if self.is_backward else self.seqs[count:], self.is_backward
-        )
+        """Return what is still missing once `count` messages have been fetched."""
+        remaining = self.seqs[:-count] if self.is_backward else self.seqs[count:]
+        return MissingRange(self.channel_id, remaining, self.is_backward)
 
 
 class PartKind(IntEnum):
@@ -61,7 +61,10 @@ def flag(state: State, *, is_incomplete: bool = True) -> None:
 def is_ahead(own: Channel, catalog: State) -> bool:
     """Return whether the channel is newer than the catalog, as it can be after an election."""
     theirs = catalog.channels_by_id.get(own.channel_id)
-    return own.channel_id >= catalog.next_channel_id if theirs is None else own.last_seq > theirs.last_seq
+    if theirs is None:
+        # IDs only rise, so a lower one belongs to a channel that the leader has deleted.
+        return own.channel_id >= catalog.next_channel_id
+    return own.last_seq > theirs.last_seq
 
 
 def make_room(state: State, own: Channel, catalog: State) -> None:
@@ -76,8 +79,13 @@ def make_room(state: State, own: Channel, catalog: State) -> None:
 
 
 def keep_equal(state: State, own: Channel, equal: Sequence[range]) -> list[MissingRange]:
-    """Cut an unverified channel to the ascending spans that are `equal` on the leader, and return the gaps between."""
-    kept = [seqs for one in equal if (seqs := range(max(one.start, own.first_seq), min(one.stop, own.last_seq + 1)))]
+    """Remove an unverified channel's messages before the first span of `equal` and after the last.
+
+    `equal` lists, in ascending order, the sequences whose messages match the leader's. Return the gaps between these
+    spans, whose messages must be replaced.
+    """
+    clipped = [range(max(span.start, own.first_seq), min(span.stop, own.last_seq + 1)) for span in equal]
+    kept = [seqs for seqs in clipped if seqs]
     if not kept:
         delete(state, own)
         return []
@@ -88,19 +96,26 @@ def keep_equal(state: State, own: Channel, equal: Sequence[range]) -> list[Missi
 
 def replace(state: State, missing: MissingRange, part: FetchedPart) -> None:
     """Replace stored messages with the next part of `missing`, which must not be damaged. Raises CorruptionError."""
-    own, seqs = state.channels_by_id[missing.channel_id], missing.nearest(part.length)
+    own = state.channels_by_id[missing.channel_id]
+    seqs = missing.nearest(part.length)
     if part.kind is PartKind.REMOVED:
         _discard_before(state, own, seqs.stop)
         return
     _verified_bytes(part.data, seqs, own.name)
-    state.changes.splices += Splice(own.channel_id, seqs), Splice(own.channel_id, seqs, part.data)
+    deletion = Splice(own.channel_id, seqs)
+    insertion = Splice(own.channel_id, seqs, part.data)
+    state.changes.splices += [deletion, insertion]
     state.changes.block_bytes += len(part.data)
     state.changes.is_copy_changed = True
 
 
 def confirm(state: State, catalog: State) -> None:
-    """Record that the store has only messages of the catalog's cluster. A backup needs these fields too."""
-    state.cluster_id, state.ack_inbox_token = catalog.cluster_id, catalog.ack_inbox_token
+    """Adopt the identity of the catalog's cluster, which records that the store has only that cluster's messages.
+
+    A backup of the store needs this identity too.
+    """
+    state.cluster_id = catalog.cluster_id
+    state.ack_inbox_token = catalog.ack_inbox_token
     state.changes.is_cluster_changed = state.changes.is_copy_changed = True
 
 
@@ -149,7 +164,10 @@ def estimated_bytes(missing: MissingRange, catalog: State) -> int:
 
 def add(state: State, missing: MissingRange, part: FetchedPart) -> None:
     """Verify the next part of `missing`, and add it to the channel. Raises CorruptionError, and changes nothing."""
-    own, seqs, changes = state.channels_by_id[missing.channel_id], missing.nearest(part.length), state.changes
+    own = state.channels_by_id[missing.channel_id]
+    seqs = missing.nearest(part.length)
+    changes = state.changes
+
     if part.kind is PartKind.REMOVED:
         _remove_before(state, own, seqs.stop)
         return
@@ -158,7 +176,8 @@ def add(state: State, missing: MissingRange, part: FetchedPart) -> None:
         changes.recounts.add(own.channel_id)
     else:
         own.total_bytes += _verified_bytes(part.data, seqs, own.name)
-        newest = part.data[-block.lengths(part.data)[-1] :]
+        newest_bytes = block.lengths(part.data)[-1]
+        newest = part.data[-newest_bytes:]
         own.last_timestamp_ns = max(own.last_timestamp_ns, message.timestamp_ns(newest))
     if missing.is_backward:
         assert seqs.stop == own.first_seq
@@ -204,6 +223,7 @@ def _remove_after(state: State, own: Channel, last_seq: int) -> None:
 
 def _shrink(state: State, own: Channel, first_seq: int, last_seq: int) -> None:
     own.total_bytes = own.total_bytes * (last_seq + 1 - first_seq) // max(own.count, 1)
-    own.first_seq, own.last_seq = first_seq, last_seq
+    own.first_seq = first_seq
+    own.last_seq = last_seq
     state.changes.channels.add(own.channel_id)
     state.changes.is_copy_changed = True

@@ -39,7 +39,8 @@ def receive(state: State, operation: ReceiveChannel) -> Result:
     refusal = channels.create(state, operation)
     if refusal is None:
         channel = state.channels[operation.name]
-        channel.first_seq, channel.last_seq = operation.first_seq, operation.first_seq - 1
+        channel.first_seq = operation.first_seq
+        channel.last_seq = operation.first_seq - 1
         state.arriving[operation.name] = operation.origin
     return refusal
 
@@ -81,10 +82,9 @@ def encode(state: State, channel: Channel, counts: Mapping[int, Mapping[int, int
     for part in PARTS:
         part.hand_over(state, channel, content)
     if counts:
-        for record in (
-            *content.groups,
-            *(plain for plain in content.subscriptions if plain.progress),
-        ):  # no queue members
+        # Queue members have no progress of their own. Their counts belong to the queue group.
+        plain = [record for record in content.subscriptions if record.progress]
+        for record in (*content.groups, *plain):
             record.redelivery_counts.update(counts.get(record.number, {}))
     return len(content.subscriptions) + len(content.groups), content.SerializeToString()
 
@@ -98,10 +98,10 @@ def restoring_operations(channel: Channel, content: bytes) -> list[Operation]:
 def needs_level_6(content: bytes) -> bool:
     """Return whether the handover has delays or an active member, which AdoptChannel keeps only if level 6 is used."""
     handover = pb.Handover.FromString(content)
-    records = (pb.Subscription.FromString(record.content) for record in handover.subscriptions)
-    return any(pb.Group.FromString(record.content).delays for record in handover.groups) or any(
-        record.delays or record.is_active for record in records
-    )
+    if any(pb.Group.FromString(record.content).delays for record in handover.groups):
+        return True
+    subscriptions = (pb.Subscription.FromString(record.content) for record in handover.subscriptions)
+    return any(subscription.delays or subscription.is_active for subscription in subscriptions)
 
 
 def redelivery_counts_of(content: bytes, first_id: int) -> dict[int, dict[int, int]]:
@@ -133,9 +133,8 @@ def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
         return Refusal(f'channel "{channel.name}" has subscriptions already')
     content = pb.Handover.FromString(operation.subscriptions)
     groups, subscriptions = _decode_subscribers(content, channel.channel_id, operation.first_subscription_id)
-    sent = max(
-        [subscription.last_sent for subscription in subscriptions] + [group.holders.last for group in groups], default=0
-    )
+    positions = [subscription.last_sent for subscription in subscriptions] + [group.holders.last for group in groups]
+    sent = max(positions, default=0)
     if sent > channel.last_seq:
         return Refusal(f"subscriptions were sent {sent}, the copy ends with {channel.last_seq}")
     _drop_unsupported(state, (*groups, *subscriptions))

@@ -57,7 +57,8 @@ class Subscribers(ChannelPart):
     changes = ("subscriptions", "removed", "progress", "groups", "group_progress", "counts")
 
     def note_changed(self, state: State, channel: Channel) -> None:
-        changes, known = state.changes, state.subscriptions
+        changes = state.changes
+        known = state.subscriptions
         changes.subscriptions.update(channel.subscription_ids)
         changes.progress.update(number for number in channel.subscription_ids if not known[number].queue_group)
         changes.groups.update(channel.group_ids)
@@ -131,8 +132,15 @@ class Messages(ChannelPart):
     """The channel's own record and its messages. A move copies the messages separately, because of their size."""
 
     fields = (
-        *("channel_id", "name", "first_seq", "last_seq", "total_bytes", "last_timestamp_ns"),
-        *("tail", "head", "hidden"),
+        "channel_id",
+        "name",
+        "first_seq",
+        "last_seq",
+        "total_bytes",
+        "last_timestamp_ns",
+        "tail",
+        "head",
+        "hidden",
     )
     indexes = ("channels", "channels_by_id", "tail", "recounts")
     changes = (

@@ -57,8 +57,10 @@ class ClosedConnections:
         for item in digests:
             if item in self._known:
                 continue
+
             number = next(reversed(pages), 1)
-            number += len(pages.get(number, b"")) >= PAGE_BYTES
+            if len(pages.get(number, b"")) >= PAGE_BYTES:
+                number += 1
             pages[number] = pages.get(number, b"") + item
             self._known.add(item)
             changed.add(number)

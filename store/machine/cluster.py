@@ -22,7 +22,9 @@ def init(state: State, operation: InitCluster) -> Result:
         return None if given == recovered else Refusal(f'cluster is initialized as "{state.cluster_id}" already')
     if not all(given):
         return Refusal("cluster id and ack inbox token must not be empty")
-    state.cluster_id, state.ack_inbox_token = given
+
+    state.cluster_id = operation.cluster_id
+    state.ack_inbox_token = operation.ack_inbox_token
     state.changes.is_cluster_changed = True
     return None
 
@@ -54,8 +56,11 @@ def begin_leadership(state: State, operation: BeginLeadership) -> Result:
     last_seqs = {channel_id: channel.last_seq for channel_id, channel in state.channels_by_id.items()}
     changed = []
     for subscription in state.subscriptions.values():  # there can be many, but most are caught up and skipped early
-        last_sent, last_seq = subscription.last_sent, last_seqs[subscription.channel_id]
-        if last_sent >= last_seq or not (subscription.is_online or is_after_loss) or subscription.queue_group:
+        last_sent = subscription.last_sent
+        last_seq = last_seqs[subscription.channel_id]
+        if last_sent >= last_seq or subscription.queue_group:
+            continue
+        if not subscription.is_online and not is_after_loss:
             continue
         maybe_sent_to = last_sent + operation.send_ahead
         if maybe_sent_to > last_seq:  # noqa: PLR1730  calling min() would double the cost of the loop

@@ -27,7 +27,9 @@ def put(state: State, operation: SetExtensionState) -> Result:
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None:
         return refusals.UNKNOWN_CHANNEL
-    key, value, values = operation.key, operation.value, channel.extension_state
+
+    key = operation.key
+    value = operation.value
     if operation.last_seq > channel.last_seq:
         return Refusal(
             f'value "{key}" describes message {operation.last_seq}, the channel ends with {channel.last_seq}'
@@ -36,6 +38,8 @@ def put(state: State, operation: SetExtensionState) -> Result:
         return Refusal(f"extension state key has {size} bytes, allowed: 1 to {KEY_MAX_BYTES}")
     if len(value) > VALUE_MAX_BYTES:
         return Refusal(f'value "{key}" has {len(value)} bytes, allowed: at most {VALUE_MAX_BYTES}')
+
+    values = channel.extension_state
     if not value:
         values.pop(key, None)
     elif key in values or len(values) < KEYS_MAX:
@@ -59,7 +63,10 @@ def values_of(state: State, name: str) -> Mapping[str, bytes]:
     """Return the values of the channel `name` or, if it does not exist, those kept from a deleted one of that name."""
     if (channel := state.channels.get(name)) is not None:
         return channel.extension_state
-    return decode(state.kept_records[state.kept_ids[name]]) if name in state.kept_ids else {}
+    if name in state.kept_ids:
+        former_id = state.kept_ids[name]
+        return decode(state.kept_records[former_id])
+    return {}
 
 
 def kept_values(channel: Channel) -> dict[str, bytes]:
@@ -89,7 +96,8 @@ def record_of(state: State, channel_id: int) -> bytes:
 def load(state: State, channel_id: int, content: bytes) -> bool:
     """Load a channel's stored values into `state`. Return False if it is unknown and they are not kept values."""
     if name := ExtensionState.FromString(content).deleted_name:
-        state.kept_ids[name], state.kept_records[channel_id] = channel_id, content
+        state.kept_ids[name] = channel_id
+        state.kept_records[channel_id] = content
     elif (channel := state.channels_by_id.get(channel_id)) is not None:
         channel.extension_state = decode(content)
     else:

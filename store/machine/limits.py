@@ -86,7 +86,7 @@ def remove(
             channel.first_seq = min(gap.stop, last + 1)
         last = min(last, gap.start - 1)
     overhead = channel.limits.message_overhead
-    total_bytes = channel.total_bytes
+    bytes_before = channel.total_bytes
     while (excess_count > 0 or excess_bytes > 0) and channel.first_seq <= last:
         try:
             head = _head(channel, reader)
@@ -97,19 +97,23 @@ def remove(
             break
         begin = channel.first_seq - head.first_seq
         available = min(head.last_seq, last) - channel.first_seq + 1
-        number = min(max(excess_count, _count_to_free(head.ends, begin, excess_bytes, overhead, available)), available)
+        needed_for_bytes = _count_to_free(head.ends, begin, excess_bytes, overhead, available)
+        number = min(max(excess_count, needed_for_bytes), available)
         freed = head.ends[begin + number] - head.ends[begin]
         channel.first_seq += number
         channel.total_bytes -= freed
         excess_count -= number
         excess_bytes -= freed + overhead * number
         if 2 * (begin + number) > len(head.ends):
-            head.first_seq, head.ends = channel.first_seq, head.ends[begin + number :]
+            head.first_seq = channel.first_seq
+            head.ends = head.ends[begin + number :]
         if excess_count > available or excess_bytes > freed:  # otherwise the next block is probably the last
             excess_count, excess_bytes = _remove_blocks(channel, excess_count, excess_bytes, last)
-    state.changes.removed_bytes += total_bytes - channel.total_bytes
+
+    removed_bytes = bytes_before - channel.total_bytes
+    state.changes.removed_bytes += removed_bytes
     if recount is not None:
-        recount.measured_bytes -= total_bytes - channel.total_bytes
+        recount.measured_bytes -= removed_bytes
     _record_trim(state, channel)
 
 
@@ -119,13 +123,18 @@ def _remove_blocks(channel: Channel, excess_count: int, excess_bytes: int, last:
     The excess is a message count and a number of bytes. No sequence above `last` is removed. There can be very many
     such blocks, so the lengths of their individual messages are not read.
     """
+    if channel.first_seq < channel.stored_end:  # the oldest message is not in memory
+        return excess_count, excess_bytes
+
     overhead = channel.limits.message_overhead
-    for recent in channel.tail if channel.first_seq >= channel.stored_end else ():
+    for recent in channel.tail:
         if recent.first_seq != channel.first_seq:
             continue
-        number, size = recent.count, block.message_bytes(recent.data)
+        number = recent.count
+        size = block.message_bytes(recent.data)
         counted = size + overhead * number
-        if channel.first_seq + number - 1 > last or (excess_count < number and excess_bytes < counted):
+        is_all_excess = number <= excess_count or counted <= excess_bytes
+        if not is_all_excess or channel.first_seq + number - 1 > last:
             break
         channel.first_seq += number
         channel.total_bytes -= size
@@ -164,12 +173,18 @@ def _head(channel: Channel, reader: LengthReader) -> HeadLengths:
 
 
 def extend_head(channel: Channel, seq: int, lengths: Sequence[int]) -> HeadLengths:
-    """Cache the sizes of the messages from `seq`, as far as they continue those of the channel's oldest messages."""
-    head, first_seq = channel.head, channel.first_seq
+    """Add `lengths`, the sizes of the messages from `seq` on, to the channel's head, and return the head.
+
+    The head has consecutive sizes that include the oldest message's. `lengths` is ignored if it would leave a hole.
+    """
+    head = channel.head
+    first_seq = channel.first_seq
     if head is None or not head.first_seq <= first_seq <= head.last_seq:
         head = channel.head = HeadLengths(first_seq, first_seq - 1, array("q", [0]))
     if seq <= head.last_seq + 1:
-        head.ends.fromlist(list(accumulate(lengths[head.last_seq + 1 - seq :], initial=head.ends.pop())))
+        new_lengths = lengths[head.last_seq + 1 - seq :]
+        previous_total = head.ends.pop()  # `accumulate` yields it again
+        head.ends.fromlist(list(accumulate(new_lengths, initial=previous_total)))
         head.last_seq = head.first_seq + len(head.ends) - 2
     return head
 

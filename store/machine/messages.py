@@ -26,7 +26,7 @@ _HEADER_BYTES: Final = block.HEADER.size
 _LENGTH_BYTES: Final = block.LENGTH_BYTES
 
 
-def append(
+def append(  # noqa: C901, PLR0915
     state: State,
     entry: Entry,
     operations: Iterable[Append],
@@ -43,12 +43,18 @@ def append(
     Raises:
         CorruptionError, InvariantError: a block is damaged or does not match its operation.
     """
-    channels, tail, changes = state.channels_by_id, state.tail, state.changes
-    blocks, is_own = entry.blocks, entry.is_own
-    viewed: set[int] | None = None
+    channels = state.channels_by_id
+    tail = state.tail
+    changes = state.changes
+    blocks = entry.blocks
+    is_own = entry.is_own
+    large_channel_ids: set[int] | None = None
     overfull: dict[int, Channel] = {}
     for operation in operations:
-        channel_id, first_seq, count, size = operation.channel_id, operation.first_seq, operation.count, operation.size
+        channel_id = operation.channel_id
+        first_seq = operation.first_seq
+        count = operation.count
+        size = operation.size
         view = blocks[offset : offset + size]
         offset += size
         channel = channels.get(channel_id)
@@ -58,9 +64,14 @@ def append(
         if first_seq != channel.last_seq + 1:
             results.append(Refusal(f"block begins with {first_seq}, the channel ends with {channel.last_seq}"))
             continue
-        if size >= VIEW_MIN_BYTES and viewed is None:
-            viewed = _large_channels(entry)
-        data = view if size >= VIEW_MIN_BYTES and viewed and channel_id in viewed else view.tobytes()
+
+        # A memoryview saves a copy, but keeps the whole entry in memory (see KEPT_SHARE).
+        keeps_view = False
+        if size >= VIEW_MIN_BYTES:
+            if large_channel_ids is None:
+                large_channel_ids = _large_channels(entry)
+            keeps_view = channel_id in large_channel_ids
+        data = view if keeps_view else view.tobytes()
         if not is_own and block.intact_count(data) != count:
             actual, _ = block.verify(data)
             raise InvariantError(
@@ -77,14 +88,20 @@ def append(
         if timestamp_ns > channel.last_timestamp_ns:  # noqa: PLR1730  `max` is slower
             channel.last_timestamp_ns = timestamp_ns
         if 0 < timestamp_ns <= state.restored_ns:  # the clock is behind the restored backup
-            state.restored_ns, changes.is_cluster_changed = timestamp_ns - 1, True
+            state.restored_ns = timestamp_ns - 1
+            changes.is_cluster_changed = True
+
         changes.channels.add(channel_id)
         changes.blocks.setdefault(channel_id, []).append((first_seq, data))
         changes.block_count += 1
         changes.block_bytes += size
-        bounds, held = channel.limits, channel.last_seq - channel.first_seq + 1
-        if 0 < bounds.max_msgs < held or 0 < bounds.max_bytes < channel.total_bytes + bounds.message_overhead * held:
+
+        bounds = channel.limits  # a limit of 0 means unlimited
+        held = channel.last_seq - channel.first_seq + 1
+        has_too_many = 0 < bounds.max_msgs < held
+        if has_too_many or 0 < bounds.max_bytes < channel.total_bytes + bounds.message_overhead * held:
             overfull[channel_id] = channel
+
     for channel in overfull.values():  # this removes the same messages as enforcing the limits after each block
         limits.enforce(state, channel, reader)
     return offset

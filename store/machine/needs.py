@@ -39,7 +39,7 @@ class Removal(NamedTuple):
     """The number of new messages that cause the removal. Similar entries are then likely to follow."""
 
 
-def removals(state: State, operations: Sequence[Operation]) -> list[Removal]:
+def removals(state: State, operations: Sequence[Operation]) -> list[Removal]:  # noqa: C901, PLR0912
     """Return what applying `operations` removes, including from channels that the same entry again would fill.
 
     A channel with new messages is omitted if the sizes in memory are enough for that next entry too.
@@ -49,32 +49,39 @@ def removals(state: State, operations: Sequence[Operation]) -> list[Removal]:
     channel_id = added_bytes = 0
     for operation in operations:  # an entry can have a thousand, so the loop avoids function calls
         if type(operation) is Append:
-            added_bytes = operation.size + (added_bytes if operation.channel_id == channel_id else 0)
+            if operation.channel_id != channel_id:
+                added_bytes = 0
+            added_bytes += operation.size
             channel_id = operation.channel_id
             if (channel := channels.get(channel_id)) is None:
                 continue
-            limits, first, end = channel.limits, channel.first_seq, operation.first_seq + operation.count
-            held = 2 * end - first - channel.last_seq - 1
-            size = channel.total_bytes + 2 * added_bytes + limits.message_overhead * held
-            number = held - limits.max_msgs if 0 < limits.max_msgs < held else 0
-            size = size - limits.max_bytes if 0 < limits.max_bytes < size else 0
-            if not (number or size) or (
-                (head := channel.head)
-                and head.first_seq <= first <= head.last_seq - number
-                and head.ends[-1] - head.ends[first - head.first_seq]
-                >= size + min(AHEAD_BYTES, channel.total_bytes // 16)
-            ):
+
+            # Compute the excess over the limits after this entry and another one like it.
+            limits = channel.limits
+            added = operation.first_seq + operation.count - 1 - channel.last_seq
+            first = channel.first_seq
+            held = channel.last_seq - first + 1 + 2 * added
+            held_bytes = channel.total_bytes + 2 * added_bytes + limits.message_overhead * held
+            excess_count = held - limits.max_msgs if 0 < limits.max_msgs < held else 0
+            excess_bytes = held_bytes - limits.max_bytes if 0 < limits.max_bytes < held_bytes else 0
+            if not excess_count and not excess_bytes:
                 continue
-            if first < channel.stored_end:
+
+            head = channel.head
+            if head is not None and head.first_seq <= first <= head.last_seq - excess_count:
+                measured_bytes = head.ends[-1] - head.ends[first - head.first_seq]
+                if measured_bytes >= excess_bytes + min(AHEAD_BYTES, channel.total_bytes // 16):
+                    continue
+
+            if first < channel.stored_end:  # otherwise all its messages are in memory
                 if planned and planned[-1].channel is channel and planned[-1].added:
-                    planned.pop()
-                planned.append(_excess(channel, limits, end - 1 - channel.last_seq, added_bytes))
+                    planned.pop()  # the new prediction includes the channel's previous block
+                planned.append(_excess(channel, limits, added, added_bytes))
+
         elif isinstance(operation, (Expire, SetLimits)) and (channel := channels.get(operation.channel_id)):
-            appended = (
-                [one for one in operations if type(one) is Append and one.channel_id == channel.channel_id]
-                if channel_id
-                else []
-            )
+            appended = []
+            if channel_id:  # an Append precedes this operation
+                appended = [one for one in operations if type(one) is Append and one.channel_id == channel.channel_id]
             added = sum(one.count for one in appended)
             if isinstance(operation, SetLimits):
                 planned.append(_excess(channel, operation.limits, added, sum(one.size for one in appended)))
@@ -86,17 +93,20 @@ def removals(state: State, operations: Sequence[Operation]) -> list[Removal]:
 def _excess(channel: Channel, limits: Limits, added: int, added_bytes: int) -> Removal:
     count = channel.count + added
     size = channel.total_bytes + added_bytes + limits.message_overhead * count
-    return Removal(
-        channel, limits.max_msgs and count - limits.max_msgs, limits.max_bytes and size - limits.max_bytes, added
-    )
+    excess_count = count - limits.max_msgs if limits.max_msgs else 0
+    excess_bytes = size - limits.max_bytes if limits.max_bytes else 0
+    return Removal(channel, excess_count, excess_bytes, added)
 
 
 def unmeasured(channel: Channel, number: int, size: int) -> NeededLengths:
     """Return the part of the channel's oldest `number` messages and `size` bytes whose sizes are not in memory."""
-    head, first_seq, end = channel.head, channel.first_seq, channel.stored_end
+    head = channel.head
+    first_seq = channel.first_seq
+    end = channel.stored_end
     if head is None or not head.first_seq <= first_seq <= head.last_seq:
         return NeededLengths(range(first_seq, end), number, size)
-    seq = head.last_seq + 1
-    return NeededLengths(
-        range(seq, end), number - (seq - first_seq), size - head.ends[-1] + head.ends[first_seq - head.first_seq]
-    )
+
+    next_seq = head.last_seq + 1
+    measured_count = next_seq - first_seq
+    measured_bytes = head.ends[-1] - head.ends[first_seq - head.first_seq]
+    return NeededLengths(range(next_seq, end), number - measured_count, size - measured_bytes)

@@ -49,7 +49,8 @@ def assigned_epoch(highest: int) -> int:
 @applies(RecordOwner)
 def record(state: State, operation: RecordOwner) -> Result:
     """Record a channel's owner. Refuse if a higher epoch is stored, or the channel is still being moved here."""
-    name, known = operation.name, state.epoch_of(operation.name)
+    name = operation.name
+    known = state.epoch_of(name)
     if operation.epoch < max(known, 1):
         return Refusal(f'channel "{name}" has ownership epoch {known}, which outranks {operation.epoch}')
     if name in state.arriving and not operation.ends_move:
@@ -57,10 +58,13 @@ def record(state: State, operation: RecordOwner) -> Result:
     if operation.home == operation.group:
         state.stale.pop(name, None)
     elif (channel := state.channels.get(name)) is not None:
-        is_moved = known < operation.epoch < assigned_epoch(known)
-        is_served = state.homes.get(name, operation.group) == operation.group
-        is_written = is_served and channel.last_timestamp_ns > state.restored_ns
-        state.stale[name] = state.stale.get(name, False) or not is_moved or is_written
+        # The copy here becomes stale. It may have acknowledged messages that the owner lacks, unless the channel has
+        # changed owners only through moves, and has received no message here since the restore.
+        is_only_moved = known < operation.epoch < assigned_epoch(known)
+        was_served_here = state.homes.get(name, operation.group) == operation.group
+        has_new_messages = was_served_here and channel.last_timestamp_ns > state.restored_ns
+        state.stale[name] = state.stale.get(name, False) or not is_only_moved or has_new_messages
+
     state.offered.pop(name, None)
     state.arriving.pop(name, None)
     state.set_owner(name, operation.home, operation.epoch)
@@ -70,12 +74,14 @@ def record(state: State, operation: RecordOwner) -> Result:
 @applies(ConfirmRestore)
 def confirm_restore(state: State, operation: ConfirmRestore) -> Result:
     state.offered.clear()  # a recipient's copy may have other messages under the sequences that are assigned next
-    state.is_restored, state.reopened_ns = False, operation.time_ns
+    state.is_restored = False
+    state.reopened_ns = operation.time_ns
     state.changes.is_cluster_changed = True
     return None
 
 
 def mark_restored(state: State) -> None:
     """Record that `state` was restored from a backup, and may therefore lack later subscriptions and channel moves."""
-    state.is_restored, state.restored_clients = True, state.next_client_number
+    state.is_restored = True
+    state.restored_clients = state.next_client_number
     state.restored_ns = max((channel.last_timestamp_ns for channel in state.channels.values()), default=0)

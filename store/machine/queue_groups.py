@@ -50,7 +50,8 @@ def assign_slot(state: State, group: QueueGroup, member: Subscription) -> None:
     group.free_slot = member.slot + 1
     if not group.members:
         group.holders.assign_all(member.slot)
-        group.last_member, group.peak_in_flight = FormerMember(), 0
+        group.last_member = FormerMember()
+        group.peak_in_flight = 0
         state.changes.groups.add(group.group_id)
         state.changes.group_progress.add(group.group_id)
 
@@ -104,8 +105,9 @@ def set_active(state: State, operation: SetActiveMember) -> Result:
     if chosen is None or not chosen.group_id:
         return refusals.INVALID_SUBSCRIPTION
     for member in state.groups[chosen.group_id].members.values():
-        if member.is_active != (member is chosen):
-            member.is_active = member is chosen
+        is_chosen = member is chosen
+        if member.is_active != is_chosen:
+            member.is_active = is_chosen
             state.changes.subscriptions.add(member.subscription_id)
     return None
 
@@ -160,8 +162,10 @@ def _drop_acknowledged(values: TallyPages, floor: int, operation: GroupProgress)
 
 def _update_counts(state: State, group: QueueGroup, operation: GroupProgress) -> None:
     """Store the reported number of lost messages, and the delivery counts of the messages that are still pending."""
-    tallies, holders = group.tallies, group.holders
-    is_changed = _drop_acknowledged(tallies, holders.floor, operation) | (operation.lost > group.lost)
+    tallies = group.tallies
+    holders = group.holders
+    is_changed = _drop_acknowledged(tallies, holders.floor, operation)
+    is_changed |= operation.lost > group.lost
     group.lost = max(group.lost, operation.lost)
     for seq, value in operation.tallies:
         if holders.at(seq):

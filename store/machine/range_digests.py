@@ -30,12 +30,17 @@ Digests = dict[int, bytearray]
 def extend(ranges: bytearray, first_seq: int, messages: Sequence[bytes]) -> None:
     """Add consecutive messages. This changes only the last of the earlier ranges."""
     starts = [seq for seq, one in enumerate(messages, first_seq) if seq * _SCATTER % RANGE_BYTES < len(one)]
-    for start, stop in pairwise(sorted({first_seq, *starts, first_seq + len(messages)})):
+    boundaries = sorted({first_seq, *starts, first_seq + len(messages)})
+    for start, stop in pairwise(boundaries):
         data = b"".join(messages[start - first_seq : stop - first_seq])
-        begin, crc, crc32c = start, 0, 0
-        if ranges and start not in starts and (last := RANGE.unpack(ranges[-RANGE.size :]))[1] == start:
-            begin, _, crc, crc32c = last
-            del ranges[-RANGE.size :]
+        begin = start
+        crc = crc32c = 0
+        if ranges and start not in starts:
+            last_begin, last_stop, *last_crcs = RANGE.unpack(ranges[-RANGE.size :])
+            if last_stop == start:  # these messages continue the last range
+                begin = last_begin
+                crc, crc32c = last_crcs
+                del ranges[-RANGE.size :]
         ranges += RANGE.pack(begin, stop, zlib.crc32(data, crc), google_crc32c.extend(crc32c, data))
 
 
@@ -68,5 +73,8 @@ def spans(ranges: bytearray) -> list[range]:
     """Return the sequences that `ranges` cover, with adjacent ranges joined."""
     joined: list[range] = []
     for start, stop, *_ in RANGE.iter_unpack(ranges):
-        joined.append(range(joined.pop().start if joined and joined[-1].stop == start else start, stop))
+        if joined and joined[-1].stop == start:
+            joined[-1] = range(joined[-1].start, stop)
+        else:
+            joined.append(range(start, stop))
     return joined

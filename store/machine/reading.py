@@ -159,7 +159,8 @@ class ChannelReader:
             split = cached.messages
             start = first - cached.first_seq
             end = last + 1 - cached.first_seq
-            if 0 <= start < end <= len(split) and cached.size <= max_bytes and not is_lost(split[start]):
+            has_all = 0 <= start < end <= len(split)
+            if has_all and cached.size <= max_bytes and not is_lost(split[start]):
                 self._cache.move_to_end(key)
                 return first, split[start:end]
         # Subscribers that are caught up ask for one recent block, which the leader still has as separate messages.
@@ -169,7 +170,9 @@ class ChannelReader:
             end = last + 1 - recent.first_seq
             if end <= recent.count and not is_lost(recent.messages[0]):
                 return first, recent.messages[start:end]
-        self.has_missed |= recent is None and first <= last
+
+        if recent is None and first <= last:
+            self.has_missed = True
         return self._from_blocks(channel, first, max_count, max_bytes, cursor)
 
     def _from_blocks(
@@ -201,7 +204,9 @@ class ChannelReader:
             size = sum(map(len, taken))
             if size > max_bytes:
                 fitting = sum(1 for end in accumulate(map(len, taken)) if end <= max_bytes)
-                messages += taken[: fitting or not messages]
+                if not fitting and not messages:
+                    fitting = 1  # the first message is returned whatever its size
+                messages += taken[:fitting]
                 break
             messages += taken
             max_bytes -= size
@@ -212,7 +217,8 @@ class ChannelReader:
         self, channel: Channel, seq: int, last: int, max_bytes: int, cursor: ReadCursor | None
     ) -> list[bytes]:
         """Return the messages from `seq` to `last`, or to the end of the block if that comes first."""
-        first_seq, messages = self._split_at(channel, seq, min(max_bytes, bytes_of(channel, last + 1 - seq)), cursor)
+        wanted_bytes = min(max_bytes, bytes_of(channel, last + 1 - seq))
+        first_seq, messages = self._split_at(channel, seq, wanted_bytes, cursor)
         taken = messages[seq - first_seq : last + 1 - first_seq]
         if not taken:
             raise CorruptionError(
@@ -248,7 +254,8 @@ class ChannelReader:
         end = channel.last_seq + 1
         if channel.last_timestamp_ns < time_ns:
             return end
-        seq = search(range(max(channel.first_seq, start), end), time_ns, partial(self._latest_timestamp_ns, channel))
+        candidates = range(max(channel.first_seq, start), end)
+        seq = search(candidates, time_ns, partial(self._latest_timestamp_ns, channel))
         if seq < end and channel.channel_id in self.unreadable:
             self.timestamp_of(channel, seq)  # raises if the answer lies among unreadable messages
         return seq

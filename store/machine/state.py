@@ -130,10 +130,17 @@ class Channel:
         return self.last_seq + 1 if recent is None else recent.first_seq
 
     def gap_at(self, seq: int, next_stored: int) -> range:
-        """Return the sequences from the unreadable `seq` to the next block. `next_stored` is 0 if none is stored."""
+        """Return the sequences from the unreadable `seq` up to the next block, in the backend or in memory.
+
+        `next_stored` is the first sequence of the backend's next block, or 0 if it has none.
+        """
+        end = self.last_seq + 1
         recent = self.tail.oldest()
-        end = self.last_seq + 1 if recent is None or recent.first_seq <= seq else recent.first_seq
-        return range(seq, min(next_stored, end) if next_stored > seq else end)
+        if recent is not None and recent.first_seq > seq:
+            end = recent.first_seq
+        if next_stored > seq:
+            end = min(next_stored, end)
+        return range(seq, end)
 
     @property
     def deliverable_seq(self) -> int:
@@ -348,7 +355,8 @@ class Changes:
             return []
         if channel.first_seq <= blocks[0][0]:
             return blocks
-        return blocks[bisect_right(blocks, channel.first_seq, key=itemgetter(0)) - 1 :]
+        first_retained = bisect_right(blocks, channel.first_seq, key=itemgetter(0)) - 1
+        return blocks[first_retained:]
 
     @property
     def record_count(self) -> int:
@@ -491,7 +499,8 @@ class State:
         channel.subscription_ids[number] = None
         if subscription.queue_group:
             group = self.groups[subscription.group_id]
-            channel.offline_groups -= not group.members
+            if not group.members:
+                channel.offline_groups -= 1
             group.members[subscription.slot] = subscription
             group.max_in_flight += subscription.max_in_flight
         elif subscription.durable_name:

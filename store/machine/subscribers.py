@@ -76,13 +76,17 @@ def encode_progress(subscription: Subscription) -> bytes:
 def decode_subscription(subscription_id: int, content: bytes, progress: bytes | None) -> Subscription:
     """Decode a subscription from its two records. `progress` is None for a queue member, which has only one."""
     record = pb.Subscription.FromString(content)
-    last_sent, floor = PROGRESS.unpack_from(progress) if progress is not None else (0, 0)
+    last_sent = floor = 0
+    acked = b""
+    if progress is not None:
+        last_sent, floor = PROGRESS.unpack_from(progress)
+        acked = progress[PROGRESS.size :]
     return _SUBSCRIPTION.read(
         record,
         subscription_id=subscription_id,
         last_sent=last_sent,
         floor=floor,
-        acked=Ranges.decode(progress[PROGRESS.size :] if progress is not None else b""),
+        acked=Ranges.decode(acked),
         tallies=Tallies.decode(record.tallies),
         delays=Delays.decode(record.delays),
     )

@@ -55,7 +55,8 @@ def end(state: State, subscriptions: Iterable[Subscription], time_ns: int) -> No
         if subscription.queue_group or not subscription.durable_name:
             removed.append(subscription)
         else:
-            subscription.is_online, subscription.offline_since_ns = False, time_ns
+            subscription.is_online = False
+            subscription.offline_since_ns = time_ns
             state.changes.subscriptions.add(subscription.subscription_id)
     _remove(state, removed, is_unsubscribe=False, time_ns=time_ns)
 
@@ -79,7 +80,8 @@ def _remove(state: State, subscriptions: Sequence[Subscription], *, is_unsubscri
     Closing a client can remove thousands of subscriptions at once, so the work per subscription is kept small.
     """
     members: dict[int, list[Subscription]] = {}
-    channels, existing = state.channels_by_id, state.subscriptions
+    channels = state.channels_by_id
+    existing = state.subscriptions
     for subscription in subscriptions:
         subscription_id = subscription.subscription_id
         if subscription.queue_group:
@@ -147,7 +149,8 @@ def _resume(state: State, subscription: Subscription, operation: Subscribe) -> R
     subscription.ack_inbox = operation.ack_inbox
     subscription.max_in_flight = operation.max_in_flight
     subscription.ack_wait_s = operation.ack_wait_s
-    subscription.is_online, subscription.offline_since_ns = True, 0
+    subscription.is_online = True
+    subscription.offline_since_ns = 0
     state.clients[subscription.client_id].subscription_ids[subscription.subscription_id] = None
     state.changes.subscriptions.add(subscription.subscription_id)
     return None
@@ -217,7 +220,8 @@ def _drop_acknowledged(values: TallyPages, floor: int, operation: Progress) -> b
 def _update_counts(state: State, subscription: Subscription, operation: Progress) -> None:
     """Store the reported number of lost messages, and the delivery counts of the messages that are still pending."""
     tallies = subscription.tallies
-    is_changed = _drop_acknowledged(tallies, subscription.floor, operation) | (operation.lost > subscription.lost)
+    is_changed = _drop_acknowledged(tallies, subscription.floor, operation)
+    is_changed |= operation.lost > subscription.lost
     subscription.lost = max(subscription.lost, operation.lost)
     for seq, value in operation.tallies:
         if _is_pending(subscription, seq):

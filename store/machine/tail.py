@@ -75,7 +75,8 @@ class ChannelTail:
 
     def remove_oldest(self, number: int = 1) -> list[Block]:
         """Remove up to `number` of the channel's oldest message blocks from the cache, and return them."""
-        begin, self._start = self._start, min(self._start + number, len(self.blocks))
+        begin = self._start
+        self._start = min(begin + number, len(self.blocks))
         removed = self.blocks[begin : self._start]
         if self._start >= COMPACT_MIN and self._start * 2 > len(self.blocks):
             del self.blocks[: self._start]

@@ -113,7 +113,9 @@ def _subscriptions(state: State, channel: Channel) -> Iterator[tuple[pb.SubState
             yield stored, held[slot]
         if not group.members:  # the original keeps an offline queue group as a member without a client
             stored = _stored(group.last_member, group.holders.last, is_durable=True)
-            stored.queue_group, stored.client_id, stored.is_closed = group.full_name, "", True
+            stored.queue_group = group.full_name
+            stored.client_id = ""
+            stored.is_closed = True
             yield stored, group.holders.held()
 
 

@@ -55,7 +55,8 @@ def _outcomes(operations: Iterable[RaftOperation]) -> dict[str, bool | None]:
                 channel = added.request.channel, operation.channel_id
                 if (previous := latest.get(channel)) is not None and outcomes[previous.ack_inbox] is None:
                     outcomes[previous.ack_inbox] = previous.id != added.id
-                latest[channel], outcomes[added.ack_inbox] = added, None
+                latest[channel] = added
+                outcomes[added.ack_inbox] = None
     return outcomes
 
 
@@ -197,7 +198,9 @@ class Replay:
         offline = next((key for key, stored in known.items() if not _is_online(stored)), None)
         if offline is not None:
             stored = channel.subscriptions.pop(offline)
-            state.id, state.last_sent, state.is_durable = stored.state.id, stored.state.last_sent, True
+            state.id = stored.state.id
+            state.last_sent = stored.state.last_sent
+            state.is_durable = True
             _add(channel, StoredSubscription(state, stored.pending))
         elif (state.queue_group or not known) and self._had_room(channel, operation):
             positions = [stored.state.last_sent for stored in known.values()]

@@ -109,7 +109,9 @@ class Loader:
     def __init__(
         self, reader: SlowReader, post: Callable[[Callable[[], None]], None], on_unreadable: Callable[[int, int], None]
     ) -> None:
-        self._reader, self._post, self._on_unreadable = reader, post, on_unreadable
+        self._reader = reader
+        self._post = post
+        self._on_unreadable = on_unreadable
         self._loads: WeakValueDictionary[tuple[object, ...], QueryLoad] = WeakValueDictionary()
         self._memory = LoadMemory(KEPT_MAX_BYTES)
         self._queued: OrderedDict[_Ticket, None] = OrderedDict()
@@ -131,23 +133,26 @@ class Loader:
         loaded = self._reader.cached_block(channel, seq) if load is None or has_failed else None
         if loaded is None:
             if load is None or load.result is None:
-                self._leave(channel.channel_id, seq)
+                self._mark_passed(channel.channel_id, seq)
                 size = min(size, self._reader.read_ahead_bytes)
                 if cursor is not None:
                     raise NotLoadedError(self._ticket(channel, seq, size, cursor))
                 raise NotLoadedError(load or self._request(channel, seq, size))
             loaded = _block_of(load, seq)
-            self._use(channel, load, is_sequential=size > 0)
+            self._record_use(channel, load, is_sequential=size > 0)
+
         if cursor is not None:
-            cursor.next_seq = loaded[0] + block.count(loaded[1])
+            first_seq, data = loaded
+            cursor.next_seq = first_seq + block.count(data)
         return loaded
 
     def _shared_load(self, channel_id: int, seq: int) -> QueryLoad | None:
         return self._memory.find(channel_id, seq) or self._find(channel_id, ("block", seq))
 
-    def _use(self, channel: Channel, load: QueryLoad, *, is_sequential: bool) -> None:
+    def _record_use(self, channel: Channel, load: QueryLoad, *, is_sequential: bool) -> None:
+        """Update the eviction order after a block of `load` was read, and read ahead for a sequential reader."""
         if is_sequential:
-            self._leave(channel.channel_id, load.seqs.start)
+            self._mark_passed(channel.channel_id, load.seqs.start)
             self._memory.put(load, LoadUse.CURRENT, monotonic())
             load.is_unused = False
             if load.seqs.stop < channel.stored_end:
@@ -155,8 +160,8 @@ class Loader:
         elif load.is_unused and load.use is LoadUse.CURRENT:
             self._memory.put(load, LoadUse.PASSED, monotonic())
 
-    def _leave(self, channel_id: int, seq: int) -> None:
-        """Mark the load that ends before `seq` as passed."""
+    def _mark_passed(self, channel_id: int, seq: int) -> None:
+        """Make the load that ends before `seq` one of the first to be evicted, because its reader has moved on."""
         load = self._memory.find(channel_id, seq - 1)
         if load is not None and load.use is LoadUse.CURRENT:
             self._memory.put(load, LoadUse.PASSED, monotonic())
@@ -167,18 +172,25 @@ class Loader:
         size = min(size, self._share_bytes())
         if previous is not None:
             is_overtaken = previous.is_unused and previous.use is LoadUse.CURRENT
-            size = self._grown(size, previous.size, is_next=seq == previous.seqs.stop, is_overtaken=is_overtaken)
-        self._requested.append(load := self._load_blocks(channel.channel_id, seq, size, LoadUse.CURRENT))
+            is_next = seq == previous.seqs.stop
+            size = self._next_load_bytes(size, previous.size, is_next=is_next, is_overtaken=is_overtaken)
+
+        load = self._load_blocks(channel.channel_id, seq, size, LoadUse.CURRENT)
+        self._requested.append(load)
         return load
 
-    def _grown(self, size: int, previous_bytes: int, *, is_next: bool, is_overtaken: bool) -> int:
-        """Return the size of a load of which the reader wants `size` bytes now.
+    def _next_load_bytes(self, size: int, previous_bytes: int, *, is_next: bool, is_overtaken: bool) -> int:
+        """Return how much to load for a reader that wants `size` bytes now, and last loaded `previous_bytes`.
 
-        A sequential reader gets twice as much as before, within its share of the memory. One that a limit has overtaken
-        during its last load may exceed that share, or it might never catch up.
+        A sequential reader (`is_next`) gets twice as much as before, within its share of the memory.
         """
         doubled = min(2 * max(previous_bytes, BLOCK_MAX_BYTES), self._reader.read_ahead_bytes)
-        return max(size, doubled if is_overtaken else min(doubled, self._share_bytes()) if is_next else 0)
+        if is_overtaken:
+            # This reader may exceed its share, or it might never catch up with the removals.
+            return max(size, doubled)
+        if is_next:
+            return max(size, min(doubled, self._share_bytes()))
+        return size
 
     def _share_bytes(self) -> int:
         return self._memory.share_bytes(len(self._queued), monotonic())
@@ -200,7 +212,8 @@ class Loader:
         max_bytes = max(max_bytes, self._reader.first_read_bytes)
         query = partial(self._reader.blocks_from, channel_id, seq, max_bytes)
         load = self._load(channel_id, ("block", seq), query, use)
-        load.seq, load.size = seq, _estimate(max_bytes)
+        load.seq = seq
+        load.size = _estimate(max_bytes)
         if max_bytes > BLOCK_MAX_BYTES or use is LoadUse.AHEAD:
             load.ahead_bytes = min(2 * max_bytes, self._reader.read_ahead_bytes)
         return load
@@ -217,13 +230,17 @@ class Loader:
         if last is not None and not last.is_done:
             return last
         is_overtaken = last is not None and cursor.next_seq <= last.seq < seq
-        size = self._grown(size, cursor.load_bytes, is_next=seq == cursor.next_seq, is_overtaken=is_overtaken)
+        size = self._next_load_bytes(size, cursor.load_bytes, is_next=seq == cursor.next_seq, is_overtaken=is_overtaken)
+
         key = channel.channel_id, seq
         if (ticket := self._unfinished.get(key)) is None:
             ticket = self._unfinished[key] = _Ticket(channel, seq, size, self._release)
             self._queued[ticket] = None
-            if (load := self._find(channel.channel_id, ("block", seq))) is not None and load.use is LoadUse.BUSY:
-                self._queued.move_to_end(ticket, last=False)  # it waits for its read-ahead, which has its memory
+            load = self._find(channel.channel_id, ("block", seq))
+            if load is not None and load.use is LoadUse.BUSY:
+                # A read-ahead has already reserved the memory, so the ticket need not wait behind the others.
+                self._queued.move_to_end(ticket, last=False)
+
         ticket.holders += 1
         cursor.tickets.append(ticket)
         cursor.load_bytes = size
@@ -238,20 +255,25 @@ class Loader:
         try:
             while self._queued and len(self._unfinished) - len(self._queued) < RUNNING_MAX:
                 ticket = next(iter(self._queued))
-                channel_id, seq = ticket.channel.channel_id, max(ticket.seq, ticket.channel.first_seq)
+                channel_id = ticket.channel.channel_id
+                seq = max(ticket.seq, ticket.channel.first_seq)
                 if seq >= ticket.channel.stored_end:  # a limit has removed all the messages that need a load
                     self._finish_ticket(ticket)
                     continue
                 load = self._shared_load(channel_id, seq)
-                size = (
-                    _estimate(max(ticket.max_bytes, self._reader.first_read_bytes))
-                    if load is None
-                    else load.size * (load.use is not LoadUse.BUSY)
-                )
+                if load is None:
+                    size = _estimate(max(ticket.max_bytes, self._reader.first_read_bytes))
+                elif load.use is LoadUse.BUSY:
+                    size = 0  # its memory is already reserved
+                else:
+                    size = load.size
+                # If no load is busy, waiting would free nothing, so even a ticket that is too large is granted.
                 if size and self._memory.is_busy and not self._memory.has_room(size, LoadUse.CURRENT):
                     return
                 del self._queued[ticket]
-                ticket.load = load = load or self._load_blocks(channel_id, seq, ticket.max_bytes, LoadUse.CURRENT)
+                if load is None:
+                    load = self._load_blocks(channel_id, seq, ticket.max_bytes, LoadUse.CURRENT)
+                ticket.load = load
                 load.holders += 1
                 self._reserve(load)
                 load.when_done(partial(self._finish_ticket, ticket))
@@ -295,7 +317,8 @@ class Loader:
     def result(self, channel_id: int, key: tuple[str, int], query: Callable[[], T]) -> T:
         """Return the result of `query`, which `key` identifies within its channel. Raises NotLoadedError first."""
         if (load := self._find(channel_id, key)) is None:
-            self._requested.append(load := self._load(channel_id, key, query, LoadUse.CURRENT))
+            load = self._load(channel_id, key, query, LoadUse.CURRENT)
+            self._requested.append(load)
         elif load.use is LoadUse.CURRENT:
             self._memory.put(load, LoadUse.PASSED, monotonic())
         return cast("T", _result_of(load))
@@ -333,7 +356,7 @@ class Loader:
 
     def _load(self, channel_id: int, key: tuple[str, int], query: Callable[[], object], use: LoadUse) -> QueryLoad:
         load = self._loads[channel_id, *key] = QueryLoad(channel_id)
-        self._threads.submit(partial(self._run, load, query, partial(self._keep, load, use)))
+        self._threads.submit(partial(self._run, load, query, partial(self._keep_result, load, use)))
         return load
 
     def _run(self, load: QueryLoad, query: Callable[[], object], done: Callable[[Any], None]) -> None:
@@ -346,11 +369,14 @@ class Loader:
         with suppress(RuntimeError):  # the owner's loop is closed
             self._post(partial(_finish, load, result, done))
 
-    def _keep(self, load: QueryLoad, use: LoadUse, result: object) -> None:
-        self._memory.remove(load)
+    def _keep_result(self, load: QueryLoad, use: LoadUse, result: object) -> None:
+        """Account for a finished load with its real size instead of the estimate, and grant waiting tickets."""
+        self._memory.remove(load)  # its size and sequences must not change while it is counted
         load.size = OVERHEAD_BYTES + getsizeof(result)
         if isinstance(result, list):
-            load.seqs = range(result[0][0], result[-1][0] + block.count(result[-1][1]))
+            first_seq, _ = result[0]
+            last_block_seq, last_block = result[-1]
+            load.seqs = range(first_seq, last_block_seq + block.count(last_block))
             load.size += sum(len(data) + BLOCK_OVERHEAD_BYTES for _, data in result)
         elif isinstance(result, GapError):
             load.seqs = result.seqs
@@ -377,7 +403,8 @@ def _finish(load: QueryLoad, result: object, done: Callable[[Any], None]) -> Non
 
 
 def _notify(waiters: list[Callable[[], object]]) -> None:
-    callbacks, waiters[:] = waiters[:], []
+    callbacks = waiters[:]
+    del waiters[:]
     for callback in callbacks:
         callback()
 

@@ -86,7 +86,10 @@ class LoadMemory:
             self._uncount(load, load.use)
         elif load.seqs:
             insort(self._by_position, load, key=_position)
-        load.use, load.used_s = LoadUse.BUSY if load.holders or load.result is None else use, now_s
+
+        is_busy = load.holders > 0 or load.result is None
+        load.use = LoadUse.BUSY if is_busy else use
+        load.used_s = now_s
         self._loads[load.use][load] = None
         self._bytes[load.use] += load.size
 
@@ -120,7 +123,9 @@ class LoadMemory:
         for loads in (self._loads[LoadUse.AHEAD], self._loads[LoadUse.CURRENT]):
             while loads and (oldest := next(iter(loads))).used_s < now_s - IDLE_S:
                 self.put(oldest, LoadUse.PASSED, now_s)
-        return self.max_bytes // (2 * (1 + waiting + sum(map(len, self._loads[LoadUse.AHEAD :]))))
+
+        active = sum(map(len, self._loads[LoadUse.AHEAD :]))
+        return self.max_bytes // (2 * (1 + waiting + active))
 
 
 def _position(load: QueryLoad) -> tuple[int, int, float]:

@@ -41,7 +41,10 @@ class Measurer:
     """Measures the channels of `state`. A method that returns a load must be called again when that is done."""
 
     def __init__(self, state: State, reader: SizeReader, backend: LengthReader, loader: Loader) -> None:
-        self._state, self._reader, self._backend, self._loader = state, reader, backend, loader
+        self._state = state
+        self._reader = reader
+        self._backend = backend
+        self._loader = loader
         self._entry_threads = loader.new_threads(ENTRY_THREADS)
         self._step_thread = loader.new_threads(1)
         self._loads: dict[tuple[int, bool], MessageLoad] = {}
@@ -54,7 +57,9 @@ class Measurer:
         awaited = None
         for channel, number, size, added in removals(self._state, operations):
             if added:
-                ahead, ahead_bytes = max(number, 0) + 3 * added, 4 * max(size, 0) + 2 * AHEAD_BYTES
+                # More publishes are likely to follow, so measure for the next few entries too.
+                ahead = max(number, 0) + 3 * added
+                ahead_bytes = 4 * max(size, 0) + 2 * AHEAD_BYTES
                 is_ready = unmeasured(channel, number, size).is_met
                 load_bytes = min(LOAD_AHEAD_BYTES, channel.total_bytes // 8) if is_ready else 0
                 if self.measure(channel, ahead, ahead_bytes, is_urgent=is_urgent, load_bytes=load_bytes) is None:
@@ -87,8 +92,10 @@ class Measurer:
         return None
 
     def _read(self, channel: Channel, need: NeededLengths) -> tuple[int, Sequence[int]]:
-        """Run on a thread. A limit may have removed the first messages while the load was queued."""
-        need = need.after(max(channel.first_seq - need.seqs.start, 0), 0)
+        """Read the needed sizes on a loader thread, and return their first sequence with them."""
+        # A limit may have removed the first messages while the load was queued.
+        removed_count = max(channel.first_seq - need.seqs.start, 0)
+        need = need.after(removed_count, 0)
         return need.seqs.start, self._reader.lengths(channel.channel_id, need)
 
     def _finish(

@@ -36,7 +36,8 @@ class StoreReader(ChannelReader):
         post: Callable[[Callable[[], None]], None],
         on_damage: Callable[[], None],
     ) -> None:
-        self.state, self._backend = state, backend
+        self.state = state
+        self._backend = backend
         self.is_closed = False
         self._loader = None if slow_reader is None else Loader(slow_reader, post, self.note_if_stored)
         super().__init__(backend, on_damage)
@@ -57,7 +58,9 @@ class StoreReader(ChannelReader):
 
     def note_if_stored(self, channel_id: int, seq: int) -> None:
         """Record the damage that a background read has found, unless the message has been removed meanwhile."""
-        channel = None if self.is_closed else self.state.channels_by_id.get(channel_id)
+        if self.is_closed:
+            return
+        channel = self.state.channels_by_id.get(channel_id)
         if channel is not None and seq >= channel.first_seq and self.unreadable.get(channel_id) != seq:
             self.note_unreadable(channel_id, seq)
 
@@ -80,7 +83,9 @@ class StoreReader(ChannelReader):
 
         Return `last_seq + 1` if there is no further block. Raises CorruptionError.
         """
-        return channel.gap_at(seq, (self._loader or self._backend).next_block(channel.channel_id, seq)).stop
+        source = self._loader or self._backend
+        next_stored = source.next_block(channel.channel_id, seq)
+        return channel.gap_at(seq, next_stored).stop
 
     def first_message_at_or_after(self, channel: Channel, time_ns: int, start: int = 0) -> int:
         """Return the first sequence from `start` with a timestamp >= `time_ns`, or `last_seq + 1` (B220, B221).
@@ -91,7 +96,8 @@ class StoreReader(ChannelReader):
         if self._loader is None or channel.last_timestamp_ns < time_ns:
             return self.first_at_or_after(channel, time_ns, start)
         start = max(start, channel.first_seq)
-        stored, end = range(start, max(channel.stored_end, start)), channel.last_seq + 1
+        stored = range(start, max(channel.stored_end, start))
+        end = channel.last_seq + 1
         timestamp_of = partial(self.timestamp_of, channel)
         if not stored or (stored.stop < end and timestamp_of(stored.stop) < time_ns):
             return search(range(stored.stop, end), time_ns, timestamp_of)

@@ -54,7 +54,9 @@ class SearchStep:
         self.first = self.next = min(query.seqs.start, query.seqs.stop)
         self.matches: list[bytes] = []
         self.damage: str | None = None
-        self._reads, self._channel, self._query = reads, channel, query
+        self._reads = reads
+        self._channel = channel
+        self._query = query
         self._searched_bytes = self._matched_bytes = 0
         self._is_over = not query.max_count
 
@@ -65,13 +67,16 @@ class SearchStep:
         for load in self._work():
             now_ns = monotonic_ns()
             is_spent = now_ns - begin_ns >= STEP_MAX_NS or self._searched_bytes >= STEP_MAX_BYTES
-            if is_spent and self.next > self._query.seqs.start:
+            has_advanced = self.next > self._query.seqs.start
+            if is_spent and has_advanced:
                 return
+
             if load is not None or now_ns - resumed_ns >= slice_ns:
                 yield load
                 resumed_ns = monotonic_ns()
                 if load is None:
-                    slice_ns = min(max((resumed_ns - now_ns) // BUSY_DIVISOR, SLICE_NS), SLICE_MAX_NS)
+                    other_work_ns = resumed_ns - now_ns
+                    slice_ns = min(max(other_work_ns // BUSY_DIVISOR, SLICE_NS), SLICE_MAX_NS)
 
     def _work(self) -> Iterator[MessageLoad | None]:
         channel = self._channel
@@ -117,7 +122,9 @@ class SearchStep:
             self._is_over = True
 
     def _search(self, first_seq: int, data: bytes) -> Iterator[None]:
-        text, end = self._query.text, min(first_seq + block.count(data), self._query.seqs.stop)
+        """Search the block `data`, which begins at `first_seq`, from `next` on. Yield wherever the step may pause."""
+        text = self._query.text
+        end = min(first_seq + block.count(data), self._query.seqs.stop)
         if block.is_lost(data):
             self._skip_to(end)
             return

@@ -39,7 +39,8 @@ def collect(
 
     `changed` has the IDs of the changed or deleted channels, each with its leftover.
     """
-    position.bounds_index, recent = index, position.bounds
+    position.bounds_index = index
+    recent = position.bounds
     for number, leftover in changed.items():
         bounds, channel = recent[number], state.channels_by_id.get(number)
         if channel is None:

@@ -174,7 +174,9 @@ class PendingTable:
         changes = self._changes
         if written.row_count and not written.is_single:
             changes.removed.add(subscription_id)
-            written.pending, written.row_count, written.is_single = frozenset(), 0, True
+            written.pending = frozenset()
+            written.row_count = 0
+            written.is_single = True
         acked, added = written.pending - wanted, sorted(wanted - written.pending)
         rows = self._rows.setdefault(subscription_id, [])
         if acked:

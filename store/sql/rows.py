@@ -74,7 +74,9 @@ def encode_info(info: pb.ServerInfo, state: State, index: int, term: int) -> byt
     """Write the cluster-wide fields of `state`, as of entry `index`, to `info.position`. Return `info` encoded."""
     position = info.position
     position.background_steps = position.background_steps + 1 if index == position.applied_index else 0
-    position.applied_index, position.applied_term, node_id = index, term, node_id_of(position)
+    node_id = node_id_of(position)
+    position.applied_index = index
+    position.applied_term = term
     _POSITION.write(position, state)
     set_node_id(position, node_id)
     return info.SerializeToString()

@@ -74,7 +74,8 @@ class _ChannelSizes:
     def put(self, number: int, sizes: "array[int]") -> None:
         """Keep the `sizes` of the negative run `number`, unless another thread has read them first."""
         if number not in self.run_bytes:
-            self.run_bytes[number], self.run_rows[number] = sum(sizes), len(sizes) - sizes.count(0)
+            self.run_bytes[number] = sum(sizes)
+            self.run_rows[number] = len(sizes) - sizes.count(0)
             self.runs[number] = zlib.compress(sizes, 1)
 
     def initial_seqs(self, number: int) -> range:
@@ -173,7 +174,12 @@ class MessageSizes:
         if number < 0 and number not in known.runs:
             self._put(known, number, self._read_run(channel_id, known.initial_seqs(number)))
         run = known.runs.get(number, b"")
-        sizes = run if isinstance(run, array) else array(SIZE_CODE, zlib.decompress(run) if run else b"")
+        if isinstance(run, array):
+            sizes = run
+        elif run:
+            sizes = array(SIZE_CODE, zlib.decompress(run))
+        else:
+            sizes = array(SIZE_CODE)
         # A negative run may lack its start, so it is indexed from the end.
         result = (known.balanced(number, sizes)[offset - length :] if number < 0 else sizes[offset:])[:RETURNED_MAX]
         if not result:

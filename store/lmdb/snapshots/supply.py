@@ -114,7 +114,8 @@ class CatchUpSource:
     def _next_part(
         self, view: CommitReader, missing: MissingRange, first_seq: int, known: tuple[int, bytes] | None
     ) -> FetchedPart:
-        seqs, (seq,) = missing.seqs, missing.nearest(1)
+        seqs = missing.seqs
+        (seq,) = missing.nearest(1)
         if seq < first_seq:
             return FetchedPart(PartKind.REMOVED, min(first_seq, seqs.stop) - seqs.start)
         try:

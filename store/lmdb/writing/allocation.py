@@ -66,6 +66,7 @@ class PageSearch:
         if spent_s >= SLOW_S:
             # An earlier search, for a large message, slows down the rest of its transaction even if the blocks fit.
             if not self.last_s and len(value) <= BLOCK_MAX_BYTES + SEALING_BYTES:
-                self.needs_small_blocks, self._retry_at_s = True, monotonic() + min(RETRY_FACTOR * spent_s, RETRY_MAX_S)
+                self.needs_small_blocks = True
+                self._retry_at_s = monotonic() + min(RETRY_FACTOR * spent_s, RETRY_MAX_S)
             self.last_s += spent_s
             self.total_s += spent_s

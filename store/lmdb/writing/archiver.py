@@ -131,7 +131,8 @@ class Archiver:
 
     def wanted(self, state: State) -> Iterable[int]:
         """Return the IDs of the channels that the next transaction must check for archiving, even if unchanged."""
-        self._draining, self._requested = self._requested, set()
+        self._draining = self._requested
+        self._requested = set()
         if not self._has_scanned_all:
             self._has_scanned_all = True
             return [channel.channel_id for channel in state.channels.values() if channel.first_seq > 1]

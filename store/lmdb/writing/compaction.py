@@ -149,7 +149,9 @@ class Compaction:
 
     def discard(self) -> None:
         """Close and delete the compacted copy. No step may be running."""
-        target, self._target, self.result = self._target, None, None
+        target = self._target
+        self._target = None
+        self.result = None
         self._previous = None
         if target is not None:
             target.close()

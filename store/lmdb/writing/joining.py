@@ -145,8 +145,10 @@ def _find_end(tree: Tree, channel_id: int, next_seq: int) -> SmallEnd:
             if seq >= end.first_seq or node.size >= BLOCK_LARGE_BYTES:
                 break
             if not end.size:
-                end.newest_seq, end.newest_bytes = seq, node.size
-            end.first_seq, end.size = seq, end.size + node.size
+                end.newest_seq = seq
+                end.newest_bytes = node.size
+            end.first_seq = seq
+            end.size += node.size
     return end
 
 
