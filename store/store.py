@@ -10,6 +10,9 @@ Without a journal, an entry is durable only once the store has written it. The e
 written as one transaction without a pause, and messages are hidden from subscribers until they are durable. The
 proposer must hold back the results of the operations in the same way.
 
+A store is *incomplete* while its node copies messages from the leader (`store.machine.catch_up`). A *recount* measures
+a channel again after a removal has met damaged messages (`store.machine.recounts`).
+
 Unless a method says otherwise, it must be called on the owner's thread, which is the first thread that applies entries.
 The writer thread reports back to that thread through `Callbacks.post`.
 """
@@ -89,15 +92,18 @@ class Store:
         is_commit_point: bool = False,
     ) -> None:
         self.is_commit_point = is_commit_point
+        """True if there is no journal, so that an entry is durable only once the store has written it."""
         self._damage_watchers: list[Callable[[], None]] = []
         self._note_watchers: list[NoteWatcher] = []
         self._copy_waiters: list[Callable[[], None]] = []
         """The callbacks of `when_copy_advances`."""
         self.replacements = 0
         """How often a snapshot has replaced the backend, and thereby any damage in it."""
+
         self._tail_max_bytes = tail_max_bytes
         self._pending_max_bytes = pending_max_bytes
         self._due_bytes = min(WRITE_DUE_BYTES, pending_max_bytes // 2)
+        """The size of the unwritten messages at which the next transaction is no longer delayed."""
         self._budget = WriteBudget()
         self._is_space_tight = False
         self._waiters: deque[tuple[int, Callable[[], None]]] = deque()
@@ -105,6 +111,7 @@ class Store:
 
         Invariant: they are ordered by index, and none is after the last applied entry.
         """
+
         self._directory = directory
         self._callbacks = callbacks
         self._is_failure_reported = False
@@ -117,6 +124,7 @@ class Store:
         self._reads_in_background = False
         self._decoded: tuple[int, Entry] | None = None
         """The index and content of the entry that `is_ready_for` has decoded."""
+
         self._start_from(backend, *backend.load(), is_reported=True)
 
     def _start_from(self, backend: Backend, state: State, index: int, term: int, *, is_reported: bool) -> None:
@@ -128,12 +136,14 @@ class Store:
         self._tail = state.tail
         """The cache of recent messages. Invariant: both it and `reads` belong to `state`."""
         self._tail.max_bytes = min(self._tail_max_bytes, backend.tail_start_bytes)
+
         self._index = index
         """The last applied entry."""
         self._term = term
         self._progress = WriteProgress(index, is_reported=is_reported)
         self._is_collecting = False
         """True if a callback is already scheduled to encode more changes for the next transaction."""
+
         self._backend = backend
         self.reads = self._new_reads()
         self.maintenance = maintenance_of(backend, self.resume_work)
@@ -191,11 +201,14 @@ class Store:
         """Return whether the next entry can be applied without reading from the disk. If not, call `resume` later."""
         if self.reads.measurer is None or not entry.data:
             return True
+
+        # An entry that this node has proposed may still have its operations. Others are decoded once, also for `apply`.
         operations: Sequence[Operation] | None = entry.encoded_from  # type: ignore[assignment]  # opaque to Raft
         if operations is None:
             if self._decoded is None or self._decoded[0] != entry.index:
                 self._decoded = entry.index, decode(entry.data)
             operations = self._decoded[1].operations
+
         load = self.reads.measurer.prepare(operations, is_urgent=True)
         if load is not None:
             load.when_done(resume)
@@ -209,6 +222,7 @@ class Store:
         """
         if self._thread_id != threading.get_ident() or self._is_closed or self._broken is not None:
             self._check_usable()
+
         results: list[list[Result]] = []
         has_backlog = False
         try:
@@ -220,6 +234,8 @@ class Store:
         except BaseException as error:
             self._broken = error
             raise
+
+        # With a backlog of changes to encode, `_collect_part` has scheduled a callback that continues the transaction.
         if not has_backlog and self._writer.is_idle:
             self._submit_changes()
         return results
@@ -230,6 +246,7 @@ class Store:
         # This is `is_full`, without the cost of a call.
         while self._progress.writing_bytes + self.state.changes.block_bytes > self._pending_max_bytes:
             self._wait()
+
         results: list[Result] = []
         if entry.is_configuration:
             cluster.configure(self.state, bytes(entry.data))
@@ -250,6 +267,8 @@ class Store:
         if self.is_commit_point:
             self._hide(results)
         self._tail.evict(self._progress.durable_index)
+
+        # Decide whether the unwritten changes now justify an earlier transaction.
         changes = self.state.changes
         if (
             changes.block_bytes >= self._due_bytes
@@ -267,6 +286,7 @@ class Store:
         return results
 
     def _apply_with_notes(self, state: State, entry: Entry, index: int, backend: Backend) -> list[Result]:
+        """Apply `entry`, and pass the notes of its accepted operations to the watchers once the entry is durable."""
         results = apply_entry(state, entry, index, backend)
         accepted = {position for position, result in enumerate(results) if not isinstance(result, Refusal)}
         if notes := [note.text for note in entry.notes if note.position in accepted]:
@@ -288,6 +308,7 @@ class Store:
                 self._hidden.append(created)
 
     def _reveal_durable(self) -> None:
+        """Allow the delivery of the hidden messages that have become durable."""
         while self._hidden and self._hidden[0].index <= self._progress.durable_index:
             created = self._hidden.popleft()
             channel = self.state.channels_by_id.get(created.channel_id)
@@ -309,18 +330,24 @@ class Store:
 
     @property
     def unreadable(self) -> Mapping[int, int]:
-        """`reads.unreadable`, or nothing if the store is incomplete: a copied message cannot be read until written."""
+        """The highest sequence that could not be read, by channel ID.
+
+        It is empty while the store is incomplete, because a copied message cannot be read until it is written.
+        """
         return {} if self.state.is_incomplete else self.reads.unreadable
 
     # ---- removal of damaged messages
 
     def remove_before(self, channel: Channel, first_seq: int) -> None:
-        """Remove messages that another member has removed. A committed entry has caused that, so this needs none."""
+        """Remove the messages below `first_seq`, which another cluster member has already removed.
+
+        This needs no log entry, because a committed entry has caused the removal on that member.
+        """
         remove_before(self.state, channel, min(first_seq, channel.last_seq + 1), self._backend)
         self.resume_work()
 
     def _recount(self) -> None:
-        """Take a step in each recount, up to the first that needs more, and schedule the next step."""
+        """Advance the recounts in turn. Stop at the first that has more to measure, and schedule its next step."""
         self._report_damage()
         for channel_id in list(self.state.recounts):
             channel = self.state.channels_by_id[channel_id]
@@ -336,6 +363,7 @@ class Store:
                 self._is_step_posted = True
                 schedule(self._continue_recount)
             break
+
         if not self.state.recounts:
             self.write_soon()  # snapshots have been waiting for the exact size
         for channel_id, recount in self.state.recounts.items():
@@ -429,7 +457,10 @@ class Store:
         return self._backend.prepare(directory, key, may_mend=may_mend and self._progress.durable_index == self._index)
 
     def install(self, prepared: object) -> None:
-        """Durably replace the state with the result of `prepare`, or with `PreparedRecords` once `is_written`.
+        """Durably replace the state with a snapshot.
+
+        `prepared` is the result of `prepare`, or the leader's `PreparedRecords`, which complete an incomplete store.
+        The latter may be installed only once `is_written` is true.
 
         Waits for a transaction in progress, and discards unwritten changes. Afterwards `on_durable` is called with the
         snapshot's index, and no longer for the old state.
@@ -445,6 +476,7 @@ class Store:
             raise InvariantError(
                 f"cannot install a snapshot at entry {prepared.index}: the state is already at entry {self._index}"
             )
+
         self._writer.stop()
         try:
             if isinstance(prepared, PreparedRecords):  # it builds on the written data
@@ -457,6 +489,7 @@ class Store:
         except BaseException as error:
             self._broken = error
             raise
+
         threading.Thread(target=free_gradually, args=[self.state], name=CLOSER_THREAD_NAME).start()
         if backend is not self._backend:
             self.replacements += 1
@@ -591,6 +624,7 @@ class Store:
         if self._is_closed:
             return
         self._take_events()
+
         if self._progress.reported_index < self._progress.durable_index:
             self._progress.reported()
             self._callbacks.on_durable(self._progress.durable_index)
@@ -602,28 +636,35 @@ class Store:
             self._copy_waiters = []
             for waiter in waiters:
                 waiter()
+
+        # A failure is not fatal if a snapshot can still replace the damaged store.
         if self._writer.failure is not None and not (self._is_failure_reported or self.needs_replacement):
             self._is_failure_reported = True
             self._callbacks.on_fatal(self._writer.failure)
+
         if self._broken is None:
             if self.state.recounts and not self.state.is_incomplete:
                 self._recount()
             self._submit_changes()
 
     def _take_events(self) -> None:
+        """Record the writer's commits and any failure, without notifying the owner."""
         for transaction in self._writer.take_events():
             self._progress.committed(transaction)
             if self.reads.has_missed:
+                # The cache of recent messages gets its full size only once a reader has needed an older message.
                 self._tail.max_bytes = self._tail_max_bytes
             self._tail.evict(transaction.index)
             self._reveal_durable()
             if self._backend.has_background_work:
                 self._writer.hurry()
+
         if self._writer.failure is not None and self._broken is None:
             self._broken = self._writer.failure
             logger.critical("the store cannot be written: %s", self._broken)
 
     def _check_usable(self) -> None:
+        """Raise StoreError if the store is closed or broken. The first call makes its thread the owner's thread."""
         if self._thread_id is None:
             self._thread_id = threading.get_ident()
         assert self._thread_id == threading.get_ident(), "a second thread uses the store"

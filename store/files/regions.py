@@ -1,7 +1,10 @@
 """Decides when a whole region of a file is read in place of one small value. Pure.
 
-The small blocks of slow channels are interleaved in the file. Work on all those channels needs most of each region, and
-one request for it costs less than one for each block. A wrong decision costs only time.
+A *region* is an aligned part of the file, of REGION_BYTES. A *value* is the byte range of one stored block of messages.
+
+Channels with little traffic have small blocks, which are interleaved in the file. A task that visits all those channels
+needs most of each region, and reading it with one request costs less than a request for each block. A wrong decision
+costs only time.
 """
 
 from typing import Final
@@ -9,14 +12,20 @@ from typing import Final
 REGION_BYTES: Final = 128 * 1024
 
 SMALL_MAX_BYTES: Final = 20 * 1024
-"""A region holds too few larger values to be worth its bytes."""
+"""The size of the largest value for which its whole region is read.
+
+Only a few larger values fit into a region, so reading all of it would save too few requests to justify the extra bytes.
+"""
 
 REMEMBERED_MAX: Final = 4096
-"""The number of regions whose reader `SharedRegions` remembers."""
+"""The maximum number of regions for which `SharedRegions` remembers the first channel that needed them."""
 
 
 class WholePass:
-    """The regions of one pass over all values. Each is read once at most, in case the page cache cannot keep them."""
+    """Selects the regions for a task that reads every value, such as a compaction or a backup.
+
+    Each region is selected at most once, so that it is not read repeatedly if the page cache cannot keep it.
+    """
 
     def __init__(self) -> None:
         self._is_read = bytearray()
@@ -33,7 +42,10 @@ class WholePass:
 
 
 class SharedRegions:
-    """Selects a region when a second channel needs it, so that work on one channel reads nothing more. Thread-safe."""
+    """Selects a region once a second channel needs a value from it. Thread-safe.
+
+    A task that concerns only one channel therefore reads only that channel's values.
+    """
 
     def __init__(self) -> None:
         self._readers: dict[int, bytes] = {}

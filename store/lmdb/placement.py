@@ -1,9 +1,12 @@
-"""Defines the order of stored blocks: they do not overlap, and they hold every message that their channels retain.
+"""Checks that blocks are stored under the right keys: they must not overlap, and must hold every retained message.
 
-The checksum of a plain block does not cover its key, so a reader must prove that the block belongs there.
-A block's first message normally carries the proof: its sequence and its channel's name. A placeholder carries neither,
-and a message that the original has stored may spell the name differently. Such a block is accepted if it fits between
-its neighbours. A channel's blocks leave no gap, so a key that has moved onto other messages overlaps a neighbour.
+A *block* is a run of consecutive messages, and its key is the channel ID and the first sequence. The checksum of an
+unencrypted block does not cover the key, so a damaged key can put an intact block in the wrong place.
+
+A reader normally detects that from the block's first message, which contains its sequence and its channel's name.
+However, the placeholder for a lost message has neither, and a message that the original server has stored may spell
+the name differently. Such a block is accepted if it fits between its neighbours. That suffices because a channel's
+blocks leave no gaps, so a block whose key now points at other messages overlaps a neighbour.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -51,7 +54,10 @@ def retained(channel: Channel, start: Place, end: Place) -> range:
 
 
 def gaps(spans: Iterable[Span], channels: Mapping[int, Channel]) -> Iterator[tuple[Channel, range]]:
-    """Yield the retained messages of `channels`, which are keyed by ID, that none of the ordered `spans` contains."""
+    """Yield each range of messages that a channel should have, but that no block contains.
+
+    `spans` describes the stored blocks in the order of their keys. `channels` is keyed by ID.
+    """
     ends = dict.fromkeys(channels, START)
     for start, end in spans:
         channel_id = start[0]
@@ -60,6 +66,8 @@ def gaps(spans: Iterable[Span], channels: Mapping[int, Channel]) -> Iterator[tup
             if seqs:
                 yield channels[channel_id], seqs
             ends[channel_id] = max(ends[channel_id], end)
+
+    # Messages can also be missing after a channel's last block.
     for channel_id, end in ends.items():
         seqs = retained(channels[channel_id], end, END)
         if seqs:
@@ -80,10 +88,13 @@ def find(cursor: "lmdb.Cursor[Data]", channel_id: int, seq: int) -> "tuple[Data 
 def check_place(cursor: "lmdb.Cursor[Data]", data: bytes | memoryview, name: str = "") -> None:
     """Raise CorruptionError unless the block at `cursor` is in the right place. The cursor stays on the block.
 
-    `data` is the decrypted block, which has passed `stored.check_sequence`, and `name` the name of its key's channel.
+    `data` is the decrypted block, whose sequence `stored.check_sequence` has already compared with the key. `name` is
+    the name of the channel that the key refers to.
     """
     if name and block.subject(data) == name:
         return
+
+    # The block does not prove which channel it belongs to, so check that it fits between its neighbours.
     own = span(*cursor.item())
     has_previous = cursor.prev()
     try:

@@ -29,6 +29,7 @@ from store.machine.reading import LengthReader
 from store.machine.state import Result, State
 
 assert {*HANDLERS, Append} == set(get_args(Operation)), {*HANDLERS, Append} ^ set(get_args(Operation))
+# An operation in the form of an earlier release has the same handler as its current form.
 HANDLERS.update({form: HANDLERS[kind] for form, kind in old_forms.MEANINGS.items()})
 
 
@@ -39,8 +40,10 @@ def apply_entry(state: State, entry: Entry, index: int, reader: LengthReader) ->
     kind: type[Operation]
     for kind, run in groupby(entry.operations, type):
         if kind is Append:
+            # Consecutive publishes are applied in one call. `offset` is where the next block begins in `entry.blocks`.
             offset = messages.append(state, entry, run, offset, index, reader, results)  # type: ignore[arg-type]
             continue
+
         if kind.level > UNRECORDED_LEVEL:
             state.use_level(kind.level)
         handler, parameter_names = HANDLERS[kind]
@@ -49,6 +52,8 @@ def apply_entry(state: State, entry: Entry, index: int, reader: LengthReader) ->
             arguments = [reader if name == "reader" else entry.time_ns for name in parameter_names]
         for operation in run:
             results.append(handler(state, operation, *arguments))  # noqa: PERF401  a comprehension is a call
+
+    # The state has every delivery and ack only from an entry that ends with a CleanStop until the next entry.
     is_clean_stop = bool(entry.operations) and type(entry.operations[-1]) is CleanStop
     if is_clean_stop or state.progress_is_exact:
         cluster.end_entry(state, is_clean_stop=is_clean_stop)

@@ -4,7 +4,9 @@ Invariant: every channel's record describes the consecutive messages that this s
 archiving and salvage therefore need no special case. A channel's size is only an estimate, and all other records stay
 at the last applied entry, until the leader's records replace them.
 
-A *catalog* is a `State` with only the leader's channels and cluster-wide fields.
+A *catalog* is a `State` with only the leader's channels and cluster-wide fields. Throughout this module, `own` is this
+node's record of a channel, and `theirs` is the catalog's. A channel is *unverified* if its messages come from this
+node's own import of the original's data, so that they may differ from the leader's.
 """
 
 from collections.abc import Sequence
@@ -53,7 +55,7 @@ class FetchedPart(NamedTuple):
 
 
 def flag(state: State, *, is_incomplete: bool = True) -> None:
-    """Set the store's flag. No later change can become durable before it."""
+    """Mark the store as incomplete, or as complete again. No later change can become durable before this one."""
     state.is_incomplete = is_incomplete
     state.changes.is_cluster_changed = state.changes.is_copy_changed = True
 
@@ -89,6 +91,7 @@ def keep_equal(state: State, own: Channel, equal: Sequence[range]) -> list[Missi
     if not kept:
         delete(state, own)
         return []
+
     _remove_after(state, own, kept[-1][-1])
     _discard_before(state, own, kept[0].start)
     return [MissingRange(own.channel_id, range(before.stop, after.start)) for before, after in pairwise(kept)]
@@ -101,6 +104,7 @@ def replace(state: State, missing: MissingRange, part: FetchedPart) -> None:
     if part.kind is PartKind.REMOVED:
         _discard_before(state, own, seqs.stop)
         return
+
     _verified_bytes(part.data, seqs, own.name)
     deletion = Splice(own.channel_id, seqs)
     insertion = Splice(own.channel_id, seqs, part.data)
@@ -126,7 +130,10 @@ def delete(state: State, own: Channel) -> None:
 
 
 def must_compare(own: Channel, theirs: Channel) -> bool:
-    """Return whether the newest message that both have must be read. If it is the last of both, its time suffices."""
+    """Return whether this node's newest message must be read and compared with the leader's copy of it.
+
+    That is unnecessary if both channels end with the same sequence and timestamp.
+    """
     return own.count > 0 and (own.last_seq, own.last_timestamp_ns) != (theirs.last_seq, theirs.last_timestamp_ns)
 
 
@@ -179,6 +186,7 @@ def add(state: State, missing: MissingRange, part: FetchedPart) -> None:
         newest_bytes = block.lengths(part.data)[-1]
         newest = part.data[-newest_bytes:]
         own.last_timestamp_ns = max(own.last_timestamp_ns, message.timestamp_ns(newest))
+
     if missing.is_backward:
         assert seqs.stop == own.first_seq
         own.first_seq = seqs.start
@@ -187,6 +195,7 @@ def add(state: State, missing: MissingRange, part: FetchedPart) -> None:
     else:
         assert seqs.start == own.last_seq + 1
         own.last_seq = seqs[-1]
+
     if part.data:
         changes.splices.append(Splice(own.channel_id, seqs, part.data))
     changes.channels.add(own.channel_id)
@@ -195,6 +204,7 @@ def add(state: State, missing: MissingRange, part: FetchedPart) -> None:
 
 
 def _verified_bytes(data: bytes, seqs: range, name: str) -> int:
+    """Return the size of the messages in the block `data`. Raise CorruptionError unless it holds exactly `seqs`."""
     count, size = block.verify(data)
     if count != len(seqs) or block.first_seq(data) not in (0, seqs.start):
         actual = f"{count} messages from {block.first_seq(data)}"
@@ -222,6 +232,7 @@ def _remove_after(state: State, own: Channel, last_seq: int) -> None:
 
 
 def _shrink(state: State, own: Channel, first_seq: int, last_seq: int) -> None:
+    """Set the channel's range of sequences, and scale its estimated size in proportion."""
     own.total_bytes = own.total_bytes * (last_seq + 1 - first_seq) // max(own.count, 1)
     own.first_seq = first_seq
     own.last_seq = last_seq

@@ -7,7 +7,9 @@ Each cluster group has its own log, and a move writes to both:
 3. ReleaseChannel (donor) is the commit point. Until then the donor owns the channel, and the copy can be discarded.
 4. AdoptChannel (recipient) activates the copy, after the recipient has fetched the remaining data.
 
-The *handover* (`content`) is all that moves except messages: subscriptions, queue groups, clients and extension state.
+The *handover*, called `content` here, is everything that moves except the messages: the subscriptions, queue groups,
+clients and extension state. A channel's *home* is the cluster group that owns it, and its *epoch* rises
+with each change of owner.
 """
 
 from collections.abc import Iterable, Mapping
@@ -47,6 +49,7 @@ def receive(state: State, operation: ReceiveChannel) -> Result:
 
 @applies(OfferChannel)
 def offer(state: State, operation: OfferChannel) -> Result:
+    """Allow the cluster group `operation.home` to copy the channel. An empty name withdraws the offer."""
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None or channel.name in state.arriving or channel.name in state.stale:
         return refusals.UNKNOWN_CHANNEL
@@ -59,6 +62,7 @@ def offer(state: State, operation: OfferChannel) -> Result:
 
 @applies(ReleaseChannel)
 def release(state: State, operation: ReleaseChannel) -> Result:
+    """Commit a move in the donor, by recording the recipient as the channel's owner."""
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None or channel.name in state.arriving or channel.name in state.stale:
         return refusals.UNKNOWN_CHANNEL
@@ -96,7 +100,10 @@ def restoring_operations(channel: Channel, content: bytes) -> list[Operation]:
 
 
 def needs_level_6(content: bytes) -> bool:
-    """Return whether the handover has delays or an active member, which AdoptChannel keeps only if level 6 is used."""
+    """Return whether the handover has redelivery delays or an active queue member.
+
+    AdoptChannel keeps these only if the recipient already uses feature level 6.
+    """
     handover = pb.Handover.FromString(content)
     if any(pb.Group.FromString(record.content).delays for record in handover.groups):
         return True
@@ -107,6 +114,7 @@ def needs_level_6(content: bytes) -> bool:
 def redelivery_counts_of(content: bytes, first_id: int) -> dict[int, dict[int, int]]:
     """Return the handover's redelivery counts, by new subscription or queue group ID (from `first_id`) and sequence."""
     handover = pb.Handover.FromString(content)
+    # `_decode_subscribers` assigns the IDs in the same order.
     records = enumerate((*handover.groups, *handover.subscriptions), first_id)
     return {number: dict(record.redelivery_counts) for number, record in records if record.redelivery_counts}
 
@@ -131,12 +139,14 @@ def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
         return Refusal(f"subscription id {operation.first_subscription_id} is not above all earlier ones")
     if channel.subscription_ids or channel.group_ids:
         return Refusal(f'channel "{channel.name}" has subscriptions already')
+
     content = pb.Handover.FromString(operation.subscriptions)
     groups, subscriptions = _decode_subscribers(content, channel.channel_id, operation.first_subscription_id)
     positions = [subscription.last_sent for subscription in subscriptions] + [group.holders.last for group in groups]
     sent = max(positions, default=0)
     if sent > channel.last_seq:
         return Refusal(f"subscriptions were sent {sent}, the copy ends with {channel.last_seq}")
+
     _drop_unsupported(state, (*groups, *subscriptions))
     owners = [subscribers.decode_client(0, record) for record in content.clients]
     for group in groups:
@@ -150,6 +160,7 @@ def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
             if client.client_id not in state.clients:
                 clients.register(state, client)
     clients.add_moved(state, owners if operation.epoch else (), subscriptions, time_ns)
+
     for part in PARTS:
         part.note_changed(state, channel)
     state.next_subscription_id = operation.first_subscription_id + len(groups) + len(subscriptions)
@@ -159,7 +170,10 @@ def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
 
 
 def _drop_unsupported(state: State, consumers: Iterable[QueueGroup | Subscription]) -> None:
-    """Drop what needs level 6 unless that is used. Until then, nodes that ignore it may apply the same entry."""
+    """Clear the redelivery delays and the active queue member, unless the cluster group uses feature level 6.
+
+    Until it does, the same entry may be applied by nodes that ignore these fields, and all must reach the same state.
+    """
     if state.used_level < SetDelays.level:
         for consumer in consumers:
             consumer.delays.clear()
@@ -178,6 +192,8 @@ def _decode_subscribers(
         subscribers.decode_subscription(next(ids), record.content, record.progress or None)
         for record in content.subscriptions
     ]
+
+    # The records still refer to the donor's channel and queue group IDs.
     for subscription in subscriptions:
         subscription.channel_id = channel_id
         subscription.group_id = group_ids.get(subscription.group_id, 0)

@@ -73,10 +73,12 @@ class Subscribers(ChannelPart):
         known = [state.subscriptions[number] for number in channel.subscription_ids]
         for client_id in dict.fromkeys(subscription.client_id for subscription in known if subscription.is_online):
             handover.clients.append(subscribers.encode_client(state.clients[client_id]))
+
         for number in channel.group_ids:
             group = state.groups[number]
             progress = subscribers.encode_group_progress(group)
             handover.groups.add(number=number, content=subscribers.encode_group(group), progress=progress)
+
         for subscription in known:
             content = subscribers.encode_subscription(subscription)
             progress = b"" if subscription.queue_group else subscribers.encode_progress(subscription)

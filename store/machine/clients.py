@@ -26,6 +26,7 @@ def connect(state: State, operation: ConnectClient) -> Result:
 
 
 def register(state: State, client: Client) -> None:
+    """Give `client` the next serial number, add it to the state, and have the backend write it."""
     client.number = state.next_client_number
     state.next_client_number += 1
     state.add_client(client)
@@ -39,6 +40,7 @@ def close(state: State, operation: CloseClient, time_ns: int = 0) -> Result:
     client = state.clients.get(operation.client_id)
     if client is None:
         return refusals.UNKNOWN_CLIENT_ID
+
     subscriptions.end(state, [state.subscriptions[number] for number in client.subscription_ids], time_ns)
     del state.clients[client.client_id]
     if state.clients_by_conn_id.get(client.conn_id) is client:  # a later client may use the same conn_id (B46)
@@ -58,7 +60,11 @@ def record_closed(state: State, operation: RecordClosedConnections) -> Result:
 
 @applies(SetMark)
 def set_mark(state: State, operation: SetMark) -> Result:
-    """Flag or unflag a client that may have lost subscriptions. Old flags are evicted, so setting one renews it."""
+    """Set or clear the mark that flags a client as having possibly lost subscriptions.
+
+    Marks are kept among the closed connections, where the oldest entries are evicted. Setting a mark again therefore
+    moves it to the newest position.
+    """
     state.closed.discard(operation.mark, state.changes.closed)
     if operation.is_set:
         state.closed.add(closed_connections.split(operation.mark), state.changes.closed)
@@ -76,10 +82,14 @@ def add_moved(state: State, owners: Iterable[Client], moved: Sequence[Subscripti
         for owner in owners
         if owner.client_id not in registered or registered[owner.client_id].digest != owner.digest
     }
+    # A successor is another connection that is registered here with the client ID of a closed one.
     successors = {client_id: registered[client_id] for client_id in closed if client_id in registered}
-    registered.update(closed)  # an online subscription can only be added to its client
+
+    # An online subscription can only be added to its client, so the closed connections are registered temporarily.
+    registered.update(closed)
     for subscription in moved:
         state.add_subscription(subscription)
+
     for client_id, client in closed.items():
         subscriptions.end(state, [state.subscriptions[number] for number in client.subscription_ids], time_ns)
         if client_id not in successors:

@@ -64,6 +64,7 @@ class ClosedConnections:
             pages[number] = pages.get(number, b"") + item
             self._known.add(item)
             changed.add(number)
+
             if len(pages) > PAGES_MAX:
                 oldest = next(iter(pages))
                 self._known.difference_update(split(pages.pop(oldest)))
@@ -74,6 +75,7 @@ class ClosedConnections:
         if mark not in self._known:
             return
         self._known.remove(mark)
+        # `mark in page` is only a quick filter, because it also matches across two digests.
         number = next(number for number, page in reversed(self.pages.items()) if mark in page and mark in split(page))
         self.pages[number] = b"".join(other for other in split(self.pages[number]) if other != mark)
         if not self.pages[number]:
@@ -81,5 +83,8 @@ class ClosedConnections:
         changed.add(number)
 
     def recent(self) -> bytes:
-        """Return the newest digests for another cluster group: at most half a record, to leave room for its own."""
+        """Return the newest digests, for another cluster group to merge into its record.
+
+        They fill at most half of a record, which leaves room for the connections that it has closed itself.
+        """
         return b"".join(list(self.pages.values())[-PAGES_MAX // 2 :])

@@ -53,6 +53,7 @@ def begin_leadership(state: State, operation: BeginLeadership) -> Result:
     is_after_loss = operation.is_after_loss
     if state.progress_is_exact and not is_after_loss:
         return None
+
     last_seqs = {channel_id: channel.last_seq for channel_id, channel in state.channels_by_id.items()}
     changed = []
     for subscription in state.subscriptions.values():  # there can be many, but most are caught up and skipped early
@@ -69,6 +70,7 @@ def begin_leadership(state: State, operation: BeginLeadership) -> Result:
             subscription.maybe_sent_to = maybe_sent_to
             changed.append(subscription.subscription_id)
     state.changes.subscriptions.update(changed)
+
     for group in state.groups.values():
         last_seq = state.channels_by_id[group.channel_id].last_seq
         maybe_sent_to = min(last_seq, group.holders.last + operation.send_ahead)

@@ -24,6 +24,7 @@ KEPT_PREFIX: Final = "kept."
 
 @applies(SetExtensionState)
 def put(state: State, operation: SetExtensionState) -> Result:
+    """Set one of a channel's values. An empty value removes its key."""
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None:
         return refusals.UNKNOWN_CHANNEL
@@ -94,7 +95,10 @@ def record_of(state: State, channel_id: int) -> bytes:
 
 
 def load(state: State, channel_id: int, content: bytes) -> bool:
-    """Load a channel's stored values into `state`. Return False if it is unknown and they are not kept values."""
+    """Load a stored record, which has either a channel's values or those kept from a deleted channel.
+
+    Return False if the record is of the first kind, but its channel does not exist.
+    """
     if name := ExtensionState.FromString(content).deleted_name:
         state.kept_ids[name] = channel_id
         state.kept_records[channel_id] = content

@@ -15,7 +15,7 @@ HANDLERS: Final[dict[type, tuple[Callable[..., Result], list[str]]]] = {}
 def applies(kind: type) -> Callable[[Handler], Handler]:
     """Register the decorated function as the handler of the operations of class `kind`.
 
-    A handler takes the state and the operation. It may also take `reader`, a BlockReader, and `time_ns`, the leader's
+    A handler takes the state and the operation. It may also take `reader`, a LengthReader, and `time_ns`, the leader's
     clock when it created the entry.
     """
 

@@ -5,6 +5,9 @@ Pure, except that it reads the lengths of old messages from the backend.
 The count and size limits never remove the newest message, even if it exceeds `max_bytes` by itself. Only an Expire
 operation can remove it. Invariant: `Channel.total_bytes` is the exact size of the remaining messages, unless
 damage has hidden the sizes of removed ones. `store.machine.recounts` then restores it, and enforces the size limit.
+
+A channel's *head* caches the sizes of its oldest messages, and its *tail* holds its newest blocks in memory. A *gap* is
+a range of messages whose sizes are unreadable. A *recount* measures a channel again after a removal has met a gap.
 """
 
 from array import array
@@ -29,8 +32,10 @@ def enforce(state: State, channel: Channel, reader: LengthReader) -> None:
     excess_bytes = channel.counted_bytes - limits.max_bytes if limits.max_bytes else 0
     if (excess_count > 0 or excess_bytes > 0) and count > 1:
         first_seq = channel.first_seq + excess_count
+        # During a recount the channel's size may be too high, so the recount enforces the size limit itself.
         if channel.channel_id not in state.recounts:
             remove(state, channel, excess_count, excess_bytes, channel.last_seq - 1, reader)
+        # The count limit holds even during a recount, or if `remove` has stopped at a gap.
         if channel.first_seq < first_seq:
             remove_before(state, channel, first_seq, reader)
 
@@ -64,6 +69,7 @@ def expire(state: State, operation: Expire, reader: LengthReader) -> Result:
 def remove_before(state: State, channel: Channel, first_seq: int, reader: LengthReader) -> None:
     """Remove the messages below `first_seq`, whether or not they are readable."""
     if channel.first_seq <= channel.last_seq < first_seq:
+        # The channel becomes empty, so no sizes have to be read.
         channel.first_seq = first_seq
         state.changes.removed_bytes += channel.total_bytes
         channel.total_bytes = 0
@@ -81,10 +87,12 @@ def remove(
     """
     recount = state.recounts.get(channel.channel_id)
     if recount is not None and recount.gaps:
+        # Skip the first gap if the channel begins in it, and otherwise stop before it.
         gap = recount.gaps[0]
         if channel.first_seq in gap:
             channel.first_seq = min(gap.stop, last + 1)
         last = min(last, gap.start - 1)
+
     overhead = channel.limits.message_overhead
     bytes_before = channel.total_bytes
     while (excess_count > 0 or excess_bytes > 0) and channel.first_seq <= last:
@@ -95,6 +103,8 @@ def remove(
             state.recounts[channel.channel_id] = Recount(gap.stop, gaps=[gap])
             state.changes.recounts.add(channel.channel_id)
             break
+
+        # Remove as many of the head's messages as the stricter limit requires.
         begin = channel.first_seq - head.first_seq
         available = min(head.last_seq, last) - channel.first_seq + 1
         needed_for_bytes = _count_to_free(head.ends, begin, excess_bytes, overhead, available)
@@ -104,6 +114,8 @@ def remove(
         channel.total_bytes -= freed
         excess_count -= number
         excess_bytes -= freed + overhead * number
+
+        # Shortening the head copies it, so that waits until more than half of it describes removed messages.
         if 2 * (begin + number) > len(head.ends):
             head.first_seq = channel.first_seq
             head.ends = head.ends[begin + number :]
@@ -181,6 +193,7 @@ def extend_head(channel: Channel, seq: int, lengths: Sequence[int]) -> HeadLengt
     first_seq = channel.first_seq
     if head is None or not head.first_seq <= first_seq <= head.last_seq:
         head = channel.head = HeadLengths(first_seq, first_seq - 1, array("q", [0]))
+
     if seq <= head.last_seq + 1:
         new_lengths = lengths[head.last_seq + 1 - seq :]
         previous_total = head.ends.pop()  # `accumulate` yields it again
@@ -190,6 +203,7 @@ def extend_head(channel: Channel, seq: int, lengths: Sequence[int]) -> HeadLengt
 
 
 def _record_trim(state: State, channel: Channel) -> None:
+    """Update the tail, the unwritten changes and any recount after the channel's first sequence has risen."""
     state.tail.drop_before(channel.tail, channel.first_seq)
     state.changes.channels.add(channel.channel_id)
     state.changes.trimmed.add(channel.channel_id)

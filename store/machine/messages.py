@@ -50,6 +50,7 @@ def append(  # noqa: C901, PLR0915
     is_own = entry.is_own
     large_channel_ids: set[int] | None = None
     overfull: dict[int, Channel] = {}
+
     for operation in operations:
         channel_id = operation.channel_id
         first_seq = operation.first_seq
@@ -57,6 +58,7 @@ def append(  # noqa: C901, PLR0915
         size = operation.size
         view = blocks[offset : offset + size]
         offset += size
+
         channel = channels.get(channel_id)
         if channel is None:
             results.append(refusals.UNKNOWN_CHANNEL)
@@ -72,16 +74,21 @@ def append(  # noqa: C901, PLR0915
                 large_channel_ids = _large_channels(entry)
             keeps_view = channel_id in large_channel_ids
         data = view if keeps_view else view.tobytes()
+
+        # An entry that this process has encoded and kept in memory needs no verification.
         if not is_own and block.intact_count(data) != count:
             actual, _ = block.verify(data)
             raise InvariantError(
                 f"entry {index}, channel {channel.name}: "
                 f"block has {actual} messages, but its operation specifies {count}"
             )
+
+        # The separate messages only speed up delivery, so a channel without subscriptions does not keep them.
         split = operation.messages if channel.subscription_ids else None
         created = Block(channel_id, first_seq, count, size, data, split, index)
         results.append(created)
         tail.add(channel.tail, created)
+
         channel.last_seq += count
         channel.total_bytes += size - _HEADER_BYTES - _LENGTH_BYTES * count
         timestamp_ns = operation.last_timestamp_ns

@@ -1,6 +1,7 @@
 """Predicts which stored message sizes an operation needs, so that they can be read before it is applied. Pure.
 
-A wrong prediction costs only time: `store.machine.limits` reads any size that it lacks.
+Removing messages needs their sizes, to keep the channel's total exact. `Channel.head` caches the sizes of the oldest
+messages. A wrong prediction costs only time: `store.machine.limits` reads any size that it lacks.
 """
 
 from collections.abc import Sequence
@@ -10,11 +11,17 @@ from store.entries.operations import Append, Expire, Limits, Operation, SetLimit
 from store.machine.state import Channel, State
 
 AHEAD_BYTES: Final = 32 * 1024
-"""A full channel keeps the sizes of this much in memory, or of a sixteenth of it, beyond what an entry removes."""
+"""How many bytes of messages a full channel keeps measured, beyond those that an entry removes.
+
+For a small channel, a sixteenth of its size is enough.
+"""
 
 
 class NeededLengths(NamedTuple):
-    """The first of the messages `seqs`: at least `number` of them, and at least `size` bytes."""
+    """A request for the sizes of the messages at the start of `seqs`.
+
+    It is met once they cover both `number` messages and `size` bytes, or all of `seqs`.
+    """
 
     seqs: range
     number: int
@@ -30,7 +37,10 @@ class NeededLengths(NamedTuple):
 
 
 class Removal(NamedTuple):
-    """The number and size of the oldest messages that `channel` will lose, at least. Either can be negative."""
+    """A prediction that `channel` will lose at least its oldest `number` messages and `size` bytes.
+
+    A negative value means that the channel stays that far below its limit.
+    """
 
     channel: Channel
     number: int
@@ -40,9 +50,10 @@ class Removal(NamedTuple):
 
 
 def removals(state: State, operations: Sequence[Operation]) -> list[Removal]:  # noqa: C901, PLR0912
-    """Return what applying `operations` removes, including from channels that the same entry again would fill.
+    """Predict the removals that applying `operations` causes.
 
-    A channel with new messages is omitted if the sizes in memory are enough for that next entry too.
+    For new messages, the prediction looks one entry ahead, and assumes that the next entry adds as much again. A
+    channel is listed if it would then exceed a limit, unless the sizes in memory are enough for both entries.
     """
     channels = state.channels_by_id
     planned: list[Removal] = []
@@ -91,6 +102,7 @@ def removals(state: State, operations: Sequence[Operation]) -> list[Removal]:  #
 
 
 def _excess(channel: Channel, limits: Limits, added: int, added_bytes: int) -> Removal:
+    """Return how far the channel exceeds `limits` once it has `added` more messages, of `added_bytes` in total."""
     count = channel.count + added
     size = channel.total_bytes + added_bytes + limits.message_overhead * count
     excess_count = count - limits.max_msgs if limits.max_msgs else 0

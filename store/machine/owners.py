@@ -1,5 +1,8 @@
 """Records the owners of channels that a cluster group learns of without taking part in a move. Pure.
 
+A channel's owner, or *home*, is the cluster group that serves it. Its *ownership epoch* rises with each change of
+owner. A stored channel that turns out to have another owner is *stale*, and is not served.
+
 Owners and ownership epochs are stored in the *cluster-wide record*, a single value whose size the backend may limit.
 """
 
@@ -31,6 +34,7 @@ def size_refusal(state: State, name: str, max_bytes: int) -> str:
     """Return an error text if the cluster-wide record, limited to `max_bytes`, cannot fit channel `name`, else ""."""
     if name in state.homes or max_bytes >= AMPLE_BYTES:
         return ""
+
     # A name is counted twice, because a later move adds its epoch without this check.
     entries = (*state.homes.items(), *state.offered.items(), *state.arriving.items(), (name, ""))
     size = sum(2 * (len(channel.encode()) + ENTRY_OVERHEAD_BYTES) + len(home) for channel, home in entries)
@@ -43,6 +47,7 @@ def size_refusal(state: State, name: str, max_bytes: int) -> str:
 
 
 def assigned_epoch(highest: int) -> int:
+    """Return the epoch of an operator's assignment, given the `highest` epoch that the channel is known to have."""
     return (highest // ASSIGNMENT_STEP + 1) * ASSIGNMENT_STEP
 
 
@@ -55,7 +60,8 @@ def record(state: State, operation: RecordOwner) -> Result:
         return Refusal(f'channel "{name}" has ownership epoch {known}, which outranks {operation.epoch}')
     if name in state.arriving and not operation.ends_move:
         return Refusal(f'channel "{name}" is being moved here from group "{state.arriving[name]}"')
-    if operation.home == operation.group:
+
+    if operation.home == operation.group:  # this cluster group is the owner
         state.stale.pop(name, None)
     elif (channel := state.channels.get(name)) is not None:
         # The copy here becomes stale. It may have acknowledged messages that the owner lacks, unless the channel has
@@ -73,6 +79,7 @@ def record(state: State, operation: RecordOwner) -> Result:
 
 @applies(ConfirmRestore)
 def confirm_restore(state: State, operation: ConfirmRestore) -> Result:
+    """Record that the recovery from a backup has ended, and withdraw all offers to move a channel."""
     state.offered.clear()  # a recipient's copy may have other messages under the sequences that are assigned next
     state.is_restored = False
     state.reopened_ns = operation.time_ns

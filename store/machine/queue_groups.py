@@ -2,6 +2,9 @@
 
 When a queue member leaves, the same operation redistributes its pending messages to the remaining members. As long as a
 queue group has members, every pending message therefore has a holder (B312, B313).
+
+A *slot* is a small number that identifies a member within its queue group. `QueueGroup.holders` records the slot that
+holds each sent message, or 0 once it is acknowledged. No message up to the *floor* is pending.
 """
 
 from array import array
@@ -70,14 +73,18 @@ def leave(
         group.peak_in_flight = group.max_in_flight
         state.changes.counts.add(group.group_id)
     group.max_in_flight -= sum(member.max_in_flight for member in leaving)
+
     if len(slots) < len(group.members):
         _remove_and_redistribute(state, group, slots)
         return
+
+    # No member remains. The queue group is counted as offline even if it is removed, because `remove` subtracts it.
     group.members.clear()
     state.channels_by_id[group.channel_id].offline_groups += 1
     if is_unsubscribe or not group.durable_name:
         remove(state, group)
         return
+
     last = leaving[-1]
     group.last_member = FormerMember(
         last.client_id, last.inbox, last.ack_inbox, last.max_in_flight, last.ack_wait_s, time_ns
@@ -101,6 +108,7 @@ def remove(state: State, group: QueueGroup) -> None:
 
 @applies(SetActiveMember)
 def set_active(state: State, operation: SetActiveMember) -> Result:
+    """Make a subscription the only active member of its queue group."""
     chosen = state.subscriptions.get(operation.subscription_id)
     if chosen is None or not chosen.group_id:
         return refusals.INVALID_SUBSCRIPTION
@@ -125,6 +133,8 @@ def advance(state: State, operation: GroupProgress) -> Result:
     refusal = _check(state, group, operation)
     if refusal is not None:
         return refusal
+
+    # Record the new deliveries. Those for which the report has no slot are already acknowledged.
     holders = group.holders
     reported_slots: set[int] = set()
     if operation.sent:
@@ -134,16 +144,20 @@ def advance(state: State, operation: GroupProgress) -> Result:
         holders.append(sent)
     if operation.last_sent > holders.last:
         holders.skip(operation.last_sent)
+
+    # Record which earlier deliveries were acknowledged or reassigned.
     for seq in operation.acked:
         holders.put(seq, 0)
     for seq, slot in operation.moved:
         holders.put(seq, slot)
         reported_slots.add(slot)
     holders.advance(operation.floor)
-    reported_slots.discard(0)
+
     # The report may assign messages to queue members that have since left.
+    reported_slots.discard(0)
     if reported_slots and group.members and (departed := reported_slots.difference(group.members)):
         _remove_and_redistribute(state, group, sorted(departed))
+
     state.changes.group_progress.add(group.group_id)
     if operation.tallies or operation.lost or group.tallies:
         _update_counts(state, group, operation)
@@ -175,13 +189,17 @@ def _update_counts(state: State, group: QueueGroup, operation: GroupProgress) ->
 
 
 def _check(state: State, group: QueueGroup, operation: GroupProgress) -> Refusal | None:
+    """Return a refusal if the report contradicts the channel or the queue group's earlier progress."""
     holders = group.holders
     last_sent = max(holders.last, operation.last_sent)
     if operation.last_sent > state.channels_by_id[group.channel_id].last_seq:
         return Refusal(f"progress says {operation.last_sent} was sent, which is beyond the channel's end")
+
     reported = max(operation.floor, *operation.acked) if operation.acked else operation.floor
     if reported > last_sent:
         return Refusal(f"progress acks up to {reported}, sent is {last_sent}")
+
+    # The new deliveries must directly follow the known ones. `sent` has two bytes for each.
     if operation.sent:
         known = max(holders.last, operation.floor)
         end = operation.first + len(operation.sent) // 2 - 1
@@ -201,11 +219,14 @@ def _remove_and_redistribute(state: State, group: QueueGroup, slots: Sequence[in
         for slot in slots:
             group.members.pop(slot, None)
         return
+
     if len(slots) == 1:  # fast path: the same result without building a list of sequences
         group.members.pop(slots[0], None)
         if group.holders.redistribute(slots[0], group.members):
             state.changes.group_progress.add(group.group_id)
         return
+
+    # A member can inherit messages and then leave too, so the new holders are stored only at the end.
     held = group.holders.held_by(slots)
     distributed: defaultdict[int, list[int]] = defaultdict(list)
     for slot in slots:

@@ -28,7 +28,8 @@ Digests = dict[int, bytearray]
 
 
 def extend(ranges: bytearray, first_seq: int, messages: Sequence[bytes]) -> None:
-    """Add consecutive messages. This changes only the last of the earlier ranges."""
+    """Add the digests of consecutive messages to `ranges`. Of the existing ranges, only the last can change."""
+    # A message begins a range with a chance of its size divided by RANGE_BYTES.
     starts = [seq for seq, one in enumerate(messages, first_seq) if seq * _SCATTER % RANGE_BYTES < len(one)]
     boundaries = sorted({first_seq, *starts, first_seq + len(messages)})
     for start, stop in pairwise(boundaries):

@@ -3,6 +3,10 @@
 A slow subscriber reads a block in several steps. The last block read for each channel is therefore cached, split into
 messages, and all readers at that place share it. When a reader at another place replaces it, the block stays cached for
 the cursor that read it. The cache is limited in bytes and evicts the least recently used block.
+
+A *block* is an encoded run of consecutive messages. A *load* is a read from the backend on another thread: the call
+that needs it raises NotLoadedError, and is repeated when it is done. A *lost* message has a sequence but no content,
+and is skipped.
 """
 
 from bisect import bisect_left
@@ -73,7 +77,7 @@ class ReadCursor:
 
 @dataclass(slots=True)
 class _CachedBlock:
-    """A cached block."""
+    """A block in the read cache, split into its messages."""
 
     first_seq: int
     messages: list[bytes]
@@ -93,7 +97,7 @@ class BlockSource(Protocol):
 
 
 class LengthReader(Protocol):
-    """Reads message sizes for applying entries. Reads block instead of running in the background."""
+    """Reads the message sizes that applying an entry needs. It waits for the backend instead of starting a load."""
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
         """Return the first sequence and the byte lengths of some consecutive messages that include `seq`.
@@ -152,6 +156,7 @@ class ChannelReader:
         assert max_count > 0
         first = max(seq, channel.first_seq)
         last = min(channel.last_seq, first + max_count - 1)
+
         # A subscriber with a small window works through a backlog by reading the same block many times.
         key = cursor if cursor is not None and cursor in self._cache else channel.channel_id
         cached = self._cache.get(key)
@@ -163,6 +168,7 @@ class ChannelReader:
             if has_all and cached.size <= max_bytes and not is_lost(split[start]):
                 self._cache.move_to_end(key)
                 return first, split[start:end]
+
         # Subscribers that are caught up ask for one recent block, which the leader still has as separate messages.
         recent = channel.tail.find(first)
         if recent is not None and recent.messages is not None and recent.size <= max_bytes:
@@ -194,6 +200,8 @@ class ChannelReader:
                 if cursor is not None:
                     cursor.cancel()  # the caller does not learn of the load, so it would never release it
                 break
+
+            # The result must be consecutive, so lost messages can be skipped only before its first message.
             if lost:
                 if messages:
                     break
@@ -201,6 +209,7 @@ class ChannelReader:
                 first = position
                 last = min(channel.last_seq, position + max_count - 1)
                 continue
+
             size = sum(map(len, taken))
             if size > max_bytes:
                 fitting = sum(1 for end in accumulate(map(len, taken)) if end <= max_bytes)
@@ -237,6 +246,7 @@ class ChannelReader:
                 f"cannot read the timestamp of {channel.name}:{seq}: "
                 f"the channel has sequences {channel.first_seq} to {channel.last_seq}"
             )
+
         try:
             first_seq, messages = self._split_at(channel, seq, 0, None)
         except GapError as gap:
@@ -297,11 +307,14 @@ class ChannelReader:
     def stored_block(
         self, channel: Channel, seq: int, size: int, cursor: ReadCursor | None = None
     ) -> tuple[int, bytes]:
-        """Read as a `BlockSource` does, and record any damage. The caller wants about `size` bytes from `seq`."""
+        """Return the first sequence and the bytes of the backend's block that contains `seq`, and record any damage.
+
+        `size` is about how many bytes the caller wants from `seq` on, which determines how much a load reads.
+        """
         try:
             return self._fetch(channel, seq, size, cursor)
         except (GapError, NotLoadedError, UnreadableError):
-            raise
+            raise  # skippable messages, an unfinished load and an unreachable database are not damage
         except StoreError:
             self.note_unreadable(channel.channel_id, seq)
             raise
@@ -322,6 +335,7 @@ class ChannelReader:
         for channel_id, seq in list(self.unreadable.items()):
             if channel_id not in channels or seq < channels[channel_id].first_seq:
                 del self.unreadable[channel_id]
+
         for channel_id in list(self.unreadable):
             try:
                 with suppress(GapError):
@@ -329,12 +343,14 @@ class ChannelReader:
             except NotLoadedError as missing:
                 return missing.load
             except StoreError:
+                # Move the channel to the end, so that the next call tries the others first.
                 self.unreadable[channel_id] = self.unreadable.pop(channel_id)
                 break
             del self.unreadable[channel_id]
         return None
 
     def _add_to_cache(self, channel_id: int, split: _CachedBlock) -> None:
+        """Cache `split` as the block that was last read in its channel, and evict what no longer fits."""
         replaced = self._cache.pop(channel_id, None)
         if replaced is not None:
             owner = replaced.read_by

@@ -22,18 +22,23 @@ STEP_BLOCKS: Final = 128
 def step(state: State, channel: Channel, reader: LengthReader, measurer: LengthReader) -> bool:
     """Advance the channel's recount, and return whether a further step has messages to measure.
 
-    `measurer` reads those messages' sizes. If it raises NotLoadedError, the step can be repeated.
+    `measurer` reads those messages' sizes. If it raises NotLoadedError, the step can be repeated. `reader` waits for
+    the disk, and is used for removals and to retry the first *gap*, a range of messages whose sizes were unreadable.
     """
     channel_id = channel.channel_id
     gaps = state.recounts[channel_id].gaps
     if gaps and _is_readable(channel, gaps[0].start, reader):
+        # The gap has become readable, so measure the channel from its start.
         state.recounts[channel_id] = Recount(channel.first_seq)
     _measure(channel, state.recounts[channel_id], measurer)
+
+    # Enforce the size limit. The recount is looked up each time, because a removal that meets damage replaces it.
     while channel.limits.max_bytes and channel.count > 1:
         excess_bytes = _least_counted_bytes(channel, state.recounts[channel_id]) - channel.limits.max_bytes
         if excess_bytes <= 0:
             break
         limits.remove(state, channel, 0, excess_bytes, channel.last_seq - 1, reader)
+
     recount = state.recounts[channel_id]
     if recount.next_seq > channel.last_seq and not recount.gaps:
         channel.total_bytes = recount.measured_bytes
@@ -52,6 +57,7 @@ def _is_readable(channel: Channel, seq: int, reader: LengthReader) -> bool:
 
 
 def _measure(channel: Channel, recount: Recount, reader: LengthReader) -> None:
+    """Add the sizes of the next messages to `recount`, up to the limits of one step, and record unreadable ones."""
     enough_bytes = recount.measured_bytes + STEP_BYTES
     for _ in range(STEP_BLOCKS):
         seq = recount.next_seq
@@ -69,5 +75,6 @@ def _measure(channel: Channel, recount: Recount, reader: LengthReader) -> None:
 
 
 def _least_counted_bytes(channel: Channel, recount: Recount) -> int:
+    """Return a lower bound on the size that `max_bytes` limits, which counts only the measured messages."""
     count = recount.next_seq - channel.first_seq - sum(map(len, recount.gaps))
     return recount.measured_bytes + channel.limits.message_overhead * count

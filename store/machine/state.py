@@ -1,7 +1,8 @@
 """The replicated state in memory, and the results of operations. Only the handlers in `store.machine` change it.
 
 Fields marked "Not persisted" and the lookup indexes of `State` are rebuilt from the stored records when the state is
-loaded. A *restore* replaces the state with that of a backup.
+loaded. A *restore* replaces the state with that of a backup. *The original* is the NATS Streaming server written in Go,
+whose data can be imported.
 """
 
 from array import array
@@ -75,7 +76,10 @@ class Recount:
     """The retained messages below `next_seq` whose sizes are unreadable, in ascending order."""
 
     def forget_before(self, first_seq: int) -> None:
-        """Follow a removal, whose readable messages the caller has subtracted from `measured_bytes`."""
+        """Forget the messages below `first_seq`, which have been removed.
+
+        The caller has already subtracted the sizes of the readable ones from `measured_bytes`.
+        """
         self.gaps = [range(max(gap.start, first_seq), gap.stop) for gap in self.gaps if gap.stop > first_seq]
         if first_seq >= self.next_seq:
             self.next_seq = first_seq
@@ -125,7 +129,10 @@ class Channel:
 
     @property
     def stored_end(self) -> int:
-        """The sequence after the messages that only the backend has. It can be below `first_seq`."""
+        """The sequence at which the blocks in memory begin. Older messages must be read from the backend.
+
+        It can be below `first_seq`, if the oldest block in memory is partly removed.
+        """
         recent = self.tail.oldest()
         return self.last_seq + 1 if recent is None else recent.first_seq
 
@@ -175,6 +182,7 @@ class Subscription:
     last_sent: int
     """The highest sequence that is known to have been sent to the subscriber."""
     floor: int
+    """The ack floor: no message up to this sequence is pending."""
     acked: Ranges
     """The sequences above the ack floor that were acknowledged out of order."""
     maybe_sent_to: int = 0
@@ -182,6 +190,7 @@ class Subscription:
     group_id: int = 0
     """The ID of the subscription's queue group, or 0 if it is not in a queue group."""
     slot: int = 0
+    """The number that identifies a queue member in `QueueGroup.holders`. 0 for any other subscription."""
     offline_since_ns: int = 0
     """The time of the log entry that closed the durable, in Unix nanoseconds. 0 if online or not recorded."""
     lost: int = 0
@@ -286,7 +295,10 @@ class ClientSubjects:
 
 
 class Splice(NamedTuple):
-    """The block `data` that an incomplete store has copied, or without `data`, the deletion of the messages `seqs`."""
+    """A change to the stored messages of a store that is copying them from the leader.
+
+    It inserts the block `data` at the sequences `seqs`. If `data` is empty, it deletes those messages instead.
+    """
 
     channel_id: int
     seqs: range
@@ -414,7 +426,10 @@ class State:
     is_restored: bool = False
     """True after a restore. Only partitioned servers reset it, once they have closed the backup's connections."""
     restored_ns: int = 0
-    """A timestamp that all messages published since the last restore exceed, normally the backup's newest, or 0."""
+    """All messages published since the last restore have a later timestamp than this. 0 if there was no restore.
+
+    It is normally the timestamp of the backup's newest message.
+    """
     reopened_ns: int = 0
     """When recovery from the last restore ended, or 0. Connections older than that may have lost subscriptions."""
     restored_clients: int = 0

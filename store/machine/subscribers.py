@@ -53,7 +53,10 @@ def _encode_clients(clients: Iterable[Client]) -> bytes:
 
 
 def decode_view(view: bytes) -> tuple[bytes, Iterator[Client]]:
-    """Decode a cluster group's connections into (joined hashes of closed ones, clients). Raises DecodeError."""
+    """Decode the result of `encode_view`. Raises DecodeError.
+
+    Return the concatenated digests of the closed connections, and the registered clients.
+    """
     content = pb.ClientView.FromString(view)
     return content.closed, (decode_client(0, record) for record in content.clients)
 

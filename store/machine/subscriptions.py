@@ -1,4 +1,8 @@
-"""Creates, resumes, closes and removes subscriptions (B280 to B291, B350), and records their progress. Pure."""
+"""Creates, resumes, closes and removes subscriptions (B280 to B291, B350), and records their progress. Pure.
+
+A *plain* subscription is one that is not in a queue group. Its *progress* is the last sequence sent, the *floor* up to
+which no message is pending, and the ranges above the floor that were acknowledged out of order.
+"""
 
 from collections.abc import Iterable, Sequence
 
@@ -90,9 +94,11 @@ def _remove(state: State, subscriptions: Sequence[Subscription], *, is_unsubscri
             del state.durables[subscription.client_id, subscription.channel_id, subscription.durable_name]
         del channels[subscription.channel_id].subscription_ids[subscription_id]
         del existing[subscription_id]
+
     state.changes.removed += subscriptions
     state.changes.subscriptions.update([removed.subscription_id for removed in subscriptions])
     state.changes.progress.update([removed.subscription_id for removed in subscriptions if not removed.queue_group])
+
     for group_id, leaving in members.items():
         queue_groups.leave(state, state.groups[group_id], leaving, is_unsubscribe=is_unsubscribe, time_ns=time_ns)
 
@@ -107,6 +113,7 @@ def _create(state: State, channel: Channel, operation: Subscribe) -> Result:
         return refusals.DUPLICATE_DURABLE
     if operation.last_sent > channel.last_seq:
         return Refusal(f"subscription starts behind {operation.last_sent}, the channel ends with {channel.last_seq}")
+
     subscription = Subscription(
         subscription_id=operation.subscription_id,
         channel_id=operation.channel_id,
@@ -127,10 +134,12 @@ def _create(state: State, channel: Channel, operation: Subscribe) -> Result:
         group = queue_groups.find_or_create(state, channel, subscription, operation.last_sent)
         if queue_groups.is_full(group):
             return refusals.TOO_MANY_SUBSCRIPTIONS
+        # A queue member's progress is recorded in its queue group.
         subscription.last_sent = subscription.floor = subscription.maybe_sent_to = 0
         queue_groups.assign_slot(state, group, subscription)
     else:
         state.changes.progress.add(subscription.subscription_id)
+
     state.add_subscription(subscription)
     state.changes.subscriptions.add(subscription.subscription_id)
     state.next_subscription_id = subscription.subscription_id + 1
@@ -145,6 +154,7 @@ def _resume(state: State, subscription: Subscription, operation: Subscribe) -> R
         return Refusal(f"subscription id {operation.subscription_id} belongs to another subscription")
     if subscription.is_online:
         return refusals.DUPLICATE_DURABLE
+
     subscription.inbox = operation.inbox
     subscription.ack_inbox = operation.ack_inbox
     subscription.max_in_flight = operation.max_in_flight
@@ -175,6 +185,7 @@ def advance(state: State, operation: Progress) -> Result:
         return Refusal(f"progress says {operation.last_sent} was sent, which is beyond the channel's end")
     if not _is_ascending(operation.acked):
         return Refusal(f"progress acks ranges that are not ascending: {operation.acked}")
+
     floor = max(subscription.floor, operation.floor)
     acked = subscription.acked
     for first, last in operation.acked:
@@ -182,6 +193,7 @@ def advance(state: State, operation: Progress) -> Result:
             acked.add(max(first, floor + 1), last)
     subscription.floor = acked.advance_floor(floor)
     subscription.last_sent = last_sent
+
     state.changes.progress.add(subscription.subscription_id)
     if operation.tallies or operation.lost or subscription.tallies:
         _update_counts(state, subscription, operation)

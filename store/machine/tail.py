@@ -78,6 +78,8 @@ class ChannelTail:
         begin = self._start
         self._start = min(begin + number, len(self.blocks))
         removed = self.blocks[begin : self._start]
+
+        # Deleting from the front moves the whole list, so that waits until most of it is placeholders.
         if self._start >= COMPACT_MIN and self._start * 2 > len(self.blocks):
             del self.blocks[: self._start]
             self._start = 0
@@ -122,15 +124,19 @@ class Tail:
         self.used_bytes = 0
         self._blocks: OrderedDict[Block, ChannelTail] = OrderedDict()
         self._split: deque[Block] = deque()
+        """The blocks that also have their separate `messages`, oldest first."""
         self._split_bytes = 0
 
     def add(self, tail: ChannelTail, block: Block) -> None:
+        """Cache `block` as the newest one of the channel that `tail` belongs to."""
         self._blocks[block] = tail
         tail.blocks.append(block)
         size = block.size + BLOCK_OVERHEAD_BYTES
         self.used_bytes += size
         if block.messages is None:
             return
+
+        # Only the newest blocks keep their separate messages, which are a second copy of the data.
         self._split.append(block)
         self._split_bytes += size
         while self._split_bytes > SPLIT_MAX_BYTES:
@@ -165,6 +171,7 @@ class Tail:
         while self.used_bytes > self.max_bytes or len(self._blocks) > TAIL_MAX_BLOCKS:
             block, tail = self._blocks.popitem(last=False)
             if block.index > durable_index:
+                # The backend does not have this block yet, nor any later one. Put it back.
                 self._blocks[block] = tail
                 self._blocks.move_to_end(block, last=False)
                 return

@@ -1,1 +1,1 @@
-"""The interface that every storage backend implements, and the thread that commits its transactions."""
+"""The interface that every storage backend implements, and the threads that write to a backend and read from it."""

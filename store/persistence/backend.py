@@ -114,6 +114,7 @@ class Backend(BlockSource, LengthReader, Protocol):
         """Verify and load a snapshot received from another node, so that it can be installed.
 
         `key` holds the encryption keys for the snapshot, from that node's `copy_key`. Takes ownership of `directory`.
+        With `may_mend`, a file store accepts a snapshot with damaged messages, and keeps its own copies of them.
         Blocks, and may be called from any thread. Raises StoreError.
         """
 

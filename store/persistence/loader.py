@@ -5,6 +5,9 @@ caller repeats the read when that load has finished, and then gets the result or
 
 Most callers do so at once. A subscriber first waits to be scheduled, and there can be thousands, so its cursor takes a
 *ticket*. Tickets are granted in order of arrival when the memory has room, and then hold their load until it is used.
+
+A reader is *sequential* if it continues where its last load ended. It is *overtaken* if a channel's limit has removed
+the messages of its last load before it could use them. `LoadUse` ranks the loads for eviction.
 """
 
 from bisect import bisect_right
@@ -33,10 +36,13 @@ KEPT_MAX_BYTES: Final = scaled(16 * 1024 * 1024, at_least=2 * 1024 * 1024)
 """The memory for loads. One ticket is granted even if its message is larger."""
 
 RUNNING_MAX: Final = scaled(64, at_least=8)
-"""The most tickets whose loads are unfinished. Each can turn out to be a message of the maximum size."""
+"""The maximum number of tickets with running loads. Each load may turn out to hold a message of the maximum size."""
 
 REQUESTED_MAX: Final = 4
-"""The number of the latest requests whose loads outlive their eviction. The console polls, and so holds no load."""
+"""How many of the latest loads without a ticket stay available even after they have been evicted.
+
+The web console polls for its result, so nothing else refers to its load in the meantime.
+"""
 
 OVERHEAD_BYTES: Final = 1024
 BLOCK_OVERHEAD_BYTES: Final = 128
@@ -79,7 +85,10 @@ class SlowReader(Protocol):
 
 @dataclass(slots=True, eq=False)
 class _Ticket:
-    """The place of some subscribers in the queue for memory, and then their hold on a load. It implements `Ticket`."""
+    """A request for a load, shared by the cursors that want the same message. It implements `Ticket`.
+
+    It first waits in the queue for memory. Once granted, it keeps its load in memory until all `holders` release it.
+    """
 
     channel: Channel
     seq: int
@@ -103,7 +112,8 @@ class _Ticket:
 class Loader:
     """Runs the queries of `reader` on threads and keeps the results. `post` runs a function on the store's thread.
 
-    `on_unreadable` is called for a block that is damaged or removed, even if its reader does not return for the error.
+    `on_unreadable` receives the channel ID and sequence of a block that a load has found damaged or removed. It is
+    called even if the read is never repeated.
     """
 
     def __init__(
@@ -113,8 +123,10 @@ class Loader:
         self._post = post
         self._on_unreadable = on_unreadable
         self._loads: WeakValueDictionary[tuple[object, ...], QueryLoad] = WeakValueDictionary()
+        """Every load that something still refers to, by its channel ID and the key of its query."""
         self._memory = LoadMemory(KEPT_MAX_BYTES)
         self._queued: OrderedDict[_Ticket, None] = OrderedDict()
+        """The tickets that have not been granted, in the order in which they will be."""
         self._unfinished: dict[tuple[int, int], _Ticket] = {}
         """The queued tickets and those whose loads are running, by channel ID and sequence."""
         self._requested: deque[QueryLoad] = deque(maxlen=REQUESTED_MAX)
@@ -125,10 +137,16 @@ class Loader:
     # ---- blocks
 
     def block_at(self, channel: Channel, seq: int, size: int, cursor: ReadCursor | None = None) -> tuple[int, bytes]:
-        """Return the first sequence and the bytes of the block that contains `seq`. The caller wants `size` bytes."""
+        """Return the first sequence and the bytes of the block that contains `seq`, or raise NotLoadedError.
+
+        `size` is about how many bytes the caller wants from `seq` on. It is 0 for a lookup, such as of a timestamp.
+        """
+        # Prefer a load that the cursor holds to one that another reader has started.
         held = cast("list[_Ticket]", cursor.tickets) if cursor else ()
         loads = (one.load for one in held if one.load and (seq == one.load.seq or seq in one.load.seqs))
         load = next(loads, None) or self._shared_load(channel.channel_id, seq)
+
+        # Without a usable load, the backend may still be able to return the block without waiting.
         has_failed = load is not None and load.result is not None and not load.seqs
         loaded = self._reader.cached_block(channel, seq) if load is None or has_failed else None
         if loaded is None:
@@ -147,6 +165,7 @@ class Loader:
         return loaded
 
     def _shared_load(self, channel_id: int, seq: int) -> QueryLoad | None:
+        """Return a finished load that contains `seq`, or else one that was started for it, by any reader."""
         return self._memory.find(channel_id, seq) or self._find(channel_id, ("block", seq))
 
     def _record_use(self, channel: Channel, load: QueryLoad, *, is_sequential: bool) -> None:
@@ -158,6 +177,7 @@ class Loader:
             if load.seqs.stop < channel.stored_end:
                 self._read_ahead(load)
         elif load.is_unused and load.use is LoadUse.CURRENT:
+            # The load has only served a lookup, so no reader is working through it.
             self._memory.put(load, LoadUse.PASSED, monotonic())
 
     def _mark_passed(self, channel_id: int, seq: int) -> None:
@@ -199,6 +219,7 @@ class Loader:
         """Start the load that follows `load`, if that takes no memory that an active or waiting reader needs."""
         following = self._find(load.channel_id, ("block", load.seqs.stop))
         if following is not None and following.use is LoadUse.AHEAD:
+            # Renew it, so that it does not count as idle while its reader is still in the previous load.
             self._memory.put(following, LoadUse.AHEAD, monotonic())
         if following is not None:
             load.ahead_bytes = 0
@@ -209,6 +230,7 @@ class Loader:
                 self._reserve(self._load_blocks(load.channel_id, load.seqs.stop, max_bytes, LoadUse.AHEAD))
 
     def _load_blocks(self, channel_id: int, seq: int, max_bytes: int, use: LoadUse) -> QueryLoad:
+        """Start loading about `max_bytes` of blocks from `seq`. `use` is the load's rank once it has finished."""
         max_bytes = max(max_bytes, self._reader.first_read_bytes)
         query = partial(self._reader.blocks_from, channel_id, seq, max_bytes)
         load = self._load(channel_id, ("block", seq), query, use)
@@ -219,6 +241,7 @@ class Loader:
         return load
 
     def _reserve(self, load: QueryLoad) -> None:
+        """Protect `load` from eviction, and evict others if the memory is now over its limit."""
         self._memory.put(load, LoadUse.BUSY, monotonic())
         self._memory.make_room(0)
 
@@ -229,6 +252,8 @@ class Loader:
         last = cast("_Ticket", cursor.tickets[-1]) if cursor.tickets else None
         if last is not None and not last.is_done:
             return last
+
+        # If the cursor is now beyond its last ticket's message without having read it, it counts as overtaken.
         is_overtaken = last is not None and cursor.next_seq <= last.seq < seq
         size = self._next_load_bytes(size, cursor.load_bytes, is_next=seq == cursor.next_seq, is_overtaken=is_overtaken)
 
@@ -253,6 +278,7 @@ class Loader:
             return
         self._is_granting = True
         try:
+            # The unfinished tickets that are not queued are those whose loads are running.
             while self._queued and len(self._unfinished) - len(self._queued) < RUNNING_MAX:
                 ticket = next(iter(self._queued))
                 channel_id = ticket.channel.channel_id
@@ -260,6 +286,7 @@ class Loader:
                 if seq >= ticket.channel.stored_end:  # a limit has removed all the messages that need a load
                     self._finish_ticket(ticket)
                     continue
+
                 load = self._shared_load(channel_id, seq)
                 if load is None:
                     size = _estimate(max(ticket.max_bytes, self._reader.first_read_bytes))
@@ -270,6 +297,7 @@ class Loader:
                 # If no load is busy, waiting would free nothing, so even a ticket that is too large is granted.
                 if size and self._memory.is_busy and not self._memory.has_room(size, LoadUse.CURRENT):
                     return
+
                 del self._queued[ticket]
                 if load is None:
                     load = self._load_blocks(channel_id, seq, ticket.max_bytes, LoadUse.CURRENT)
@@ -289,6 +317,7 @@ class Loader:
         self._grant()
 
     def _release(self, ticket: _Ticket) -> None:
+        """End one cursor's hold on `ticket`. If its load is still running, `_finish_ticket` releases that later."""
         ticket.holders -= 1
         if not ticket.holders and ticket in self._queued:
             self._finish_ticket(ticket)
@@ -297,6 +326,7 @@ class Loader:
             self._grant()
 
     def _release_if_unheld(self, ticket: _Ticket) -> None:
+        """Give up the ticket's hold on its load, unless a cursor still holds the ticket."""
         if not ticket.holders and (load := ticket.load) is not None:
             ticket.load = None
             load.holders -= 1
@@ -315,7 +345,10 @@ class Loader:
         return self.result(channel_id, ("time", time_ns), query)
 
     def result(self, channel_id: int, key: tuple[str, int], query: Callable[[], T]) -> T:
-        """Return the result of `query`, which `key` identifies within its channel. Raises NotLoadedError first."""
+        """Return the result of `query`, which `key` identifies within its channel.
+
+        The first call starts the query. It and all further calls raise NotLoadedError until the query has finished.
+        """
         if (load := self._find(channel_id, key)) is None:
             load = self._load(channel_id, key, query, LoadUse.CURRENT)
             self._requested.append(load)
@@ -324,6 +357,7 @@ class Loader:
         return cast("T", _result_of(load))
 
     def forget_errors(self) -> None:
+        """Expire the cached errors about damaged blocks, so that the next reads try those blocks again."""
         for load in self._loads.values():
             if isinstance(load.result, DamagedBlockError):
                 load.valid_until_s = -inf
@@ -348,6 +382,7 @@ class Loader:
             threads.close()
 
     def _find(self, channel_id: int, key: tuple[str, int]) -> QueryLoad | None:
+        """Return the load of the query `key`, running or finished, unless its result has expired."""
         for name in ((channel_id, *key), (channel_id,)):  # after one failed query, the channel's others fail at once
             load = self._loads.get(name)
             if load is not None and load.valid_until_s >= monotonic():
@@ -360,10 +395,11 @@ class Loader:
         return load
 
     def _run(self, load: QueryLoad, query: Callable[[], object], done: Callable[[Any], None]) -> None:
+        """Run `query` on a loader thread, and pass its result or its error to the store's thread."""
         try:
             result = query()
         except Exception as error:  # noqa: BLE001  the repeated read raises it
-            # Their frames would keep a read transaction open, so that LMDB could not reuse pages.
+            # The frames in the tracebacks would keep a read transaction open, so that LMDB could not reuse pages.
             error.__cause__ = error.__context__ = None
             result = error.with_traceback(None)
         with suppress(RuntimeError):  # the owner's loop is closed
@@ -382,10 +418,13 @@ class Loader:
             load.seqs = result.seqs
         else:
             load.valid_until_s = monotonic() + VALID_S
+
         if isinstance(result, UnreadableError):
+            # Under this key, `_find` returns the error for the channel's other queries too.
             self._loads[load.channel_id,] = load
         if isinstance(result, DamagedBlockError) and load.seq:
             self._on_unreadable(load.channel_id, load.seq)
+
         self._memory.make_room(load.size)
         self._memory.put(load, use, monotonic())
         self._grant()

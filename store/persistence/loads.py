@@ -1,4 +1,7 @@
-"""Keeps the results of background reads within the memory budget, and decides which of them are evicted. Pure."""
+"""Keeps the results of background reads within the memory budget, and decides which of them are evicted. Pure.
+
+A *load* is one such read, usually of consecutive blocks of a channel's messages. `store.persistence.loader` runs them.
+"""
 
 from bisect import bisect_right, insort
 from collections import OrderedDict
@@ -9,6 +12,7 @@ from math import inf
 from typing import Any, Final
 
 OVERLAPS_MAX: Final = 4
+"""How many loads a lookup examines. Loads can overlap, so the nearest one need not be the one with the message."""
 
 IDLE_S: Final = 1.0
 """The time after which a load that nobody has used counts as passed."""
@@ -20,6 +24,7 @@ class LoadUse(IntEnum):
     PASSED = 0
     """Its reader has moved on or is idle. Another reader may still use it."""
     AHEAD = 1
+    """It was read ahead, and its reader has not reached it yet."""
     CURRENT = 2
     """A reader is working through it."""
     BUSY = 3
@@ -44,9 +49,10 @@ class QueryLoad:
     is_unused: bool = True
     """Whether no reader has taken messages from it yet. Looking up a timestamp does not count."""
     use: LoadUse | None = None
-    """None if the load is not counted. Its result then lives only as long as its reader refers to it."""
+    """Its rank for eviction, or None if `LoadMemory` does not count it. It then lives only while it is referred to."""
     used_s: float = 0.0
     holders: int = 0
+    """The number of subscribers' tickets that protect the load from eviction."""
     valid_until_s: float = inf
     waiters: list[Callable[[], object]] = field(default_factory=list)
 
@@ -63,6 +69,7 @@ class LoadMemory:
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
         self._loads: list[OrderedDict[QueryLoad, None]] = [OrderedDict() for _ in LoadUse]
+        """The loads of each `LoadUse`, the least recently used first. `_bytes` has their total sizes."""
         self._bytes = [0 for _ in LoadUse]
         self._by_position: list[QueryLoad] = []
         """The loads that have messages, ordered by channel and first sequence."""
@@ -119,7 +126,10 @@ class LoadMemory:
         return bool(self._loads[LoadUse.BUSY])
 
     def share_bytes(self, waiting: int, now_s: float) -> int:
-        """Return the size of a load at which the active readers, and `waiting` others, do not evict each other."""
+        """Return how large each reader's load may be, so that the readers do not evict each other's loads.
+
+        `waiting` is the number of readers that are queued for memory. Idle loads are first marked as passed.
+        """
         for loads in (self._loads[LoadUse.AHEAD], self._loads[LoadUse.CURRENT]):
             while loads and (oldest := next(iter(loads))).used_s < now_s - IDLE_S:
                 self.put(oldest, LoadUse.PASSED, now_s)

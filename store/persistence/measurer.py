@@ -1,7 +1,8 @@
 """Reads the sizes of a file store's oldest messages before a removal needs them, without waiting for the disk (O971).
 
 The sizes go into `Channel.head`, where applying an entry finds them. Those in the page cache are read at once, and
-others by a load. Entries have their own threads, so that no publish waits behind a replay or a purge.
+others by a *load*, which is a read on another thread. *Urgent* loads, such as those for the entry that is applied next,
+have their own threads, so that no publish waits behind a replay or a purge.
 """
 
 from collections.abc import Sequence
@@ -19,8 +20,11 @@ from store.persistence.loader import Loader
 ENTRY_THREADS: Final = 4
 
 LOAD_AHEAD_BYTES: Final = 256 * 1024
-"""A load that no entry waits for measures this much of a full channel, or an eighth of it. With small blocks, shorter
-loads cost more read operations and thread switches."""
+"""How many bytes of a full channel's messages a load measures if no entry is waiting for it.
+
+For a small channel, it is an eighth of its size. With small blocks, shorter loads would cost more read operations and
+thread switches.
+"""
 
 CACHED_READS_MAX: Final = 2
 """After this many reads from the page cache, a thread continues, because the event loop has other work."""
@@ -31,10 +35,10 @@ class SizeReader(Protocol):
     """Reads the sizes of consecutive messages from the start of `need`. `LmdbBackend` implements it."""
 
     def cached_lengths(self, channel_id: int, need: NeededLengths) -> Sequence[int]:
-        """Return some that can be read without waiting for the disk, possibly none."""
+        """Return some of the needed sizes, as far as they can be read without waiting for the disk. May be empty."""
 
     def lengths(self, channel_id: int, need: NeededLengths) -> Sequence[int]:
-        """Return all that are needed, or those before a damaged block. Blocks; thread-safe."""
+        """Return all the needed sizes, or those before a damaged block. It waits for the disk, and is thread-safe."""
 
 
 class Measurer:
@@ -53,7 +57,10 @@ class Measurer:
         """The sequence at which a load found nothing, by channel ID. The removal itself handles that damage."""
 
     def prepare(self, operations: Sequence[Operation], *, is_urgent: bool) -> MessageLoad | None:
-        """Return None if `operations` can be applied without waiting for the disk."""
+        """Read the sizes of the messages that `operations` will remove.
+
+        Return a load to wait for, or None if the operations can be applied without waiting for the disk.
+        """
         awaited = None
         for channel, number, size, added in removals(self._state, operations):
             if added:
@@ -64,15 +71,18 @@ class Measurer:
                 load_bytes = min(LOAD_AHEAD_BYTES, channel.total_bytes // 8) if is_ready else 0
                 if self.measure(channel, ahead, ahead_bytes, is_urgent=is_urgent, load_bytes=load_bytes) is None:
                     continue
+
+            # The operations wait only if sizes are missing that they need themselves.
             awaited = self.measure(channel, number, size, is_urgent=is_urgent) or awaited
         return awaited
 
     def measure(
         self, channel: Channel, number: int, size: int, *, is_urgent: bool, load_bytes: int = 0
     ) -> MessageLoad | None:
-        """Return None if the sizes of the oldest `number` messages and `size` bytes are in memory, or unreadable.
+        """Read the sizes of the channel's oldest messages, until they cover `number` messages and `size` bytes.
 
-        If that takes a new load, it measures at least `load_bytes`.
+        Return a load to wait for, or None if the sizes are in memory or unreadable. A new load measures at least
+        `load_bytes` of messages.
         """
         channel_id = channel.channel_id
         key = channel_id, is_urgent
@@ -105,6 +115,7 @@ class Measurer:
         need: NeededLengths,
         result: tuple[int, Sequence[int]] | Exception,
     ) -> None:
+        """Cache the sizes that a load has read, or record where it found none, so that it is not repeated."""
         del self._loads[key]
         if isinstance(result, Exception) or not result[1]:
             self._unreadable[channel.channel_id] = need.seqs.start
@@ -112,7 +123,10 @@ class Measurer:
             limits.extend_head(channel, *result)
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
-        """Read as a `LengthReader` does, for a recount, but raise NotLoadedError instead of waiting for the disk."""
+        """Return `seq` and the sizes of some messages from there on, for measuring a damaged channel again.
+
+        Unlike the backend's method, this raises NotLoadedError instead of waiting for the disk.
+        """
         seqs = range(seq, self._state.channels_by_id[channel_id].stored_end)
         query = partial(self._reader.lengths, channel_id, NeededLengths(seqs, 0, recounts.STEP_BYTES))
         cached = self._reader.cached_lengths(channel_id, NeededLengths(seqs, 1, 0))

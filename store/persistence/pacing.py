@@ -16,7 +16,10 @@ SAVED_MAX_S: Final = 30.0
 """How long unused operations are saved. They let a quiet server write an occasional change promptly."""
 
 ENTRIES_PER_OPERATION: Final = 32
-"""With this many entries for each of its operations, a transaction costs little beside the journal's writes."""
+"""A postponement ends after this many entries for each disk operation of the last transaction.
+
+The next transaction then costs little compared with writing those entries to the journal.
+"""
 
 ENTRIES_MAX: Final = min(4096, WRITE_DUE_BLOCKS)
 """The most entries that are postponed. They stay in memory, and are applied again after a crash."""
@@ -26,7 +29,10 @@ FREED_MIN_BYTES: Final = 1024 * 1024
 
 
 class WriteBudget:
-    """A token bucket of disk operations, and the amount of changes that justifies a transaction in spite of it."""
+    """A token bucket that limits the rate of disk operations by postponing transactions.
+
+    A postponement ends early once enough entries or bytes have accumulated to justify the cost of a transaction.
+    """
 
     def __init__(self) -> None:
         self.entries_left = self.bytes_left = 0
@@ -38,6 +44,7 @@ class WriteBudget:
         """Account for a transaction, and return the seconds by which the next one may be postponed."""
         self.entries_left = min(ENTRIES_PER_OPERATION * operations, ENTRIES_MAX)
         self.bytes_left = min(BLOCK_MAX_BYTES * operations, WRITE_DUE_BYTES)
+
         earned_at_s = max(self._earned_at_s, now_s - SAVED_MAX_S) + operations / OPERATIONS_PER_S
         self._earned_at_s = min(earned_at_s, now_s + POSTPONED_MAX_S)
         return max(self._earned_at_s - now_s, 0.0)

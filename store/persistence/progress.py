@@ -23,7 +23,10 @@ class WriteProgress:
         self.writing_bytes = 0
         """The size of the blocks in the transaction in progress. Invariant: it is 0 if there is none."""
         self.is_writing_copy = False
-        """Whether a transaction is in progress that changes an incomplete store, which no index shows."""
+        """Whether the transaction in progress changes a store that is copying messages from the leader.
+
+        Such changes belong to no log entry, so the indexes do not show whether they are durable.
+        """
 
     def submitted(self, transaction: Transaction, *, changes_copy: bool) -> None:
         self.submitted_index = transaction.index

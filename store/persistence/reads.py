@@ -1,6 +1,7 @@
 """Reads the messages of a store and their sizes.
 
 A tool waits for each read. A server calls `Store.read_in_background`, after which a read can raise NotLoadedError.
+That error has the *load*, a read on another thread, and the caller repeats its call when the load is done.
 """
 
 from collections.abc import Callable, Sequence
@@ -95,15 +96,19 @@ class StoreReader(ChannelReader):
         """
         if self._loader is None or channel.last_timestamp_ns < time_ns:
             return self.first_at_or_after(channel, time_ns, start)
+
+        # Only the backend has the messages in `stored`. If the answer is after them, the blocks in memory suffice.
         start = max(start, channel.first_seq)
         stored = range(start, max(channel.stored_end, start))
         end = channel.last_seq + 1
         timestamp_of = partial(self.timestamp_of, channel)
         if not stored or (stored.stop < end and timestamp_of(stored.stop) < time_ns):
             return search(range(stored.stop, end), time_ns, timestamp_of)
+
         with suppress(NotLoadedError):  # expiry usually finds its answer in the oldest block
             if not self._loader.is_searching(channel.channel_id, time_ns):
                 return self.first_at_or_after(channel, time_ns, start)
+
         seq, is_unreadable = self._loader.first_at_or_after(channel.channel_id, stored, time_ns)
         if is_unreadable and seq in stored:  # otherwise a limit has removed it
             timestamp_of(seq)  # reports the damage
@@ -132,5 +137,5 @@ class StoreReader(ChannelReader):
         return None if self.measurer is None else self.measurer.prepare([operation], is_urgent=False)
 
     def measure(self, channel: Channel, number: int, size: int) -> MessageLoad | None:
-        """Read the sizes of the oldest `number` messages and `size` bytes. Return the load if that takes one."""
+        """Read the sizes of the oldest `number` messages and `size` bytes. Return a load to wait for, or None."""
         return None if self.measurer is None else self.measurer.measure(channel, number, size, is_urgent=True)

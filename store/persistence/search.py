@@ -23,7 +23,7 @@ STEP_MAX_BYTES: Final = 64 * 1024 * 1024
 STEP_MAX_NS: Final = 250_000_000
 
 SLICE_NS: Final = 250_000
-"""How long a step keeps the event loop at a time. A publish takes several loop iterations, and waits this in each."""
+"""How long a step occupies the event loop at a time. A publish may be delayed this long in each loop iteration."""
 
 SLICE_MAX_NS: Final = 2_000_000
 BUSY_DIVISOR: Final = 8
@@ -79,8 +79,11 @@ class SearchStep:
                     slice_ns = min(max(other_work_ns // BUSY_DIVISOR, SLICE_NS), SLICE_MAX_NS)
 
     def _work(self) -> Iterator[MessageLoad | None]:
+        """Search block by block. Yield each load to wait for, and None wherever the step may pause or end."""
         channel = self._channel
-        loads = deque[MessageLoad](maxlen=2)  # they keep a block's error, and the place of the next block, in memory
+        # Skipping a damaged block needs two results at once: its error, and where the next block begins. These
+        # references keep both in memory.
+        loads = deque[MessageLoad](maxlen=2)
         while not self._is_over and self.next < self._query.seqs.stop:
             if self._reads.is_closed or self._reads.state.channels.get(channel.name) is not channel:
                 return  # the channel has been deleted, moved or replaced meanwhile
@@ -102,6 +105,7 @@ class SearchStep:
             return None
         if (recent := channel.tail.find(self.next)) is not None:
             return recent.first_seq, bytes(recent.data)
+
         try:
             return self._reads.stored_block(channel, self.next, bytes_of(channel, self._query.seqs.stop - self.next))
         except GapError as gap:
@@ -116,6 +120,7 @@ class SearchStep:
         return None
 
     def _skip_to(self, seq: int) -> None:
+        """Skip the missing messages before `seq` if the step has searched nothing yet, and otherwise end the step."""
         if self.next == self.first:
             self.first = self.next = min(seq, self._query.seqs.stop)
         else:
@@ -128,7 +133,9 @@ class SearchStep:
         if block.is_lost(data):
             self._skip_to(end)
             return
-        if text in data:  # it may be in another field, or span two messages
+
+        # A hit in the whole block is only a candidate: it may be in another field, or span two messages.
+        if text in data:
             messages = block.split(data)
             for start in range(self.next, end, SLICE_MESSAGES):
                 stop = min(start + SLICE_MESSAGES, end)
@@ -139,10 +146,12 @@ class SearchStep:
                             return
                 self.next = stop
                 yield
+
         self.next = end
         self._searched_bytes += len(data)
 
     def _add(self, seq: int, message: bytes) -> None:
+        """Record a match. One that exceeds `max_bytes` is left for the next step, unless it is this step's first."""
         self._matched_bytes += len(message)
         is_full = self._matched_bytes > self._query.max_bytes
         self.next = seq

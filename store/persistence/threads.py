@@ -1,4 +1,4 @@
-"""The threads that run loads. Unlike those of an executor, they do not delay the exit while a query hangs."""
+"""A thread pool for background reads. Unlike an executor, it does not delay the process's exit while a read hangs."""
 
 import threading
 from collections.abc import Callable

@@ -62,6 +62,7 @@ class Writer:
         self._thread.start()
 
     def submit(self, transaction: Transaction, postponed_s: float = 0.0) -> None:
+        """Pass `transaction` to the idle thread. `postponed_s` is the postponement that follows its commit."""
         assert self.is_idle
         self.is_idle = False
         if self._skip_delay.is_set():
@@ -123,9 +124,11 @@ class Writer:
             except BaseException as error:  # noqa: BLE001 - the owner stops the process on any error
                 self._post_events(WriteError(self._place, error))
                 return
+
             # `commit` refers to the blocks, whose log entries would stay in memory until the next transaction.
             transaction = replace(transaction, commit=lambda: None)
             if self._has_pause:
+                # The commit is reported at once, but the thread becomes idle only after the pause.
                 self._post_events(transaction)
                 self._skip_pause.wait(WRITE_PAUSE_S)
                 self._skip_delay.wait(self._delay_s)
