@@ -89,8 +89,8 @@ class SnapshotExchange:
         self._node = node
         self._clock = clock
         self._is_preparing = False
-        self._not_before = 0.0
-        self._pause_s = UNUSABLE_RETRY_S
+        self._next_fetch_at = 0.0
+        self._retry_delay_s = UNUSABLE_RETRY_S
         self._is_closed = False
         self.server = SnapshotServer(create=ports.create, send=self._send_chunk, clock=clock)
         self._puller = SnapshotPuller(
@@ -102,7 +102,9 @@ class SnapshotExchange:
         """The state of this node's attempt to get a snapshot, for operators. Empty if there is none."""
         if self._is_preparing:
             return "it is loading a snapshot"
-        return "the last snapshot was unusable" if self._clock() < self._not_before else self._puller.status
+        if self._clock() < self._next_fetch_at:
+            return "the last snapshot was unusable"
+        return self._puller.status
 
     def fetch_snapshot(self, leader: Member, at_least: int) -> None:
         """Start fetching a snapshot that includes entry `at_least` from `leader`, unless that is already under way.
@@ -113,7 +115,7 @@ class SnapshotExchange:
             return
         if self._copier is not None and self._copier.fetch(leader):
             self._puller.close()
-        elif self._clock() >= self._not_before:
+        elif self._clock() >= self._next_fetch_at:
             self._puller.start(leader, at_least=at_least)
 
     def stop_fetching(self) -> None:
@@ -123,8 +125,11 @@ class SnapshotExchange:
 
     def trim_limit(self, index: int, log_start: int) -> int:
         """Return the index up to which the log may be trimmed: `index`, unless a snapshot needs earlier entries."""
-        pinned = self.server.lowest_index()
-        return min(self.holds.limit(index, log_start), index if pinned is None else pinned)
+        snapshot_index = self.server.lowest_index()
+        limit = self.holds.limit(index, log_start)
+        if snapshot_index is None:
+            return limit
+        return min(limit, snapshot_index)
 
     def _send_chunk(self, member: Member, message: Message) -> None:
         if isinstance(message, SnapshotChunk):
@@ -146,8 +151,13 @@ class SnapshotExchange:
 
     def next_deadline(self) -> float:
         """Return the clock time at which `tick` must next be called, or infinity if nothing is scheduled."""
-        serving, pulling = self.server.next_deadline(), self._puller.next_deadline()
-        return min(math.inf if serving is None else serving, math.inf if pulling is None else pulling)
+        serving = self.server.next_deadline()
+        pulling = self._puller.next_deadline()
+        if serving is None:
+            serving = math.inf
+        if pulling is None:
+            pulling = math.inf
+        return min(serving, pulling)
 
     def tick(self) -> None:
         self.server.tick()
@@ -167,10 +177,10 @@ class SnapshotExchange:
         self._is_preparing = False
         if isinstance(result, BaseException):
             logger.error("the fetched snapshot is unusable, will fetch another later: %s", result)
-            self._not_before = self._clock() + self._pause_s
-            self._pause_s = min(2 * self._pause_s, UNUSABLE_RETRY_MAX_S)
+            self._next_fetch_at = self._clock() + self._retry_delay_s
+            self._retry_delay_s = min(2 * self._retry_delay_s, UNUSABLE_RETRY_MAX_S)
         elif self._is_closed:
             result.discard()
         else:
-            self._pause_s = UNUSABLE_RETRY_S
+            self._retry_delay_s = UNUSABLE_RETRY_S
             self._node.install_snapshot(result)

@@ -63,7 +63,10 @@ class FileSnapshot:
 
         `index` and `term` identify the snapshot's last entry. Raises OSError.
         """
-        self.snapshot_id, self.index, self.term, self.key = snapshot_id, index, term, key
+        self.snapshot_id = snapshot_id
+        self.index = index
+        self.term = term
+        self.key = key
         self._directory = directory
         self._descriptor = open_file(directory / COPY_FILE, os.O_RDONLY)
         self.size = os.fstat(self._descriptor).st_size
@@ -103,11 +106,16 @@ class FileSink:
 
     def write(self, offset: int, data: bytes | memoryview) -> None:
         """Write `data` at `offset`. Raises OSError."""
-        view, end = memoryview(data), offset + len(data)
+        end = offset + len(data)
+        unwritten = memoryview(data)
+        while unwritten:
+            written_bytes = write_at(self._descriptor, [unwritten], end - len(unwritten))
+            unwritten = unwritten[written_bytes:]
+
+        # Chunks can arrive out of order, so the range can grow at either end.
         first, last = self._unflushed or (offset, end)
-        first, last = min(first, offset), max(last, end)
-        while view:
-            view = view[write_at(self._descriptor, [view], end - len(view)) :]
+        first = min(first, offset)
+        last = max(last, end)
         if last - first < WRITE_OUT_BYTES:
             self._unflushed = (first, last)
         else:

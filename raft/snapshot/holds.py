@@ -37,9 +37,12 @@ class LogHolds:
         for member, hold in list(self._holds.items()):
             matched = self._match_index(member)
             if matched is not None:
-                hold.index, hold.connected_s = max(hold.index, matched), self._clock()
-            has_caught_up = matched == hold.index >= trim_index
-            if has_caught_up or hold.index < log_start or self._clock() >= hold.connected_s + IDLE_S:
+                hold.index = max(hold.index, matched)
+                hold.connected_s = self._clock()
+
+            has_caught_up = matched == hold.index and hold.index >= trim_index
+            is_already_trimmed = hold.index < log_start
+            if has_caught_up or is_already_trimmed or self._clock() >= hold.connected_s + IDLE_S:
                 del self._holds[member]
             else:
                 lowest = min(lowest, hold.index)

@@ -80,17 +80,17 @@ class _Transfer:
         return min(CHUNK_BYTES, self.size - offset)
 
     @property
-    def byte_count(self) -> int:
+    def received_bytes(self) -> int:
         return self.next_offset - sum(map(self.length_at, self.outstanding))
 
     def matches(self, chunk: SnapshotChunk) -> bool:
         """Return whether `chunk` belongs to this snapshot and has the expected length."""
-        return (chunk.snapshot_id, chunk.index, chunk.term, chunk.size, len(chunk.data)) == (
-            self.snapshot_id,
-            self.index,
-            self.term,
-            self.size,
-            self.length_at(chunk.offset),
+        return (
+            chunk.snapshot_id == self.snapshot_id
+            and chunk.index == self.index
+            and chunk.term == self.term
+            and chunk.size == self.size
+            and len(chunk.data) == self.length_at(chunk.offset)
         )
 
 
@@ -115,7 +115,7 @@ class SnapshotPuller:
         self._clock = clock
         self._complete = complete
         self._leader: Member | None = None
-        self._at_least = 0
+        self._required_index = 0
         self._transfer: _Transfer | None = None
         self._request_at = 0.0
         """Clock time at which to repeat the request for a snapshot's first chunk, if that chunk has not arrived."""
@@ -130,7 +130,7 @@ class SnapshotPuller:
     def status(self) -> str:
         """The progress of the transfer or what prevents it, for operators. Empty if no snapshot is wanted."""
         if self._transfer is not None:
-            return f"it has fetched {self._transfer.byte_count} of the {self._transfer.size} bytes of a snapshot"
+            return f"it has fetched {self._transfer.received_bytes} of the {self._transfer.size} bytes of a snapshot"
         if self._disk_error:
             return f"it cannot write a snapshot: {self._disk_error}"
         if self._leader is None:
@@ -145,9 +145,12 @@ class SnapshotPuller:
         """
         if self._clock() < self._disk_failed_until:
             return
-        is_new = self._leader != leader
-        self._leader, self._at_least = leader, at_least
-        if is_new or (self._transfer is not None and self._transfer.index < at_least):
+
+        is_new_leader = self._leader != leader
+        is_too_old = self._transfer is not None and self._transfer.index < at_least
+        self._leader = leader
+        self._required_index = at_least
+        if is_new_leader or is_too_old:
             self._discard()
             self._request_first_chunk()
 
@@ -174,7 +177,9 @@ class SnapshotPuller:
             return
         transfer = self._transfer
         if transfer is not None and self._clock() >= transfer.progress_at + STALL_S:
-            logger.warning("snapshot transfer stalled, restarting bytes=%d size=%d", transfer.byte_count, transfer.size)
+            logger.warning(
+                "snapshot transfer stalled, restarting bytes=%d size=%d", transfer.received_bytes, transfer.size
+            )
             self._discard()
             transfer = None
         if transfer is None:
@@ -186,7 +191,9 @@ class SnapshotPuller:
         """Return the clock time at which `tick` must next be called, or None if the puller is idle."""
         if self._leader is None:
             return None
-        return self._request_at if self._transfer is None else min(self._transfer.outstanding.values())
+        if self._transfer is None:
+            return self._request_at
+        return min(self._transfer.outstanding.values())
 
     def _handle_refusal(self, message: SnapshotGone) -> None:
         expected = b"" if self._transfer is None else self._transfer.snapshot_id
@@ -200,25 +207,32 @@ class SnapshotPuller:
 
     def _handle_first_chunk(self, leader: Member, chunk: SnapshotChunk) -> None:
         """Start a transfer from its first chunk, which determines the snapshot's ID, index and size."""
-        if chunk.index < self._at_least:
+        if chunk.index < self._required_index:
             logger.info(
                 "the leader's snapshot is too old to catch up from, retrying index=%d at_least=%d",
                 chunk.index,
-                self._at_least,
+                self._required_index,
             )
             self._request_at = self._clock() + RETRY_S
             return
         if len(chunk.snapshot_id) != SNAPSHOT_ID_BYTES or chunk.offset or chunk.size <= 0:
             logger.debug("dropped a chunk that is not the start of a snapshot: %s", _describe_chunk(chunk))
             return
-        now, self._refusal, self._disk_error = self._clock(), "", ""
+
+        now = self._clock()
+        self._refusal = ""
+        self._disk_error = ""
         try:
             sink = self._open_sink(chunk.size)
         except OSError as error:
             self._fail(error)
             return
         logger.info("snapshot transfer started leader=%s size=%d index=%d", leader.node_id, chunk.size, chunk.index)
-        self._transfer = _Transfer(chunk.snapshot_id, chunk.index, chunk.term, chunk.size, sink, now, now, chunk.key)
+        self._transfer = _Transfer(
+            chunk.snapshot_id, chunk.index, chunk.term, chunk.size, sink, began_at=now, progress_at=now, key=chunk.key
+        )
+
+        # Record the first chunk as requested, so that it is handled like any other.
         self._transfer.outstanding[0] = now + CHUNK_TIMEOUT_S
         self._transfer.next_offset = self._transfer.length_at(0)
         self._handle_chunk(self._transfer, chunk)
@@ -247,7 +261,8 @@ class SnapshotPuller:
             return
         seconds = self._clock() - transfer.began_at
         logger.info("snapshot transfer finished bytes=%d seconds=%.3f index=%d", transfer.size, seconds, transfer.index)
-        self._leader = self._transfer = None
+        self._leader = None
+        self._transfer = None
         self._disk_retry_s = DISK_RETRY_S
         self._complete(directory, transfer.index, transfer.term, transfer.key)
 
@@ -262,7 +277,7 @@ class SnapshotPuller:
     def _request_first_chunk(self) -> None:
         assert self._leader is not None
         self._request_at = self._clock() + CHUNK_TIMEOUT_S
-        self._send(self._leader, SnapshotRequest(b"", 0, CHUNK_BYTES))
+        self._send(self._leader, SnapshotRequest(snapshot_id=b"", offset=0, length=CHUNK_BYTES))
 
     def _request_chunks(self, transfer: _Transfer) -> None:
         assert self._leader is not None
@@ -280,7 +295,8 @@ class SnapshotPuller:
 
     def _discard(self) -> None:
         if self._transfer is not None:
-            transfer, self._transfer = self._transfer, None
+            transfer = self._transfer
+            self._transfer = None
             transfer.sink.discard()
 
 

@@ -67,7 +67,7 @@ class OpenSnapshot(Protocol):
 
 
 @dataclass(slots=True)
-class _Current:
+class _ServedSnapshot:
     snapshot: OpenSnapshot
     created_at: float
     requested_at: float
@@ -88,11 +88,14 @@ class SnapshotServer:
         self._create = create
         self._send = send
         self._clock = clock
-        self._current: _Current | None = None
+        self._current: _ServedSnapshot | None = None
         self._is_creating = False
         self._waiting: dict[Member, SnapshotRequest] = {}
         self._first_index = 1
-        self._removed_index, self._removed_hold_until = 0, float("-inf")
+        self._removed_index = 0
+        """The index of the snapshot that `remove_unused` deleted last."""
+        self._removed_hold_until = float("-inf")
+        """The clock time until which the log after `_removed_index` is kept."""
         self._failure_log = RateLimit(round(LOG_INTERVAL_S * 1e9))
         self._is_closed = False
 
@@ -150,7 +153,8 @@ class SnapshotServer:
         current = self._current
         if current is not None and current.requested_at + ABANDONED_S <= self._clock():
             logger.info("removing an unused snapshot, disk space is low: size=%d", current.snapshot.size)
-            self._removed_index, self._removed_hold_until = current.snapshot.index, current.requested_at + IDLE_S
+            self._removed_index = current.snapshot.index
+            self._removed_hold_until = current.requested_at + IDLE_S
             self.drop()
 
     def tick(self) -> None:
@@ -168,7 +172,7 @@ class SnapshotServer:
         self._waiting.clear()
         self.drop()
 
-    def _is_reusable(self, current: _Current, member: Member) -> bool:
+    def _is_reusable(self, current: _ServedSnapshot, member: Member) -> bool:
         """Return whether `member` may start a transfer with the current snapshot instead of a new one.
 
         It may if the snapshot is recent or another member is fetching it. The member's own earlier transfer does not
@@ -184,7 +188,9 @@ class SnapshotServer:
             if not isinstance(result, BaseException):
                 result.close()
             return
-        waiting, self._waiting = self._waiting, {}
+
+        waiting = self._waiting
+        self._waiting = {}
         if isinstance(result, BaseException):
             if self._failure_log.admit("create", round(self._clock() * 1e9)) is not None:
                 trace = None if isinstance(result, OSError) else result
@@ -203,7 +209,8 @@ class SnapshotServer:
             assert result.size > 0
             self.drop()
             now = self._clock()
-            self._current = current = _Current(result, now, now)
+            current = _ServedSnapshot(result, created_at=now, requested_at=now)
+            self._current = current
             logger.info("created a snapshot index=%d term=%d size=%d", result.index, result.term, result.size)
             for member, request in waiting.items():
                 if self._current is not current:  # a read error has removed the snapshot
@@ -211,8 +218,9 @@ class SnapshotServer:
                 else:
                     self._answer(member, request, current)
 
-    def _answer(self, member: Member, request: SnapshotRequest, current: _Current) -> None:
-        snapshot, offset = current.snapshot, request.offset
+    def _answer(self, member: Member, request: SnapshotRequest, current: _ServedSnapshot) -> None:
+        snapshot = current.snapshot
+        offset = request.offset
         if not 0 <= offset < snapshot.size:
             self._refuse_invalid(member, request)
             return
@@ -230,20 +238,18 @@ class SnapshotServer:
             self._refuse(member, request, f"it could not be read: {error}")
             return
         assert len(data) == length
-        checksum = google_crc32c.value(data)
-        self._send(
-            member,
-            SnapshotChunk(
-                snapshot.snapshot_id,
-                snapshot.index,
-                snapshot.term,
-                snapshot.size,
-                offset,
-                int(checksum),
-                data,
-                b"" if offset else snapshot.key,
-            ),
+
+        chunk = SnapshotChunk(
+            snapshot_id=snapshot.snapshot_id,
+            index=snapshot.index,
+            term=snapshot.term,
+            size=snapshot.size,
+            offset=offset,
+            checksum=int(google_crc32c.value(data)),
+            data=data,
+            key=snapshot.key if offset == 0 else b"",
         )
+        self._send(member, chunk)
 
     def _refuse_invalid(self, member: Member, request: SnapshotRequest) -> None:
         logger.debug("invalid snapshot request member=%s request=%s", member.key, request)
@@ -258,5 +264,6 @@ class SnapshotServer:
 
     def drop(self) -> None:
         if self._current is not None:
-            current, self._current = self._current, None
+            current = self._current
+            self._current = None
             current.snapshot.close()

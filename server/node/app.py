@@ -105,10 +105,12 @@ class Server:
             await check_takeover(options, self._stages.takeover)
         reserved.reserve_discovery(Subjects(options.cluster_id, options.discover_prefix).connect)
 
-        self._stages.router = router = self._build_router(options, nats)
+        router = self._build_router(options, nats)
+        self._stages.router = router
         if options.ft_group:
-            self._stages.ft_group = group = self._build_ft_group(options, nats)
-            await group.join(partial(self._serve, nats, router))
+            group = self._build_ft_group(options, nats)
+            self._stages.ft_group = group
+            await group.join(partial(self._serve, nats, router))  # it calls `_serve` once this server is active
         else:
             await self._serve(nats, router)
 
@@ -183,9 +185,15 @@ class Server:
             logger.info("%s", line)
 
         await self._connect(router.connection)
-        exchange = None if not options.partitioning else await self._start_partitioning(options, nats, router, data)
-        if data.directory is not None and not is_synced(options) and options.file.auto_sync_ns > 0:
-            self._until_shutdown(auto_sync(self._loop, options.file.auto_sync_ns / 1e9, data.log, data.writer)).start()
+        exchange = None
+        if options.partitioning:
+            exchange = await self._start_partitioning(options, nats, router, data)
+
+        has_unsynced_writes = data.directory is not None and not is_synced(options)
+        if has_unsynced_writes and options.file.auto_sync_ns > 0:
+            sync_timer = auto_sync(self._loop, options.file.auto_sync_ns / 1e9, data.log, data.writer)
+            self._stop_at_shutdown(sync_timer).start()
+
         cluster = None
         if options.cluster is not None:
             # The original's last leader answers until it notices that it has lost its quorum.
@@ -194,7 +202,7 @@ class Server:
             cluster = await self._join_cluster(options, options.cluster, nats, data, ping_subject)
         local = await self._open_local_requests(options, nats, data, exchange)
 
-        self._stages.role = role = RaftRole(
+        role = RaftRole(
             self._reloader,
             data,
             cluster,
@@ -204,10 +212,12 @@ class Server:
             local.build_extensions,
             exchange,
         )
+        self._stages.role = role
         self._stops.push_async_callback(role.stop)
+
         self._connect_role(role, cluster, local)
         if cluster is not None and options.store == "SQL":
-            self._until_shutdown(database_watch(self._loop, data.store, role.step_down)).run_now()
+            self._stop_at_shutdown(database_watch(self._loop, data.store, role.step_down)).run_now()
             data.store.resume_work()  # an interrupted deletion of rows must not wait for the next entry
         await role.start(self._early.listeners.lobby, self._watch)
 
@@ -215,11 +225,11 @@ class Server:
         self, options: Options, nats: NatsAccess, data: NodeStorage, exchange: "ChannelListExchange | None"
     ) -> LocalRequests:
         """Prepare the extensions of each leadership, and open the local socket through which operators reach them."""
-        jetstream = None if not options.jetstream.is_used else self._connect_jetstream(options, nats)
+        jetstream = self._connect_jetstream(options, nats) if options.jetstream.is_used else None
         meter = LoadMeter(lambda: self._selector.busy_s, lambda: self._source.load.share)
-        extensions = partial(
-            build_extensions, jetstream=jetstream, meter=meter, heard_groups=exchange.groups if exchange else ()
-        )
+        heard_groups = exchange.groups if exchange else ()
+        extensions = partial(build_extensions, jetstream=jetstream, meter=meter, heard_groups=heard_groups)
+
         local = LocalRequests(options.cluster_id, extensions)
         self._stops.callback(local.close)
         await local.open(self._server_id, data.node_id, self._source.cluster_tag)
@@ -234,7 +244,7 @@ class Server:
             self._status_watch().connect(cluster.link, cluster.secret)
             local.forwarding = Forwarding(cluster.link, role.raft, cluster.secret, local)
 
-    def _until_shutdown(self, timer: RepeatingTimer) -> RepeatingTimer:
+    def _stop_at_shutdown(self, timer: RepeatingTimer) -> RepeatingTimer:
         self._stops.callback(timer.stop)
         return timer
 
@@ -261,11 +271,16 @@ class Server:
             assert self._reloader.options.cluster is not None
             self._stages.rebuild = Rebuild(damage, self._reloader.options.cluster)
             await self._stages.rebuild.run(nats, self.shutdown)
-        return None if self.shutdown.is_requested else await self._recover(self._reloader.options, lock)
+
+        if self.shutdown.is_requested:
+            return None
+        return await self._recover(self._reloader.options, lock)
 
     async def _recover(self, options: Options, lock: StoreLock | None) -> NodeStorage:
         """Open the data, record where JetStream's streams are, and register the stop callbacks that need the data."""
-        self._stages.data = data = await self._open_data(options, lock)
+        data = await self._open_data(options, lock)
+        self._stages.data = data
+
         self._stages.streams = current_directory(options, self._reloader.stream_storage)
         if data.directory is not None and (streams := self._reloader.stream_storage.directory) is not None:
             record_location(data.directory, streams)
@@ -312,9 +327,13 @@ class Server:
         """Start exchanging channel lists with the other servers. Raises PartitioningError if they overlap (O467)."""
         from server.cluster.partitioning.exchange import CLUSTER_GROUP, ChannelListExchange  # noqa: PLC0415  often unused
 
-        server_id = f"group {options.ft_group}" if options.ft_group else self._server_id
+        # The nodes of a cluster or an FT group serve the same channels, so they appear as one server.
         if options.cluster is not None:
             server_id = CLUSTER_GROUP + options.cluster.group
+        elif options.ft_group:
+            server_id = f"group {options.ft_group}"
+        else:
+            server_id = self._server_id
 
         def is_outdated() -> bool:
             return bool(options.cluster_group) and data.store.state.is_restored

@@ -93,13 +93,16 @@ def cluster_lines(cluster: ClusterOptions | None, *, node_id: str, journal: Path
     """
     if cluster is None or journal is None:
         return []
-    peers = [f"peer {number}: {quote(peer)}" for number, peer in enumerate(cluster.peers_of(node_id), 1)]
-    return [
+
+    lines = [
         f"Cluster Node ID : {node_id}",
         f"Cluster Log Path: {journal.parent}",
         f"Cluster sync: {str(cluster.sync).lower()}",
-        *(["Cluster known peers:", *peers] if peers else []),
     ]
+    peers = [f"peer {number}: {quote(peer)}" for number, peer in enumerate(cluster.peers_of(node_id), 1)]
+    if peers:
+        lines += ["Cluster known peers:", *peers]
+    return lines
 
 
 def store_lines(options: Options) -> list[str]:
@@ -116,33 +119,30 @@ def limits_lines(limits: StoreLimits) -> list[str]:
     """
     default = StoreLimits()
     rules = limits.rules()
-    channels = _channel_lines(rules)
-    width = max([len(_STORE_TITLE), *map(len, channels)])
-    return [
+    lines = [
         _STORE_TITLE,
         _row(_CHANNELS_LABEL, _count(limits.max_channels), is_default=limits.max_channels == default.max_channels),
         _CHANNELS_TITLE,
-        *(
-            _row(f"  {label:<13}: ", value, is_default=is_default)
-            for (label, value), is_default in zip(
-                _formatted(rules.global_limits),
-                (
-                    limits.max_subs == default.max_subs,
-                    limits.max_msgs == default.max_msgs,
-                    limits.max_bytes == default.max_bytes,
-                    limits.max_age_ns == default.max_age_ns,
-                    limits.max_inactivity_ns == default.max_inactivity_ns,
-                ),
-                strict=True,
-            )
-        ),
-        *(
-            _row(f"  {label:<13}: ", value, is_default=False)
-            for label, value in _work_queue_rows(rules.global_limits, default.rules().global_limits)
-        ),
-        *([f"{_LIST_TITLE:-^{width}}", *channels] if channels else []),
-        "-" * width,
     ]
+
+    are_default = (  # in the order of `_formatted`
+        limits.max_subs == default.max_subs,
+        limits.max_msgs == default.max_msgs,
+        limits.max_bytes == default.max_bytes,
+        limits.max_age_ns == default.max_age_ns,
+        limits.max_inactivity_ns == default.max_inactivity_ns,
+    )
+    for (label, value), is_default in zip(_formatted(rules.global_limits), are_default, strict=True):
+        lines.append(_row(f"  {label:<13}: ", value, is_default=is_default))
+    for label, value in _work_queue_rows(rules.global_limits, default.rules().global_limits):
+        lines.append(_row(f"  {label:<13}: ", value, is_default=False))
+
+    channels = _channel_lines(rules)
+    width = max([len(_STORE_TITLE), *map(len, channels)])
+    if channels:
+        lines += [f"{_LIST_TITLE:-^{width}}", *channels]
+    lines.append("-" * width)
+    return lines
 
 
 def _channel_lines(rules: LimitRules) -> list[str]:
@@ -151,10 +151,10 @@ def _channel_lines(rules: LimitRules) -> list[str]:
     Each configured channel name or wildcard is shown with the limits that differ from those it inherits. It is indented
     by one level for each broader wildcard that it inherits from.
     """
-    above = {name: rules.inherited_by_entry(name) for name in rules.entries()}
-    deepest = max((depth for depth, _ in above.values()), default=0)
+    inheritance = {name: rules.inherited_by_entry(name) for name in rules.entries()}
+    deepest = max((depth for depth, _ in inheritance.values()), default=0)
     lines: list[str] = []
-    for name, (depth, inherited) in above.items():
+    for name, (depth, inherited) in inheritance.items():
         lines.append(" " * depth + name)
         own = rules.limits_of_entry(name)
         rows = [row for row, wider in zip(_formatted(own), _formatted(inherited), strict=True) if row != wider]
@@ -183,8 +183,10 @@ def _work_queue_rows(limits: EffectiveLimits, wider: EffectiveLimits) -> list[tu
         ("Refuse full", limits.refuse_when_full, wider.refuse_when_full),
         ("Single active", limits.single_active, wider.single_active),
     )
-    kept = [("Keep for", ", ".join(map(quote, limits.keep_for)) or "none")] * (limits.keep_for != wider.keep_for)
-    return [(label, str(value).lower()) for label, value, inherited in rows if value != inherited] + kept
+    differing = [(label, str(value).lower()) for label, value, inherited in rows if value != inherited]
+    if limits.keep_for != wider.keep_for:
+        differing.append(("Keep for", ", ".join(map(quote, limits.keep_for)) or "none"))
+    return differing
 
 
 def _row(label: str, value: str, *, is_default: bool) -> str:

@@ -36,7 +36,7 @@ def child_config(options: Options, storage: StreamStorage | None = None) -> Chil
     nats = NatsJetStream.of(options)
     if storage is None or not nats.is_enabled:
         storage = StreamStorage()
-    demands = options.demands_login
+    demands_login = options.demands_login
     settings = dict(options.nats_settings)
     if options.jetstream.is_used and not options.jetstream.url:
         settings.setdefault("jetstream", True)
@@ -49,9 +49,9 @@ def child_config(options: Options, storage: StreamStorage | None = None) -> Chil
         port=options.port,
         http_port=PORT_RANDOM if options.http_port or options.https_port else PORT_OFF,
         http_base_path=options.http_base_path,
-        user=options.user if demands else "",
-        password=options.password.get_secret_value() if demands else "",
-        token=options.token.get_secret_value() if demands else "",
+        user=options.user if demands_login else "",
+        password=options.password.get_secret_value() if demands_login else "",
+        token=options.token.get_secret_value() if demands_login else "",
         debug=options.nats_debug,
         trace=options.nats_trace,
         cluster_name="" if _negotiates_cluster_name(options) else options.cluster_id,
@@ -94,7 +94,9 @@ def queue_groups(options: Options) -> QueueGroupMode:
     With clustering, FT or partitioning, "auto" becomes "always", because the next leader may be on another NATS server.
     """
     is_standalone = options.cluster is None and not options.ft_group and not options.partitioning
-    return "always" if options.nats_queue_groups == "auto" and not is_standalone else options.nats_queue_groups
+    if options.nats_queue_groups == "auto" and not is_standalone:
+        return "always"
+    return options.nats_queue_groups
 
 
 def opens_early(options: Options) -> bool:
@@ -112,7 +114,7 @@ def lobby(options: Options) -> Lobby | None:
     if options.cluster is not None or options.ft_group:
         return None
     identity = security(options)
-    needs_info = (
+    needs_full_handshake = (
         options.nats_urls
         or identity.key_file
         or identity.tls_required
@@ -122,7 +124,7 @@ def lobby(options: Options) -> Lobby | None:
         options.cluster_id,
         options.discover_prefix,
         login=identity.login,
-        security=identity if needs_info else None,
+        security=identity if needs_full_handshake else None,
         holds_publishes=opens_early(options),
     )
 

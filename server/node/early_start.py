@@ -69,13 +69,16 @@ class EarlyStart:
         for line in banner.opening_lines(options.cluster_id, self.server_id, COMMIT):
             logger.info("%s", line)
         enforced_bytes = find_limit({})  # the environment variable only sizes the buffers
-        for line in banner.memory_warnings(
-            options, enforced_bytes, runs_jetstream=NatsJetStream.of(options).is_enabled
-        ):
+        runs_jetstream = NatsJetStream.of(options).is_enabled
+        for line in banner.memory_warnings(options, enforced_bytes, runs_jetstream=runs_jetstream):
             logger.warning("%s", line)
-        if head_start is None and not await self._prepare_streams(options):
-            return
-        self.listeners = listeners = head_start or Listeners(lobby(options), await _bind_monitoring(options))
+
+        listeners = head_start
+        if listeners is None:
+            if not await self._prepare_streams(options):
+                return
+            listeners = Listeners(lobby(options), await _bind_monitoring(options))
+        self.listeners = listeners
         self.stops.push_async_callback(listeners.stop)
         listeners.attach(self.shutdown.status, self.shutdown.fail)
         if head_start is None:
@@ -106,8 +109,8 @@ class EarlyStart:
             return True
         # Encrypting the streams may take minutes, and is safe to interrupt.
         preparing = asyncio.wrap_future(start_in_thread(partial(stream_storage.prepare, options)))
-        first: list[asyncio.Future[Any]] = [preparing, self.shutdown.status]
-        await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)
+        outcomes: list[asyncio.Future[Any]] = [preparing, self.shutdown.status]
+        await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
         if preparing.done():
             self.reloader.stream_storage = preparing.result()
         return preparing.done()
@@ -115,7 +118,8 @@ class EarlyStart:
     async def nats_started(self) -> None:
         """Wait until NATS accepts connections or a shutdown has been requested. Raises ChildStartError."""
         await self.listeners.started()
-        child, monitoring = self.listeners.child, self.listeners.monitoring
+        child = self.listeners.child
+        monitoring = self.listeners.monitoring
         if child is not None and not self.shutdown.is_requested:
             url = f"nats://{join(self.reloader.options.host, child.port)}"
             self.notifications.listening(nats=[url], monitoring=[] if monitoring is None else [monitoring.url])

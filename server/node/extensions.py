@@ -20,16 +20,20 @@ if TYPE_CHECKING:
 
 def import_extensions(options: Options) -> None:
     """Import every module that `build_extensions` needs with these options. A reload cannot add an extension."""
-    services, requests = [], ["data_api.service"]
+    modules = []
+    request_modules = ["data_api.service"]
     if options.jetstream.is_used:
-        services += ["jetstream.mirrors"]
-        requests += ["jetstream.commands"]
+        modules += ["jetstream.mirrors"]
+        request_modules += ["jetstream.commands"]
     if options.cluster_group:
-        services += ["moves.service", "outbox.service", "owners.service"]
-        requests += ["moves.commands", "owners.commands"]
+        modules += ["moves.service", "outbox.service", "owners.service"]
+        request_modules += ["moves.commands", "owners.commands"]
     if options.partitioning:
-        services += ["owners.lost_subscriptions"]
-    for name in services + requests if options.allow_data_requests else services:
+        modules += ["owners.lost_subscriptions"]
+    if options.allow_data_requests:
+        modules += request_modules
+
+    for name in modules:
         import_module(f"server.extensions.{name}")
 
 
@@ -48,7 +52,8 @@ def build_extensions(
     if jetstream is not None:
         from server.extensions.jetstream.mirrors import Mirrors
 
-        bridge = mirrors = Mirrors(port, jetstream)
+        mirrors = Mirrors(port, jetstream)
+        bridge = mirrors
         extensions.append(mirrors)
         if has_data_api:
             from server.extensions.jetstream import commands

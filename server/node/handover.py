@@ -79,11 +79,11 @@ class Handover:
         self._subject = link.subjects.handover(raft.member.node_id)
         self._parts: dict[bytes, bytes] = {}
         """The parts that have arrived for the current term, by head."""
-        self._term = 0
+        self._announced_term = 0
         """The term of the last leader that has announced a handover to this node."""
         self._held: HeldRequests | None = None
         self._expiry: asyncio.TimerHandle | None = None
-        self._waiting: list[bytes] | None = None
+        self._waiting_replies: list[bytes] | None = None
         """The reply subjects of a former leader that is waiting, or None once the held requests have been answered."""
         self._completed: tuple[str, int] | None = None
         """The successor to which this node last handed over, and the term that it then ended."""
@@ -98,12 +98,18 @@ class Handover:
         self, candidates: Sequence[str], subscriptions: Sequence[Subscription], record: ServedRecord
     ) -> str:
         """Return the first node that holds the requests on `subscriptions` for a whole overlap, or ""."""
-        term, timeout_s = self._raft.term, ANNOUNCE_TIMEOUT_S + 2 * self._raft.round_trip_s
+        term = self._raft.term
+        timeout_s = ANNOUNCE_TIMEOUT_S + 2 * self._raft.round_trip_s
         for node_id in candidates:
-            began_s, full_bytes = self._loop.time(), record.held_bytes + OVERLAP_MAX_BYTES
-            if not (reply := await self._send(node_id, term, _Step.ANNOUNCE, subscriptions, timeout_s)):
+            began_s = self._loop.time()
+            full_bytes = record.held_bytes + OVERLAP_MAX_BYTES
+            reply = await self._send(node_id, term, _Step.ANNOUNCE, subscriptions, timeout_s)
+            if not reply:
                 continue
-            self._sends_guids, end_s = reply != _ACCEPTED, self._loop.time() + OVERLAP_S
+            self._sends_guids = reply != _ACCEPTED
+
+            # Stay subscribed for more than the round trip that the reply took, and then until the overlap ends.
+            end_s = self._loop.time() + OVERLAP_S
             await asyncio.sleep(OVERLAP_MIN_S + self._loop.time() - began_s)
             while self._loop.time() < end_s and record.held_bytes < full_bytes:  # noqa: ASYNC110  the parser is pure
                 await asyncio.sleep(OVERLAP_POLL_S)
@@ -126,19 +132,27 @@ class Handover:
 
     async def wait(self) -> None:
         """Wait until the last successor has answered the held requests, whose clients may be connected to this node."""
-        if self._completed is not None and self._raft.term == self._completed[1] + 1:
-            await self._send(*self._completed, _Step.WAIT, ())
+        if self._completed is None:
+            return
+        successor, term = self._completed
+        if self._raft.term == term + 1:
+            await self._send(successor, term, _Step.WAIT, ())
 
     async def _send(
         self, node_id: str, term: int, step: _Step, items: Sequence[object], timeout_s: float = REPLY_TIMEOUT_S
     ) -> bytes | None:
-        subject, body = self._link.subjects.handover(node_id), json.dumps(items).encode()
-        size = self._link.max_bytes - _PART.size - _SIGNATURE_BYTES
-        starts = range(0, len(body), size)
-        *earlier, last = (
-            signed(self._secret, subject.encode(), _PART.pack(term, step, number, len(starts)) + body[at : at + size])
-            for number, at in enumerate(starts)
-        )
+        """Send `items` as JSON, in as many signed parts as NATS requires. Return the reply to the last one, if any."""
+        subject = self._link.subjects.handover(node_id)
+        body = json.dumps(items).encode()
+        part_bytes = self._link.max_bytes - _PART.size - _SIGNATURE_BYTES
+        starts = range(0, len(body), part_bytes)
+
+        parts = []
+        for number, start in enumerate(starts):
+            head = _PART.pack(term, step, number, len(starts))
+            parts.append(signed(self._secret, subject.encode(), head + body[start : start + part_bytes]))
+
+        *earlier, last = parts
         for part in earlier:
             self._link.publish(subject, part)
         return await self._link.request(subject, last, timeout_s)
@@ -148,7 +162,7 @@ class Handover:
     def take(self, term: int) -> HeldRequests | None:
         """Return the requests that this node may serve as the leader of `term`, if any. Call `answered` afterwards."""
         held = self._held
-        if held is None or held.served is None or term != self._term + 1:
+        if held is None or held.served is None or term != self._announced_term + 1:
             self._discard()
             return None
         self._forget()
@@ -156,7 +170,8 @@ class Handover:
 
     def answered(self) -> None:
         """Report that the requests from `take` have been answered, or never will be."""
-        waiting, self._waiting = self._waiting or (), None
+        waiting = self._waiting_replies or ()
+        self._waiting_replies = None
         for reply in waiting:
             self._reply(reply, is_accepted=True)
 
@@ -170,34 +185,48 @@ class Handover:
         if len(part) < _PART.size:
             return
         term, step, _, count = _PART.unpack_from(part)
-        if step == _Step.WAIT and term == self._term and self._waiting is not None:
-            self._waiting.append(reply)
-        elif step == _Step.WAIT or term != self._raft.term or self._is_stopped:
+
+        if step == _Step.WAIT:
+            if term == self._announced_term and self._waiting_replies is not None:
+                self._waiting_replies.append(reply)
+            else:
+                self._reply(reply, is_accepted=False)
+            return
+        if term != self._raft.term or self._is_stopped:
             self._reply(reply, is_accepted=False)
-        else:
-            self._parts[part[: _PART.size]] = part[_PART.size :]
-            if reply:  # the last part
-                parts, self._parts = self._parts, {}
-                body = [parts.get(_PART.pack(term, step, number, count)) for number in range(min(count, len(parts)))]
-                is_whole = len(body) == count and None not in body
-                self._reply(reply, is_accepted=is_whole and self._accept(term, step, b"".join(filter(None, body))))
+            return
+
+        self._parts[part[: _PART.size]] = part[_PART.size :]
+        if not reply:  # only the last part has a reply subject
+            return
+
+        parts = self._parts
+        self._parts = {}
+        body = [parts.get(_PART.pack(term, step, number, count)) for number in range(min(count, len(parts)))]
+        is_whole = len(body) == count and None not in body
+        is_accepted = is_whole and self._accept(term, step, b"".join(filter(None, body)))
+        self._reply(reply, is_accepted=is_accepted)
 
     def _accept(self, term: int, step: int, body: bytes) -> bool:
         try:
             items = json.loads(body)
-            if step == _Step.ANNOUNCE and term != self._term:
+            if step == _Step.ANNOUNCE and term != self._announced_term:
                 subscriptions = [(str(subject), bool(only_new)) for subject, only_new in items]
                 self._discard()
-                self._term, self._waiting = term, []
+                self._announced_term = term
+                self._waiting_replies = []
                 self._held = HeldRequests(self._router.connection, self._router.parser, subscriptions)
                 self._expiry = self._loop.call_later(HOLD_MAX_S, self._discard)
-            elif step in {_Step.COMPLETE, _Step.RECORD} and term == self._term and self._held is not None:
-                publishes, requests = items if step == _Step.RECORD else ((), items)
-                self._held.note_served(publishes, requests)
+            elif step in {_Step.COMPLETE, _Step.RECORD} and term == self._announced_term and self._held is not None:
+                if step == _Step.RECORD:
+                    publishes, requests = items
+                    self._held.note_served(publishes, requests)
+                else:
+                    self._held.note_served((), items)
         except (ValueError, TypeError, AttributeError) as error:
             logger.warning("ignoring an invalid handover message: %s", error)
             return False
-        return term == self._term and self._held is not None
+        return term == self._announced_term and self._held is not None
 
     def _reply(self, reply: bytes, *, is_accepted: bool) -> None:
         """Reply on the connection for clients, so that the reply follows its subscriptions and responses."""
@@ -213,4 +242,5 @@ class Handover:
     def _forget(self) -> None:
         if self._expiry is not None:
             self._expiry.cancel()
-        self._held = self._expiry = None
+        self._held = None
+        self._expiry = None

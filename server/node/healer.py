@@ -71,13 +71,13 @@ class Healer:
         self._data = data
         self._gauge = gauge
         self._store = data.store
-        self._examined = data.store.state
+        self._examined_state = data.store.state
         """The store's state in the last round. Installing a snapshot replaces that object."""
         self._replacements = data.store.replacements
         self._raft = raft
         self._step_down = step_down
         self._on_fatal = on_fatal
-        self._found = asyncio.Event()
+        self._damage_found = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._facts = facts
         """Returns what each node has recently reported about itself, by node ID."""
@@ -88,7 +88,7 @@ class Healer:
         self.scrubber: Scrubber | None = None
         if options.store == "FILE" and data.directory is not None:
             interval_ns = options.file.scrub_interval_ns
-            self.scrubber = Scrubber(data.store, data.directory / STORE_DIRECTORY, interval_ns, self._found.set)
+            self.scrubber = Scrubber(data.store, data.directory / STORE_DIRECTORY, interval_ns, self._damage_found.set)
         self._link = None
         if cluster is not None:
             from server.cluster.repair_link import RepairLink  # noqa: PLC0415  only clusters need it
@@ -99,10 +99,14 @@ class Healer:
         self._remember_repair(text)
 
     def on_files_checked(self, loss: FileLoss) -> None:
-        self._refuse_publishes(loss is not FileLoss.NONE)
-        self._raft.set_withdrawn(loss is not FileLoss.NONE, may_fetch=loss is not FileLoss.JOURNAL)
-        # This needs no backoff, because a withdrawn node is not elected again.
-        if loss is not FileLoss.NONE and (successor := self._step_down.current_member([self._successor()])):
+        """Withdraw this node from publishes, replication and leadership while its store or journal is deleted."""
+        has_lost_files = loss is not FileLoss.NONE
+        self._refuse_publishes(has_lost_files)
+        # A snapshot cannot make up for the journal, because a store without its journal cannot start.
+        self._raft.set_withdrawn(has_lost_files, may_fetch=loss is not FileLoss.JOURNAL)
+
+        # The transfer needs no backoff, because a withdrawn node is not elected again.
+        if has_lost_files and (successor := self._step_down.current_member([self._successor()])):
             self._step_down.transfer_to(successor, "this node's files were deleted")
 
     def _successor(self) -> str:
@@ -112,7 +116,7 @@ class Healer:
         return ready[0] if ready and self._raft.is_serving else ""
 
     def start(self) -> None:
-        self._store.watch_damage(self._found.set)
+        self._store.watch_damage(self._damage_found.set)
         if self._store.state.recounts:
             self._store.resume_work()  # an idle follower applies no entry that would resume them
         self._spawn(self._run())
@@ -134,9 +138,12 @@ class Healer:
         """The damage that has been found and what the node is doing about it, or "" if there is none."""
         if self.files.damage:
             return self.files.damage
+
         damages = {} if self.scrubber is None else self.scrubber.damages
-        more = f" (one of {len(damages)} places)" if len(damages) > 1 else ""
-        return "; ".join(filter(None, (damages[min(damages)].text + more if damages else "", self._outlook)))
+        found = damages[min(damages)].text if damages else ""
+        if len(damages) > 1:
+            found += f" (one of {len(damages)} places)"
+        return "; ".join(filter(None, (found, self._outlook)))
 
     def status(self) -> ScrubStatus | None:
         if self.scrubber is None:
@@ -197,7 +204,8 @@ class Healer:
                 return
             own = {self._raft.member.node_id: self._start_scrub()}
             others = link.others
-            done(own | dict(zip(others, await asyncio.gather(*map(link.request_scrub, others)), strict=True)))
+            refusals = await asyncio.gather(*map(link.request_scrub, others))
+            done(own | dict(zip(others, refusals, strict=True)))
 
         self._spawn(request())
 
@@ -237,20 +245,20 @@ class Healer:
     def _notice_snapshot(self) -> bool:
         """Return whether a snapshot has replaced a damaged store since the last round."""
         is_replaced = self._replacements != self._store.replacements
-        self._examined, self._replacements = self._store.state, self._store.replacements
-        if (
-            not is_replaced
-            or self.scrubber is None
-            or self.state.stage in (HealingStage.INTACT, HealingStage.REBUILDING)
-        ):
+        self._examined_state = self._store.state
+        self._replacements = self._store.replacements
+        was_damaged = self.state.stage not in (HealingStage.INTACT, HealingStage.REBUILDING)
+        if not is_replaced or not was_damaged or self.scrubber is None:
             return False
+
         self.scrubber.damages.clear()
         self._record_repair("replaced its damaged store with a snapshot")
         self.scrubber.request(from_start=True)
         return True
 
     def _observe(self, *, has_repaired: bool) -> Observation:
-        if not (self._store.unreadable or (self.scrubber is not None and self.scrubber.damages)):
+        is_damaged = self._store.unreadable or (self.scrubber is not None and self.scrubber.damages)
+        if not is_damaged:
             return Observation(has_set_aside=bool(self.set_aside))
         if not self._can_replace:
             return Observation(is_damaged=True, has_repaired=has_repaired, obstacle="it has no replicated file store")
@@ -302,8 +310,8 @@ class Healer:
         return False
 
     async def _wait_for_damage(self) -> None:
-        self._found.clear()
-        await self._found.wait()
+        self._damage_found.clear()
+        await self._damage_found.wait()
         if self.scrubber is not None:
             self.scrubber.request()  # damage seldom comes alone
 
@@ -330,7 +338,9 @@ class Healer:
         has_repaired = False
         positions = [ScrubPosition.of_message(*place) for place in islice(self._store.unreadable.items(), ROUND_PLACES)]
         positions += islice((place for place in scrubber.damages if place.stage != ACCOUNTING), ROUND_PLACES)
-        for damage in dict.fromkeys([(await scrubber.check(position)).damage for position in positions]):
+        damages = [(await scrubber.check(position)).damage for position in positions]
+
+        for damage in dict.fromkeys(damages):  # several positions can show the same damage
             if damage is not None and damage.seqs and await self._patch(damage):
                 # A disk that does not keep the repair must not keep this loop busy.
                 has_repaired |= (await scrubber.check(damage.position)).damage != damage
@@ -341,12 +351,18 @@ class Healer:
 
     async def _patch(self, damage: Damage) -> bool:
         channel = self._store.state.channels_by_id.get(damage.channel_id)
-        blocks = [] if channel is None else await self._fetch(channel, damage.seqs)
-        if channel is not None and blocks is None:
-            blocks = await self._fetch_end(channel, damage.seqs)
-        if blocks is None or self._examined is not self._store.state or self._examined.is_incomplete:
+        blocks: list[tuple[int, bytes]] | None = []
+        if channel is not None:
+            blocks = await self._fetch(channel, damage.seqs)
+            if blocks is None:
+                blocks = await self._fetch_end(channel, damage.seqs)
+        if blocks is None:
             return False
-        if damage.is_bad_page:
+
+        # Meanwhile, a snapshot may have replaced the store, or a catch-up may have begun.
+        if self._examined_state is not self._store.state or self._examined_state.is_incomplete:
+            return False
+        if damage.is_bad_page:  # LMDB cannot delete a block whose first page is damaged
             self._rewrite_file()
             return False
         written: Future[bool] = Future()
@@ -355,8 +371,10 @@ class Healer:
         if not await asyncio.wrap_future(written):
             return not blocks  # the removal itself may have deleted the block
         if channel is not None and blocks:
-            last = blocks[-1][0] + block.count(blocks[-1][1]) - 1
-            self._record_repair(f'repaired the damaged messages {blocks[0][0]} to {last} of channel "{channel.name}"')
+            first, _ = blocks[0]
+            last_block_seq, last_block = blocks[-1]
+            last = last_block_seq + block.count(last_block) - 1
+            self._record_repair(f'repaired the damaged messages {first} to {last} of channel "{channel.name}"')
         else:
             self._record_repair("removed a damaged block that it did not need")
         return True

@@ -60,19 +60,24 @@ class HealingState(NamedTuple):
 
 
 def next_state(state: HealingState, seen: Observation) -> HealingState:
+    """Return the state for the next round, from that of the last round and what was observed at its end."""
     if not seen.is_open:
-        return HealingState(
-            HealingStage.LOCKED_OUT if seen.obstacle else HealingStage.REBUILDING, obstacle=seen.obstacle
-        )
+        stage = HealingStage.LOCKED_OUT if seen.obstacle else HealingStage.REBUILDING
+        return HealingState(stage, obstacle=seen.obstacle)
     if not seen.is_damaged:
         return HealingState(HealingStage.REBUILDING if seen.has_set_aside else HealingStage.INTACT)
-    is_new = state.stage in (HealingStage.INTACT, HealingStage.REBUILDING)
-    failures = 0 if is_new or seen.has_repaired else state.failures + 1
+
+    is_new_damage = state.stage in (HealingStage.INTACT, HealingStage.REBUILDING)
+    failures = 0 if is_new_damage or seen.has_repaired else state.failures + 1
     if failures < FAILED_ROUNDS:
         return HealingState(HealingStage.REPAIRING, failures)
+
+    # Fetching messages has not helped, so the node needs a snapshot.
     if seen.successor:
         return HealingState(HealingStage.STEPPING_DOWN, FAILED_ROUNDS)
-    return HealingState(HealingStage.WAITING if seen.obstacle else HealingStage.REPLACING, FAILED_ROUNDS, seen.obstacle)
+    if seen.obstacle:
+        return HealingState(HealingStage.WAITING, FAILED_ROUNDS, seen.obstacle)
+    return HealingState(HealingStage.REPLACING, FAILED_ROUNDS)
 
 
 class ClusterFacts(NamedTuple):
@@ -91,20 +96,24 @@ def obstacle(own: str, cluster: ClusterFacts, room_bytes: int | None) -> str:
 
     `room_bytes` is its disk space for the copy, or None if the copy has begun and is itself using the space.
     """
-    if 2 * len(set(cluster.up).intersection(cluster.members) - {own}) <= len(cluster.members):
+    reachable_others = set(cluster.up).intersection(cluster.members) - {own}
+    if 2 * len(reachable_others) <= len(cluster.members):
         return NO_QUORUM
     if cluster.leader in ("", own):
         return NO_LEADER
     leader = cluster.facts.get(cluster.leader)
     if cluster.needs_snapshot and (leader is None or leader.damage):
         return f'the leader "{cluster.leader}" is not known to be intact'
-    source = None if leader is None else leader.snapshot_space
-    if leader is not None and source is not None and room_bytes is not None:
-        if room_bytes < source.size_bytes:
-            return (
-                "it has no disk space for a copy of the store beside its damaged files: enlarge its volume, or replace"
-                " it with an empty one"
-            )
-        if cluster.needs_snapshot and not leader.copies_messages and source.room_bytes < source.size_bytes:
-            return f'the leader "{cluster.leader}" has no disk space for a snapshot'
+    if leader is None or leader.snapshot_space is None or room_bytes is None:
+        return ""
+
+    leader_space = leader.snapshot_space
+    if room_bytes < leader_space.size_bytes:
+        return (
+            "it has no disk space for a copy of the store beside its damaged files: enlarge its volume, or replace"
+            " it with an empty one"
+        )
+    leader_writes_copy = cluster.needs_snapshot and not leader.copies_messages
+    if leader_writes_copy and leader_space.room_bytes < leader_space.size_bytes:
+        return f'the leader "{cluster.leader}" has no disk space for a snapshot'
     return ""

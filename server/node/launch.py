@@ -28,7 +28,7 @@ async def run(
 ) -> int:
     """Run the server until a signal or a fatal error, and return the exit status. Call `on_ready` after startup."""
     if not (options.nats_urls or opens_early(options)):
-        _load(options)  # before the port opens, because no lobby buffers the publishes of reconnecting clients
+        _import_server(options)  # before the port opens, because no lobby buffers the publishes of reconnecting clients
     loop = asyncio.get_running_loop()
     early = EarlyStart(options, read_config, loop)
     shutdown = early.shutdown
@@ -42,11 +42,12 @@ async def run(
         await early.open(head_start)
         # Import in a thread so that the loop keeps running: a slow NATS server may open its port meanwhile, or a
         # signal may require that the port is released.
-        loading = loop.run_in_executor(None, _load, options)
-        first: list[asyncio.Future[Any]] = [loading, shutdown.status]
-        await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)
+        loading = loop.run_in_executor(None, _import_server, options)
+        outcomes: list[asyncio.Future[Any]] = [loading, shutdown.status]
+        await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
         if not shutdown.is_requested:
-            server = loading.result()(early, loop, selector)
+            server_class = loading.result()
+            server = server_class(early, loop, selector)
             await server.start()
         if not shutdown.is_requested:
             early.notifications.ready()
@@ -64,7 +65,7 @@ async def run(
     return EXIT_FATAL if shutdown.is_fatal else status  # a failure during the shutdown counts too
 
 
-def _load(options: Options) -> "type[Server]":
+def _import_server(options: Options) -> "type[Server]":
     memory.pause_gc()
     from server.node.app import Server  # noqa: PLC0415  see the module's docstring
     from server.node.extensions import import_extensions  # noqa: PLC0415

@@ -11,7 +11,7 @@ from stan_common.memory_budget import MIB
 INTERVAL_S: Final = 1.0
 """The interval between measurements. `pacing.REPORT_LAG_S` allows for it."""
 
-STEPS: Final = 32
+STEPS_MIN: Final = 32
 """The usage is rounded up to one of this many fractions of the limit, because every change is sent to every node."""
 
 STEP_MAX_MIB: Final = 8
@@ -45,6 +45,7 @@ class MemoryReports:
     def _report(self) -> None:
         assert self._memory is not None
         limit_mib = min(self._memory.limit_bytes // MIB, LIMIT_MAX_MIB)
-        steps = max(STEPS, limit_mib // STEP_MAX_MIB)
-        used_steps = min(self._memory.used_bytes() * steps // self._memory.limit_bytes + 1, steps)
+        steps = max(STEPS_MIN, limit_mib // STEP_MAX_MIB)
+        full_steps = self._memory.used_bytes() * steps // self._memory.limit_bytes
+        used_steps = min(full_steps + 1, steps)
         self._raft.set_memory(limit_mib, limit_mib * used_steps // steps)

@@ -67,8 +67,8 @@ class NodeMonitoringSource:
     stages: Stages
     started_ns: int = 0
     _is_caught_up: bool = False
-    _measured: SnapshotSpace | None = None
-    _measure_at_s: float = float("-inf")
+    _snapshot_space: SnapshotSpace | None = None
+    _snapshot_space_due_s: float = float("-inf")
     _rules: tuple[Options, LimitRules] | None = None
     _lag_ns: int = 0
     load: LoopLoad = field(default_factory=LoopLoad)
@@ -106,7 +106,11 @@ class NodeMonitoringSource:
         return applicable_limits(self._rules[1], name)
 
     def registry_of(self, name: str) -> Channels | None:
-        return broker.channels if (broker := self._broker) is not None and name in broker.channels.by_name else None
+        """Return the leader's channel registry if it has the channel `name`."""
+        broker = self._broker
+        if broker is None or name not in broker.channels.by_name:
+            return None
+        return broker.channels
 
     def publish_rates(self) -> PublishRates | None:
         leadership = self._leadership
@@ -115,13 +119,16 @@ class NodeMonitoringSource:
         return leadership.components.publish_rates
 
     def dispatchers(self) -> Dispatchers:
-        return NO_DISPATCHERS if (broker := self._broker) is None else broker.delivery.dispatchers
+        broker = self._broker
+        return NO_DISPATCHERS if broker is None else broker.delivery.dispatchers
 
     def offline_counts(self) -> Mapping[int, Mapping[int, int]]:
-        return {} if (broker := self._broker) is None else broker.channels.offline_counts
+        broker = self._broker
+        return {} if broker is None else broker.channels.offline_counts
 
     def given_up(self) -> Mapping[int, GivenUp]:
-        return {} if (broker := self._broker) is None else broker.delivery_context.given_up
+        broker = self._broker
+        return {} if broker is None else broker.delivery_context.given_up
 
     def traffic(self) -> NodeTraffic:
         return NodeTraffic() if self.stages.router is None else self.stages.router.traffic()
@@ -152,31 +159,47 @@ class NodeMonitoringSource:
     def status(self) -> NodeStatus:
         stages = self.stages
         raft = None if self._raft is None else self._raft.statistics()
-        leadership, broker = self._leadership, self._broker
+        leadership = self._leadership
+        broker = self._broker
         is_leading = leadership is not None and leadership.is_serving
         is_clustered = self.options().cluster is not None
-        needs_raft = is_clustered and stages.takeover.connection is None
-        # The former chart's probe needs a role.
-        waiting_role = "" if stages.takeover.connection is None else ROLES[Role.FOLLOWER]
+        has_raft_leader = raft is not None and raft.leader_id is not None and not raft.is_suspended
+        has_ft_leader = self._is_standby() and stages.ft_group is not None and stages.ft_group.has_active
+
+        # A node that waits for more of the original's nodes to be replaced must appear ready, although Raft has not
+        # started. Otherwise a rolling update would never replace the next one.
+        awaits_takeover = stages.takeover.connection is not None
+        needs_raft = is_clustered and not awaits_takeover
+        if is_clustered and raft is not None:
+            role_name = ROLES[raft.role]
+        elif awaits_takeover:
+            role_name = ROLES[Role.FOLLOWER]  # the probe of the former Helm chart needs a role
+        else:
+            role_name = ""
+
+        if is_clustered and stages.data is not None:
+            node_id = stages.data.node_id
+        elif stages.rebuild is not None:
+            node_id = stages.rebuild.node_id
+        else:
+            node_id = ""
 
         role = stages.role
         healer = None if role is None else role.healer
         healing = healer or stages.rebuild
-        damaged_id = "" if stages.rebuild is None else stages.rebuild.node_id
         copy = None if role is None or role.copier is None else role.copier.progress()
         snapshot_status = "" if raft is None else raft.snapshot_status
         return NodeStatus(
             server_id=self.server_id,
             state=self._state(is_clustered=is_clustered),
-            role=ROLES[raft.role] if is_clustered and raft is not None else waiting_role,
-            node_id=stages.data.node_id if is_clustered and stages.data is not None else damaged_id,
+            role=role_name,
+            node_id=node_id,
             started_ns=self.started_ns,
             is_failed=self.shutdown.is_fatal or self.shutdown.is_stopping,
             is_recovered=stages.data is not None,
             is_serving=is_leading and raft is not None and not raft.is_suspended,
             is_clustered=is_clustered,
-            is_leader_known=(raft is not None and raft.leader_id is not None and not raft.is_suspended)
-            or (self._is_standby() and stages.ft_group is not None and stages.ft_group.has_active),
+            is_leader_known=has_raft_leader or has_ft_leader,
             lag_entries=0 if raft is None else max(raft.commit_index - raft.last_applied, 0),
             is_nats_connected=self._is_connected(),
             nats_refusal=self.nats.refusal,
@@ -199,7 +222,8 @@ class NodeMonitoringSource:
         )
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
-        bridge = None if (broker := self._broker) is None else broker.channels.bridge
+        broker = self._broker
+        bridge = None if broker is None else broker.channels.bridge
         return bridge.mirrors_and_sources() if isinstance(bridge, FormerMirrors) else []
 
     def moves(self) -> Iterator["RunningMove"]:
@@ -230,16 +254,19 @@ class NodeMonitoringSource:
         )
 
     def snapshot_space(self) -> SnapshotSpace | None:
-        data, now_s = self.stages.data, self.loop.time()
+        """Return the estimated size of this node's snapshot and its disk space for one, or None if they are unknown."""
+        data = self.stages.data
+        now_s = self.loop.time()
         if data is None or data.directory is None or self.shutdown.is_stopping or self.shutdown.is_fatal:
             return None
-        if now_s >= self._measure_at_s:
-            self._measure_at_s, self._measured = now_s + SNAPSHOT_SPACE_INTERVAL_S, None
+        if now_s >= self._snapshot_space_due_s:
+            self._snapshot_space_due_s = now_s + SNAPSHOT_SPACE_INTERVAL_S
+            self._snapshot_space = None
             usage = self._disk_usage()
             if usage.volume.total_bytes:
                 room_bytes = max(usage.volume.free_bytes + usage.transit_bytes - usage.volume.reserve_bytes, 0)
-                self._measured = SnapshotSpace(data.store.copy_bytes(), room_bytes)
-        return self._measured
+                self._snapshot_space = SnapshotSpace(data.store.copy_bytes(), room_bytes)
+        return self._snapshot_space
 
     def descriptors(self) -> tuple[int, int]:
         child = self.nats.child
@@ -263,13 +290,14 @@ class NodeMonitoringSource:
     def _unreadable(self) -> dict[str, int]:
         if self.stages.data is None:
             return {}
-        channels, unreadable = self.stages.data.store.state.channels_by_id, self.stages.data.store.unreadable
-        return {channels[key].name: seq for key, seq in unreadable.items() if key in channels}
+        store = self.stages.data.store
+        channels = store.state.channels_by_id
+        return {channels[key].name: seq for key, seq in store.unreadable.items() if key in channels}
 
     def _is_standby(self) -> bool:
-        return self.stages.takeover.connection is not None or (
-            self.stages.ft_group is not None and self.stages.data is None
-        )
+        awaits_takeover = self.stages.takeover.connection is not None
+        is_ft_standby = self.stages.ft_group is not None and self.stages.data is None
+        return awaits_takeover or is_ft_standby
 
     def _is_connected(self) -> bool:
         """Return whether this node is connected to NATS. A standby has only its connection for FT heartbeats."""
@@ -285,7 +313,8 @@ class NodeMonitoringSource:
             raft = self._raft.statistics()
             # A new leader learns the commit index only when its first entry is committed, and then starts serving.
             knows_commit_index = raft.is_serving if raft.role is Role.LEADER else raft.leader_id is not None
-            self._is_caught_up = knows_commit_index and raft.last_applied >= raft.commit_index > 0
+            has_applied_all = raft.commit_index > 0 and raft.last_applied >= raft.commit_index
+            self._is_caught_up = knows_commit_index and has_applied_all
         return self._is_caught_up
 
     def _state(self, *, is_clustered: bool) -> ServerState:
@@ -327,7 +356,9 @@ class NodeMonitoringSource:
             self._slow_disk.add(
                 DiskSample(now_s, self.stages.data.writer.totals(), self.selector.busy_s, self._lag_ns / 1e9)
             )
-        self._timer = self.loop.call_at(now_s + LAG_SAMPLE_INTERVAL_S, self._sample, now_s + LAG_SAMPLE_INTERVAL_S)
+
+        next_due_s = now_s + LAG_SAMPLE_INTERVAL_S
+        self._timer = self.loop.call_at(next_due_s, self._sample, next_due_s)
 
 
 def _delivery(broker: Components) -> DeliveryStatistics:
@@ -336,7 +367,8 @@ def _delivery(broker: Components) -> DeliveryStatistics:
     The pending, stalled and waiting counts may lag. They come from the last complete pass of a background check for
     stuck delivery, which visits a bounded number of subscriptions and queue groups at a time.
     """
-    watchdog, context = broker.watchdog, broker.delivery_context
+    watchdog = broker.watchdog
+    context = broker.delivery_context
     return DeliveryStatistics(
         subscriptions=broker.delivery.subscription_count,
         pending=watchdog.pending,

@@ -81,7 +81,9 @@ class RaftRole:
         self._ft_group = group
         self._router = router
         self._shutdown = shutdown
-        self._loop = loop = asyncio.get_running_loop()
+        loop = asyncio.get_running_loop()
+        self._loop = loop
+
         self._limit_warnings = LimitWarnings()
         self._memory = None if reloader.options.nats_urls else find_gauge(os.environ)
         self._watch: StatusWatch | None = None
@@ -91,7 +93,10 @@ class RaftRole:
         self._promotion: asyncio.Task[None] | None = None
         self._started: asyncio.Future[None] = loop.create_future()
         """Completes when startup has succeeded or failed. A standalone server has started once it serves clients."""
-        clustering, trailing = reloader.options.cluster, None
+
+        # The trailing entries are those that the log keeps for lagging nodes. A small volume limits them (O601).
+        clustering = reloader.options.cluster
+        trailing = None
         if clustering is not None and data.journal_directory is not None:
             wanted = TrailingBounds(entries_max=clustering.trailing_logs)
             trailing = trailing_bounds_for(read_volume(data.journal_directory), wanted)
@@ -162,8 +167,9 @@ class RaftRole:
             self.raft.form(Configuration.of(secrets.token_bytes(GENESIS_BYTES), [self.raft.member]))
         else:
             self.raft.start()
-        first: list[asyncio.Future[Any]] = [self._started, self._shutdown.status]
-        await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)
+
+        outcomes: list[asyncio.Future[Any]] = [self._started, self._shutdown.status]
+        await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
         if self._started.done():
             self._started.result()
 
@@ -178,17 +184,21 @@ class RaftRole:
         successor = await self._end_leadership(self.step_down.candidates())
         if self._cluster is not None:
             await self._cluster.stop()
-        if not self._shutdown.is_fatal:
-            if self._cluster is not None:
-                if successor:
-                    await self.raft.transfer(PREFERRED_TIMEOUT_S, node_id=successor)
-                await self.raft.transfer(TRANSFER_TIMEOUT_S)
-            if self._handover is not None:
-                await self._handover.wait()
-            await self.healer.files.finish()
-            await self.raft.close()
-            if self.healer.scrubber is not None:  # last, because a slow disk must not delay the leadership transfer
-                await self.healer.scrubber.close()
+        if self._shutdown.is_fatal:
+            return  # nothing may be written after a fatal error
+
+        if self._cluster is not None:
+            # The successor holds the clients' requests, so it gets a chance before any other member may take over.
+            if successor:
+                await self.raft.transfer(PREFERRED_TIMEOUT_S, node_id=successor)
+            await self.raft.transfer(TRANSFER_TIMEOUT_S)
+        if self._handover is not None:
+            await self._handover.wait()
+
+        await self.healer.files.finish()
+        await self.raft.close()
+        if self.healer.scrubber is not None:  # last, because a slow disk must not delay the leadership transfer
+            await self.healer.scrubber.close()
 
     def _claim_space(self, size: int) -> bool:
         """Connect the Raft node to the space guard, which needs the node and so is built after it."""
@@ -248,7 +258,9 @@ class RaftRole:
         return "" if configuration is None else local_socket.tag(configuration.genesis)
 
     async def _promote(self, term: int) -> None:
-        store, ft_group = self._data.store, self._ft_group
+        """Build the `Leadership` of `term`, and start serving clients. An error fails the start or stops the node."""
+        store = self._data.store
+        ft_group = self._ft_group
         wall_ns, monotonic_ns = clock_functions()
         held = None if self._handover is None else self._handover.take(term)
         try:
@@ -355,21 +367,33 @@ class RaftRole:
         if self._promotion is not None:
             self._promotion.cancel()
             await asyncio.wait([self._promotion])
-        leadership, store, handover = self._router.leadership, self._data.store, self._handover
+
+        leadership = self._router.leadership
         if leadership is None or self._shutdown.is_fatal:
             return ""
-        if (store.is_commit_point and store.write_error) or not self.raft.is_confirmed:
+
+        store = self._data.store
+        is_blocked_by_store = store.is_commit_point and store.write_error
+        if is_blocked_by_store or not self.raft.is_confirmed:
             leadership.end()  # nothing can be committed
             return ""
+
+        handover = self._handover
         if not (candidates and leadership.is_serving and handover):
             await self._stop_cleanly(leadership)
             return ""
-        term, record = self.raft.term, self._router.parser.record()
+
+        # These are steps 1 to 3 of `server.node.handover`.
+        term = self.raft.term
+        record = self._router.parser.record()
         successor = await handover.announce(candidates, [*leadership.listener.subscriptions.values()], record)
         if successor:
             await leadership.until_no_request_waits()
         is_clean = await self._stop_cleanly(leadership)
-        return successor if is_clean and successor and await handover.complete(successor, term, record) else ""
+        if not (is_clean and successor):
+            return ""
+        has_record = await handover.complete(successor, term, record)
+        return successor if has_record else ""
 
     async def _stop_cleanly(self, leadership: Leadership) -> bool:
         if leadership.shell.is_ended:

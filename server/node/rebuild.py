@@ -71,7 +71,7 @@ class Rebuild:
         """The damage and what the node waits for, or "" once the files have been set aside."""
         if self.state.stage is not HealingStage.LOCKED_OUT:
             return ""
-        reason = self.state.obstacle and f" They cannot yet, because {self.state.obstacle}."
+        reason = f" They cannot yet, because {self.state.obstacle}." if self.state.obstacle else ""
         return (
             f"{self._error}; this node does not vote, and waits for a quorum of the other members to rebuild it."
             f"{reason} See `stan-admin manual damage`"

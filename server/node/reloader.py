@@ -153,15 +153,15 @@ class Reloader:
             return
         _log_warnings(old, new, changes)
         # A file can change under the same name, as when a certificate is renewed. Windows has no reload signal.
-        has_files = child is not None and sys.platform != "win32" and names_files(old.nats_settings)
-        if child is not None and (changes.changes_child or has_files):
+        rereads_files = child is not None and sys.platform != "win32" and names_files(old.nats_settings)
+        if child is not None and (changes.changes_child or rereads_files):
             reason = await child.reload(child_config(changes.options, self.stream_storage))
             if reason and changes.changes_child:
                 logger.error("Reload: %s", reason)
                 return
             if reason:
                 logger.warning("Reload: the NATS server keeps its certificates and keys: %s", reason)
-                has_files = False
+                rereads_files = False
         if self.monitoring is not None:
             self.monitoring.ssl_context = https
         if changes.changes_levels:
@@ -171,16 +171,14 @@ class Reloader:
         if self.role is not None:
             self.role.apply_reload(changes)
         self.target_file.update(check_target_for(changes.options))
-        changed = [
-            name
-            for name, is_changed in (
-                ("log levels", changes.changes_levels),
-                ("limits", changes.changes_limits),
-                ("NATS server", changes.changes_child),
-                ("certificates and keys", has_files or https is not None),
-            )
-            if is_changed
-        ]
+
+        parts = {
+            "log levels": changes.changes_levels,
+            "limits": changes.changes_limits,
+            "NATS server": changes.changes_child,
+            "certificates and keys": rereads_files or https is not None,
+        }
+        changed = [name for name, is_changed in parts.items() if is_changed]
         logger.info("Reloaded: %s", ", ".join(changed) or "nothing has changed")
 
 
@@ -214,9 +212,12 @@ def _refuse_misspelled(old: Options, new: Options, warnings: Sequence[str]) -> N
     """Raise ConfigError if a setting that protects messages is turned off while an unknown key resembles it."""
     for name in _PROTECTING_FIELDS:
         key = name.removesuffix("_ns")
-        if (warning := next((one for one in warnings if suggests(one, key)), None)) is None:
+        warning = next((text for text in warnings if suggests(text, key)), None)
+        if warning is None:
             continue
-        before, after = old.limits.rules(), new.limits.rules()
+
+        before = old.limits.rules()
+        after = new.limits.rules()
         pairs = {"store_limits": (before.global_limits, after.global_limits)}
         for entry in sorted(old.limits.channels.keys() & new.limits.channels.keys()):
             pairs[quote(entry)] = before.limits_of_entry(entry), after.limits_of_entry(entry)

@@ -44,7 +44,7 @@ class ClientRouter:
         self.connects = 0
         self._earlier_traffic = NodeTraffic()
         """The client traffic counters accumulated during this process's earlier terms as leader."""
-        self._earlier_silent = 0
+        self._earlier_stuck_count = 0
         self.parser = IngestParser(DEFAULT_MAX_PAYLOAD)
         self.connection = NatsConnection(
             name=f"_NSS-{cluster_id}-general",
@@ -65,7 +65,8 @@ class ClientRouter:
         """Stop serving clients as the leader, if this node was, and add that term's traffic counters to the totals."""
         if self.leadership is not None:
             self.leadership.end()
-            self._earlier_traffic, self._earlier_silent = self.traffic(), self.silent_subscriptions
+            self._earlier_traffic = self.traffic()
+            self._earlier_stuck_count = self.silent_subscriptions
             self.leadership = None
 
     def refuse_publishes(self, refusal: str, shortage: str) -> None:
@@ -73,7 +74,8 @@ class ClientRouter:
 
         The setting persists across leader changes. `shortage` describes the lack of storage space for operators.
         """
-        self._space_refusal, self.shortage = refusal, shortage
+        self._space_refusal = refusal
+        self.shortage = shortage
         self._update_refusal()
 
     def set_store_deleted(self, is_deleted: bool) -> None:
@@ -93,7 +95,7 @@ class ClientRouter:
     @property
     def silent_subscriptions(self) -> int:
         """The number of times that delivery to a subscription was found stuck (a bug) since the process started."""
-        return self._earlier_silent + (0 if self.leadership is None else self.leadership.stuck_count)
+        return self._earlier_stuck_count + (0 if self.leadership is None else self.leadership.stuck_count)
 
     def traffic(self) -> NodeTraffic:
         """Return the client messages and bytes received and sent during all of this process's terms as leader."""

@@ -142,10 +142,13 @@ class SpaceGuard:
 
     async def _watch_streams(self) -> None:
         """Periodically measure JetStream's streams, and warn if they are filling a nearly full volume (O614)."""
-        space, due_s = self._storage_space, 0.0
+        space = self._storage_space
+        due_s = 0.0
         while True:
-            start_s, low = self._loop.time(), space.directories(SpaceLevel.LOW)
+            start_s = self._loop.time()
+            low = space.directories(SpaceLevel.LOW)
             if low or start_s >= due_s:
+                # While space is low, measure in every round, and once more afterwards to withdraw the advice.
                 due_s = 0.0 if low else start_s + STREAMS_INTERVAL_S
                 try:
                     sizes = await asyncio.to_thread(self._measure_streams, low or space.directories())
@@ -184,23 +187,29 @@ class SpaceGuard:
 
         Call this when a member's free space, the set of reachable members or this node's role may have changed.
         """
-        raft, own = self._raft, self._storage_space
-        configuration, is_leader = raft.configuration, raft.role is Role.LEADER
-        levels = {member: info.space for member, info in self._infos().items()} | {raft.member: own.level}
+        raft = self._raft
+        own = self._storage_space
+        configuration = raft.configuration
+        is_leader = raft.role is Role.LEADER
+        levels = {member: info.space for member, info in self._infos().items()}
+        levels[raft.member] = own.level
+
         blocking: list[str] = []
         is_paused = False
         if configuration is not None and is_leader and own.level is SpaceLevel.OK:
             if self._quorum.level is not SpaceLevel.OK:  # the waiting publishes will use up their headroom
                 headrooms = self._headrooms()
-                least = quorum_headroom_mib(configuration, headrooms)
-                levels |= {member: SpaceLevel.LOW for member, mib in headrooms.items() if 0 < mib <= least}
+                quorum_mib = quorum_headroom_mib(configuration, headrooms)
+                levels |= {member: SpaceLevel.LOW for member, mib in headrooms.items() if 0 < mib <= quorum_mib}
             blocking = members_blocking_publishes(configuration, levels)
         elif configuration is not None and not is_leader and own.level is SpaceLevel.FULL:
             if not self._is_first_round_over:
                 levels = dict.fromkeys(configuration.members, SpaceLevel.OK) | levels
             is_paused = can_commit_without_full_members(configuration, levels)
         self._log_changes(blocking, is_paused=is_paused, is_accepting=is_leader and not own.refusal)
-        self._blocking, self._is_paused = blocking, is_paused
+        self._blocking = blocking
+        self._is_paused = is_paused
+
         self._data.store.set_space_tight(is_tight=own.is_tight)
         raft.set_space(own.level, own.headroom_mib, room_mib(own.spare_bytes()))
         refusal = responses.LOW_DISK_SPACE if blocking else own.refusal
@@ -208,21 +217,28 @@ class SpaceGuard:
 
     def store_shortage(self, task: str, size: int) -> str:
         """Describe the reachable member with the least room if `task` cannot add `size` bytes there, or return ""."""
-        raft, unsent = self._raft, COPIES * self.waiting_bytes()
+        raft = self._raft
+        unsent = COPIES * self.waiting_bytes()  # the followers' reports do not include these publishes yet
         rooms = {raft.member: self._storage_space.spare_bytes(is_fresh=True)}
         for member, info in raft.peer_infos().items():
             room = reported_room_bytes(info.room_mib, info.headroom_mib)
             if room is not None and raft.configuration is not None and member in raft.configuration.members:
                 rooms[member] = max(room - unsent, 0)
-        least = min(rooms, key=rooms.__getitem__)
-        place = "for the store" if self._reloader.options.cluster is None else f"on node {quote(least.node_id)}"
-        return shortage(place, task, size, rooms[least])
+
+        fullest = min(rooms, key=rooms.__getitem__)
+        place = "for the store" if self._reloader.options.cluster is None else f"on node {quote(fullest.node_id)}"
+        return shortage(place, task, size, rooms[fullest])
 
     def stream_shortage(self, task: str, size: int, backlog_bytes: int) -> str:
         """Describe what is missing for `size` bytes of embedded streams, or return "" (O618)."""
         options = self._reloader.options
-        directory = current_directory(options, self._reloader.stream_storage) if mirrors_to_embedded(options) else None
-        space = None if directory is None else self._storage_space.space_in(directory)
+        if not mirrors_to_embedded(options):
+            return ""
+        directory = current_directory(options, self._reloader.stream_storage)
+        if directory is None:
+            return ""
+
+        space = self._storage_space.space_in(directory)
         # Publishes continue down to the reserve, and limits would remove the messages for which a mirror waits.
         if space is None or backlog_bytes <= space.available_bytes - space.reserve_bytes:
             return ""
@@ -243,7 +259,9 @@ class SpaceGuard:
             own += f". {self._stream_advice}"
         if self._is_paused:
             return f"replication to this node is paused: {own}"
-        return f"publishes are refused{'' if is_leader else ' if this node becomes leader'}: {own}"
+        if is_leader:
+            return f"publishes are refused: {own}"
+        return f"publishes are refused if this node becomes leader: {own}"
 
     def _log_changes(self, blocking: list[str], *, is_paused: bool, is_accepting: bool) -> None:
         if blocking and not self._blocking:
@@ -258,10 +276,17 @@ class SpaceGuard:
     def _tick(self) -> None:
         self._is_first_round_over = True
         self.update()
+
         log = self._data.log
-        self._idle_rounds = self._idle_rounds + 1 if log.lsn == self._last_lsn else 0
+        if log.lsn == self._last_lsn:
+            self._idle_rounds += 1
+        else:
+            self._idle_rounds = 0
+
+        # The journal deletes its obsolete and spare files if space is short or nothing is being written (O601).
         own = self._storage_space
-        if own.level is not SpaceLevel.OK or not own.spare_bytes() or self._idle_rounds >= IDLE_ROUNDS:
+        is_short = own.level is not SpaceLevel.OK or not own.spare_bytes()
+        if is_short or self._idle_rounds >= IDLE_ROUNDS:
             self._raft.write_trim()
             self._data.writer.shrink()
         self._last_lsn = log.lsn
@@ -302,10 +327,13 @@ class SpaceGuard:
 
         The followers' reports do not include these publishes, because they have not received them yet.
         """
-        configuration, mib = self._raft.configuration, PLENTY_MIB
+        configuration = self._raft.configuration
+        headroom_mib = PLENTY_MIB
         if configuration is not None and self._raft.role is Role.LEADER:
-            mib = quorum_headroom_mib(configuration, self._headrooms())
-        return DiskSpace(QUORUM_RESERVE_BYTES + (mib << 20) - 2 * self.waiting_bytes(), QUORUM_RESERVE_BYTES)
+            headroom_mib = quorum_headroom_mib(configuration, self._headrooms())
+
+        headroom_bytes = (headroom_mib << 20) - COPIES * self.waiting_bytes()
+        return DiskSpace(QUORUM_RESERVE_BYTES + headroom_bytes, QUORUM_RESERVE_BYTES)
 
     def waiting_bytes(self) -> int:
         leadership = self._router.leadership
@@ -322,7 +350,8 @@ class SpaceGuard:
 
     def unstored_bytes(self) -> int:
         store = self._data.store
-        return store.pending_bytes + self._bytes_after(store.last_applied()[0])
+        applied_index = store.last_applied()[0]
+        return store.pending_bytes + self._bytes_after(applied_index)
 
     def _written(self) -> Written:
         journaled = self._data.writer.totals().record_bytes

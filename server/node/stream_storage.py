@@ -47,14 +47,15 @@ def prepare(options: Options) -> StreamStorage:
     operator_key = options.encryption.operator_key()
     try:
         if not nats.is_enabled:
-            _follow_rotation(Path(nats.store_dir) if nats.store_dir else _default_directory(options), operator_key)
+            directory = Path(nats.store_dir) if nats.store_dir else _default_directory(options)
+            _follow_rotation(directory, operator_key)
             return StreamStorage()
         storage = StreamStorage(Path(nats.store_dir)) if nats.store_dir else _choose_directory(options)
         if not storage.is_temporary:
             _check_identity(options, storage.directory)
         if storage.directory is not None:
             version = _nats_version(options)
-            key = _open(options, nats, version, storage.directory, operator_key)
+            key = _open_streams(options, nats, version, storage.directory, operator_key)
             if (identity := Identity.of(options)) is not None:
                 record_identity(storage.directory, identity, nats.domain, is_encrypted=bool(key or nats.key))
             record_version(storage.directory, version)
@@ -127,16 +128,20 @@ def _choose_directory(options: Options) -> StreamStorage:
     nats-server defaults to a temporary directory that all its processes share. It stays in use if it may hold this
     node's streams: releases up to 0.3.0 used it, unless --dir was set and the NATS settings had no `jetstream`.
     """
-    own, shared = _default_directory(options), _shared_directory()
-    is_configured, is_used = "jetstream" in options.nats_settings, options.jetstream.is_used
-    is_temporary = own is None and options.store == "MEMORY" and is_used
+    own = _default_directory(options)
+    shared = _shared_directory()
+    is_configured = "jetstream" in options.nats_settings
+    has_mirrors_or_sources = options.jetstream.is_used
     directory = own or _lasting_temporary_directory(options)
     exists = (directory / SUBDIRECTORY).exists() or has_key(directory)
-    if not (
-        is_used or exists or has_key(shared) or (options.encryption.key and options.encryption.encrypt is not False)
-    ):
+
+    # If this server neither uses nor encrypts the streams, and has not placed them before, nats-server chooses.
+    may_encrypt = options.encryption.key and options.encryption.encrypt is not False
+    if not (has_mirrors_or_sources or exists or has_key(shared) or may_encrypt):
         return StreamStorage()
-    if (is_configured or not options.dir) and streams(shared) and is_owned_by_user(shared):
+
+    may_have_used_shared = is_configured or not options.dir
+    if may_have_used_shared and streams(shared) and is_owned_by_user(shared):
         if not exists and (is_configured or options.store != "MEMORY"):
             logger.warning(
                 "JetStream keeps using the streams in the shared temporary directory %s, where this server does not"
@@ -145,7 +150,8 @@ def _choose_directory(options: Options) -> StreamStorage:
             )
             return StreamStorage(shared if has_key(shared) else None)
         logger.info("JetStream does not use the streams in the shared temporary directory %s", quote(str(shared)))
-    if is_temporary:
+
+    if own is None and options.store == "MEMORY" and has_mirrors_or_sources:
         return StreamStorage(is_temporary=True)
     if own is None:
         keep_private(directory)
@@ -158,11 +164,12 @@ def _choose_directory(options: Options) -> StreamStorage:
 
 def _lasting_temporary_directory(options: Options) -> Path:
     """Return a temporary directory for streams that is the same at each start, and unique to this user and server."""
-    identity = f"{getattr(os, 'getuid', int)()} {options.cluster_id} {options.port}"
+    user_id = os.getuid() if hasattr(os, "getuid") else 0
+    identity = f"{user_id} {options.cluster_id} {options.port}"
     return Path(default_parent(), f"stan-jetstream-{sha256(identity.encode()).hexdigest()[:16]}")
 
 
-def _open(
+def _open_streams(
     options: Options, nats: NatsJetStream, version: str, directory: Path, operator_key: OperatorKey | None
 ) -> str:
     """Encrypt the streams in `directory` if needed. Return their key, or "" if this server does not encrypt them."""

@@ -7,7 +7,7 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -16,6 +16,7 @@ from typing import Final, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
+from raft.membership import Member
 from server.cluster.introductions import POLL_ALL, TAKEN_OVER, Introduction, parse_introduction
 from server.cluster.subjects import RaftSubjects, signed, verified
 from server.cluster.takeover_vote import TakeoverBallot, has_won, is_forming, may_join, next_ballot, other_members
@@ -79,13 +80,14 @@ async def take_over(options: Options, nats: NatsAccess, status: TakeoverStatus, 
     Return whether this start ran the import or the vote.
     """
     with closing(Takeover(options)) as files, suppress(_StoppedError):
-        if not await _in_thread(files.begin):
+        needs_import = await _in_thread(files.begin)
+        if not needs_import:
             status.obstacle = ""
             return False
         logger.info("Taking over the data of the original server in %s, whose files stay unchanged", quote(options.dir))
         if options.cluster is None:
             await _in_thread(files.read)
-            await _in_thread(partial(files.import_data, _Progress(shutdown), others=tuple))
+            await _in_thread(partial(files.import_data, _Progress(shutdown), others=lambda: ()))  # no other members
             return True
         async with nats.temporary_link() as link:
             try:
@@ -145,12 +147,13 @@ class _Election:
         self._shutdown = shutdown
         self._subject = RaftSubjects(cluster_id, cluster.group).takeover
         self._secret = cluster.secret.get_secret_value().encode()
-        self._me: TakeoverBallot | None = None
-        self._answers: dict[str, tuple[TakeoverBallot, int]] = {}
+        self._ballot: TakeoverBallot | None = None
+        self._other_ballots: dict[str, tuple[TakeoverBallot, int]] = {}
         """The latest ballot of each other node, with the number of polls that had been sent when it arrived."""
         self._clusters: dict[str, tuple[Introduction, int]] = {}
         """The latest introduction of each node that already has data, with its poll number."""
-        self._polls = self._leaderless_polls = 0
+        self._polls = 0
+        self._leaderless_polls = 0
         self._is_taken_over = False
         """Whether a node of release 0.6.0 has data. It does not report more."""
         self._reported = ""
@@ -162,7 +165,7 @@ class _Election:
 
     async def run(self) -> None:
         failure: Exception | None = None
-        last_poll = math.inf
+        give_up_after_poll = math.inf
         await self._poll()
         while not self._is_taken_over:
             if clusters := self._recent(self._clusters):
@@ -172,7 +175,7 @@ class _Election:
                 self._report_cluster(log_end, clusters[0])
                 await self._poll()
                 continue
-            if failure is not None and self._polls > last_poll and self._files.record.vote is None:
+            if failure is not None and self._polls > give_up_after_poll and self._files.record.vote is None:
                 raise failure
             try:
                 if await self._step(can_import=failure is None):
@@ -182,7 +185,8 @@ class _Election:
                     raise
                 logger.warning("This node cannot import its data: %s", error)
                 self._status.obstacle = str(error)
-                failure, last_poll = error, self._polls + PATIENCE_POLLS
+                failure = error
+                give_up_after_poll = self._polls + PATIENCE_POLLS
             await self._poll()
         logger.info("Another node has imported the cluster's data: joining it")
         self._status.obstacle = ""
@@ -192,14 +196,15 @@ class _Election:
     async def _step(self, *, can_import: bool) -> bool:
         """Act on the answers so far. Return True if this node has won the vote and imported its data."""
         self._status.connection = None
-        record, me = self._files.record, self._me
+        record = self._files.record
+        me = self._ballot
         if me is None:
             if can_import:
                 end = (await _in_thread(self._files.read)).log_end
                 assert end is not None
                 self._status.obstacle = ""
                 await _in_thread(self._files.save)  # the winner may make this incarnation a member
-                self._me = TakeoverBallot(
+                self._ballot = TakeoverBallot(
                     node_id=record.node_id,
                     incarnation=record.incarnation,
                     log_end=(end.term, end.index),
@@ -207,7 +212,7 @@ class _Election:
                     vote=record.vote,
                 )
             return False
-        others = self._recent(self._answers)
+        others = self._recent(self._other_ballots)
         if can_import and has_won(me, others):
             await self._import(me)
             return True
@@ -217,9 +222,10 @@ class _Election:
             await _in_thread(self._files.save)
             # An answer to an earlier poll may show an earlier token, which would release the new vote.
             self._link.unsubscribe(self._sid)
-            self._inbox, self._answers = new_inbox(), {}
+            self._inbox = new_inbox()
+            self._other_ballots = {}
             self._sid = self._link.listen(self._inbox, self._on_answer)
-        self._me = changed
+        self._ballot = changed
         if can_import:
             self._report(changed, others)
         return False
@@ -262,11 +268,13 @@ class _Election:
 
     async def _import(self, me: TakeoverBallot) -> None:
         logger.info("This node has the newest log of a quorum: importing its data term=%d index=%d", *me.log_end)
-        work = partial(
-            self._files.import_data,
-            _Progress(self._shutdown),
-            lambda: other_members(me, [ballot for ballot, _ in self._answers.copy().values()]),
-        )
+
+        def members() -> Iterable[Member]:
+            # This runs in the import's thread, while the event loop may add ballots.
+            ballots = self._other_ballots.copy()
+            return other_members(me, [ballot for ballot, _ in ballots.values()])
+
+        work = partial(self._files.import_data, _Progress(self._shutdown), members)
         importing = asyncio.ensure_future(_in_thread(work))
         while not importing.done():  # nodes that are replaced meanwhile become members from the start
             self._link.publish(self._subject, POLL_ALL, self._inbox)
@@ -281,8 +289,8 @@ class _Election:
             raise _StoppedError
 
     def _on_poll(self, _payload: bytes, reply: bytes) -> None:
-        if self._me is not None:
-            self._link.publish(reply, signed(self._secret, reply, _BALLOT.dump_json(self._me)))
+        if self._ballot is not None:
+            self._link.publish(reply, signed(self._secret, reply, _BALLOT.dump_json(self._ballot)))
 
     def _on_answer(self, payload: bytes, _reply: bytes) -> None:
         content = verified(self._secret, self._inbox.encode(), payload)
@@ -292,4 +300,4 @@ class _Election:
         with suppress(ValidationError):
             ballot = _BALLOT.validate_json(content)
             if ballot.node_id != self._files.record.node_id:
-                self._answers[ballot.node_id] = ballot, self._polls
+                self._other_ballots[ballot.node_id] = ballot, self._polls

@@ -178,7 +178,7 @@ def third_leader_before_the_successor(world: Scenario) -> None:
 
 
 def _take_in_any_term(self, _term):
-    return _TAKE(self, self._term + 1)
+    return _TAKE(self, self._announced_term + 1)
 
 
 _TAKE = Handover.take

@@ -13,7 +13,7 @@ import sys
 from unittest.mock import MagicMock
 from server.config.jetstream import JetStreamOptions
 from server.node.extensions import build_extensions
-from server.node.launch import _load
+from server.node.launch import _import_server
 
 def print_extensions():
     print(*(name.removeprefix("server.extensions.") for name in sys.modules if name.startswith("server.extensions.")))
@@ -25,7 +25,7 @@ options.jetstream = JetStreamOptions(mirror=("foo",) if "mirror" in sys.argv els
 options.cluster_group = "eu" if "group" in sys.argv else ""
 options.partitioning = "partitioning" in sys.argv
 options.allow_data_requests = "requests" in sys.argv
-_load(options)
+_import_server(options)
 print_extensions()
 build_extensions(port, MagicMock() if options.jetstream.is_used else None)
 print_extensions()
