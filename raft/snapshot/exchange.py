@@ -59,10 +59,16 @@ class CatchUpCopier(Protocol):
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether the store is flagged or about to be. It can then apply no entry until a snapshot is installed."""
+        """Whether the store is marked as partly copied, or is about to be.
+
+        It can then apply no entry until a snapshot is installed.
+        """
 
     def fetch(self, leader: Member) -> bool:
-        """Start or continue copying from `leader`, which ends in `install_snapshot`. False if it cannot supply that."""
+        """Start or continue copying from `leader`, and call the node's `install_snapshot` at the end.
+
+        Return False if the leader cannot supply such a copy, so that a whole snapshot is needed.
+        """
 
     def stop_fetching(self) -> None: ...
     def handle(self, member: Member, message: CatchUpRequest | CatchUpReply) -> None: ...
@@ -88,10 +94,14 @@ class SnapshotExchange:
         self._copier = copier
         self._node = node
         self._clock = clock
+
         self._is_preparing = False
+        """Whether `ports.prepare` is verifying and loading a fetched snapshot."""
         self._next_fetch_at = 0.0
+        """The clock time before which no snapshot is fetched, because the last one was unusable."""
         self._retry_delay_s = UNUSABLE_RETRY_S
         self._is_closed = False
+
         self.server = SnapshotServer(create=ports.create, send=self._send_chunk, clock=clock)
         self._puller = SnapshotPuller(
             open_sink=ports.open_sink, send=node.send_now, clock=clock, complete=self._complete
@@ -113,6 +123,8 @@ class SnapshotExchange:
         """
         if self._is_preparing or self._is_closed:
             return
+
+        # A whole snapshot is fetched only if the missing messages cannot be copied.
         if self._copier is not None and self._copier.fetch(leader):
             self._puller.close()
         elif self._clock() >= self._next_fetch_at:
@@ -132,6 +144,7 @@ class SnapshotExchange:
         return min(limit, snapshot_index)
 
     def _send_chunk(self, member: Member, message: Message) -> None:
+        """Send a chunk or a refusal. A member that gets a chunk will also need the entries after that snapshot."""
         if isinstance(message, SnapshotChunk):
             self.holds.add(member, message.index)
         self._node.send_now(member, message)
@@ -143,8 +156,8 @@ class SnapshotExchange:
         elif not isinstance(message, SnapshotRequest):
             self._puller.handle(member, message)
         elif not message.snapshot_id and self._node.is_full(member) and not self.ports.is_small():
-            # A small snapshot is still served: after a delete, it is the only way to replace the member's large
-            # store (O608).
+            # A full member may not start a transfer, which a request without an ID does. A small snapshot is still
+            # served: after a delete, it is the only way to replace the member's large store (O608).
             self._node.send_now(member, SnapshotGone(b"", MEMBER_IS_FULL))
         else:
             self.server.handle(member, message)

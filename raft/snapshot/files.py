@@ -197,7 +197,7 @@ class SnapshotFiles:
 
 
 def _make_scratch(directory: Path) -> None:
-    """Create a directory for transfers, which a cleanup by age removes while it is empty.
+    """Create a directory for transfers again, in case a job that cleans up old files has removed it while it was empty.
 
     This fails if the data directory is gone, because a wipe must not be undone.
     """

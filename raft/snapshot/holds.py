@@ -17,7 +17,10 @@ class _Hold:
 
 
 class LogHolds:
-    """`match_index` returns a member's last acknowledged entry, or None unless it is a connected follower."""
+    """Tracks a *hold* for each member that gets a snapshot: the index after which the log must be kept for it.
+
+    `match_index` returns a member's last acknowledged entry, or None unless it is a connected follower.
+    """
 
     def __init__(self, match_index: Callable[[Member], int | None], clock: Callable[[], float]) -> None:
         self._match_index = match_index
@@ -30,8 +33,8 @@ class LogHolds:
     def limit(self, trim_index: int, log_start: int) -> int:
         """Return the index up to which the log may be trimmed, which is `trim_index` unless a member needs more.
 
-        A hold ends when the trailing entries suffice, when its member has been disconnected for `IDLE_S`, or when the
-        log has outgrown its buffer and has been trimmed in spite of it.
+        A hold ends when its member has caught up to `trim_index`, when the member has been disconnected for `IDLE_S`,
+        or when the log has outgrown its buffer and has been trimmed in spite of the hold.
         """
         lowest = trim_index
         for member, hold in list(self._holds.items()):

@@ -114,8 +114,11 @@ class SnapshotPuller:
         self._send = send
         self._clock = clock
         self._complete = complete
+
         self._leader: Member | None = None
+        """The member from which a snapshot is wanted, or None if the puller is idle."""
         self._required_index = 0
+        """The index of the entry that the snapshot must include."""
         self._transfer: _Transfer | None = None
         self._request_at = 0.0
         """Clock time at which to repeat the request for a snapshot's first chunk, if that chunk has not arrived."""
@@ -175,6 +178,8 @@ class SnapshotPuller:
         deadline = self.next_deadline()
         if deadline is None or deadline > self._clock():
             return
+
+        # A stalled transfer is not resumed, because a faulty first chunk would make all others appear invalid.
         transfer = self._transfer
         if transfer is not None and self._clock() >= transfer.progress_at + STALL_S:
             logger.warning(
@@ -182,6 +187,7 @@ class SnapshotPuller:
             )
             self._discard()
             transfer = None
+
         if transfer is None:
             self._request_first_chunk()
         else:
@@ -196,6 +202,7 @@ class SnapshotPuller:
         return min(self._transfer.outstanding.values())
 
     def _handle_refusal(self, message: SnapshotGone) -> None:
+        # A refusal repeats the ID from the request, which is empty for the first chunk.
         expected = b"" if self._transfer is None else self._transfer.snapshot_id
         if message.snapshot_id == expected:
             self._disk_error = ""
@@ -227,6 +234,7 @@ class SnapshotPuller:
         except OSError as error:
             self._fail(error)
             return
+
         logger.info("snapshot transfer started leader=%s size=%d index=%d", leader.node_id, chunk.size, chunk.index)
         self._transfer = _Transfer(
             chunk.snapshot_id, chunk.index, chunk.term, chunk.size, sink, began_at=now, progress_at=now, key=chunk.key
@@ -248,6 +256,7 @@ class SnapshotPuller:
                 return
             del transfer.outstanding[chunk.offset]
             transfer.progress_at = self._clock()
+
         if transfer.outstanding or transfer.next_offset < transfer.size:
             self._request_chunks(transfer)
         else:
@@ -259,6 +268,7 @@ class SnapshotPuller:
         except OSError as error:
             self._fail(error)
             return
+
         seconds = self._clock() - transfer.began_at
         logger.info("snapshot transfer finished bytes=%d seconds=%.3f index=%d", transfer.size, seconds, transfer.index)
         self._leader = None
@@ -280,6 +290,7 @@ class SnapshotPuller:
         self._send(self._leader, SnapshotRequest(snapshot_id=b"", offset=0, length=CHUNK_BYTES))
 
     def _request_chunks(self, transfer: _Transfer) -> None:
+        """Repeat the requests that have timed out, and request further chunks until `PIPELINE` are outstanding."""
         assert self._leader is not None
         now = self._clock()
         offsets = [offset for offset, deadline in transfer.outstanding.items() if deadline <= now]
@@ -288,6 +299,7 @@ class SnapshotPuller:
             offsets.append(offset)
             transfer.outstanding[offset] = now
             transfer.next_offset += transfer.length_at(offset)
+
         for offset in offsets:
             transfer.outstanding[offset] = now + CHUNK_TIMEOUT_S
         for offset in offsets:

@@ -26,7 +26,7 @@ REUSE_S: Final = 10.0
 IDLE_S: Final = 30.0
 """Time in seconds for which a snapshot, and the log after it, are kept after the last request.
 
-A member must load the fetched snapshot within this time, or the entries that it needs next may be trimmed.
+`LogHolds` keeps the log for longer if a connected member needs more time to load its snapshot.
 """
 
 ABANDONED_S: Final = 3.0
@@ -88,10 +88,13 @@ class SnapshotServer:
         self._create = create
         self._send = send
         self._clock = clock
+
         self._current: _ServedSnapshot | None = None
         self._is_creating = False
         self._waiting: dict[Member, SnapshotRequest] = {}
+        """The latest request of each member that waits for the snapshot that is being created."""
         self._first_index = 1
+        """The lowest index at which a snapshot may end, so that the log has the entries that follow it."""
         self._removed_index = 0
         """The index of the snapshot that `remove_unused` deleted last."""
         self._removed_hold_until = float("-inf")
@@ -106,6 +109,8 @@ class SnapshotServer:
         if len(request.snapshot_id) not in (0, SNAPSHOT_ID_BYTES) or not 0 < request.length <= CHUNK_MAX_BYTES:
             self._refuse_invalid(member, request)
             return
+
+        # A request with an ID continues a transfer, and one without an ID starts a new one.
         current = self._current
         if request.snapshot_id:
             if current is None or current.snapshot.snapshot_id != request.snapshot_id:
@@ -183,6 +188,7 @@ class SnapshotServer:
         return is_fetched or now - current.created_at < REUSE_S
 
     def _created(self, result: OpenSnapshot | BaseException) -> None:
+        """Answer the waiting members, now that the creation of a snapshot has succeeded or failed."""
         self._is_creating = False
         if self._is_closed:
             if not isinstance(result, BaseException):
@@ -212,6 +218,7 @@ class SnapshotServer:
             current = _ServedSnapshot(result, created_at=now, requested_at=now)
             self._current = current
             logger.info("created a snapshot index=%d term=%d size=%d", result.index, result.term, result.size)
+
             for member, request in waiting.items():
                 if self._current is not current:  # a read error has removed the snapshot
                     self._refuse(member, request, "it could not be read")
@@ -224,12 +231,14 @@ class SnapshotServer:
         if not 0 <= offset < snapshot.size:
             self._refuse_invalid(member, request)
             return
+
         length = min(request.length, snapshot.size - offset)
         current.requested_at = self._clock()
         if offset + length < snapshot.size:
             current.fetching[member] = current.requested_at
         else:
             current.fetching.pop(member, None)
+
         try:
             data = snapshot.read(offset, length)
         except OSError as error:
@@ -263,6 +272,7 @@ class SnapshotServer:
         self._send(member, SnapshotGone(request.snapshot_id, reason))
 
     def drop(self) -> None:
+        """Remove the current snapshot. Members that are fetching it must start over."""
         if self._current is not None:
             current = self._current
             self._current = None

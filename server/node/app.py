@@ -1,6 +1,9 @@
 """Creates the components of a server, starts them in order and stops them in reverse order.
 
 This module is the composition root: it chooses the components that the options require, and connects them.
+
+*The original* is nats-streaming-server 0.25.6, and a *takeover* imports its data at startup. An *FT group* (fault
+tolerance) is a set of servers that share one store: one is active, and the others are standbys.
 """
 
 import asyncio
@@ -75,6 +78,7 @@ class Server:
             self._server_id, lambda: self._reloader.options, self.shutdown, loop, selector, early.nats, self._stages
         )
         self._stops = early.stops
+        """The stop callbacks. At a shutdown, the one that was registered last runs first."""
         self._watch: StatusWatch | None = None
 
     async def start(self) -> None:
@@ -88,9 +92,11 @@ class Server:
         self._source.start(self._early.started_ns)
         if self._reloader.options.store == "FILE" and awaits_takeover(Path(self._reloader.options.dir)):
             self._stages.takeover = TakeoverStatus("checking the disk space for an import of the original's data")
+
         accepting = asyncio.Event()
         self._start_monitoring(accepting)
         self._stops.callback(self._loop.call_later(HOLD_MAX_S, accepting.set).cancel)
+
         await self._early.nats_started()
         if not self.shutdown.is_requested:
             await self._start_components(self._reloader.options, self._early.nats)
@@ -138,6 +144,8 @@ class Server:
             **nats.dialling(),
         )
         nats.connections.append(group.connection)
+
+        # Leaving invites a standby to take over. It is registered before the store opens, to run after that has closed.
         self._stops.push_async_callback(group.leave)
         self._stops.callback(group.stop_heartbeats)
         return group
@@ -177,6 +185,7 @@ class Server:
         options = self._reloader.options  # recovery may take long enough for a reload
         if data is None or self.shutdown.is_requested:
             return
+
         if self._stages.ft_group is not None:
             self._stages.ft_group.opened(data.incarnation)
         memory.resume_gc()
@@ -196,7 +205,8 @@ class Server:
 
         cluster = None
         if options.cluster is not None:
-            # The original's last leader answers until it notices that it has lost its quorum.
+            # The node pings to detect a running original, unless one may legitimately answer. After a takeover, its
+            # last leader does so until it notices that it has lost its quorum.
             may_meet_original = has_just_taken_over or options.partitioning
             ping_subject = "" if may_meet_original else Subjects(options.cluster_id, options.discover_prefix).ping
             cluster = await self._join_cluster(options, options.cluster, nats, data, ping_subject)
@@ -249,7 +259,11 @@ class Server:
         return timer
 
     async def _connect(self, connection: NatsConnection) -> None:
-        """Connect to NATS. On failure, close the lobby and retry once: NATS may be at its connection limit (O611)."""
+        """Connect to NATS.
+
+        The lobby is a temporary connection that holds clients' requests during startup. It may have taken the last
+        connection that NATS allows, so after a failure it is closed, and the attempt is repeated once (O611).
+        """
         try:
             await connection.connect()
         except NatsUnavailableError:
@@ -284,7 +298,9 @@ class Server:
         self._stages.streams = current_directory(options, self._reloader.stream_storage)
         if data.directory is not None and (streams := self._reloader.stream_storage.directory) is not None:
             record_location(data.directory, streams)
+
         if self._stages.ft_group is not None:
+            # This is registered a second time, so that heartbeats and lock renewals stop before the store is closed.
             self._stops.callback(self._stages.ft_group.stop_heartbeats)
         if data.archiving is not None:
             self._early.slow_stops.push_async_callback(asyncio.to_thread, data.archiving.scripts.stop)
@@ -299,6 +315,7 @@ class Server:
         )
         with recording_crashes(options):
             data = await asyncio.wrap_future(start_in_thread(opening))
+
         self._stops.enter_context(recording_crashes(options))  # a new node has a directory only now
         self._stops.callback(self._close, data)
         data.store.read_in_background()
@@ -316,6 +333,7 @@ class Server:
         if options.jetstream.url:
             dialling["servers"] = options.jetstream.url
             dialling["follows_announced"] = True
+
         connection = JetStreamConnection(**dialling)
         self._stops.push_async_callback(connection.link.close)
         self._stops.callback(asyncio.create_task(connection.connect()).cancel)  # channels are served meanwhile
@@ -336,6 +354,7 @@ class Server:
             server_id = self._server_id
 
         def is_outdated() -> bool:
+            """Return whether the store's channels are those of a backup, and may have moved to another group since."""
             return bool(options.cluster_group) and data.store.state.is_restored
 
         exchange = ChannelListExchange(
@@ -394,6 +413,8 @@ class Server:
             logger.error("could not close the store cleanly: %s", error)  # noqa: TRY400  an expected error
             record_failure(self._reloader.options, error)
             self.shutdown.is_fatal = True
+
+    # ---- callbacks for components that are built before the Raft node
 
     def _request_scrub(self) -> None:
         if self._stages.role is not None:

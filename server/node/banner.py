@@ -153,6 +153,7 @@ def _channel_lines(rules: LimitRules) -> list[str]:
     """
     inheritance = {name: rules.inherited_by_entry(name) for name in rules.entries()}
     deepest = max((depth for depth, _ in inheritance.values()), default=0)
+
     lines: list[str] = []
     for name, (depth, inherited) in inheritance.items():
         lines.append(" " * depth + name)

@@ -36,6 +36,7 @@ def child_config(options: Options, storage: StreamStorage | None = None) -> Chil
     nats = NatsJetStream.of(options)
     if storage is None or not nats.is_enabled:
         storage = StreamStorage()
+
     demands_login = options.demands_login
     settings = dict(options.nats_settings)
     if options.jetstream.is_used and not options.jetstream.url:
@@ -44,6 +45,7 @@ def child_config(options: Options, storage: StreamStorage | None = None) -> Chil
         settings.setdefault("server_name", server_name)
     if storage.directory is not None and not nats.store_dir:
         settings["store_dir"] = str(storage.directory)
+
     return ChildConfig(
         host=options.host,
         port=options.port,
@@ -110,9 +112,14 @@ def opens_early(options: Options) -> bool:
 
 
 def lobby(options: Options) -> Lobby | None:
-    """Return the lobby, or None if another node of a cluster or FT group may answer the clients. Raises OptionError."""
+    """Return the lobby, a temporary NATS connection that holds clients' requests while the server starts.
+
+    Return None if another node of a cluster or FT group may answer the clients. Raises OptionError.
+    """
     if options.cluster is not None or options.ft_group:
         return None
+
+    # The lobby's shortened handshake needs a local NATS server that supports headers and requires only a login.
     identity = security(options)
     needs_full_handshake = (
         options.nats_urls
@@ -146,6 +153,8 @@ def check_target_for(options: Options) -> CheckTarget | None:
     for scheme, port in (("http", options.http_port), ("https", options.https_port)):
         if port not in (0, PORT_RANDOM):
             return CheckTarget(scheme, connectable_host(options.http_host or options.host), port)
+
+    # Without a fixed monitoring port, the check connects to the embedded NATS server.
     if options.nats_urls or options.port == PORT_RANDOM:
         return None
     server = own_server(options.nats_settings)

@@ -66,6 +66,7 @@ class EarlyStart:
         self.stops.callback(self.notifications.close)
         self.notifications.starting()
         self.stops.push_async_exit(self.slow_stops)
+
         for line in banner.opening_lines(options.cluster_id, self.server_id, COMMIT):
             logger.info("%s", line)
         enforced_bytes = find_limit({})  # the environment variable only sizes the buffers
@@ -81,6 +82,7 @@ class EarlyStart:
         self.listeners = listeners
         self.stops.push_async_callback(listeners.stop)
         listeners.attach(self.shutdown.status, self.shutdown.fail)
+
         if head_start is None:
             if options.nats_urls:
                 listeners.use_external(secrets.choice([parse(url) for url in options.nats_urls]))
@@ -89,11 +91,13 @@ class EarlyStart:
                 listeners.start_child(config, binary.find(options.nats_server_binary))
         self.reloader.monitoring = listeners.monitoring
         self.nats.child = listeners.child
+
         if head_start is None:
             await listeners.opened(HOLD_MAX_S)  # JetStream may recover for minutes before the port opens
         listeners.report()
 
     def _publish_check_target(self, options: Options) -> None:
+        """Write the server's address to the file in which the container's health check looks it up."""
         file = self.reloader.target_file
         self.stops.callback(file.close)
         try:
@@ -107,6 +111,7 @@ class EarlyStart:
         if not options.encryption.key:
             self.reloader.stream_storage = stream_storage.prepare(options)
             return True
+
         # Encrypting the streams may take minutes, and is safe to interrupt.
         preparing = asyncio.wrap_future(start_in_thread(partial(stream_storage.prepare, options)))
         outcomes: list[asyncio.Future[Any]] = [preparing, self.shutdown.status]

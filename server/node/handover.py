@@ -60,11 +60,16 @@ _ACCEPTED: Final = b"record"
 
 
 class _Step(IntEnum):
+    """The kinds of message that the leader sends to its successor."""
+
     ANNOUNCE = 1
+    """The subscriptions on which the successor must hold requests."""
     COMPLETE = 2
     """The record as release 0.7.0 exchanges it, in which a publish is identified by its guid alone."""
     WAIT = 3
+    """A request to reply once the held requests have been answered."""
     RECORD = 4
+    """The IDs of the publishes and of the other requests that the leader has served."""
 
 
 class Handover:
@@ -77,6 +82,8 @@ class Handover:
         self._secret = secret
         self._loop = asyncio.get_running_loop()
         self._subject = link.subjects.handover(raft.member.node_id)
+
+        # The state of this node as a successor.
         self._parts: dict[bytes, bytes] = {}
         """The parts that have arrived for the current term, by head."""
         self._announced_term = 0
@@ -85,10 +92,13 @@ class Handover:
         self._expiry: asyncio.TimerHandle | None = None
         self._waiting_replies: list[bytes] | None = None
         """The reply subjects of a former leader that is waiting, or None once the held requests have been answered."""
+
+        # The state of this node as a leader.
         self._completed: tuple[str, int] | None = None
         """The successor to which this node last handed over, and the term that it then ended."""
         self._sends_guids = False
         """Whether the successor that this node has chosen runs release 0.7.0."""
+
         self._is_stopped = False
         link.listen(self._subject, self._receive)
 
@@ -97,7 +107,10 @@ class Handover:
     async def announce(
         self, candidates: Sequence[str], subscriptions: Sequence[Subscription], record: ServedRecord
     ) -> str:
-        """Return the first node that holds the requests on `subscriptions` for a whole overlap, or ""."""
+        """Ask the `candidates` in turn to hold the requests on `subscriptions`.
+
+        Return the first that does so for a whole *overlap*, the time in which both nodes are subscribed, or "".
+        """
         term = self._raft.term
         timeout_s = ANNOUNCE_TIMEOUT_S + 2 * self._raft.round_trip_s
         for node_id in candidates:
@@ -113,7 +126,9 @@ class Handover:
             await asyncio.sleep(OVERLAP_MIN_S + self._loop.time() - began_s)
             while self._loop.time() < end_s and record.held_bytes < full_bytes:  # noqa: ASYNC110  the parser is pure
                 await asyncio.sleep(OVERLAP_POLL_S)
-            # Repeating the announcement shows whether the node has stopped meanwhile.
+
+            # Repeating the announcement shows whether the node has stopped meanwhile. That is skipped if no other
+            # candidate is left, or if the node already holds as much as it should.
             is_chosen = node_id == candidates[-1] or record.held_bytes >= full_bytes
             if is_chosen or await self._send(node_id, term, _Step.ANNOUNCE, subscriptions):
                 return node_id
@@ -162,6 +177,7 @@ class Handover:
     def take(self, term: int) -> HeldRequests | None:
         """Return the requests that this node may serve as the leader of `term`, if any. Call `answered` afterwards."""
         held = self._held
+        # Without the whole record, or after a term with a third leader, a request could be served twice.
         if held is None or held.served is None or term != self._announced_term + 1:
             self._discard()
             return None
@@ -208,6 +224,7 @@ class Handover:
         self._reply(reply, is_accepted=is_accepted)
 
     def _accept(self, term: int, step: int, body: bytes) -> bool:
+        """Act on a complete message. Return whether it is valid and this node holds the requests of `term`."""
         try:
             items = json.loads(body)
             if step == _Step.ANNOUNCE and term != self._announced_term:
@@ -234,12 +251,14 @@ class Handover:
             self._router.connection.write((frame(head, _ACCEPTED if is_accepted else b""),))
 
     def _discard(self) -> None:
+        """Drop the held requests, and reply to a former leader that waits for them to be answered."""
         if self._held is not None:
             self._held.close()
         self._forget()
         self.answered()
 
     def _forget(self) -> None:
+        """Give up the ownership of the held requests, without closing their subscriptions."""
         if self._expiry is not None:
             self._expiry.cancel()
         self._held = None

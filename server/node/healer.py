@@ -2,6 +2,9 @@
 
 The healer works in rounds, and `server.node.healing` decides the stage of each. A server that is not clustered, or has
 no file store, only reports the damage until it is gone.
+
+A *scrub* is a background check of all data in the store. A *block* is consecutive messages of one channel that are
+stored together, and a *patch* replaces damaged blocks with messages from another member.
 """
 
 import asyncio
@@ -45,6 +48,7 @@ IN_SYNC_POLL_S: Final = 0.1
 REWRITE_RETRY_S: Final = 60.0
 PATCH_MAX_BYTES: Final = 1024 * 1024
 RECENT_NS: Final = 24 * 3600 * 10**9
+"""How long monitoring shows a repair."""
 
 
 class Healer:
@@ -68,6 +72,7 @@ class Healer:
         """The directory with this node's damaged files, until it has been rebuilt."""
         if data.was_rebuilt and data.directory is not None:
             self.set_aside = ", ".join(map(str, find_set_aside(data.directory)))
+
         self._data = data
         self._gauge = gauge
         self._store = data.store
@@ -85,6 +90,7 @@ class Healer:
         self._refuse_publishes = refuse_publishes
         self.files = FileWatch(data, raft, self)
         self._rewrite_at_s = float("-inf")
+
         self.scrubber: Scrubber | None = None
         if options.store == "FILE" and data.directory is not None:
             interval_ns = options.file.scrub_interval_ns
@@ -119,6 +125,7 @@ class Healer:
         self._store.watch_damage(self._damage_found.set)
         if self._store.state.recounts:
             self._store.resume_work()  # an idle follower applies no entry that would resume them
+
         self._spawn(self._run())
         self._spawn(self.files.run())
         if self.scrubber is not None:
@@ -161,6 +168,7 @@ class Healer:
 
     @property
     def _outlook(self) -> str:
+        """A text for operators if the node is replacing its store or waiting to do so, and otherwise ""."""
         if self.state.stage is HealingStage.REPLACING:
             return "this node is replacing its store with a snapshot"
         if self.state.stage is HealingStage.WAITING and self._can_replace:
@@ -176,7 +184,10 @@ class Healer:
             self.scrubber.request()
 
     def may_mend(self) -> bool:
-        """Return whether this member needs its snapshot only because it lags. Other nodes wait for an intact one."""
+        """Return whether this node may accept a snapshot with damaged messages, and keep its own copies of them.
+
+        A member that merely lags may, because it can be needed for a quorum. Other nodes wait for an intact snapshot.
+        """
         if self.scrubber is None:  # only a file store can mend a snapshot
             return False
         return self._data.has_joined and not self.set_aside and not self._raft.is_replacing_store
@@ -188,20 +199,21 @@ class Healer:
 
     def _remember_repair(self, text: str) -> None:
         self._repairs += 1
-        self._raft.discard_snapshot()
+        self._raft.discard_snapshot()  # it may be a copy of the damage
         if self.scrubber is not None:
             self.scrubber.history.repaired_ns = now_ns()
             self.scrubber.history.repair = text
             self._spawn(self.scrubber.save())
 
     def scrub_all(self, done: Callable[[dict[str, str]], None]) -> None:
-        """Start a pass on every member. `done` receives why each has not started one, or "", by node ID."""
+        """Start a scrub on every member. `done` receives each node's reason for refusing, or "", by node ID."""
 
         async def request() -> None:
             link = self._link
             if link is None:
                 done({"": self._start_scrub()})
                 return
+
             own = {self._raft.member.node_id: self._start_scrub()}
             others = link.others
             refusals = await asyncio.gather(*map(link.request_scrub, others))
@@ -210,12 +222,15 @@ class Healer:
         self._spawn(request())
 
     def _start_scrub(self) -> str:
+        """Start a scrub on this node. Return why that is impossible, or ""."""
         if self.scrubber is None:
             return "only a file store is scrubbed"
         self.scrubber.request(from_start=True)
         return ""
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
+        """Run `work` in a task that `stop` cancels. An error in it is fatal."""
+
         def ended(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
             error = None if task.cancelled() else task.exception()
@@ -234,9 +249,10 @@ class Healer:
             rechecked = asyncio.Event()
             self._store.reads.recheck_unreadable(rechecked.set)
             await rechecked.wait()
-            if self._store.state.is_incomplete:  # only the copy may change the store
+            if self._store.state.is_incomplete:  # a catch-up is copying messages, and only it may change the store
                 await asyncio.sleep(IN_SYNC_POLL_S)
                 continue
+
             has_repaired |= self._notice_snapshot()
             seen = self._observe(has_repaired=has_repaired)
             self._enter(next_state(self.state, seen))
@@ -262,6 +278,7 @@ class Healer:
             return Observation(has_set_aside=bool(self.set_aside))
         if not self._can_replace:
             return Observation(is_damaged=True, has_repaired=has_repaired, obstacle="it has no replicated file store")
+
         assert self._data.directory is not None
         raft = self._raft
         facts = self._facts()
@@ -283,6 +300,7 @@ class Healer:
         self.state = state
         if self._outlook not in ("", outlook):
             logger.warning("%s", self._outlook)
+
         if state.stage is HealingStage.REPLACING:
             self._raft.replace_store()
         elif former is HealingStage.REPLACING:
@@ -299,8 +317,11 @@ class Healer:
         if stage is HealingStage.REBUILDING:
             await self._finish_rebuild()
             return False
+
         if stage is HealingStage.STEPPING_DOWN:
             self._step_down.begin("this node's store is damaged", seen.successor)
+
+        # REPAIRING pauses only before it repeats a failed attempt. The later stages pause after each failed round.
         if stage is HealingStage.REPAIRING and self.state.failures:
             await asyncio.sleep(ROUND_S)
         if self.scrubber is not None and stage is not HealingStage.REPLACING and await self._repair_some(self.scrubber):
@@ -316,7 +337,10 @@ class Healer:
             self.scrubber.request()  # damage seldom comes alone
 
     async def _finish_rebuild(self) -> None:
-        """Delete the damaged files if this member has everything that is committed. A snapshot was verified."""
+        """Delete the files that were set aside, once this node is a member again and has all committed entries.
+
+        The new store needs no check first, because a snapshot is verified before it is installed.
+        """
         data = self._data
         configuration = self._raft.configuration
         statistics = self._raft.statistics()
@@ -324,6 +348,7 @@ class Healer:
         if configuration is None or not is_complete or self.files.damage:
             await asyncio.sleep(IN_SYNC_POLL_S)
             return
+
         assert data.directory is not None
         assert data.journal_directory is not None
         await asyncio.to_thread(delete_set_aside, data.directory, data.journal_directory, configuration)
@@ -342,14 +367,18 @@ class Healer:
 
         for damage in dict.fromkeys(damages):  # several positions can show the same damage
             if damage is not None and damage.seqs and await self._patch(damage):
-                # A disk that does not keep the repair must not keep this loop busy.
+                # Check again, or a disk that loses the repair would make the rounds repeat without a pause.
                 has_repaired |= (await scrubber.check(damage.position)).damage != damage
-        has_repaired |= scrubber.damages.keys() < known  # a limit may have removed some
-        if has_repaired and ScrubPosition(ACCOUNTING) in scrubber.damages:  # it is too slow for every round
+
+        has_repaired |= scrubber.damages.keys() < known  # a limit may have removed damaged messages
+
+        # The check of LMDB's counters and page usage is too slow for every round.
+        if has_repaired and ScrubPosition(ACCOUNTING) in scrubber.damages:
             await scrubber.check(ScrubPosition(ACCOUNTING))
         return has_repaired
 
     async def _patch(self, damage: Damage) -> bool:
+        """Replace damaged messages, or delete their block if none is retained. Return whether that may have helped."""
         channel = self._store.state.channels_by_id.get(damage.channel_id)
         blocks: list[tuple[int, bytes]] | None = []
         if channel is not None:
@@ -365,11 +394,13 @@ class Healer:
         if damage.is_bad_page:  # LMDB cannot delete a block whose first page is damaged
             self._rewrite_file()
             return False
+
         written: Future[bool] = Future()
         written.set_running_or_notify_cancel()  # the writer sets the result even if this task is cancelled
         self._store.require_maintenance().patch(Patch(damage.channel_id, damage.seqs, blocks, written.set_result))
         if not await asyncio.wrap_future(written):
             return not blocks  # the removal itself may have deleted the block
+
         if channel is not None and blocks:
             first, _ = blocks[0]
             last_block_seq, last_block = blocks[-1]
@@ -380,7 +411,10 @@ class Healer:
         return True
 
     def _rewrite_file(self) -> None:
-        """Compact the store, so that LMDB can replace a block. A snapshot is preferred, as another node then serves."""
+        """Compact the store, which turns a block with a damaged page into one that LMDB can replace.
+
+        This is done only while no snapshot is available. A snapshot is preferred, because another node then serves.
+        """
         assert self._data.directory is not None
         now_s = asyncio.get_running_loop().time()
         if self.state.stage is HealingStage.WAITING and now_s >= self._rewrite_at_s:
@@ -391,7 +425,10 @@ class Healer:
                 )
 
     async def _fetch(self, channel: Channel, seqs: range) -> list[tuple[int, bytes]] | None:
-        """Return blocks with the first retained messages of `seqs`, or None if no member supplies them."""
+        """Fetch the first retained messages of `seqs` from other members, as pairs of first sequence and block.
+
+        Return an empty list if the channel retains none of them, and None if no member supplies them.
+        """
         blocks: list[tuple[int, bytes]] = []
         size = 0
         seq = seqs.start
@@ -400,11 +437,15 @@ class Healer:
             last = min(seqs[-1], channel.last_seq)
             if seq > last:
                 break
+
             reply = b"" if self._link is None else await self._link.fetch(channel.channel_id, seq, last)
             state = self._store.state
             if not reply or state.is_incomplete or channel is not state.channels_by_id.get(channel.channel_id):
                 return blocks or None
-            if isinstance(reply, int):  # `max_bytes` can end among the damaged messages, whose sizes this node lacks
+
+            if isinstance(reply, int):
+                # The member has removed these messages, and replies with its first sequence. This node cannot compute
+                # that if `max_bytes` ends among the damaged messages, because it lacks their sizes.
                 self._store.remove_before(channel, min(reply, last + 1))
             else:
                 blocks.append((seq, reply))
@@ -413,11 +454,16 @@ class Healer:
         return blocks
 
     async def _fetch_end(self, channel: Channel, seqs: range) -> list[tuple[int, bytes]] | None:
-        """Return blocks with the last of `seqs`. The other members' damage can end earlier, as their blocks differ."""
+        """Like `_fetch`, but skip the messages at the start of `seqs` that no member supplies.
+
+        The other members' damage can end earlier than this node's, because their blocks have other boundaries.
+        """
         lacking = max(seqs.start, channel.first_seq)
         supplied = seqs[-1]
         if supplied <= lacking or not await self._fetch(channel, range(supplied, seqs.stop)):
             return None
+
+        # Bisect for the first message that a member supplies.
         while lacking + 1 < supplied:
             middle = (lacking + supplied) // 2
             if await self._fetch(channel, range(middle, middle + 1)):

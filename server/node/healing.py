@@ -40,10 +40,13 @@ class Observation(NamedTuple):
     """What a node knows at the end of a round."""
 
     is_open: bool = True
+    """Whether the node could open its files."""
     is_damaged: bool = False
     """Whether a scrub or a read has found damage in the open store that is still there."""
     has_repaired: bool = False
+    """Whether the round has repaired anything."""
     has_set_aside: bool = False
+    """Whether the node still keeps damaged files that it has moved away in order to be rebuilt."""
     successor: str = ""
     """A ready member that could take over, if this node is the leader."""
     obstacle: str = ""
@@ -86,7 +89,9 @@ class ClusterFacts(NamedTuple):
     leader: str
     members: Collection[str]
     up: Collection[str]
+    """The IDs of the reachable nodes."""
     facts: "Mapping[str, NodeFacts]"
+    """What each node has recently reported about itself, by node ID."""
     needs_snapshot: bool = True
     """False if the node can get all data from the leader's log, so that the leader's store plays no part."""
 
@@ -101,6 +106,7 @@ def obstacle(own: str, cluster: ClusterFacts, room_bytes: int | None) -> str:
         return NO_QUORUM
     if cluster.leader in ("", own):
         return NO_LEADER
+
     leader = cluster.facts.get(cluster.leader)
     if cluster.needs_snapshot and (leader is None or leader.damage):
         return f'the leader "{cluster.leader}" is not known to be intact'

@@ -29,22 +29,27 @@ async def run(
     """Run the server until a signal or a fatal error, and return the exit status. Call `on_ready` after startup."""
     if not (options.nats_urls or opens_early(options)):
         _import_server(options)  # before the port opens, because no lobby buffers the publishes of reconnecting clients
+
     loop = asyncio.get_running_loop()
     early = EarlyStart(options, read_config, loop)
     shutdown = early.shutdown
     server = None
+
     # This precedes the derivation of encryption keys, whose 16 MiB malloc would otherwise keep.
     if (release := memory.tune_malloc(os.environ)) is not None:
         releasing = memory.idle_release(loop, selector, release)
         early.stops.callback(releasing.stop)
         releasing.start()
+
     try:
         await early.open(head_start)
+
         # Import in a thread so that the loop keeps running: a slow NATS server may open its port meanwhile, or a
         # signal may require that the port is released.
         loading = loop.run_in_executor(None, _import_server, options)
         outcomes: list[asyncio.Future[Any]] = [loading, shutdown.status]
         await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
+
         if not shutdown.is_requested:
             server_class = loading.result()
             server = server_class(early, loop, selector)
@@ -66,6 +71,7 @@ async def run(
 
 
 def _import_server(options: Options) -> "type[Server]":
+    """Import the modules that a server with these options needs, and return its class."""
     memory.pause_gc()
     from server.node.app import Server  # noqa: PLC0415  see the module's docstring
     from server.node.extensions import import_extensions  # noqa: PLC0415

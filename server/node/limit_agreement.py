@@ -12,7 +12,11 @@ if TYPE_CHECKING:
 
 
 class LimitAgreement:
-    """Implements `Agreement` from the limits that the cluster members announce, and from the operator's reloads."""
+    """Implements `Agreement` from the limits that the cluster members announce, and from the operator's reloads.
+
+    A node with an outdated configuration can become the leader, and its limits could then remove messages. Limits
+    therefore count as intended only if other members have them too, or if the operator has reloaded the leader.
+    """
 
     def __init__(self, raft: RaftNode, store: Store, cluster: "ClusterNode | None", *, is_ft: bool) -> None:
         self._raft = raft
@@ -25,9 +29,11 @@ class LimitAgreement:
         self._reloaded_in_term = self._raft.term
 
     def is_disputed(self) -> bool:
+        """Return whether a running member has other limits that may include a work queue, or no quorum is reachable."""
         return self._cluster is not None and are_disputed(self._cluster.limits_digest, self._other_members())
 
     def may_tighten(self) -> bool:
+        """Return whether the leader may lower the limits that the log has recorded for a channel."""
         if self._cluster is None or self._was_reloaded_in_this_term():
             return True
         if self._is_alone_after_restore(self._cluster):
@@ -35,12 +41,14 @@ class LimitAgreement:
         return have_quorum(self._cluster.limits_digest, self._other_digests())
 
     def is_confirmed(self) -> bool:
+        """Return whether this node's settings may replace, rather than be combined with, those of a work queue."""
         if self._cluster is not None:
             was_reloaded = self._was_reloaded_in_this_term()
             if self._is_alone_after_restore(self._cluster):
                 return was_reloaded
             return are_confirmed(self._cluster.limits_digest, self._other_digests(), was_reloaded=was_reloaded)
-        if self._is_ft:  # it does not know the limits of the other servers
+
+        if self._is_ft:  # a fault-tolerant server does not know the limits of its standbys
             return self._reloaded_in_term is not None
         return True
 

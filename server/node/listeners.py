@@ -2,6 +2,9 @@
 
 The order is: bind the monitoring port, start the NATS server, open the lobby, listen on the monitoring port. The module
 takes plain values instead of `Options`, because it may run before pydantic is imported (O610).
+
+The *lobby* is a temporary NATS connection that holds clients' requests until the server can serve them. The *child* is
+the embedded NATS server.
 """
 
 import asyncio
@@ -43,7 +46,9 @@ class Listeners:
         self._loop = asyncio.get_running_loop()
         self._starting: asyncio.Task[object] | None = None
         self._lobby_tried: asyncio.Future[None] = self._loop.create_future()
+        """Completes when the attempt to open the lobby has ended, whether or not it succeeded."""
         self._abandoned: asyncio.Future[None] = self._loop.create_future()
+        """Completes when a shutdown has been requested."""
         self._on_fatal: Callable[[ChildError], None] | None = None
         self._buffered_lines: list[tuple[str, str]] | None = []
         """The NATS server's log lines as (level, text), buffered until `report` because logging may not be set up."""
@@ -119,6 +124,8 @@ class Listeners:
         """Listen on the monitoring socket, so that the kernel queues HTTP connections until they are accepted."""
         if self.monitoring is not None and not self.monitoring.is_listening:
             self.monitoring.listen()
+
+    # ---- events from the supervisor of the embedded NATS server
 
     def child_logged(self, level: str, text: str) -> None:
         if self._buffered_lines is None:

@@ -34,7 +34,10 @@ _CREDENTIALS: Final = struct.Struct("iII")
 
 
 def has_access(pid: int, uid: int, own_uid: int) -> bool:
-    """Return whether a peer may send requests. Its `pid` is 0 if it is outside the server's container, as a sidecar."""
+    """Return whether a peer may send requests: it must be root or the server's user, in the server's container.
+
+    The kernel reports a `pid` of 0 for a peer outside the container, such as a sidecar.
+    """
     return pid != 0 and uid in (0, own_uid)
 
 
@@ -58,6 +61,7 @@ class _Leader(Extension):
             # A leadership has only one data API, because that must know all running replays.
             existing = (api for api in (self._api, *self._extensions) if isinstance(api, service.DataApi))
             self._api = next(existing, None) or service.DataApi(self._port, {})
+
         verb, _, payload = request.partition(b" ")
         self._port.shell.call_soon(partial(self._api.handle_local, verb.decode(errors="replace"), payload, respond))
 
@@ -80,7 +84,10 @@ class LocalRequests:
         return [*extensions, self._leader]
 
     async def open(self, server_id: str, node_id: str, cluster_tag: Callable[[], str]) -> None:
-        """Listen now, and under a second name once `cluster_tag` returns a tag."""
+        """Listen now, and under a second name once the node belongs to a cluster.
+
+        `cluster_tag` returns a short hash that identifies the cluster, or "" until the node has formed or joined one.
+        """
         name = f"\0{NAME_PREFIX}{os.getpid()}.{server_id}"
 
         async def listen_as_member() -> None:
@@ -117,6 +124,7 @@ class LocalRequests:
             respond(NO_LEADER)
 
     def _keep(self, task: asyncio.Task[None]) -> None:
+        """Hold a reference to `task` until it is done, so that `close` can cancel it."""
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -130,6 +138,7 @@ class LocalRequests:
                 writer.close()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Greet a peer with the cluster ID, answer its one request line, and close the connection."""
         with closing(writer), suppress(OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
             async with asyncio.timeout(REPLY_TIMEOUT_S):
                 writer.write(f"{self._cluster_id}\n".encode())

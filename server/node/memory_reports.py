@@ -12,13 +12,13 @@ INTERVAL_S: Final = 1.0
 """The interval between measurements. `pacing.REPORT_LAG_S` allows for it."""
 
 STEPS_MIN: Final = 32
-"""The usage is rounded up to one of this many fractions of the limit, because every change is sent to every node."""
+"""The fewest steps into which the limit is divided. Usage is rounded because every change is sent to every node."""
 
 STEP_MAX_MIB: Final = 8
-"""The largest such fraction. It is well below `pacing.MARGIN_BYTES`, so that rounding holds no deliveries back."""
+"""The size of a step of a large limit. It is well below `pacing.MARGIN_BYTES`, so rounding holds no deliveries back."""
 
 LIMIT_MAX_MIB: Final = 2**32 - 1
-"""The highest limit that a hello can carry."""
+"""The highest limit that fits into a hello, the periodic frame with which a node announces its status."""
 
 
 class MemoryReports:
@@ -43,6 +43,7 @@ class MemoryReports:
         return [(info.memory_limit_mib * MIB, info.memory_used_mib * MIB) for info in infos if info.memory_limit_mib]
 
     def _report(self) -> None:
+        """Announce this node's memory limit, and the next step above its usage, but no more than the limit."""
         assert self._memory is not None
         limit_mib = min(self._memory.limit_bytes // MIB, LIMIT_MAX_MIB)
         steps = max(STEPS_MIN, limit_mib // STEP_MAX_MIB)

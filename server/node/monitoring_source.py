@@ -70,7 +70,9 @@ class NodeMonitoringSource:
     _snapshot_space: SnapshotSpace | None = None
     _snapshot_space_due_s: float = float("-inf")
     _rules: tuple[Options, LimitRules] | None = None
+    """The cached limit rules, with the options from which they were built."""
     _lag_ns: int = 0
+    """How late the event loop ran the last sample's timer."""
     load: LoopLoad = field(default_factory=LoopLoad)
     _slow_disk: SlowDisk = field(default_factory=SlowDisk)
     _timer: asyncio.TimerHandle | None = None
@@ -101,6 +103,7 @@ class NodeMonitoringSource:
     def limits_of(self, name: str) -> EffectiveLimits:
         if (broker := self._broker) is not None and name in broker.limits.overridden:
             return broker.limits.of(name)
+
         if self._rules is None or self._rules[0] is not self.options():  # a reload replaces the options
             self._rules = self.options(), self.options().limits.rules()
         return applicable_limits(self._rules[1], name)
@@ -259,11 +262,13 @@ class NodeMonitoringSource:
         now_s = self.loop.time()
         if data is None or data.directory is None or self.shutdown.is_stopping or self.shutdown.is_fatal:
             return None
+
         if now_s >= self._snapshot_space_due_s:
             self._snapshot_space_due_s = now_s + SNAPSHOT_SPACE_INTERVAL_S
             self._snapshot_space = None
             usage = self._disk_usage()
             if usage.volume.total_bytes:
+                # The snapshots that are being sent or received are temporary, so their space counts as free.
                 room_bytes = max(usage.volume.free_bytes + usage.transit_bytes - usage.volume.reserve_bytes, 0)
                 self._snapshot_space = SnapshotSpace(data.store.copy_bytes(), room_bytes)
         return self._snapshot_space
@@ -288,6 +293,7 @@ class NodeMonitoringSource:
         return DiskUsage() if self.stages.role is None else self.stages.role.space.gauge.reading.usage
 
     def _unreadable(self) -> dict[str, int]:
+        """Return the sequence at which a read has failed, for each channel that has one, by channel name."""
         if self.stages.data is None:
             return {}
         store = self.stages.data.store
@@ -308,7 +314,7 @@ class NodeMonitoringSource:
         return self.stages.router is not None and self.stages.router.connection.is_connected
 
     def _has_caught_up(self) -> bool:
-        """Return whether this node has, at any time since startup, applied all that its leader had committed."""
+        """Return whether this call or an earlier one found that the node had applied all committed entries."""
         if not self._is_caught_up and self._raft is not None:
             raft = self._raft.statistics()
             # A new leader learns the commit index only when its first entry is committed, and then starts serving.
@@ -330,6 +336,7 @@ class NodeMonitoringSource:
         data = self.stages.data
         if data is None or self.shutdown.is_stopping or self.shutdown.is_fatal:
             return None
+
         written = data.writer.totals()
         file_bytes, map_bytes = data.store.sizes()
         usage = self._disk_usage()
@@ -349,6 +356,7 @@ class NodeMonitoringSource:
         )
 
     def _sample(self, due_s: float) -> None:
+        """Measure the event loop's lag and load and the disk's speed. `due_s` is when this call should have run."""
         now_s = self.loop.time()
         self._lag_ns = max(0, round((now_s - due_s) * 1e9))
         self.load.sample(now_s, self.selector.busy_s)

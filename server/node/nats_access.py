@@ -39,7 +39,7 @@ class NatsAccess:
         """Connect a cluster node to the others before it has opened its data. Raises NatsUnavailableError."""
 
         def on_closed(reason: str) -> None:
-            if link.connection in self.connections:
+            if link.connection in self.connections:  # otherwise it was closed on purpose, below
                 self._shutdown.connection_closed(reason)
 
         dialling = self.dialling()

@@ -1,4 +1,8 @@
-"""Runs this node's Raft member, and reacts when it gains or loses leadership or its lease lapses or is renewed."""
+"""Runs this node's Raft member, and reacts when it gains or loses leadership or its lease lapses or is renewed.
+
+The *lease* is the period in which the leader knows that no other node can have been elected. A *promotion* starts the
+components that serve clients, and a *handover* passes the clients' requests to a planned successor.
+"""
 
 import asyncio
 import logging
@@ -116,6 +120,7 @@ class RaftRole:
         )
         if data.is_diverged:
             _log_diverged()
+
         if cluster is None:
             self.level = FeatureLevel(lambda: data.store.state.used_level, announced=dict)  # there are no other nodes
         else:
@@ -156,12 +161,15 @@ class RaftRole:
         self._watch = watch
         self.space.start()
         self.healer.start()
+
         if self._cluster is not None:
             self._memory_reports.start()
             self.raft.start()
             self._cluster.start(self.raft, self.step_down)
             self._started.set_result(None)  # startup does not wait for leadership; a failed promotion is fatal (O424)
             return
+
+        # A standalone server is a cluster of one, which elects itself.
         self._lobby = lobby
         if self.raft.is_new:
             self.raft.form(Configuration.of(secrets.token_bytes(GENESIS_BYTES), [self.raft.member]))
@@ -181,6 +189,7 @@ class RaftRole:
         await self.step_down.stop()
         if self._handover is not None:
             self._handover.stop()
+
         successor = await self._end_leadership(self.step_down.candidates())
         if self._cluster is not None:
             await self._cluster.stop()
@@ -263,6 +272,7 @@ class RaftRole:
         ft_group = self._ft_group
         wall_ns, monotonic_ns = clock_functions()
         held = None if self._handover is None else self._handover.take(term)
+
         try:
             self.space.leading()
             leadership = Leadership(
@@ -297,6 +307,7 @@ class RaftRole:
             )
             self._router.begin_leadership(leadership)
             await leadership.begin()
+
             if self._handover is not None and held is not None:
                 leadership.when_answered(self._handover.answered)
             if self._watch is not None:
@@ -310,6 +321,7 @@ class RaftRole:
             else:
                 self._started.set_exception(error)
             return
+
         if not self._started.done():
             self._started.set_result(None)
         if self._cluster is not None:
@@ -324,15 +336,21 @@ class RaftRole:
         if self._cluster is not None:
             logger.info("server lost leadership, performing leader stepdown actions")
             self._cluster.on_leadership_lost()
+
         if self._promotion is not None:
             self._promotion.cancel()
         self._router.end_leadership()
         self._gate.abandon()
+
         if self._cluster is not None:
             logger.info("finished leader stepdown actions")
             self._loop.call_later(memory.COLLECT_AFTER_S, self._free_ended_leaderships)
 
     def _free_ended_leaderships(self) -> None:
+        """Count an ended leadership, and run a full garbage collection once enough of them have accumulated.
+
+        The collection pauses the node, so it is rare, and does not run on a leader.
+        """
         self._ended_leaderships += 1
         if self._ended_leaderships >= memory.ENDED_LEADERSHIPS_MAX and self._router.leadership is None:
             self._ended_leaderships = 0
@@ -383,7 +401,7 @@ class RaftRole:
             await self._stop_cleanly(leadership)
             return ""
 
-        # These are steps 1 to 3 of `server.node.handover`.
+        # These are steps 1 to 3 of `server.node.handover`. The caller then transfers the Raft leadership.
         term = self.raft.term
         record = self._router.parser.record()
         successor = await handover.announce(candidates, [*leadership.listener.subscriptions.values()], record)
@@ -396,8 +414,10 @@ class RaftRole:
         return successor if has_record else ""
 
     async def _stop_cleanly(self, leadership: Leadership) -> bool:
+        """End `leadership`, and return whether it has finished its requests in time."""
         if leadership.shell.is_ended:
             return False
+
         clustered_s = STOP_CLUSTERED_MAX_S + 4 * self.raft.round_trip_s  # it commits up to four entries in turn
         try:
             async with asyncio.timeout(STOP_MAX_S if self._cluster is None else clustered_s):

@@ -42,6 +42,7 @@ def rebuild_obstacle(
     """Return why `others` cannot rebuild node `own`, or "" if they can. Pure."""
     reasons = []
     for leader in (other for other in others if other.is_leader):
+        # The genesis is a cluster's random ID, so this leaves out the nodes of any other cluster.
         up = {other.node_id for other in others if other.genesis == leader.genesis}
         if own not in leader.members:
             reasons.append("it is not a member of the cluster")
@@ -50,6 +51,8 @@ def rebuild_obstacle(
         else:
             cluster = ClusterFacts(leader.node_id, leader.members, up, facts, needs_snapshot=leader.is_log_trimmed)
             reasons.append(obstacle(own, cluster, room_bytes))
+
+    # The empty string sorts first: one leader that can rebuild the node is enough.
     return min(reasons, default=NO_LEADER)
 
 
@@ -65,6 +68,7 @@ class Rebuild:
         self._inbox = new_inbox()
         self._reports = NodeReports(self._secret, self._subjects.reports)
         self._answers: dict[str, tuple[int, Introduction]] = {}
+        """The latest answer of each other node to a poll, with the monotonic time at which it arrived."""
 
     @property
     def damage(self) -> str:
@@ -86,6 +90,7 @@ class Rebuild:
             # This shows an empty node with --cluster_bootstrap that a cluster exists (O620).
             link.listen(self._subjects.join, lambda _payload, _reply: None)
             await asyncio.sleep(SILENCE_S)  # the others would mistake an earlier join for a second process with this ID
+
             while self.state.stage is HealingStage.LOCKED_OUT:
                 self._poll(link)
                 await asyncio.sleep(POLL_INTERVAL_S)
@@ -95,6 +100,7 @@ class Rebuild:
                 if state.obstacle not in ("", self.state.obstacle):
                     logger.warning("this node cannot be rebuilt yet, because %s", state.obstacle)
                 self.state = state
+
         moving = start_in_thread(partial(set_aside, self._error.directory, self._error.record))
         place = await asyncio.wrap_future(moving)
         logger.warning("rebuilding this node from the leader: its damaged files are in %s meanwhile", quote(str(place)))
@@ -102,6 +108,7 @@ class Rebuild:
     def _poll(self, link: Link) -> None:
         """Ask the other nodes to introduce themselves, and report to them why this node is absent."""
         link.publish(self._subjects.takeover, POLL_ALL, self._inbox)
+
         damage = f"{UNREADABLE}: {self.damage}"
         own = NodeFacts(id=self.node_id, version=VERSION, unready=damage, damage=damage, is_member=False)
         message = self._reports.encode(NodeReport(own, None), link.connection.max_payload)

@@ -56,7 +56,9 @@ _RELOADABLE: Final = frozenset(
     (*LOG_LEVEL_FIELDS, "limits", "console_payloads", "https_cert", "https_key", *CHILD_FIELDS)
 )
 _PROTECTING_FIELDS: Final = ("refuse_when_full", "keep_for", "dead_letters", "min_age_ns")
+"""The channel settings without which messages could be removed or dropped."""
 _SECTIONS: Final[Mapping[str, str]] = {"client_tls": "tls", "file": "file_options", "limits": "store_limits"}
+"""The configuration file's name for each option field that is called differently there."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +69,7 @@ class ReloadPlan:
     changes_levels: bool
     changes_limits: bool
     changes_child: bool
+    """Whether the settings of the embedded NATS server change."""
     ignored: tuple[str, ...]
     """The names of the settings that have changed but require a restart."""
 
@@ -75,12 +78,14 @@ def plan(old: Options, new: Options) -> ReloadPlan:
     """Return the plan that applies every reloadable difference between `old` and `new`. Pure."""
     differing = [name for name in Options.model_fields if getattr(old, name) != getattr(new, name)]
     applied = {name: getattr(new, name) for name in differing if name in _RELOADABLE}
+
     if old.partitioning and old.limits.channels.keys() != new.limits.channels.keys():
         applied.pop("limits")  # the set of served channels is agreed with the other servers at startup
     has_child = not old.nats_urls
     if not has_child:
         for name in _CREDENTIALS:
             applied.pop(name, None)
+
     return ReloadPlan(
         options=old.model_copy(update=applied),
         changes_levels=any(name in LOG_LEVEL_FIELDS for name in applied),
@@ -139,6 +144,7 @@ class Reloader:
                 return
 
     async def _reload(self, child: Supervisor | None) -> None:
+        # Read and check everything first, so that an error leaves all components with their old settings.
         old = self.options
         try:
             new = await asyncio.to_thread(self.read)  # it may run nats-server (O824)
@@ -152,6 +158,8 @@ class Reloader:
             logger.error("Reload: %s", error)  # noqa: TRY400  a configuration error needs no traceback
             return
         _log_warnings(old, new, changes)
+
+        # The NATS server goes first, because it can still reject its settings.
         # A file can change under the same name, as when a certificate is renewed. Windows has no reload signal.
         rereads_files = child is not None and sys.platform != "win32" and names_files(old.nats_settings)
         if child is not None and (changes.changes_child or rereads_files):
@@ -162,6 +170,7 @@ class Reloader:
             if reason:
                 logger.warning("Reload: the NATS server keeps its certificates and keys: %s", reason)
                 rereads_files = False
+
         if self.monitoring is not None:
             self.monitoring.ssl_context = https
         if changes.changes_levels:
@@ -221,6 +230,7 @@ def _refuse_misspelled(old: Options, new: Options, warnings: Sequence[str]) -> N
         pairs = {"store_limits": (before.global_limits, after.global_limits)}
         for entry in sorted(old.limits.channels.keys() & new.limits.channels.keys()):
             pairs[quote(entry)] = before.limits_of_entry(entry), after.limits_of_entry(entry)
+
         for place, (current, wanted) in pairs.items():
             if getattr(current, name) and not getattr(wanted, name):
                 text = f"keeping the current settings, because {key} would be turned off for {place}: {warning}"

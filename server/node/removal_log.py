@@ -1,4 +1,8 @@
-"""Logs the notes of applied log entries, on every node (O933). `server.broker.removal_notes` words them."""
+"""Logs why data was removed, on every node (O933).
+
+The leader attaches a *note* to the operation that removes the data, and each node logs it after applying the entry.
+`server.broker.removal_notes` words the notes.
+"""
 
 import logging
 from datetime import UTC, datetime, timedelta

@@ -35,16 +35,20 @@ class ClientRouter:
         self._wall_ns, _ = clock_functions()
         self.leadership: Leadership | None = None
         """The components that serve clients while this node is the leader, or None if it is not the leader."""
+
         self.refusal = ""
         """The error with which publishes are refused while they cannot be stored. Otherwise empty."""
         self._space_refusal = ""
         self._is_store_deleted = False
         self.shortage = ""
         """The description, for operators, of the lack of storage space that is affecting this node. Otherwise empty."""
+
         self.connects = 0
+        """How often the connection has been established, including the first time."""
         self._earlier_traffic = NodeTraffic()
         """The client traffic counters accumulated during this process's earlier terms as leader."""
         self._earlier_stuck_count = 0
+
         self.parser = IngestParser(DEFAULT_MAX_PAYLOAD)
         self.connection = NatsConnection(
             name=f"_NSS-{cluster_id}-general",
@@ -99,6 +103,7 @@ class ClientRouter:
 
     def traffic(self) -> NodeTraffic:
         """Return the client messages and bytes received and sent during all of this process's terms as leader."""
+        # The parser outlives each leadership, so its counters are already totals.
         past = replace(
             self._earlier_traffic,
             in_msgs=self.parser.received_count,
@@ -107,6 +112,7 @@ class ClientRouter:
         )
         if self.leadership is None:
             return past
+
         components = self.leadership.components
         sent = components.delivery_context.totals
         return replace(
@@ -130,8 +136,11 @@ class ClientRouter:
         if parser.control:
             for line in parser.take_control():
                 self.connection.on_control(line)
+
+        # A parser that has used up its work budget for this read may have input left.
         if self.leadership is None:
             return parser.work_left <= 0
+
         shell = self.leadership.shell
         try:
             shell.follow_ups.run(shell.finish_iteration)

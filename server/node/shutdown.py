@@ -32,6 +32,7 @@ def log_fatal(error: BaseException, options: Options, *, prefix: str = "") -> No
 
 
 def _is_expected(error: BaseException) -> bool:
+    """Return whether `error` is not a bug, and has a message that can be logged in place of a traceback."""
     if isinstance(error, store.errors.WriteError):  # it wraps whatever stopped the writer, including a bug
         is_from_library = type(error.reason).__module__.startswith(("lmdb", "psycopg", "pymysql"))
         return is_from_library or _is_expected(error.reason)
@@ -44,11 +45,13 @@ class Shutdown:
     def __init__(self, loop: asyncio.AbstractEventLoop, options: Options) -> None:
         self._options = options
         self.status: asyncio.Future[int] = loop.create_future()
+        """The exit status. It completes when a shutdown is requested."""
         self.is_fatal = False
         """Whether a fatal error has occurred. Nothing is written after one."""
         self.error: BaseException | None = None
         """The first fatal error."""
         self.is_stopping = False
+        """Whether the components have begun to stop."""
 
     @property
     def is_requested(self) -> bool:

@@ -2,6 +2,10 @@
 
 Depending on which nodes are affected, it refuses publishes, transfers leadership, pauses replication or shrinks the
 Raft log and the store.
+
+The *reserve* is the disk space that publishes may not use, so that acks and deletes can still be written. A node's
+level is LOW when only the reserve is left, and FULL when half of that is used. *Headroom* is the free space above the
+reserve. Nodes report it in MiB, where 0 stands for plenty.
 """
 
 import asyncio
@@ -87,14 +91,18 @@ class SpaceGuard:
         self._raft = raft
         self._router = router
         self._loop = loop
+
         self._timer = RepeatingTimer(loop, MEASURE_INTERVAL_S, self._tick)
         self._is_first_round_over = False
         """False until the first periodic check. Until then, members that have not reported count as having space."""
         self._is_paused = False
+        """Whether this follower declines entries, because it is full and the others can commit without it."""
         self._blocking: list[str] = []
         """The IDs of the other cluster members whose low disk space makes this leader refuse publishes."""
         self._last_lsn = data.log.lsn
+        """The log's write counter at the last periodic check. If it has not changed by the next, the log is idle."""
         self._idle_rounds = 0
+
         store_directory = None if reloader.options.store == "SQL" else data.directory
         self.gauge = DiskGauge(
             data_directory=data.directory,
@@ -116,6 +124,7 @@ class SpaceGuard:
         self._quorum = DiskWatch(
             self._quorum_space, loop, lambda _before, _space: self.update(), is_follower=lambda: False
         )
+
         self._compact_if_due = compactor(data.store, reloader.options.file, self._storage_space)
         self._tasks: list[asyncio.Task[None]] = []
         self.stream_sizes: list[StreamSize] = []
@@ -155,12 +164,14 @@ class SpaceGuard:
                 except (OSError, RuntimeError) as error:  # the latter if no thread can be started
                     logger.debug("JetStream's streams cannot be measured: %s", error)
                     sizes = []
+
                 advice = describe_streams(sizes) if low else ""
                 if advice and not self._stream_advice:
                     logger.warning("disk space is low, and %s", advice)
                 self.stream_sizes = sizes
                 self._stream_advice = advice
                 self.update()
+
             # With many streams, measuring takes at most a tenth of the time.
             await asyncio.sleep(max(MEASURE_INTERVAL_S, 9 * (self._loop.time() - start_s)))
 
@@ -197,15 +208,19 @@ class SpaceGuard:
         blocking: list[str] = []
         is_paused = False
         if configuration is not None and is_leader and own.level is SpaceLevel.OK:
-            if self._quorum.level is not SpaceLevel.OK:  # the waiting publishes will use up their headroom
+            # A leader with space still refuses publishes unless a quorum has space, because deleting needs one too.
+            if self._quorum.level is not SpaceLevel.OK:
+                # The waiting publishes will use up the quorum's headroom, so members with no more count as low already.
                 headrooms = self._headrooms()
                 quorum_mib = quorum_headroom_mib(configuration, headrooms)
                 levels |= {member: SpaceLevel.LOW for member, mib in headrooms.items() if 0 < mib <= quorum_mib}
             blocking = members_blocking_publishes(configuration, levels)
         elif configuration is not None and not is_leader and own.level is SpaceLevel.FULL:
+            # A full follower pauses replication only while the other members can commit without it (O603).
             if not self._is_first_round_over:
                 levels = dict.fromkeys(configuration.members, SpaceLevel.OK) | levels
             is_paused = can_commit_without_full_members(configuration, levels)
+
         self._log_changes(blocking, is_paused=is_paused, is_accepting=is_leader and not own.refusal)
         self._blocking = blocking
         self._is_paused = is_paused
@@ -230,7 +245,10 @@ class SpaceGuard:
         return shortage(place, task, size, rooms[fullest])
 
     def stream_shortage(self, task: str, size: int, backlog_bytes: int) -> str:
-        """Describe what is missing for `size` bytes of embedded streams, or return "" (O618)."""
+        """Describe the lack of space if `task` cannot add `size` bytes to the embedded streams, or return "" (O618).
+
+        A shortage is reported only if the mirror's `backlog_bytes` do not fit above the reserve either.
+        """
         options = self._reloader.options
         if not mirrors_to_embedded(options):
             return ""
@@ -255,6 +273,7 @@ class SpaceGuard:
             return f"publishes are refused: no quorum has free space, disk space is low on {_quoted(self._blocking)}"
         if not own:
             return ""
+
         if self._stream_advice:
             own += f". {self._stream_advice}"
         if self._is_paused:
@@ -268,12 +287,14 @@ class SpaceGuard:
             logger.error("no quorum has free space, publishes are refused: disk space is low on %s", _quoted(blocking))
         elif self._blocking and not blocking and is_accepting:
             logger.info("a quorum of nodes has free disk space again, publishes are accepted")
+
         if is_paused and not self._is_paused:
             logger.error("replication to this node is paused: %s", self._storage_space.shortage)
         elif self._is_paused and not is_paused:
             logger.info("replication to this node resumes: the pause for low disk space has ended")
 
     def _tick(self) -> None:
+        """Run the periodic check: free what space can be freed, and transfer leadership if that is due."""
         self._is_first_round_over = True
         self.update()
 
@@ -291,6 +312,7 @@ class SpaceGuard:
             self._data.writer.shrink()
         self._last_lsn = log.lsn
         self._compact_if_due(self._loop.time())
+
         successor = self._successor()
         if self._transfer_backoff.is_due(is_needed=bool(successor)):
             self._step_down.transfer_to(successor, f"{own.shortage}, and node {quote(successor)} has room")
@@ -300,6 +322,7 @@ class SpaceGuard:
         configuration = self._raft.configuration
         if configuration is None or self._storage_space.level is SpaceLevel.OK or not self._raft.is_serving:
             return ""
+
         headrooms = {member: info.headroom_mib for member, info in self._infos().items() if info.space is SpaceLevel.OK}
         roomy = successors_with_room(configuration, headrooms, COPIES * self.waiting_bytes())
         unready = {node_id for node_id, node in self._facts().items() if node.unready}
@@ -336,6 +359,7 @@ class SpaceGuard:
         return DiskSpace(QUORUM_RESERVE_BYTES + headroom_bytes, QUORUM_RESERVE_BYTES)
 
     def waiting_bytes(self) -> int:
+        """Return the size of the publishes that this leader has accepted, but not yet put into a log entry."""
         leadership = self._router.leadership
         return 0 if leadership is None else leadership.waiting_bytes
 
@@ -346,19 +370,23 @@ class SpaceGuard:
         return self._raft.role is not Role.LEADER
 
     def unjournaled_bytes(self) -> int:
+        """Return the size of the entries that this follower has accepted, but not yet written to the journal."""
         return self._bytes_after(self._data.log.durable_index) if self.is_follower() else 0
 
     def unstored_bytes(self) -> int:
+        """Return the size of the entries that the store has yet to apply or to write."""
         store = self._data.store
         applied_index = store.last_applied()[0]
         return store.pending_bytes + self._bytes_after(applied_index)
 
     def _written(self) -> Written:
+        """Return running totals of the bytes that have reached the journal and the store."""
         journaled = self._data.writer.totals().record_bytes
         logged = journaled + self._bytes_after(self._data.log.durable_index)
         return Written(journal_bytes=journaled, store_bytes=logged - self.unstored_bytes())
 
     def _bytes_after(self, index: int) -> int:
+        """Return the size of the log entries after `index`, counting at most `UNAPPLIED_COUNTED_MAX` of them."""
         log = self._data.log
         first = max(index + 1 - log.first_index, 0)
         return sum(len(entry.command) for entry in log[first : first + UNAPPLIED_COUNTED_MAX])

@@ -28,13 +28,17 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class StreamStorage:
-    """The directory and the key that this server adds to the settings of the embedded JetStream."""
+    """The directory and the key that this server adds to the settings of the embedded JetStream.
+
+    The streams are in one of three places: in `directory` if that is set, in a private temporary directory if
+    `is_temporary` is set, and otherwise in the default directory that all nats-server processes share.
+    """
 
     directory: Path | None = None
-    """The directory for the streams. If it is None and `is_temporary` is false, nats-server uses its default."""
     is_temporary: bool = False
-    """Whether the streams are kept in a private directory that is removed when the server exits."""
+    """Whether the streams are removed when the server exits."""
     key: str = field(default="", repr=False)
+    """The encryption key that this server supplies, or "". A key in the operator's NATS settings is not included."""
 
 
 def prepare(options: Options) -> StreamStorage:
@@ -50,9 +54,11 @@ def prepare(options: Options) -> StreamStorage:
             directory = Path(nats.store_dir) if nats.store_dir else _default_directory(options)
             _follow_rotation(directory, operator_key)
             return StreamStorage()
+
         storage = StreamStorage(Path(nats.store_dir)) if nats.store_dir else _choose_directory(options)
         if not storage.is_temporary:
             _check_identity(options, storage.directory)
+
         if storage.directory is not None:
             version = _nats_version(options)
             key = _open_streams(options, nats, version, storage.directory, operator_key)
@@ -60,6 +66,9 @@ def prepare(options: Options) -> StreamStorage:
                 record_identity(storage.directory, identity, nats.domain, is_encrypted=bool(key or nats.key))
             record_version(storage.directory, version)
             return StreamStorage(storage.directory, key=key)
+
+        # Temporary streams do not outlive the server, so a random key that is never stored is enough. It has the same
+        # form as the keys of lasting streams, and is not needed if the NATS settings have a key or a TPM.
         if storage.is_temporary and options.encryption.is_on and not nats.has_own_key:
             return StreamStorage(is_temporary=True, key=f"stan{secrets.token_hex(32)}")
         return storage
@@ -73,11 +82,13 @@ def check_reload(old: Options, new: Options, storage: StreamStorage) -> None:
     nats = NatsJetStream.of(new)
     if not nats.is_enabled or nats == NatsJetStream.of(old):
         return
+
     directory = Path(nats.store_dir) if nats.store_dir else _default_directory(new)
     if storage.key or new.encryption.is_on or (directory is not None and has_key(directory)):
         raise OptionError(
             "with encryption, enabling JetStream or changing its directory or key needs a restart", option="jetstream"
         )
+
     try:
         if nats.store_dir or not storage.is_temporary:
             _check_identity(new, Path(nats.store_dir) if nats.store_dir else storage.directory)
@@ -186,6 +197,8 @@ def _open_streams(
 
 
 def _check_stopped(options: Options, directory: Path) -> None:
+    """Raise DirectoryInUseError if a running server may be using the streams in `directory`."""
+    # The servers of an FT group share the data directory, so its lock says nothing about streams outside it.
     is_shared = not options.ft_group or directory.is_relative_to(options.dir)
     if options.dir and is_shared and is_in_use(own_directory(Path(options.dir))):
         raise DirectoryInUseError(options.dir)

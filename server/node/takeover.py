@@ -1,5 +1,8 @@
 """Runs the takeover of the original's data directory at startup, before the store is opened (O531, O807).
 
+*The original* is nats-streaming-server 0.25.6, and a *takeover* imports its data. In a cluster, the nodes on which this
+server has *replaced* the original elect the one whose data is imported, and the others join it.
+
 `server.storage.migrate.takeover` does the work on disk, in a thread, so that probes and polls are answered meanwhile.
 """
 
@@ -77,18 +80,21 @@ async def check_takeover(options: Options, status: TakeoverStatus) -> None:
 async def take_over(options: Options, nats: NatsAccess, status: TakeoverStatus, shutdown: Shutdown) -> bool:
     """Run the takeover until this server's store can be opened, or a shutdown has been requested.
 
-    Return whether this start ran the import or the vote.
+    Return False if there was nothing to import. Return True if this start ran the import or the vote, even if a
+    shutdown has interrupted it.
     """
     with closing(Takeover(options)) as files, suppress(_StoppedError):
         needs_import = await _in_thread(files.begin)
         if not needs_import:
             status.obstacle = ""
             return False
+
         logger.info("Taking over the data of the original server in %s, whose files stay unchanged", quote(options.dir))
         if options.cluster is None:
             await _in_thread(files.read)
             await _in_thread(partial(files.import_data, _Progress(shutdown), others=lambda: ()))  # no other members
             return True
+
         async with nats.temporary_link() as link:
             try:
                 await _Election(files, link, options.cluster_id, options.cluster, status, shutdown).run()
@@ -147,7 +153,9 @@ class _Election:
         self._shutdown = shutdown
         self._subject = RaftSubjects(cluster_id, cluster.group).takeover
         self._secret = cluster.secret.get_secret_value().encode()
+
         self._ballot: TakeoverBallot | None = None
+        """This node's answer to polls, or None until it has read the original's files."""
         self._other_ballots: dict[str, tuple[TakeoverBallot, int]] = {}
         """The latest ballot of each other node, with the number of polls that had been sent when it arrived."""
         self._clusters: dict[str, tuple[Introduction, int]] = {}
@@ -157,6 +165,8 @@ class _Election:
         self._is_taken_over = False
         """Whether a node of release 0.6.0 has data. It does not report more."""
         self._reported = ""
+        """The last text that was logged, or the ID of the last cluster that was warned about, to avoid repetitions."""
+
         self._inbox = new_inbox()
         self._sid = link.listen(self._inbox, self._on_answer)
         link.listen(self._subject, self._on_poll)
@@ -164,10 +174,12 @@ class _Election:
         link.listen(RaftSubjects(cluster_id, cluster.group).join, lambda _payload, _reply: None)
 
     async def run(self) -> None:
+        """Poll until this node has imported its data, or is ready to join a cluster that has the data."""
         failure: Exception | None = None
         give_up_after_poll = math.inf
         await self._poll()
         while not self._is_taken_over:
+            # If a cluster exists, there is no vote. The node waits as long as that cluster may lack its messages.
             if clusters := self._recent(self._clusters):
                 log_end = await _in_thread(self._files.log_end)
                 if any(may_join(log_end, cluster) for cluster in clusters):
@@ -175,6 +187,8 @@ class _Election:
                 self._report_cluster(log_end, clusters[0])
                 await self._poll()
                 continue
+
+            # A node that cannot import stays for a while, because it can still vote for another.
             if failure is not None and self._polls > give_up_after_poll and self._files.record.vote is None:
                 raise failure
             try:
@@ -188,6 +202,7 @@ class _Election:
                 failure = error
                 give_up_after_poll = self._polls + PATIENCE_POLLS
             await self._poll()
+
         logger.info("Another node has imported the cluster's data: joining it")
         self._status.obstacle = ""
         can_compare = any(cluster.can_compare for cluster in self._recent(self._clusters))
@@ -212,15 +227,18 @@ class _Election:
                     vote=record.vote,
                 )
             return False
+
         others = self._recent(self._other_ballots)
         if can_import and has_won(me, others):
             await self._import(me)
             return True
+
         changed = next_ballot(me, others, can_import=can_import)
         if changed.vote != me.vote:
             record.vote = changed.vote
             await _in_thread(self._files.save)
-            # An answer to an earlier poll may show an earlier token, which would release the new vote.
+            # A vote binds until the candidate answers with another token. A late answer to an earlier poll may show
+            # an earlier token, and so release the new vote. A new inbox excludes such answers.
             self._link.unsubscribe(self._sid)
             self._inbox = new_inbox()
             self._other_ballots = {}
@@ -234,8 +252,10 @@ class _Election:
         return [answer for answer, poll in answers.values() if self._polls - poll < PATIENCE_POLLS]
 
     def _report_cluster(self, log_end: LogEnd, cluster: Introduction) -> None:
+        """Log why this node does not join `cluster` yet."""
         self._status.connection = None
         self._leaderless_polls = 0 if cluster.knows_leader else self._leaderless_polls + 1
+
         if is_forming(log_end, cluster) and self._leaderless_polls < LEADERLESS_POLLS:
             self._report_once("Waiting until the imported cluster serves, because this node's log has later entries")
         elif self._reported != cluster.genesis:
@@ -252,6 +272,7 @@ class _Election:
             )
 
     def _report(self, me: TakeoverBallot, others: list[TakeoverBallot]) -> None:
+        """Log what the vote waits for. If that is the replacement of more nodes, let monitoring report readiness."""
         text = ""
         if me.vote is not None:
             text = f"Waiting for node {quote(me.vote[0])}, which has the newest log, to import its data"
@@ -293,6 +314,7 @@ class _Election:
             self._link.publish(reply, signed(self._secret, reply, _BALLOT.dump_json(self._ballot)))
 
     def _on_answer(self, payload: bytes, _reply: bytes) -> None:
+        """Record an answer to a poll: `TAKEN_OVER` or an introduction from a node with data, or else a ballot."""
         content = verified(self._secret, self._inbox.encode(), payload)
         self._is_taken_over |= content == TAKEN_OVER
         if (cluster := parse_introduction(content)) is not None:
