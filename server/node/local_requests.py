@@ -102,7 +102,10 @@ class LocalRequests:
     async def _listen(self, name: str) -> None:
         if sys.platform == "linux":
             try:
-                self._servers.append(await asyncio.start_unix_server(self._accept, name))
+                # `close` must know the server before this task can be cancelled.
+                server = await asyncio.start_unix_server(self._accept, name, start_serving=False)
+                self._servers.append(server)
+                await server.start_serving()
             except (OSError, NotImplementedError) as error:  # a sandbox or an event loop may lack Unix sockets
                 logger.info("The local socket for stan-admin is unavailable: %s", error)
 

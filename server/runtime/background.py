@@ -17,6 +17,7 @@ Result = TypeVar("Result")
 
 def start_in_thread(work: Callable[[], Result]) -> Future[Result]:
     future: Future[Result] = Future()
+    future.set_running_or_notify_cancel()  # a future that a waiter could still cancel would refuse the result
     threading.Thread(target=_resolve, args=(future, work), daemon=True).start()
     return future
 
