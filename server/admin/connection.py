@@ -133,7 +133,8 @@ def with_connection_options(
         command(address, **values)  # type: ignore[call-arg]  # the remaining values are its own options
 
     parameters = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in (*own, *common)]
-    run.__doc__, run.__name__ = command.__doc__, command.__name__
+    run.__doc__ = command.__doc__
+    run.__name__ = command.__name__
     run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]  # Typer builds options from it
     run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     return run

@@ -83,7 +83,8 @@ class DataLink:
 
     async def poll(self, request: Request[Result]) -> Result | None:
         """Send a request once and return its result, or None if no leader replies within `POLL_TIMEOUT_S`."""
-        is_first, self._has_polled = not self._has_polled, True
+        is_first = not self._has_polled
+        self._has_polled = True
         try:
             reply = await self._exchange(request, POLL_TIMEOUT_S)
         except (TimeoutError, NatsUnavailableError):

@@ -431,7 +431,8 @@ async def resolve(data: DataLink, channel: str, position: SeekTarget) -> int:
         return reply.first, reply.end
 
     if position.time_ns:
-        (first, _), (later, _) = await read_range(since=position.time_ns), await read_range(since=position.time_ns + 1)
+        first, _ = await read_range(since=position.time_ns)
+        later, _ = await read_range(since=position.time_ns + 1)
         if later - first > 1:
             warn(f"messages {first} to {later - 1} all have this time: pass a sequence to resume after the first")
         return first

@@ -50,7 +50,8 @@ class Cursor:
     def __init__(self, address: ClusterAddress, request: ReadMessages, progress: ProgressDisplay | None = None) -> None:
         self.first = self.next = self.end = 0
         self._progress = progress
-        self._address, self._request = address, request
+        self._address = address
+        self._request = request
 
     def __iter__(self) -> Iterator[MsgProto | Gap]:
         while True:
@@ -77,7 +78,9 @@ class Cursor:
                 reply = await data.request(self._request)
                 self._check(reply)
                 if not self.first:
-                    self.first, self.next, self.end = reply.first, reply.first, reply.end
+                    self.first = reply.first
+                    self.next = reply.first
+                    self.end = reply.end
                 has_gap = reply.damage is not None or 0 < (self._request.first or 0) < reply.first
                 if reply.messages or has_gap or reply.next > reply.end or self._request.count == 0:
                     return reply
@@ -95,7 +98,8 @@ class Cursor:
             raise ServerError(f"channel {quote(self._request.channel)} was recreated while it was being read")
 
     def _advance(self, reply: MessagePage) -> None:
-        request, self.next = self._request, reply.next
+        request = self._request
+        self.next = reply.next
         count = None if request.count is None else request.count - len(reply.messages)
         self._request = ReadMessages(
             channel=request.channel, first=reply.next, to=self.end, count=count, contains=request.contains

@@ -35,7 +35,8 @@ def manual(
             print(f"{name:<{max(map(len, texts))}}  {text.splitlines()[0].lstrip('# ')}")
         return
     name, _, anchor = page.partition("#")  # the form of the links between pages
-    name, section = name.removesuffix(".md"), section or anchor
+    name = name.removesuffix(".md")
+    section = section or anchor
     if name in _MERGED_PAGES:
         name, whole = _MERGED_PAGES[name]
         section = section or whole

@@ -73,7 +73,8 @@ class MessageLines:
                 raise ServerError(f"line {self._number} exceeds {LINE_MAX_CHARS:,} characters, allowed: {_ALLOWED}")
             if index < len(pieces) or (not chunk and self._length):
                 line = "".join(self._parts)
-                self._parts, self._length = [], 0
+                self._parts = []
+                self._length = 0
                 yield from self._read_line(line.strip("\ufeff \t\r"))
                 self._number += 1
         if not chunk:
@@ -101,7 +102,8 @@ class MessageLines:
             self._object = _IndentedObject(number)
         if self._object is not None:
             if (fields := self._object.add(line)) is not None:
-                first, self._object = self._object.first_line, None
+                first = self._object.first_line
+                self._object = None
                 if first == after.line:
                     self._check_resumed(fields)
                 else:

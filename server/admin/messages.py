@@ -102,7 +102,8 @@ def print_list(
         if document is not None:
             show_each(map(document, messages))
             return
-        shown_max, shortened = TERMINAL_CHARS_MAX if sys.stdout.isatty() else sys.maxsize, 0
+        shown_max = TERMINAL_CHARS_MAX if sys.stdout.isatty() else sys.maxsize
+        shortened = 0
         for number, message in enumerate(messages):
             if not number:
                 print(f"{'SEQ':>9}  {'TIME':<30}  {heading}")

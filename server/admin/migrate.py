@@ -73,7 +73,8 @@ def _separate(
         if planned.files:
             confirm(f"{'Move' if to else 'Delete'} {effect}?", yes=yes)
         done = run()
-    text = f"{'Moved' if to else 'Deleted'} {effect}" if done.files else f'"{directory}" has no files of {owner}'
+    verb = "Moved" if to else "Deleted"
+    text = f"{verb} {effect}" if done.files else f'"{directory}" has no files of {owner}'
     if done.moved_dir is not None:
         option = () if done.moved_log_path is None else ("-cluster_log_path", done.moved_log_path)
         text += f". To use that data, start {owner} with: {shlex.join(('-dir', done.moved_dir, *option))}"

@@ -70,9 +70,11 @@ class Monitor:
         self.url = (url if has_scheme else f"http://{url}").rstrip("/")
         try:
             parts = urlsplit(self.url)
-            host, self._port = parts.hostname, parts.port
+            host = parts.hostname
+            self._port = parts.port
         except ValueError:
-            host, self._port = None, None
+            host = None
+            self._port = None
             parts = urlsplit("")
         is_web = parts.scheme in ("http", "https") and (has_scheme or self._port is not None)
         if not is_web or not host or "@" in url or parts.query or parts.fragment:

@@ -178,7 +178,8 @@ async def _run(copy: OrderedPublisher, descriptor: int, options: ClientOptions |
     """Copy the input, or only check it if `options` is None. Return the reason for an early stop, or ""."""
 
     def interrupt(number: int) -> None:
-        is_repeated, copy.signal = bool(copy.signal), number  # first, because `warn` fails on a closed terminal
+        is_repeated = bool(copy.signal)
+        copy.signal = number  # before `warn`, which fails on a closed terminal
         if is_repeated or copy.uncertain is None:
             task.cancel()
         else:

@@ -66,7 +66,8 @@ class MessageSelection:
         last: int | None,
         text: bytes,
     ) -> None:
-        begin, end = bounds[0] or None, bounds[1]  # earlier releases ignore an empty --from
+        begin = bounds[0] or None  # earlier releases ignore an empty --from
+        end = bounds[1]
         if last is not None and (begin or count is not None):
             fail("--last cannot be used with --from or --count")
         low, high = parse_range(address, channel, begin, end, is_listing=True)
@@ -124,7 +125,8 @@ class MessageSelection:
         return stored_range(self._address, self.request.channel)[0]
 
     def _summarise(self, *, as_json: bool) -> None:
-        cursor, verb = self._cursor, "searched" if self.request.contains else "listed"
+        cursor = self._cursor
+        verb = "searched" if self.request.contains else "listed"
         if not self._listed and self.request.contains and cursor.first <= cursor.end:
             warn(f"no match in {counted_range(cursor.first, cursor.end)}")
         elif not self._listed and not as_json:

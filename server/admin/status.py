@@ -272,7 +272,9 @@ def _read(monitor: Monitor) -> tuple[NodeRow, int, int | None, dict[str, str]]:
         health, error = "no leader", NO_LEADER
     if unowned := serverz.get("unowned_channels"):
         text = f"no cluster group owns {_channels(unowned)}: see `stan-admin channels assign`"
-        health, error = "degraded" if health == "ready" else health, "; ".join(filter(None, (error, text)))
+        error = "; ".join(filter(None, (error, text)))
+        if health == "ready":
+            health = "degraded"
     numbers = {name: int(value) for name, value in values.items()}
     node = replace(
         _from_serverz(monitor.url, serverz, health, error),

@@ -64,7 +64,9 @@ def parse_time_ns(
     zone: Zone = local_to_unix_times
     fraction = ""
     if match := _TIME.fullmatch(text):
-        date, fraction, offset = match["date"], match["fraction"] or "", match["offset"] or ""
+        date = match["date"]
+        fraction = match["fraction"] or ""
+        offset = match["offset"] or ""
         clock = re.split("[.,]", match["clock"] or "00")[0]
         text = f"{date.replace('/', '-')}T{clock}{offset.replace('UTC', 'Z')}"
         zone = log_zone if "/" in date else zone

@@ -126,10 +126,8 @@ class RateSampler:
 
     def _rates(self, channels: Sequence[Entry], now_s: float) -> list[ChannelRate]:
         elapsed_s, before = now_s - self._sampled_s, self._sent
-        self._sampled_s, self._sent = (
-            now_s,
-            {channel["name"]: (channel["last_seq"], _sent(channel)) for channel in channels},
-        )
+        self._sent = {channel["name"]: (channel["last_seq"], _sent(channel)) for channel in channels}
+        self._sampled_s = now_s
         rates = []
         for channel in channels:
             published = delivered = None

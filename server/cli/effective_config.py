@@ -71,7 +71,8 @@ def document(options: Options) -> Document:
 
 
 def text(config: Document) -> str:
-    cluster, limits = config["cluster"] or {}, config["store_limits"]
+    cluster = config["cluster"] or {}
+    limits = config["store_limits"]
     rows = {
         "cluster ID": config["cluster_id"],
         "store": config["store"],
@@ -90,7 +91,8 @@ def text(config: Document) -> str:
         **{f"address for {purpose}": _format_address(url) for purpose, url in config["listens"].items()},
         "max_channels": _format_limit("max_channels", limits["max_channels"]),
     }
-    others = {} if config["partitioning"] else {"all others" if limits["channels"] else "all": limits}
+    others_label = "all others" if limits["channels"] else "all"
+    others = {} if config["partitioning"] else {others_label: limits}
     channels = others | limits["channels"]
     names = [
         name

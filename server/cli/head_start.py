@@ -114,7 +114,8 @@ def plan(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Plan | N
         return None
     if str(values.get("store")).upper() == "FILE" and (settings or not values.get("dir")):  # see `opens_early`
         return None
-    port, http_port = values.get("port") or DEFAULT_PORT, values.get("http_port", PORT_OFF)
+    port = values.get("port") or DEFAULT_PORT
+    http_port = values.get("http_port", PORT_OFF)
     assert isinstance(port, int)
     assert isinstance(http_port, int)
     cluster_id = str(values.get("cluster_id", BY_NAME["cluster_id"].default))

@@ -92,7 +92,13 @@ def _put(settings: dict[str, PlainValue], path: str, value: "PlainValue | FlagVa
         _put(inner, rest, value)
     for key in [key for key in settings if key.lower() == name]:
         del settings[key]
-    settings[name] = inner if rest else list(value) if isinstance(value, tuple) else value
+
+    if rest:
+        settings[name] = inner
+    elif isinstance(value, tuple):
+        settings[name] = list(value)
+    else:
+        settings[name] = value
 
 
 def _listen(settings: dict[str, PlainValue], url: str) -> None:

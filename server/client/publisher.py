@@ -108,7 +108,9 @@ class Publisher:
         Raises ClientError. The publisher can be used again if the error is the server's answer.
         """
         assert not self._unacked
-        self._message.reply, self._encoded, self._error = reply, None, None
+        self._message.reply = reply
+        self._encoded = None
+        self._error = None
         self.send([payload])
         await self.wait_acked()
 

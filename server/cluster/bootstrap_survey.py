@@ -61,7 +61,8 @@ class BootstrapSurvey:
         header, info = hello
         if header.source == self._me and header.destination == self._me.node_id:
             if header.source_session != self._session:  # after a reconnect the members may still be reconnecting
-                self._session, self._own_hellos = header.source_session, 0
+                self._session = header.source_session
+                self._own_hellos = 0
             self._own_hellos += 1
         elif info.genesis and header.destination not in self._destinations and is_node_id(header.destination):
             self._destinations.add(header.destination)

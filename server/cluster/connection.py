@@ -73,7 +73,8 @@ class RaftConnection(Link):
         """Send the buffered payloads. While NATS is disconnected they are lost, which Raft tolerates."""
         if self._parts:
             write = self.connection.write if self._bytes < UNJOINED_MIN_BYTES else self.connection.write_large
-            parts, self._parts, self._bytes = self._parts, [], 0
+            parts, self._parts = self._parts, []
+            self._bytes = 0
             write(parts)
 
     def _restarted(self) -> None:

@@ -113,7 +113,9 @@ class Introductions:
         self._on_fatal = on_fatal
         self._elected_ns = self._newest_at_election_ns = 0
         self._timer: RepeatingTimer | None = None
-        self._inbox, self._first_ping_inbox, self._ping_inbox = new_inbox(), new_inbox(), new_inbox()
+        self._inbox = new_inbox()
+        self._first_ping_inbox = new_inbox()
+        self._ping_inbox = new_inbox()
         self._errors = RateLimit(ERROR_INTERVAL_NS)
         link.connection.optional_subjects.add(ping_subject, CANNOT_FIND_ORIGINAL)
         link.listen(link.subjects.takeover, self._on_poll)
@@ -123,7 +125,8 @@ class Introductions:
 
     def begin_leadership(self) -> None:
         self.end_leadership()
-        self._elected_ns, self._newest_at_election_ns = now_ns(), self._newest_ns()
+        self._elected_ns = now_ns()
+        self._newest_at_election_ns = self._newest_ns()
         self._timer = RepeatingTimer(asyncio.get_running_loop(), POLL_INTERVAL_S, self._poll)
         self._ping(self._first_ping_inbox)
         self._timer.run_now()
@@ -131,7 +134,8 @@ class Introductions:
     def end_leadership(self) -> None:
         if self._timer is not None:
             self._timer.stop()
-        self._timer, self._elected_ns = None, 0
+        self._timer = None
+        self._elected_ns = 0
 
     def _newest_ns(self) -> int:
         return max(map(attrgetter("last_timestamp_ns"), self._state().channels.values()), default=0)

@@ -106,7 +106,8 @@ class RepairLink:
         content = verified(self._key(), self._link.subjects.repair(self._raft.member.node_id).encode(), payload)
         if len(content) < HEADER.size or self.is_closed:
             return
-        (kind, nonce, *numbers), body = HEADER.unpack_from(content), content[HEADER.size :]
+        kind, nonce, *numbers = HEADER.unpack_from(content)
+        body = content[HEADER.size :]
         if kind == REPLY:
             if nonce in self._waiting and not self._waiting[nonce].done():
                 self._waiting[nonce].set_result(body)

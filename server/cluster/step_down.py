@@ -99,7 +99,8 @@ class StepDown:
     def reset_backoff(self) -> None:
         """Allow an automatic step-down at once, because the fault that caused the earlier ones has been repaired."""
         if self._next_s != float("inf"):
-            self._next_s, self._pause_s = float("-inf"), PAUSE_S
+            self._next_s = float("-inf")
+            self._pause_s = PAUSE_S
 
     def request(self, node_id: str, done: MembershipCallback) -> None:
         """Handle an operator's request to transfer leadership to `node_id`, or to any other node if it is empty.

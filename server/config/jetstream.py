@@ -93,7 +93,8 @@ class JetStreamOptions(Frozen):
     def _check_subjects(self) -> None:
         entries: dict[str, str] = {}
         for entry in self.source:
-            channel, (_, slash, subject) = entry.partition("=")[0], entry.partition("/")
+            channel = entry.partition("=")[0]
+            _, slash, subject = entry.partition("/")
             if slash and not _is_subject_filter(subject):
                 raise OptionError(
                     f"invalid subject {quote(subject)} in source {quote(entry)}, allowed: one NATS subject without "

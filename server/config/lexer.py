@@ -95,7 +95,8 @@ class GrammarError(OptionError):
             f"{position}: Parse error on line {position.line}: '{reason}'{advice and ': '}{advice}",
             option="--config",
         )
-        self.position, self.reason = position, reason
+        self.position = position
+        self.reason = reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,8 +126,10 @@ class Scanner:
     """
 
     def __init__(self, file: str, text: str, origin: FilePosition | None = None) -> None:
-        self.text, self.offset = text, 0
-        self._file, self._origin = file, origin
+        self.text = text
+        self.offset = 0
+        self._file = file
+        self._origin = origin
         self._line_starts: list[int] = [0]
         self._line_starts.extend(match.end() for match in re.finditer("\n", text))
         nul = text.find("\0")
@@ -261,7 +264,8 @@ class Scanner:
         self.offset += 1
         parts: list[str] = []
         while True:
-            begin, self.offset = self.offset, self._end(_PLAIN)
+            begin = self.offset
+            self.offset = self._end(_PLAIN)
             parts.append(self.text[begin : self.offset])
             if self.char == "\\":
                 parts.append(self._escape())
@@ -295,7 +299,8 @@ class Scanner:
         end = _BLOCK_END.search(self.text, self.offset)
         if end is None:
             raise self.error("Unexpected EOF processing block.")
-        start, self.offset = self.offset + 1, end.end()
+        start = self.offset + 1
+        self.offset = end.end()
         return self.text[start : end.start() + 1]
 
     def _word(self) -> Scalar | VariableReference:
@@ -314,7 +319,8 @@ class Scanner:
         while self.char == "\\":
             parts.append(self.text[start : self.offset])
             parts.append(self._escape())
-            start, self.offset = self.offset, self._end(_WORD)
+            start = self.offset
+            self.offset = self._end(_WORD)
         parts.append(self.text[start : self.offset])
         is_plain = len(parts) == 1
         if self.char == "'":  # an apostrophe ends the string like a space, and is discarded

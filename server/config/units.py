@@ -98,7 +98,12 @@ def format_duration(value_ns: int) -> str:
         return f"{sign}{_decimal(rest_ns, MILLISECOND_NS)}ms"
     minutes, seconds_ns = divmod(rest_ns, MINUTE_NS)
     hours, minutes_left = divmod(minutes, 60)
-    head = f"{hours}h{minutes_left}m" if hours else f"{minutes}m" if minutes else ""
+    if hours:
+        head = f"{hours}h{minutes_left}m"
+    elif minutes:
+        head = f"{minutes}m"
+    else:
+        head = ""
     return f"{sign}{head}{_decimal(seconds_ns, SECOND_NS)}s"
 
 

@@ -72,9 +72,9 @@ class DiskSpace:
         quarter = self.reserve_bytes // 4
         if self.available_bytes < (3 if before is SpaceLevel.FULL else 2) * quarter:
             return SpaceLevel.FULL
-        return (
-            SpaceLevel.LOW if self.available_bytes < (4 if before is SpaceLevel.OK else 5) * quarter else SpaceLevel.OK
-        )
+        if self.available_bytes < (4 if before is SpaceLevel.OK else 5) * quarter:
+            return SpaceLevel.LOW
+        return SpaceLevel.OK
 
 
 def space_on(volume: Volume, *, promised_bytes: int, reusable_bytes: int, message_max_bytes: int) -> DiskSpace:

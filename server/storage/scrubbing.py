@@ -182,7 +182,8 @@ class Scrubber:
         await asyncio.wrap_future(self._thread.submit(self._write, content, is_synced=bool(self.damages)))
 
     def _begin(self) -> None:
-        self.position, self.history.began_ns = ScrubPosition(), now_ns()
+        self.position = ScrubPosition()
+        self.history.began_ns = now_ns()
 
     async def _wait(self, timeout_s: float | None) -> None:
         with suppress(TimeoutError):
@@ -199,7 +200,8 @@ class Scrubber:
                 await self._wait(RETRY_S)
                 continue
             if self.position is position:  # otherwise a request has restarted the pass
-                self.position, self._last_step = step.following, position
+                self.position = step.following
+                self._last_step = position
             if loop.time() >= saved_s + SAVE_INTERVAL_S:
                 saved_s = loop.time()
                 await self.save()
@@ -207,8 +209,10 @@ class Scrubber:
             await asyncio.sleep(pause_after(self._busy_s, step.reads, share * self._interval_ns / 1e9))
         level = logging.INFO if self._is_urgent else logging.DEBUG
         history.finished_ns = now_ns()
-        history.found, history.found_since = max(history.found_since, len(self.damages)), 0
-        self.position, self._is_urgent = None, False
+        history.found = max(history.found_since, len(self.damages))
+        history.found_since = 0
+        self.position = None
+        self._is_urgent = False
         logger.log(level, "scrub finished: findings=%d", history.found)
         await self.save()
 

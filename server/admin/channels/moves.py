@@ -220,7 +220,8 @@ def differences(name: str, group: str, before: DeadLetterSettings, after: DeadLe
     """Yield warnings on how the limits and dead-letter settings of channel `name` change when it moves to `group`."""
     subject, channel = f"group {quote(group)} has", f"for channel {quote(name)}"
     for field, effect in LIMITS.items():
-        new, old, show = getattr(after, field), getattr(before, field), format_duration if "_ns" in field else str
+        new, old = getattr(after, field), getattr(before, field)
+        show = format_duration if "_ns" in field else str
         if new and (not old or new < old):
             limit = f"{field.removesuffix('_ns')} {show(new)}"
             yield f"{subject} {limit} {channel}, instead of {show(old) if old else 'no limit'}: {effect}"

@@ -96,7 +96,8 @@ def purge_channels(  # noqa: PLR0913, PLR0917  options of a command
         if (keep, before, to_seq) != (None, None, None):
             fail("--to cannot be used with --keep, --before or --to-seq")
         _, last = parse_range(address, names[0], None, end, is_strict=True)
-        to_seq, before_ns = last.sequence, None if last.time_ns is None else last.time_ns + 1
+        to_seq = last.sequence
+        before_ns = None if last.time_ns is None else last.time_ns + 1
     matched = run_requests(address, lambda data: find(data, names, keep=keep, before=before_ns))
     if to_seq is not None:
         newest = max((channel.first_kept - 1 for channel in matched.channels), default=to_seq)
@@ -188,7 +189,8 @@ class MatchedChannels:
         """The channel's name, or the number of channels if there are several, for use in a prompt."""
         count = len(self.channels)
         only = f'channel "{self.channels[0].name}"'
-        return only if count == 1 else f"{'ALL ' if self.is_all else ''}{count:,} channels"
+        several = f"ALL {count:,} channels" if self.is_all else f"{count:,} channels"
+        return only if count == 1 else several
 
     @property
     def deletion_effect(self) -> str:

@@ -171,7 +171,8 @@ async def _read(group: GroupStatus, cluster: MembershipClient, data: DataLink | 
     """
     try:
         members = await asyncio.wait_for(cluster.members(), REPLY_TIMEOUT_S)
-        group.leader, group.states = members.leader, members.states
+        group.leader = members.leader
+        group.states = members.states
         group.refuses_transfers = cluster.refuses_changes(members)
         if data is not None:
             group.info = await data.request_named(ReadGroup(server=group.name), REPLY_TIMEOUT_S)

@@ -210,7 +210,8 @@ async def _prepare_all(data: DataLink, options: MoveDurableOptions) -> list[_Mov
                 plan = await move.prepare(data)
             taken.add(plan.consumer)
         except ServerError as error:
-            move.plan, move.error = None, str(error)
+            move.plan = None
+            move.error = str(error)
     return moves
 
 

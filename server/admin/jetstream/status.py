@@ -85,7 +85,8 @@ async def collect(data: DataLink, groups: Collection[str]) -> StatusListing:
     except UnknownRequestError:
         if not await data.gather(ReadServer(), ROUND_S, skips_old=True):
             return StatusListing(await data.request(ReadJetStream()), [OLD_SERVER])
-        has_old, (servers, silent) = True, await find_servers(data, groups, skips_old=True)
+        has_old = True
+        servers, silent = await find_servers(data, groups, skips_old=True)
     report = StatusListing(errors=[OLD_GROUP] if has_old else [])
     old = " is older than release 0.4.0," if has_old else ""
     report.errors += (
@@ -234,7 +235,8 @@ def _describe(server: ServerInfo) -> str:
 
 
 def describe_losses(row: BridgeStatus) -> str:
-    stream, opposite = f"stream {quote(row.stream)}", "from" if row.direction == "to" else "to"
+    stream = f"stream {quote(row.stream)}"
+    opposite = "from" if row.direction == "to" else "to"
     kinds = (
         (row.lost_sequences, "", f"could not be copied {row.direction} {stream}; stream"),
         (row.unmirrored, f"{stream} lacks ", "that had not been mirrored when it became the source; channel"),

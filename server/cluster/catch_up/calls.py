@@ -100,7 +100,8 @@ class Caller:
             async for answer in self._answers(call, math.inf):
                 for table in answer.tables:
                     tables[table.name] += zip(table.keys, table.records, strict=True)
-                is_complete, self.ranges_max = answer.is_last, answer.wants_max or TOGETHER_MAX
+                is_complete = answer.is_last
+                self.ranges_max = answer.wants_max or TOGETHER_MAX
         return tables
 
     async def _answers(self, call: pb.Call, end_s: float) -> AsyncIterator[pb.Answer]:

@@ -85,7 +85,8 @@ class MessageCopier:
         if self._target is None and not raft.is_replacing_store:
             self._target = CatchUpTarget(self._store, self._directory)
         logger.info("copying missing messages from node %s", quote(leader.node_id))
-        self._caller, self._meter = Caller(raft, leader), CatchUpMeter()
+        self._caller = Caller(raft, leader)
+        self._meter = CatchUpMeter()
         self._task = asyncio.create_task(self._run(self._caller))
         return True
 

@@ -121,7 +121,8 @@ class LogBackoff:
 
     def admit(self, text: str, now_ns: int) -> bool:
         if text != self._text:
-            self._text, self._pause_ns = text, REPEAT_MIN_NS
+            self._text = text
+            self._pause_ns = REPEAT_MIN_NS
         elif now_ns < self._next_ns:
             return False
         self._next_ns = now_ns + self._pause_ns

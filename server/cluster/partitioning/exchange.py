@@ -177,7 +177,8 @@ class ChannelListExchange:
         if control.verb(line) is not control.Verb.INFO:
             return
         urls = control.info(line).get("connect_urls")
-        known, self._known_urls = self._known_urls, frozenset(map(str, urls if isinstance(urls, list) else ()))
+        known = self._known_urls
+        self._known_urls = frozenset(map(str, urls if isinstance(urls, list) else ()))
         if self._known_urls - known:
             self.send_again_soon()
 

@@ -111,7 +111,10 @@ class BackupWriter:
 
     def __init__(self, write: Write, target: Target, source: DataPaths, size: int, advance: Advance) -> None:
         require_backup_room(target, source, size)
-        self._write, self._target, self._source, self._advance = write, target, source, advance
+        self._write = write
+        self._target = target
+        self._source = source
+        self._advance = advance
         self._floor = free_bytes_floor(read_volume(source.store), size if _is_on_volume_of(target, source.store) else 0)
         self._remaining_bytes = size
         self._buffer = bytearray()

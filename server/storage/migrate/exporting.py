@@ -185,7 +185,8 @@ def _write(store: Store, temporary: Path, options: ExportOptions, report: Export
         text = f"closed, because {reason}: its next ping fails, and it must connect again"
         report.changes.append(Change(f"client {quote(client.client_id)}", text))
     snapshot = export.snapshot_of(state, served)
-    report.channels, report.clients = len(served), len(snapshot.clients)
+    report.channels = len(served)
+    report.clients = len(snapshot.clients)
     files.mkdir(mode=0o700)
     advance = begin("Writing the messages", sum(channel.total_bytes for channel in served))
     for channel, stored in zip(served, snapshot.channels, strict=True):
@@ -334,7 +335,8 @@ def _write_messages(directory: Path, runs: Iterator[Run], stored: ChannelSnapsho
         for first, messages in runs:
             if size >= SLICE_BYTES or first != stored.last_seq + 1:  # the sequences in one file must be consecutive
                 number, size = number + 1, 0
-            stored.first_seq, stored.last_seq = stored.first_seq or first, first + len(messages) - 1
+            stored.first_seq = stored.first_seq or first
+            stored.last_seq = first + len(messages) - 1
             size += sum(map(len, messages))
             yield number, first, messages
 
@@ -375,7 +377,8 @@ def _write_nodes(
     content, meta = export.snapshot_files(snapshot, position, info.cluster_id, node_ids)
     log = export.log_file(position, (channel.name for channel in snapshot.channels))
     for node_id in node_ids:
-        node, info.node_id = target / node_id, node_id
+        node = target / node_id
+        info.node_id = node_id
         (node / "store" / FOREIGN_FILE).write_bytes(export.record_file([(0, info)]))
         directory = node / "log" / info.cluster_id / "snapshots" / export.snapshot_id(position)
         directory.mkdir(parents=True)

@@ -133,7 +133,8 @@ def skip_copied(source: OriginalData, target: TargetStore) -> None:
         paths = source.slices.get(name, [])
         for number, path in reversed(list(enumerate(paths))):
             if (offset := _offset_of_last(source, path, channel)) is not None:
-                source.slices[name], source.resumed[path] = paths[number:], (channel.last_seq, offset)
+                source.slices[name] = paths[number:]
+                source.resumed[path] = (channel.last_seq, offset)
                 break
         else:
             outdated.append(channel)

@@ -274,7 +274,8 @@ def read_cluster(source: OriginalData) -> None:
     with _salvaging(source):
         replay.run(source.log)
         source.log_end = source.raft_log.end
-    source.clients, source.deletions = replay.clients, replay.deletions
+    source.clients = replay.clients
+    source.deletions = replay.deletions
     source.changes += replay.changes
     source.channels = {
         name: ChannelState(last_seq=channel.last_seq)  # the original ignores the subscriptions in a node's store

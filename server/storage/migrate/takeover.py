@@ -177,7 +177,8 @@ class Takeover:
         channels = target.state.channels.values()
         count = sum(channel.count for channel in channels)
         logger.info("Imported %d messages in %d channels, before limits are applied", count, len(channels))
-        self.record.node_id, self.record.incarnation, self.record.index = *me, target.index
+        self.record.node_id, self.record.incarnation = me
+        self.record.index = target.index
         self._commit()
 
     def join(self, *, can_compare: bool) -> None:

@@ -176,7 +176,8 @@ class _Reencryption:
 
     def _block(self, file: Path, content: bytes, context: str) -> Iterator[tuple[str, bytes]]:
         key_file = file.with_suffix(".key")
-        old, new = self._old_seed(key_file, context) if content else None, self.new.new_seed(context)
+        old = self._old_seed(key_file, context) if content else None
+        new = self.new.new_seed(context)
         for seed in filter(None, (old, new)):
             nonce = seed.file[:_NONCE_BYTES]
             content = _chacha(_subkey(seed.key, nonce), bytes(8) + nonce[16:], content)
