@@ -51,14 +51,18 @@ def is_online(record: Record) -> bool:
 
 
 def holder_kind(hold: Hold) -> str:
-    return hold.kind if hold.record is None else "online" if is_online(hold.record) else "offline"
+    if hold.record is None:
+        return hold.kind
+    return "online" if is_online(hold.record) else "offline"
 
 
 def active_slot(source: MonitoringSource, group: QueueGroup) -> int | None:
     """Return the slot of the active queue member, or 0 between two. None if there is no such role, or it is unknown."""
     if (dispatcher := source.dispatchers().get(group.group_id)) is not None:
         role = dispatcher.role
-        return None if role is None else 0 if role.active is None else role.active.record.slot
+        if role is None:
+            return None
+        return 0 if role.active is None else role.active.record.slot
     slot = next((slot for slot, member in group.members.items() if member.is_active), None)
     state = None if slot is None else source.state()
     channel = None if state is None else state.channels_by_id.get(group.channel_id)

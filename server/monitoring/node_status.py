@@ -144,7 +144,8 @@ def damage(node: NodeStatus) -> str:
     if not node.unreadable:
         return details and f"{UNREADABLE}: {details}"
     name, others = min(node.unreadable), len(node.unreadable) - 1
-    more = f", nor can messages of {others} more {'channel' if others == 1 else 'channels'}" if others else ""
+    noun = "channel" if others == 1 else "channels"
+    more = f", nor can messages of {others} more {noun}" if others else ""
     more += details and f"; {details}"
     return f'{UNREADABLE}: message {node.unreadable[name]} of channel "{name}" cannot be read{more}'
 

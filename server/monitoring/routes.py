@@ -74,7 +74,8 @@ def route(target: str, *, base_path: str, has_child: bool) -> Route | None:
     match = _TARGET.fullmatch(target)
     if match is None:
         return None
-    raw_path, query = _percent_encode(match[1] or ""), _percent_encode(match[2] or "")
+    raw_path = _percent_encode(match[1] or "")
+    query = _percent_encode(match[2] or "")
     path = unquote(raw_path, errors="surrogateescape")
     canonical = _canonical(path)
     if canonical != path:

@@ -148,15 +148,25 @@ def _pending(record: Record) -> Generator[Fragment, None, tuple[list[tuple[int, 
     return oldest[:ROWS_MAX], held
 
 
+def _member_role(slot: int, active_slot: int | None) -> str:
+    if active_slot is None:
+        return ""
+    return "active" if slot == active_slot else "standby"
+
+
 def _consumer(source: MonitoringSource, channel: Channel, record: Record) -> Building:
     oldest, held = yield from _pending(record)
     key, connection = consumers.id_of(record), connection_options(source.options(), source.cluster_tag())
     dispatcher = source.dispatchers().get(key)
-    members = record.members if isinstance(record, QueueGroup) else {0: record} if record.is_online else {}
-    counts, now_ns = (
-        source.offline_counts().get(key) if dispatcher is None else dispatcher.window.counts,
-        source.now_ns(),
-    )
+    if isinstance(record, QueueGroup):
+        members = record.members
+    elif record.is_online:
+        members = {0: record}
+    else:
+        members = {}
+
+    counts = source.offline_counts().get(key) if dispatcher is None else dispatcher.window.counts
+    now_ns = source.now_ns()
     active = consumers.active_slot(source, record) if isinstance(record, QueueGroup) else None
     promises = {seq: consumers.promise_in_force(record, dispatcher, seq, now_ns) for seq, _ in oldest}
     return {
@@ -173,7 +183,7 @@ def _consumer(source: MonitoringSource, channel: Channel, record: Record) -> Bui
                 "pending": held[slot],
                 "maxInflight": member.max_in_flight,
                 "ack_wait_s": member.ack_wait_s,
-                "role": "" if active is None else "active" if slot == active else "standby",
+                "role": _member_role(slot, active),
             }
             for slot, member in islice(members.items(), ROWS_MAX)
         ],

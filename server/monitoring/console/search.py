@@ -62,7 +62,8 @@ class Searches:
         seqs = range(max(first, channel.first_seq), end + 1)
         step = SearchStep(store.reads, channel, PayloadQuery(text, seqs, count, PAGE_MESSAGES * PAYLOAD_MAX_BYTES))
         await _run(step)
-        messages, unreadable = [], [] if step.damage is None else [(step.first, step.next - 1)]
+        messages = []
+        unreadable = [] if step.damage is None else [(step.first, step.next - 1)]
         for match in step.matches:
             try:
                 messages.append(message_document(self._source, channel, MsgProto.FromString(match)))

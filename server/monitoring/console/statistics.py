@@ -72,7 +72,9 @@ class Overview:
 
     def _document(self, sums: Totals) -> dict[str, object]:
         source, options = self._source, self._source.options()
-        server, internals, state = source.status(), source.internals(), source.state() or State()
+        server = source.status()
+        internals = source.internals()
+        state = source.state() or State()
         now = read_counters(source, internals, sums.ever_stored, self._monotonic_ns())
         before, self._last = self._last, now
         if before is not None and now.at_ns - before.at_ns > STALE_NS:
@@ -158,7 +160,8 @@ def read_counters(source: MonitoringSource, internals: Internals, ever_stored: i
 def rates(before: Counters | None, now: Counters) -> dict[str, float | None]:
     """Return the rates between two counter readings, by JSON key. A rate is None if a reading lacks its counter."""
     span_s = 0 if before is None else (now.at_ns - before.at_ns) / SECOND_NS
-    earlier, later = None if before is None else before.traffic, now.traffic
+    earlier = None if before is None else before.traffic
+    later = now.traffic
 
     def rate(first: int | None, last: int | None) -> float | None:
         """Return the increase per second, but at least 0: deleting a channel lowers the totals."""

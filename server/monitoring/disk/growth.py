@@ -121,7 +121,9 @@ class ChannelGrowth:
             growth = new_bytes * (max(sum(changes[::3]), 0) / earlier if earlier else 1)
         changes = changes[3:] + array("f", (growth, new_bytes, new_msgs))
         track.changes = changes if any(changes) else None
-        track.first_seq, track.last_seq, track.size = channel.first_seq, channel.last_seq, size
+        track.first_seq = channel.first_seq
+        track.last_seq = channel.last_seq
+        track.size = size
         track.was_trimmed = removed > 0 and not is_purged
         if removed or not count:
             track.oldest_seen_s = now_s

@@ -25,7 +25,9 @@ class MonitorPortError(ServerError):
 
     def __init__(self, host: str, port: int, reason: str) -> None:
         super().__init__(f"can't listen to the monitor port: {reason}")
-        self.host, self.port, self.reason = host, port, reason
+        self.host = host
+        self.port = port
+        self.reason = reason
 
 
 class MonitorCertificateError(ServerError):
@@ -33,7 +35,9 @@ class MonitorCertificateError(ServerError):
 
     def __init__(self, cert_file: str, key_file: str, reason: str) -> None:
         super().__init__(f"can't use certificate {cert_file!r} with key {key_file!r} for HTTPS monitoring: {reason}")
-        self.cert_file, self.key_file, self.reason = cert_file, key_file, reason
+        self.cert_file = cert_file
+        self.key_file = key_file
+        self.reason = reason
 
 
 def tls_context(cert_file: str, key_file: str) -> ssl.SSLContext:

@@ -113,7 +113,8 @@ class RequestParser:
 
     def _complete_request(self) -> HttpRequest:
         assert self._request_line is not None
-        (method, target, version), headers = self._request_line, self._headers
+        method, target, version = self._request_line
+        headers = self._headers
         if version == "1.1" and "host" not in headers:
             raise _RejectedError(_MALFORMED)
         has_body = method == "CONNECT" or "transfer-encoding" in headers or headers.get("content-length", "0") != "0"
@@ -136,7 +137,9 @@ class RequestParser:
 
     def _add(self, request: HttpRequest) -> None:
         self.requests.append(request)
-        self._request_line, self._headers, self._head_bytes = None, {}, 0
+        self._request_line = None
+        self._headers = {}
+        self._head_bytes = 0
         if not request.keeps_alive:
             self.is_finished = True
             self._unparsed.clear()

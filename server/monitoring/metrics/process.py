@@ -60,14 +60,16 @@ class OwnUsage:
     """This process's share of `mem` and `cpu` in `/varz`, which in the original cover the whole server (O303)."""
 
     def __init__(self, now_ns: int) -> None:
-        self._sampled_ns, self._cpu_ns = now_ns, time.process_time_ns()
+        self._sampled_ns = now_ns
+        self._cpu_ns = time.process_time_ns()
         self._cpu_percent = 0.0
 
     def sample(self, now_ns: int) -> None:
         cpu_ns = time.process_time_ns()
         if now_ns > self._sampled_ns:
             self._cpu_percent = round(100 * (cpu_ns - self._cpu_ns) / (now_ns - self._sampled_ns), 1)
-        self._sampled_ns, self._cpu_ns = now_ns, cpu_ns
+        self._sampled_ns = now_ns
+        self._cpu_ns = cpu_ns
 
     def fields(self) -> dict[str, float]:
         return {"mem": _resident_bytes(STATM_PATH, peak=_peak(), platform=sys.platform), "cpu": self._cpu_percent}

@@ -152,7 +152,8 @@ class Handler:
         if self._acked_ns is not None and acked_ns > self._acked_ns:
             self._intervals.append((acks - self.acks, (acked_ns - self._acked_ns) / SECOND_NS))
             del self._intervals[:-INTERVALS_MAX]
-        self.acks, self._acked_ns = acks, acked_ns
+        self.acks = acks
+        self._acked_ns = acked_ns
         return True
 
     def rate(self, now_ns: int) -> float:
@@ -204,7 +205,8 @@ class RedeliveryInTransit:
     def observe(self, acks: int, last_acked: int, acked_ns: int) -> None:
         if acks > self.acks:
             self._is_passed |= last_acked >= self.next_seq
-            self._acked_ns, self._job_ns = acked_ns, (acked_ns - self.seen_ns) // (acks - self.acks)
+            self._acked_ns = acked_ns
+            self._job_ns = (acked_ns - self.seen_ns) // (acks - self.acks)
 
     def buffered_ns(self, now_ns: int) -> int:
         """Return for how long the subscriber has worked on earlier deliveries, or 0 if it no longer does."""
@@ -239,7 +241,9 @@ class Lateness:
         self._productive = self._productive + 1 if progress else 0
         is_repeating = 3 * progress < sample.acks - self.sample.acks
         verdict = is_overdue and (position < oldest + reordering or is_repeating)
-        self.sample, self.oldest, self._verdicts = sample, oldest, (*self._verdicts, verdict)[-VERDICTS_MAX:]
+        self.sample = sample
+        self.oldest = oldest
+        self._verdicts = (*self._verdicts, verdict)[-VERDICTS_MAX:]
 
     def job_share(self, acks_per_s: float) -> float:
         """Estimate the share of all acks that took a whole job's time.

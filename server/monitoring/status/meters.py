@@ -164,7 +164,8 @@ class Meters:
             if rate := handler.rate(sample.at_ns):
                 rates.append((rate, number))
             yield HANDLER_US
-        episode.handlers, episode.position = handlers, position
+        episode.handlers = handlers
+        episode.position = position
         if position is not None:
             position = 0 if is_copy_late else position  # it has yet to reach the oldest message again
             episode.lateness.observe(sample, oldest=oldest, pending=pending, position=position, is_overdue=is_overdue)

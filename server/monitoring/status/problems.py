@@ -436,7 +436,8 @@ def _of_backlogs(backlogs: Iterable[WaitingMessages], connection: Sequence[str])
         duration = format_duration(backlog.no_progress_s * SECOND_NS)
         kind = backlog.kind
         if backlog.unresponsive is not None:
-            kind, (text, advice) = "unresponsive", _unresponsive(backlog.unresponsive)
+            kind = "unresponsive"
+            text, advice = _unresponsive(backlog.unresponsive)
         elif backlog.kind == "stuck" and backlog.hung_client:
             text = f'its member "{backlog.hung_client}" has acknowledged nothing for {duration}, and delays messages'
             advice = "Restart that client. If a message is the cause, it is reported when it fails on another member"

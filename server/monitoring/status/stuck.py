@@ -85,14 +85,16 @@ class Sighting:
         elif before.ack_wait_ns is None:
             self.online_since_ns = now_ns
         if before.seq != last.seq:
-            self.crashes, self.is_excused_by_crash = 0, False
+            self.crashes = 0
+            self.is_excused_by_crash = False
         self.has_moved = before.seq == last.seq and (self.has_moved or before.holder_id not in (0, last.holder_id))
         self.last = last
 
     def note_unresponsive(self, subscribed_ns: int, now_ns: int, *, was_stuck: bool) -> None:
         """Record that the holder of `last`, which subscribed at `subscribed_ns`, does not answer heartbeats."""
         if not self.crashes or subscribed_ns > self.crashed_ns:
-            self.crashes, self.crashed_ns = self.crashes + 1, now_ns
+            self.crashes += 1
+            self.crashed_ns = now_ns
             self.is_excused_by_crash = self.crashes < CRASHES_MIN and not was_stuck
 
     def is_stuck(self, now_ns: int) -> bool:

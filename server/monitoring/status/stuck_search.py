@@ -68,7 +68,8 @@ class StuckSearch:
         unsettled = consumers.unsettled(record)
         oldest = self._look_up(record, channel, key, unsettled.start)[0] if unsettled else None
         messages = [oldest] if oldest and oldest.excuse is None else (yield from self._up_to_blocker(record, channel))
-        now_ns, sighting = self._monotonic_ns(), self._sightings.pop(key, None) or Sighting()
+        now_ns = self._monotonic_ns()
+        sighting = self._sightings.pop(key, None) or Sighting()
         silent_holder = self._observe(key, sighting, messages, now_ns) if messages else None
         yield CONSUMER_US
         is_stuck = bool(messages) and sighting.is_stuck(now_ns) and not self.meters.is_buffered(key, sighting.last.seq)

@@ -104,7 +104,8 @@ class Survey:
         return self._stuck.meters.late
 
     def _findings(self, *, is_first: bool) -> Generator[Fragment, None, LeaderFacts]:
-        state, internals = self._source.state() or State(), self._source.internals()
+        state = self._source.state() or State()
+        internals = self._source.internals()
         applied = None if internals.raft is None else internals.raft.last_applied
         if applied is None or applied != self._applied:
             yield from self._count_losses(state, is_first=is_first)

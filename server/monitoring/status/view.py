@@ -215,7 +215,8 @@ def members(raft: NodeStatistics, node_id: str) -> list[MemberStatus]:
     for name in sorted({*raft.members, node_id}):
         role, is_up, lag = "", None, None
         if name == node_id:
-            role, is_up = ROLES[raft.role] if raft.is_member else NON_MEMBER, True
+            role = ROLES[raft.role] if raft.is_member else NON_MEMBER
+            is_up = True
             lag = raft.commit_index - raft.last_applied if raft.is_member else None
         elif name in peers:
             role, is_up = "Follower", peers[name].is_up
