@@ -62,7 +62,9 @@ class RequestError(ServerError):
 
     def __init__(self, wire_text: str, *, field: str, value: object) -> None:
         super().__init__(f"{wire_text} ({field}={value!r})")
-        self.wire_text, self.field, self.value = wire_text, field, value
+        self.wire_text = wire_text
+        self.field = field
+        self.value = value
 
 
 class SubjectError(RequestError):
@@ -80,7 +82,8 @@ class ProtocolError(ServerError):
     """The NATS server sent a `line` that violates the NATS protocol. Only the start of the line is kept."""
 
     def __init__(self, reason: str, *, line: bytes) -> None:
-        self.reason, self.line = reason, bytes(line[:LINE_SHOWN_MAX])
+        self.reason = reason
+        self.line = bytes(line[:LINE_SHOWN_MAX])
         more = "..." if len(line) > LINE_SHOWN_MAX else ""
         super().__init__(f"NATS protocol error: {reason}: {self.line!r}{more}")
 
@@ -159,7 +162,9 @@ class BackupError(ServerError):
 
     def __init__(self, path: str, expected: str, found: str) -> None:
         super().__init__(f'"{path}" cannot be used as a backup: expected {expected}, found {found}')
-        self.path, self.expected, self.found = path, expected, found
+        self.path = path
+        self.expected = expected
+        self.found = found
 
 
 class InvariantError(ServerError):

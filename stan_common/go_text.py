@@ -59,7 +59,9 @@ def parse_duration(text: str) -> int:
     while rest:
         match = _TERM.match(rest)
         assert match is not None  # every part of the pattern is optional
-        whole, fraction, unit = match[1], (match[2] or "")[:_FRACTION_DIGITS_MAX], match[3]
+        whole = match[1]
+        fraction = (match[2] or "")[:_FRACTION_DIGITS_MAX]
+        unit = match[3]
         if not whole and not fraction:
             raise ValueError(invalid)
         if not unit:

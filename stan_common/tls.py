@@ -25,7 +25,8 @@ def client_context(*, verifies: bool = True, kind: type[ssl.SSLContext] = ssl.SS
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     _set_level(context, LEVEL_SHORT_KEYS)
     if not verifies:
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     return context
 
 

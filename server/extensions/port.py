@@ -130,7 +130,10 @@ class BrokerPort:
     def backlog(self, name: str) -> int:
         """Return the number of messages in a channel, including those that are not applied yet."""
         live, stored = self._channels.by_name.get(name), self.state.channels.get(name)
-        return 0 if live is None else live.seq + 1 - (1 if stored is None else stored.first_seq)
+        if live is None:
+            return 0
+        first_seq = 1 if stored is None else stored.first_seq
+        return live.seq + 1 - first_seq
 
     def first_unexpired(self, channel: Channel) -> int:
         """Return the first sequence that may be passed on. A long removal of expired messages can lag behind it."""

@@ -409,7 +409,9 @@ class NatsConnection:
         if self._reading_paused:
             wire.pause_reading()
         self._lost = loop.create_future()
-        self._dial_result, self._wire, self._transport = result, wire, transport
+        self._dial_result = result
+        self._wire = wire
+        self._transport = transport
         self._writing_paused = False
         self._apply_info(result.info)
         self._queue_groups.connected(
@@ -417,7 +419,8 @@ class NatsConnection:
         )
         self._send_subscriptions(self._subscriptions.subjects)
         self._ping(None)
-        self._missed_pings, self._pinged_s = MISSED_PINGS_MAX - 1, None
+        self._missed_pings = MISSED_PINGS_MAX - 1
+        self._pinged_s = None
         self._timer = loop.call_later(FIRST_PONG_S, self._tick)
         self._permissions_changed.set()
         self._on_connected()

@@ -206,7 +206,8 @@ class _Client(library.client.Client):  # type: ignore[misc]  # the library is no
         if info := await self._io_reader.read():  # the NATS server has stopped waiting for the handshake
             self._io_writer.transport.set_protocol(protocol)
             reader.feed_data(info)
-            self._io_reader, self._tls_first = reader, False
+            self._io_reader = reader
+            self._tls_first = False
             return
         transport = await loop.start_tls(
             self._io_writer.transport,
@@ -216,7 +217,8 @@ class _Client(library.client.Client):  # type: ignore[misc]  # the library is no
             ssl_handshake_timeout=STEP_TIMEOUT_S,
         )
         assert transport is not None
-        self._io_reader, self._io_writer = reader, asyncio.StreamWriter(transport, protocol, reader, loop)
+        self._io_reader = reader
+        self._io_writer = asyncio.StreamWriter(transport, protocol, reader, loop)
 
     def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
         """Decide from the NATS server's INFO whether to start TLS, which is used if either side requires it."""

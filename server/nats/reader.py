@@ -148,7 +148,9 @@ class Reader:
         self._missing_bytes -= len(data)
         if self._missing_bytes > 0:
             return b"", 0
-        joined, self._chunks, self._payload_sid = b"".join(self._chunks), [], None
+        joined = b"".join(self._chunks)
+        self._chunks = []
+        self._payload_sid = None
         if sid is None:
             return joined, 0
         by_sid[sid] = Received([joined])
@@ -160,7 +162,8 @@ class Reader:
         if line.header_bytes or line.reply:
             self._chunks = [frame]
         else:
-            self._chunks, self._payload_sid = [frame[start:stop]], line.sid
+            self._chunks = [frame[start:stop]]
+            self._payload_sid = line.sid
 
     def _keep_line(self, rest: bytes) -> None:
         if len(rest) > LINE_MAX_BYTES:

@@ -78,7 +78,8 @@ class TlsFiles:
         """Return the context for the current content of the files. Raises OptionError."""
         now = tuple(map(_version, self._paths()))
         if self._context is None or now != self._built_from:
-            self._context, self._built_from = self._build(), now
+            self._context = self._build()
+            self._built_from = now
         return self._context
 
     def _paths(self) -> list[str]:

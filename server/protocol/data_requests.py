@@ -247,7 +247,11 @@ class ReadMessages(Request[MessagePage]):
     @classmethod
     def ignored(cls, fields: Mapping[str, object], /) -> Iterable[str]:
         """Return the start fields to ignore: `first` overrides `since`, and both override `last`."""
-        return ("since", "last") if "first" in fields else ("last",) if "since" in fields else ()
+        if "first" in fields:
+            return ("since", "last")
+        if "since" in fields:
+            return ("last",)
+        return ()
 
 
 class Holder(Reply):

@@ -86,7 +86,8 @@ class TimedSelector(selectors.DefaultSelector):
         self._sampled_cpu_s = time.thread_time()
         if now_s - self._span_began_s > SPAN_S:
             self._span_began_s = now_s
-            self._longest_before_s, self._longest_s = self._longest_s, 0.0
+            self._longest_before_s = self._longest_s
+            self._longest_s = 0.0
 
     def _report(self, took_s: float, cpu_s: float) -> None:
         """Log a slow iteration: as a warning if this thread used the time, or as information if it had to wait.
@@ -133,5 +134,6 @@ class LoopLoad:
         """The load, from 0 to 1. The time before the first sample counts as idle."""
         if not self._samples:
             return 0.0
-        (first_s, before_s), (last_s, busy_s) = self._samples[0], self._samples[-1]
+        first_s, before_s = self._samples[0]
+        last_s, busy_s = self._samples[-1]
         return (busy_s - before_s) / max(last_s - first_s, LOAD_SPAN_S)

@@ -46,8 +46,11 @@ class _Search:
         self, port: BrokerPort, request: ReadMessages, running: set[SearchStep], done: Respond[MessagePage]
     ) -> None:
         channel = port.admin.channel(request.channel)
-        self._port, self._running, self._done = port, running, done
-        self._end, self._offset = min(request.to, channel.deliverable_seq), request.offset
+        self._port = port
+        self._running = running
+        self._done = done
+        self._end = min(request.to, channel.deliverable_seq)
+        self._offset = request.offset
         count = INTEGER_MAX if request.count is None else request.count
         seqs = range(_start(port, channel, request), self._end + 1)
         query = PayloadQuery(bytes.fromhex(request.contains or ""), seqs, count, _max_bytes(port))

@@ -279,7 +279,8 @@ class Republisher:
     def _refused(self, text: str, next_position: int) -> None:
         """Record that the chunk which ends before `next_position` was refused, or that its outcome is unknown."""
         if text == responses.OUTCOME_UNKNOWN:
-            self._reason, self._uncertain = text, next_position
+            self._reason = text
+            self._uncertain = next_position
         self._reason = self._reason or text
 
     def _add_chunk(self) -> int:
@@ -301,7 +302,8 @@ class Republisher:
                     break
             except RequestError as error:
                 if self.is_replay and error.wire_text == responses.FULL_CHANNEL:
-                    self._must_wait, self._full = True, str(error.value)
+                    self._must_wait = True
+                    self._full = str(error.value)
                 else:
                     self._reason = f"message {self._position}: {error.wire_text}"
                 break

@@ -91,8 +91,10 @@ class Binding:
         recreations = recreations_of(values, stream)
         status.lost = own.count + opposite.count + count_of(self.unmirrored) + deleted.lost + recreations.count
         status.recreated_after = tuple(recreations.after)
-        status.lost_sequences, status.opposite_sequences = own.ranges, opposite.ranges
-        status.unmirrored, status.deleted_sequences = self.unmirrored, _pairs(deleted.lost_ranges)
+        status.lost_sequences = own.ranges
+        status.opposite_sequences = opposite.ranges
+        status.unmirrored = self.unmirrored
+        status.deleted_sequences = _pairs(deleted.lost_ranges)
         return status
 
     def first_uncopied(self, values: Mapping[str, bytes], stream: str, acked: int) -> int:
@@ -119,7 +121,10 @@ class Binding:
         remains.lost += position.losses.count + recreations_of(values, stream).count
         remains.copied = position.passed or remains.copied
         if self.stream or not remains.stream:
-            remains.stream, remains.offset, remains.end, remains.time_ns = stream, self.offset, end, time_ns
+            remains.stream = stream
+            remains.offset = self.offset
+            remains.end = end
+            remains.time_ns = time_ns
             remains.is_first = self.is_first and not self.stream
         return remains
 

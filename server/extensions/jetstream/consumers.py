@@ -148,7 +148,10 @@ class _Creation:
     """
 
     def __init__(self, jetstream: JetStream, stream: str, config: Config, position: DurablePosition) -> None:
-        self._jetstream, self._stream, self._final, self._position = jetstream, stream, config, position
+        self._jetstream = jetstream
+        self._stream = stream
+        self._final = config
+        self._position = position
         self._name: str = config["durable_name"]
         self._is_push = "deliver_subject" in config
         self._inbox = new_inbox()

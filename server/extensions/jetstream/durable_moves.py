@@ -41,7 +41,9 @@ class DurableMove:
     def __init__(self, mirrors: Mirrors, request: MoveDurable | PlanDurableMove) -> None:
         if request.consumer is not None and not is_jetstream_name(request.consumer):
             raise InvalidValueError("consumer", request.consumer, JETSTREAM_NAME_ALLOWED)
-        self._port, self._jetstream, self._request = mirrors.port, mirrors.jetstream, request
+        self._port = mirrors.port
+        self._jetstream = mirrors.jetstream
+        self._request = request
         durable = self._port.admin.offline_durable(request.channel, request.id)
         self._usage = None if durable is None else _usage(durable)
         self._channel = self._port.admin.channel(request.channel)

@@ -73,7 +73,8 @@ class Framer:
     """Builds the frames for one stream. All its sequence arguments are channel sequences."""
 
     def __init__(self, head: bytes, stream: bytes, offset: int, max_bytes: int) -> None:
-        self.head, self.offset = head, offset
+        self.head = head
+        self.offset = offset
         self.max_bytes = max_bytes
         """The size limit for the headers and payload of one message."""
         self._safe_bytes = min(max_bytes, HEADERS_MAX_BYTES)

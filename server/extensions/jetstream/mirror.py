@@ -72,7 +72,8 @@ class Mirror(Runner):
     def __init__(self, shared: Shared, channel: Channel, destination: Destination, initial: Binding) -> None:
         """Prepare a mirror. It uses the binding `initial` if the channel has no committed one yet."""
         super().__init__(shared, channel.name, shared.checking)
-        self.channel, self._destination = channel, destination
+        self.channel = channel
+        self._destination = destination
         self._binding = reopened(binding_of(channel) or initial, channel)
         """The committed binding. Below feature level 4 it exists only in memory, and its offset is 0."""
         saved = Checkpoint.FromString(channel.extension_state.get(CHECKPOINT_KEY, b""))
@@ -169,7 +170,8 @@ class Mirror(Runner):
 
     async def finish(self, first: int, seq: int) -> None:
         """Mirror the remaining messages `first` to `seq` before a source takes over. Raises ServerError if stuck."""
-        failed_at, self._written = -1, first - 1
+        failed_at = -1
+        self._written = first - 1
         try:
             while True:
                 number = self._shared.connection_number
@@ -219,7 +221,8 @@ class Mirror(Runner):
                 'Channel "%s" was deleted before stream "%s" confirmed its messages %d to %d: they %s lost', self.name,
                 self.stream, first, last, "are" if self._sole_writer_ns and window.sent == window.acked else "may be",
             )  # fmt: skip
-        end, now_ns = window.acked if self.is_in_doubt else 0, self._port.shell.wall_ns()
+        end = window.acked if self.is_in_doubt else 0
+        now_ns = self._port.shell.wall_ns()
         return binding.remains(self.channel.extension_state, self.stream, first, last, end=end, time_ns=now_ns)
 
     def _require_channel(self) -> None:
@@ -285,7 +288,8 @@ class Mirror(Runner):
         stream = view_of(self._shared, info, self.channel, self.offset)
         if before.stream not in ("", stream.name):
             origin = min(self._port.first_unexpired(self.channel), self.first_uncopied)
-            before, self._window = Binding(origin=origin, is_first=before.is_first), Window(0, 0)
+            before = Binding(origin=origin, is_first=before.is_first)
+            self._window = Window(0, 0)
         before = await past_copies(jetstream, info, self.channel, before)
         released_to = self._binding.copied_to if streams.CLUSTER_KEY in streams.metadata_of(info["config"]) else 0
         if before.copied_to > released_to and stream.last_seq:  # in case the source has not done so
@@ -338,7 +342,8 @@ class Mirror(Runner):
         await self._commit(binding)
         position = end if binding.blocked_at else last
         self.detach()
-        self._window, self._written = Window(position, position), max(written, position - binding.offset)
+        self._window = Window(position, position)
+        self._written = max(written, position - binding.offset)
         if binding.blocked_at:
             raise JetStreamError(foreign_message_error(self.channel, stream.name, max(end + 1, stream.first_seq), last))
         self._sole_writer_ns = self._sole_writer_ns or max(self._port.shell.wall_ns(), self.channel.last_timestamp_ns)
@@ -363,7 +368,9 @@ class Mirror(Runner):
                 raise
             if limits != self._limits:
                 logger.warning('Stream "%s" of channel "%s": %s', self.stream, self.name, error)
-        self._limits, self._room, self._incoming_bytes = limits, streams.room_of(info, limits), 0
+        self._room = streams.room_of(info, limits)
+        self._limits = limits
+        self._incoming_bytes = 0
         return info
 
     async def _skip_removed(self) -> None:
@@ -374,7 +381,8 @@ class Mirror(Runner):
             if last >= origin:
                 await self._record_losses([(max(position + 1, origin), last)], _REMOVED)
             await self._jetstream.request(f"STREAM.PURGE.{self.stream}", seq=last + 1)
-            self._window, self._written = Window(last, last), max(self._written, last - self.offset)
+            self._window = Window(last, last)
+            self._written = max(self._written, last - self.offset)
 
     def _attach(self, info: Info) -> None:
         """Prepare to send frames, and to receive their acks on a new inbox, so that late ones are dropped."""
@@ -428,7 +436,8 @@ class Mirror(Runner):
             elif (self._is_check_due and window.sent > began) or self._incoming_bytes or not self.is_served:
                 until = window.sent
             elif self._limits not in (None, self._port.limits_of(self.name)):  # the old limits could drop messages
-                until, self._is_check_due = window.sent, True
+                until = window.sent
+                self._is_check_due = True
             else:
                 await self._send()
                 await asyncio.sleep(0)

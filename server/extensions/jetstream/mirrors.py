@@ -76,10 +76,13 @@ class _Deleted:
     """Keeps reporting the messages that a mirror failed to copy, after its channel has been deleted."""
 
     def __init__(self, name: str, remains: Remains, jetstream: JetStream) -> None:
-        self.name, self.remains, self._jetstream = name, remains, jetstream
+        self.name = name
+        self.remains = remains
+        self._jetstream = jetstream
 
     def bridge_status(self) -> BridgeStatus:
-        values, trouble = {REMAINS_KEY: self.remains.SerializeToString()}, NOT_CHECKED if self.remains.end else ""
+        values = {REMAINS_KEY: self.remains.SerializeToString()}
+        trouble = NOT_CHECKED if self.remains.end else ""
         progress = {"direction": "to", "last_sequence": 0, "lag": 0, "trouble": trouble}
         return Binding().status(values, self.name, self.remains.stream, **progress)
 
@@ -131,7 +134,8 @@ class Mirrors(Extension, FormerMirrors):
         port.shell.at_end(partial(observers.remove, self._connected))
         for channel in tuple(state.channels.values()):
             binding = binding_of(channel)
-            if binding is None or binding.reversed_at or 0 < state.restored_ns >= channel.last_timestamp_ns:
+            is_idle_since_restore = state.restored_ns > 0 and channel.last_timestamp_ns <= state.restored_ns
+            if binding is None or binding.reversed_at or is_idle_since_restore:
                 self._note(channel.channel_id)
                 if mirror := self._by_channel.get(channel.channel_id):
                     mirror.save_start()
@@ -216,7 +220,8 @@ class Mirrors(Extension, FormerMirrors):
         name, subject = channel.name, self._options.prefix + channel.name
         is_new = channel.channel_id >= self._first_new_id and name not in self.port.state.homes
         initial = self._initial_binding(name, self.port.first_unexpired(channel), is_new=is_new)
-        cluster, stream = self.port.options.cluster_id, stream or self._stream_names.get(name, "")
+        cluster = self.port.options.cluster_id
+        stream = stream or self._stream_names.get(name, "")
         destination = Destination(cluster, name, subject, self._replicas, stream, self._chosen_names)
         return Mirror(self._shared, channel, destination, initial)
 

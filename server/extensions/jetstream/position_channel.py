@@ -103,7 +103,8 @@ async def _convert(shared: Shared, channel: Channel, info: Info, written_ns: int
         return SourcePosition(
             stream, passed=state.removed_to, highest=highest, newest_ns=written_ns, copied_to=copied_to
         )
-    (former, _, created), sequence = stored[-1].reply.decode().rpartition(" "), int(stored[-1].data)
+    former, _, created = stored[-1].reply.decode().rpartition(" ")
+    sequence = int(stored[-1].data)
     position = SourcePosition(former, passed=sequence, highest=sequence, newest_ns=written_ns, copied_to=copied_to)
     if former != stream or state.last < sequence:
         return position

@@ -126,7 +126,8 @@ class Deliveries:
         if delivered != self._delivered + 1:
             self.lose("messages were lost in transit from JetStream")
             return
-        self._delivered, self.pending = delivered, pending
+        self._delivered = delivered
+        self.pending = pending
         self.messages.append(StreamMessage(sequence, timestamp_ns, subject, headers, payload))
         # JetStream ends a request without a status if the messages use up its bytes exactly.
         self._left_bytes -= len(subject) + len(reply) + len(headers) + len(payload)
@@ -136,13 +137,15 @@ class Deliveries:
         status = status_of(headers)
         if status.startswith("100"):
             if header_value(headers, b"Nats-Last-Consumer") == b"%d" % self._delivered:
-                self.is_idle, self.pending = True, 0
+                self.is_idle = True
+                self.pending = 0
             else:
                 self.lose("messages were lost in transit from JetStream")
         elif status.startswith("408 Request Timeout"):
             self._left = 0
         elif status.startswith("409 Message Size Exceeds MaxBytes"):
-            self._left, self._is_next_large = 0, self._left_bytes == self._pull_bytes
+            self._left = 0
+            self._is_next_large = self._left_bytes == self._pull_bytes
         elif status.startswith(("408", "409 Consumer Deleted", "409 Leadership Change", "409 Server Shutdown")):
             self.lose(f"JetStream ended a pull request: {status}")
         elif not status.startswith("409 Batch Completed"):  # which follows a request that is already counted as ended
@@ -153,7 +156,10 @@ class ConsumerReader:
     """Reads from one ephemeral JetStream consumer. `name` has the form `stream.consumer`."""
 
     def __init__(self, jetstream: JetStream, name: str, deliveries: Deliveries, silence_max_s: float) -> None:
-        self.name, self.deliveries, self._jetstream, self._silence_max_s = name, deliveries, jetstream, silence_max_s
+        self.name = name
+        self.deliveries = deliveries
+        self._jetstream = jetstream
+        self._silence_max_s = silence_max_s
         self.wakeup = asyncio.Event()
         self._inbox = new_inbox()
         self._sid = jetstream.link.listen_to_reads(self._inbox, self._on_read)
@@ -205,7 +211,8 @@ class ConsumerReader:
             if deliveries.error is not None:
                 raise deliveries.error
             self._silence_max_s = SILENCE_MAX_S
-        messages, deliveries.messages, deliveries.is_idle = deliveries.messages, [], False
+        messages, deliveries.messages = deliveries.messages, []
+        deliveries.is_idle = False
         if prefetch:
             self._pull()
         return messages

@@ -31,7 +31,8 @@ class Replicas:
     """The number of replicas of all mirror streams, for one leadership."""
 
     def __init__(self, wanted: int, *, is_explicit: bool) -> None:
-        self._wanted, self._is_explicit = wanted, is_explicit
+        self._wanted = wanted
+        self._is_explicit = is_explicit
         self.pending: set[str] = set()
         """The channels whose streams still lack the wanted number of replicas, so that the change must be retried."""
         self._only_server: dict[str, str] = {}

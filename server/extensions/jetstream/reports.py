@@ -38,7 +38,9 @@ class BridgeReports:
     """Reports the status of the mirrors and sources of one leadership."""
 
     def __init__(self, mirrors: Mirrors) -> None:
-        self.mirrors, self.port, self.link = mirrors, mirrors.port, mirrors.jetstream.link
+        self.mirrors = mirrors
+        self.port = mirrors.port
+        self.link = mirrors.jetstream.link
 
     async def page(self, request: ReadBridgeStatus) -> BridgeStatusPage:
         """Check and return the mirrors and sources whose channels follow `request.after` by name."""

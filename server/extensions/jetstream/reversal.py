@@ -161,7 +161,8 @@ async def checked(jetstream: JetStream, info: Info, remains: Remains) -> Remains
     """Return `remains`, a deleted channel's record of losses, plus mirrored messages that the stream has since lost."""
     result, offset = copy(remains), remains.offset
     if remains.end and remains.stream == info["config"]["name"]:
-        kept, result.end = await _kept_to(jetstream, info, remains.end, remains.time_ns), 0
+        kept = await _kept_to(jetstream, info, remains.end, remains.time_ns)
+        result.end = 0
         if kept < remains.end and (kept or state_of(info).created_ns < remains.time_ns):
             result.lost += remains.end - kept
             result.lost_ranges.extend((max(kept - offset, 0) + 1, remains.end - offset) * (remains.end > offset))

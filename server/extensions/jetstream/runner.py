@@ -74,10 +74,13 @@ class Runner(ABC):
     UNCHECKED: ClassVar[str]
 
     def __init__(self, shared: Shared, name: str, check_slots: asyncio.Semaphore | None = None) -> None:
-        self.name, self.state = name, BridgeState()
+        self.name = name
+        self.state = BridgeState()
         self._error_type: type[Exception] | None = None
         """The type of the exception that `state.error` describes, unless that is empty."""
-        self._shared, self._port, self._jetstream = shared, shared.port, shared.jetstream
+        self._shared = shared
+        self._port = shared.port
+        self._jetstream = shared.jetstream
         self._check_slots = check_slots
         self._checked_on = 0
         """The number of the NATS connection (counting reconnects) on which the last check succeeded, or 0."""
@@ -151,7 +154,9 @@ class Runner(ABC):
 
     async def _act_for_waiters(self) -> None:
         async with self._check_slots or nullcontext():  # at startup, all mirrors would query JetStream at once
-            number, count, self._is_check_due = self._shared.connection_number, len(self._waiters), False
+            number = self._shared.connection_number
+            count = len(self._waiters)
+            self._is_check_due = False
             await self._act()
         stage = self.state.stage
         self._conclude(number if stage is BridgeStage.COPYING else 0, 0 if stage is BridgeStage.CHECKING else count)
@@ -162,7 +167,8 @@ class Runner(ABC):
             self._waiters.pop(0).set_result(None)
 
     def _handle(self, event: BridgeEvent, reason: str = "") -> None:
-        error, self.state = self.state.error, self.state.after(self.TABLE, event, reason)
+        error = self.state.error
+        self.state = self.state.after(self.TABLE, event, reason)
         if error != self.state.error and self.is_served:
             if self.state.error:
                 logger.error("Cannot %s %s: %s", self.VERB, self.describe(), self.state.error)

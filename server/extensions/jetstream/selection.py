@@ -23,7 +23,9 @@ class SubjectSelection:
     """The subject, possibly with wildcards, that the source of `channel` selects. An empty one selects everything."""
 
     def __init__(self, channel: str, subject: str) -> None:
-        self._channel, self.subject, self._pattern = channel, subject, Sublist([subject])
+        self._channel = channel
+        self.subject = subject
+        self._pattern = Sublist([subject])
         self.matches = lru_cache(CACHED_SUBJECTS)(self._matches) if subject else None
         self._has_warned = False
 
@@ -32,7 +34,8 @@ class SubjectSelection:
 
     async def check(self, jetstream: JetStream, info: Info) -> None:
         """Raise JetStreamError if no message of the stream can match, since the source would skip them all for good."""
-        config, subjects = info["config"], info["config"].get("subjects") or ()
+        config = info["config"]
+        subjects = config.get("subjects") or ()
         has_unlisted_subjects = any(config.get(key) for key in ("mirror", "sources", "subject_transform"))
         if not self.subject or has_unlisted_subjects or self._pattern.common_with(Sublist(subjects)):
             return
@@ -47,10 +50,13 @@ class SubjectSelection:
         """Log a warning, once, if nothing is selected and the stream accepts or stores several subjects."""
         if self.subject or self._has_warned:
             return
-        channel, stream, subjects = self._channel, info["config"]["name"], info["config"].get("subjects") or ()
+        channel = self._channel
+        stream = info["config"]["name"]
+        subjects = info["config"].get("subjects") or ()
         if max(len(subjects), info["state"].get("num_subjects", 0)) > 1 or not all(map(is_literal, subjects)):
             self._has_warned = True
-            entry, suggested = f"{channel}={stream}", channel if Sublist(subjects).entry_of(channel) else "SUBJECT"
+            entry = f"{channel}={stream}"
+            suggested = channel if Sublist(subjects).entry_of(channel) else "SUBJECT"
             logger.warning(
                 'Channel "%s" receives the messages of every subject of stream "%s": set its source to "%s/%s" to '
                 'select one subject, or to "%s/>" if it needs them all', channel, stream, entry, suggested, entry,

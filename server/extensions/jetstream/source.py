@@ -75,7 +75,8 @@ class Source(Runner):
         self, shared: Shared, name: str, stream: str, subject: str, new_mirror: Callable[[Channel, str], Mirror]
     ) -> None:
         super().__init__(shared, name)
-        self.stream, self._new_mirror = stream, new_mirror
+        self.stream = stream
+        self._new_mirror = new_mirror
         self._selection = SubjectSelection(name, subject)
         self._position: SourcePosition | None = None
         """The committed position as this source last read or wrote it. Only a channel move changes it otherwise."""
@@ -99,7 +100,8 @@ class Source(Runner):
         return f'stream "{self.stream}" to channel "{self.name}"'
 
     def bridge_status(self) -> BridgeStatus:
-        passed, lag = (self._stored_position() or SourcePosition(self.stream)).passed, None
+        passed = (self._stored_position() or SourcePosition(self.stream)).passed
+        lag = None
         if self._seen is not None:
             lag = max(self._consumer.pending if self._consumer else 0, self._seen.count_after(passed))
         progress = {"direction": "from", "last_sequence": passed, "lag": lag, "trouble": self.trouble}
@@ -119,7 +121,9 @@ class Source(Runner):
     def detach(self) -> None:
         if self._consumer is not None:
             self._consumer.close()
-        self._consumer, self._checked_on, self._was_behind = None, 0, False
+        self._consumer = None
+        self._checked_on = 0
+        self._was_behind = False
 
     async def wait_for_channel(self) -> BridgeEvent:
         self.detach()
@@ -167,7 +171,8 @@ class Source(Runner):
 
     def _check_stream(self, info: Info) -> None:
         """Warn once of a risky choice of stream. Raises JetStreamError if it was mixed up with another channel's."""
-        mirrored, own = streams.channel_of(info["config"]) or self.name, self._binding().stream
+        mirrored = streams.channel_of(info["config"]) or self.name
+        own = self._binding().stream
         if mirrored != self.name and self._position is None and own not in ("", self.stream):
             raise JetStreamError(
                 f'the stream mirrors channel "{mirrored}", and this channel was mirrored to stream "{own}": '
@@ -289,7 +294,8 @@ class Source(Runner):
                 is_behind = not messages and seen.last > position.passed
                 if is_behind and self._was_behind:  # the first heartbeat may have been sent before they were stored
                     raise ConsumerLostError("the consumer does not deliver the stream's last messages")
-                heartbeats, self._was_behind = 0 if messages else heartbeats + 1, is_behind
+                heartbeats = 0 if messages else heartbeats + 1
+                self._was_behind = is_behind
                 if messages:
                     max_bytes = self._port.data_max_bytes(self.name, len(messages))
                     is_mirrored, is_selected = partial(self._is_mirrored, position), self._selection.matches

@@ -45,7 +45,9 @@ class Verification:
     """Compares channels with their streams. Its methods raise ServerError or CorruptionError."""
 
     def __init__(self, mirrors: Mirrors) -> None:
-        self.mirrors, self.port, self.jetstream = mirrors, mirrors.port, mirrors.jetstream
+        self.mirrors = mirrors
+        self.port = mirrors.port
+        self.jetstream = mirrors.jetstream
 
     async def begin(self, request: BeginComparison) -> ComparisonStart:
         channel, mirror = self._find(request.channel)
@@ -164,7 +166,8 @@ class Verification:
             first, stored = self._stored(channel, seq)
             last = first - 1 if seq < first else first + len(stored) - 1
             count = min(bisect_right(copies, last, key=itemgetter(0)), READ_MAX)
-            part, copies[:count] = copies[:count], []
+            part = copies[:count]
+            del copies[:count]
             is_damaged = self.port.first_unexpired(channel) <= seq < first
             ranges += [("unreadable", seq, part[-1][0])] if is_damaged else compare(part, first, stored)
             yield

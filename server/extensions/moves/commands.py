@@ -80,7 +80,8 @@ def _move(moves: Moves, request: MoveChannel, done: Respond[MoveStatus]) -> None
         return
     if (name, to) in moves.failures:
         raise RequestError(moves.failures.pop((name, to)), field="channel", value=name)
-    donor, channel = donor or _begin(moves, name, to), state.channels[name]
+    donor = donor or _begin(moves, name, to)
+    channel = state.channels[name]
     progress = donor.progress or pb.Envelope()
     trouble = donor.trouble or progress.error
     if donor.peer != to:

@@ -96,7 +96,8 @@ class Cut:
 
     def forwarded_marker(self, number: int) -> None:
         if self.uses_forwarded:
-            self.uses_forwarded, self.earliest = False, min(self.earliest, number)
+            self.uses_forwarded = False
+            self.earliest = min(self.earliest, number)
 
     def release(self) -> Iterator[tuple[ChannelRequest, bool]]:
         """Make the cut if possible. Yield each buffered direct request, and whether it follows the cut."""
@@ -144,7 +145,10 @@ class Incoming:
     """The connections whose direct requests were served at once, because they were never fenced."""
 
     def open(self, session: int, fence: int) -> None:
-        held, self._held, self._session, self._fence = self._held or (), None, session, fence
+        held = self._held or ()
+        self._held = None
+        self._session = session
+        self._fence = fence
         for cut in () if session else self._cuts.values():
             cut.uses_forwarded = False
         for handle in held:
@@ -228,7 +232,8 @@ class Incoming:
 
         An idle client is probed at doubling intervals, because it may be dead.
         """
-        self.rounds, self._bytes = self.rounds + 1, 0
+        self.rounds += 1
+        self._bytes = 0
         for sender in senders:
             if (cut := self._cut_of(sender)) is not None and not cut.marker:
                 cut.waited_rounds += bool(cut.buffered)
@@ -236,7 +241,8 @@ class Incoming:
                     cut.uses_forwarded = False
                     self._release(cut)
                 if not cut.marker and (cut.is_active or self.rounds.bit_count() == 1):
-                    cut.probe, cut.is_active = cut.probe + 1, False
+                    cut.probe += 1
+                    cut.is_active = False
                     send(sender, cut.probe)
             yield 0 if cut is None or cut.marker else sender.number
 

@@ -147,7 +147,9 @@ class Donor(Side):
         return 0
 
     async def note_progress(self, message: pb.Envelope) -> None:
-        self.progress, self._is_new, self._heard_ns = message, False, self.port.shell.monotonic_ns()
+        self.progress = message
+        self._is_new = False
+        self._heard_ns = self.port.shell.monotonic_ns()
         if message.is_settled and self._outgoing is not None:
             self._outgoing.settled_number = min(self._outgoing.settled_number, self.port.state.next_client_number)
 
@@ -171,7 +173,8 @@ class Donor(Side):
             content, clients = self._read(request.sequence), list[bytes]()
             content.subscription_ids, content.subscriptions = self.transfer.encode(self.channel)
             await self.port.shell.run_in_slices(map(clients.append, subscribers.encode_view(self.port.state)))
-            content.clients, content.session = b"".join(clients), self._session
+            content.clients = b"".join(clients)
+            content.session = self._session
             self._send_content(MoveEvent.HANDOVER, content)
 
     def _part_bytes(self) -> int:
@@ -206,7 +209,8 @@ class Donor(Side):
         """Send the next piece of a large answer that the recipient is fetching. Return False if it wants other data."""
         if self._content is None:
             return False
-        (event, whole, data), offset = self._content, request.part.offset
+        event, whole, data = self._content
+        offset = request.part.offset
         if (request.part.checksum, request.part.size) != (whole.checksum, whole.size):
             return False
         data = data[offset : offset + self._part_bytes()]
@@ -248,6 +252,7 @@ class Donor(Side):
         """Forward a client's request. Metadata goes into the subject, as the payload may already fill `max_payload`."""
         if request.kind == PUBLISH and self.port.shell.is_suspended:
             return  # the shell holds markers but not publishes, so this one may have overtaken its marker
-        subject, self._forwarded = moves_subject(self.port.options.cluster_id, self.peer), self._forwarded + 1
+        subject = moves_subject(self.port.options.cluster_id, self.peer)
+        self._forwarded += 1
         tags = f"{self._session}.{self._forwarded}.{request.kind}.c{connection}"
         self.port.send(f"{subject}.{tags}.{self.move.channel}", request.payload, request.reply, is_own=True)

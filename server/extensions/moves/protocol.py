@@ -129,7 +129,8 @@ def stage_of(move: MoveId, group: str, record: MoveFacts) -> MoveStage:
 def record_of(state: State, name: str, group: str) -> MoveFacts:
     channel, home, move = state.channels.get(name), state.homes.get(name, ""), None
     if channel is not None and name not in state.stale:
-        donor, recipient = state.arriving.get(name, group), state.offered.get(name, home or group)
+        donor = state.arriving.get(name, group)
+        recipient = state.offered.get(name, home or group)
         if name in state.arriving or recipient != group:
             stored = channel.extension_state.get(MOVE_KEY)
             unnamed = MoveId(name, 1, donor, group if name in state.arriving else recipient, 0)

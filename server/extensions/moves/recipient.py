@@ -120,7 +120,8 @@ class Recipient(Side):
         if excess := limit_error(self.move, offer.stored, self._limits(offer.sequence)):
             raise self.error(excess)
         self._refuse_if(self.port.store.owners_refusal(self.move.channel))
-        size, task = needed_bytes(offer), "the move, with those before it," if earlier_bytes else "the move"
+        size = needed_bytes(offer)
+        task = "the move, with those before it," if earlier_bytes else "the move"
         if size > STEP_BYTES and (text := self.port.disk.store_shortage(task, earlier_bytes + size)):
             self._refuse_if(f"{text}: {SPACE_ADVICE}")
 
@@ -185,7 +186,8 @@ class Recipient(Side):
     async def _assemble(self, part: pb.Part) -> pb.Content | None:
         """Collect a piece of the donor's answer. Return it all once complete, if it starts at the wanted sequence."""
         if (part.checksum, part.size) != (self._part.checksum, self._part.size) and not part.offset:
-            self._part, self._received = pb.Part(checksum=part.checksum, size=part.size), []
+            self._part = pb.Part(checksum=part.checksum, size=part.size)
+            self._received = []
         if (part.checksum, part.offset) != (self._part.checksum, self._part.offset):
             return None
         self._received.append(part.data)
@@ -193,7 +195,9 @@ class Recipient(Side):
         if self._part.offset < part.size:
             await self.send_request()
             return None
-        data, self._part, self._received = b"".join(self._received), pb.Part(), []
+        data = b"".join(self._received)
+        self._part = pb.Part()
+        self._received = []
         if crc32(data) != part.checksum:
             raise self.error(f'the data from group "{self.peer}" has a wrong checksum')
         content = pb.Content.FromString(data)
@@ -208,7 +212,9 @@ class Recipient(Side):
             # serves it, so the rest is copied even while publishes are refused (O605).
             self._require_room()
         self._paused_ns = None
-        self.trouble, messages, barrier = "", list(content.messages), Expire(self.channel.channel_id, 0)
+        messages = list(content.messages)
+        barrier = Expire(self.channel.channel_id, 0)
+        self.trouble = ""
         time_ns = timestamp_ns(messages[0]) if messages else content.last_timestamp_ns or self.channel.last_timestamp_ns
         # Placeholders for missing messages keep the sequences equal. A block cannot mix them with real messages.
         while (missing := content.start - self._next_seq) > 0:

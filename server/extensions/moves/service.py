@@ -39,7 +39,9 @@ class Moves(Extension):
     """Runs this cluster group's side of each channel move while this node is the leader."""
 
     def __init__(self, port: BrokerPort, transfer: ChannelTransfer) -> None:
-        self.port, self.transfer, self.group = port, transfer, port.options.cluster_group
+        self.port = port
+        self.transfer = transfer
+        self.group = port.options.cluster_group
         self._sides: dict[str, dict[MoveId, Donor | Recipient]] = {}
         self.failures: dict[tuple[str, str], str] = {}
         """The errors of the moves that have just failed, by channel name and recipient."""

@@ -55,7 +55,8 @@ def count_stored(position: Position, batch: Batch, sequences: Sequence[int]) -> 
 
 def advance(position: Position, batch: Batch, sequence: int) -> None:
     last = _last(position, batch) or position.lasts.add(leadership=batch.author.leadership)
-    last.outbox_id, last.sequence = batch.outbox_id, sequence
+    last.outbox_id = batch.outbox_id
+    last.sequence = sequence
     if len(position.lasts) > LEADERSHIPS_MAX:
         del position.lasts[0]
         position.forgotten += 1

@@ -50,10 +50,12 @@ class OutboxSender:
 
     def __init__(self, port: BrokerPort, name: str, leadership: int) -> None:
         route = name.removeprefix(OUTBOX_PREFIX)
-        self.name, self.target = name, route.partition(".")[2]
+        self.name = name
+        self.target = route.partition(".")[2]
         self.trouble = ""
         """The reason why the target does not accept messages, or ""."""
-        self._port, self._subject = port, subject_prefix(port.options.cluster_id) + route
+        self._port = port
+        self._subject = subject_prefix(port.options.cluster_id) + route
         self._leadership = leadership
         self._authored_id = 0
         """The channel ID of the outbox whose author is this leadership, or 0."""
@@ -89,7 +91,8 @@ class OutboxSender:
         return self._port.shell.monotonic_ns() >= self._used_ns + IDLE_S * 1e9 and not self._port.backlog(self.name)
 
     def wake(self) -> None:
-        self._is_used, self._used_ns = True, self._port.shell.monotonic_ns()
+        self._is_used = True
+        self._used_ns = self._port.shell.monotonic_ns()
         self._wakeup.set()
 
     async def run(self) -> None:
@@ -155,10 +158,13 @@ class OutboxSender:
     def _succeed(self) -> None:
         if self._error_limit is not None:
             logger.info('Resumed forwarding messages to channel "%s"', self.target)
-        self.trouble, self._failures, self._error_limit = "", 0, None
+        self.trouble = ""
+        self._failures = 0
+        self._error_limit = None
 
     def _fail(self, error: str) -> None:
-        self._receipt, self.trouble = None, error or self.trouble
+        self._receipt = None
+        self.trouble = error or self.trouble
         self._failures += 1
         count = self._port.backlog(self.name)
         if not error or not count:

@@ -23,7 +23,9 @@ class LostSubscriptions:
     """The connections that this leader must close. `send` publishes a report to the other cluster groups."""
 
     def __init__(self, port: BrokerPort, send: Callable[[Report], None]) -> None:
-        self._port, self._state, self._send = port, port.state, send
+        self._port = port
+        self._state = port.state
+        self._send = send
         self._losses: set[str] = set()
         self._digests: set[bytes] = set()
         self._tokens = dict(self._state.group_tokens)
@@ -32,7 +34,8 @@ class LostSubscriptions:
 
     def note_data(self, group: str, data_id: str) -> None:
         """Note a cluster group's data ID. If it has changed, that group has lost its data, so close all connections."""
-        known, self._tokens[group] = self._tokens.get(group), data_id
+        known = self._tokens.get(group)
+        self._tokens[group] = data_id
         if known not in (None, data_id):
             self.close_all(data_id)
         if known != data_id and self._is_started:
@@ -97,7 +100,8 @@ class StandaloneRestore(Extension):
     """Closes the connections in the backup of a restored partitioned server that is not a cluster group."""
 
     def __init__(self, port: BrokerPort) -> None:
-        self._port, self._lost = port, LostSubscriptions(port, lambda _report: None)
+        self._port = port
+        self._lost = LostSubscriptions(port, lambda _report: None)
 
     async def prepare(self) -> None:
         if self._port.state.is_restored:

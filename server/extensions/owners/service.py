@@ -85,8 +85,11 @@ class Owners(Extension):
         heard_groups: Collection[str],
         epoch_of_move: Callable[[str], int],
     ) -> None:
-        self.port, self.transfer, self.census = port, transfer, Census(port)
-        self.state, self.group = port.state, port.options.cluster_group
+        self.port = port
+        self.transfer = transfer
+        self.census = Census(port)
+        self.state = port.state
+        self.group = port.options.cluster_group
         self.view = OwnershipClaims(self.state, self.group, epoch_of_move)
         self._heard_groups = heard_groups
         self._leadership = new_token()
@@ -196,7 +199,8 @@ class Owners(Extension):
         return self.view.claim(name, is_owned=self.port.serves(name))
 
     def _send(self, report: Report) -> None:
-        report.group, report.data_id = self.group, self.state.ack_inbox_token
+        report.group = self.group
+        report.data_id = self.state.ack_inbox_token
         self.port.send(owners_subject(self.port.options.cluster_id, EVERYONE), report.SerializeToString(), is_own=True)
 
     def _answer(self, message: Message) -> None:

@@ -197,7 +197,13 @@ def set_levels(options: LogOptions) -> None:
 
     Lines from the embedded NATS server are never filtered, because its own switches select them (O197).
     """
-    level = TRACE if options.stan_trace else logging.DEBUG if options.stan_debug else logging.INFO
+    if options.stan_trace:
+        level = TRACE
+    elif options.stan_debug:
+        level = logging.DEBUG
+    else:
+        level = logging.INFO
+
     for name in _OWN_LOGGERS:
         logging.getLogger(name).setLevel(level)
     logging.getLogger(RAFT_LOGGER).setLevel(level if options.raft_logging else max(level, logging.INFO))

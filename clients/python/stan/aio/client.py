@@ -152,7 +152,9 @@ class Client:
         """
         if nats is None:
             nats = await self._default_connection()
-        self._nc, self.client_id, self._connect_timeout = nats, client_id, connect_timeout
+        self._nc = nats
+        self.client_id = client_id
+        self._connect_timeout = connect_timeout
         self._conn_lost_cb = conn_lost_cb
         self._conn_id = new_guid().encode()
         self._ack_inbox = DEFAULT_ACKS_SUBJECT % new_guid()

@@ -69,7 +69,8 @@ class KeepAlive:
     def _tick(self) -> None:
         if self._running or self._has_finished:  # a buffer that nobody reads must expire
             self._send(sorted(self._held))
-        self._timer, self._has_finished = None, False
+        self._timer = None
+        self._has_finished = False
         self._schedule()
 
     def _send(self, sequences: list[int]) -> None:

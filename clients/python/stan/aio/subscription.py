@@ -336,7 +336,8 @@ class Subscription:
         self._client.subscriptions.pop(self.inbox, None)
         if self._is_stopped:
             return
-        self._is_stopped, self._stop_error = True, error
+        self._is_stopped = True
+        self._stop_error = error
         self._messages.clear()
         if self._keep_alive is not None:
             self._keep_alive.stop()
