@@ -96,7 +96,10 @@ class ChangedSettings:
             self._changes[channel.channel_id, is_expiry] = (setting, channel.last_seq)
 
     def compare(self, channel: Channel, old: EffectiveLimits, new: EffectiveLimits) -> None:
-        """Remember the settings that keep fewer messages under `new` than under `old`, and forget relaxed ones."""
+        """Remember the settings that keep fewer messages under `new` than under `old`.
+
+        An earlier change is forgotten if `max_age`, `min_age` or `remove_acked` is relaxed, but not if a size limit is.
+        """
         # A limit of 0 is unlimited.
         if (new.max_age_ns or inf) < (old.max_age_ns or inf):
             self.add(channel, "max_age")

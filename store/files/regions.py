@@ -44,7 +44,8 @@ class WholePass:
 class SharedRegions:
     """Selects a region once a second channel needs a value from it. Thread-safe.
 
-    A task that concerns only one channel therefore reads only that channel's values.
+    Reads that all concern one channel therefore select no region. All readers of a file share one instance, so the
+    first channel may be that of an earlier task.
     """
 
     def __init__(self) -> None:

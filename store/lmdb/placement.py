@@ -88,8 +88,8 @@ def find(cursor: "lmdb.Cursor[Data]", channel_id: int, seq: int) -> "tuple[Data 
 def check_place(cursor: "lmdb.Cursor[Data]", data: bytes | memoryview, name: str = "") -> None:
     """Raise CorruptionError unless the block at `cursor` is in the right place. The cursor stays on the block.
 
-    `data` is the decrypted block, whose sequence `stored.check_sequence` has already compared with the key. `name` is
-    the name of the channel that the key refers to.
+    `data` is the decrypted block. The caller compares its sequence with the key, unless that sequence is damaged.
+    `name` is the name of the channel that the key refers to.
     """
     if name and block.subject(data) == name:
         return

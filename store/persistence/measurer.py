@@ -123,8 +123,9 @@ class Measurer:
             limits.extend_head(channel, *result)
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
-        """Return `seq` and the sizes of some messages from there on, for measuring a damaged channel again.
+        """Return a sequence and the sizes of some messages from there on, for measuring a damaged channel again.
 
+        The sequence is `seq`, or the first one of the block that contains it.
         Unlike the backend's method, this raises NotLoadedError instead of waiting for the disk.
         """
         seqs = range(seq, self._state.channels_by_id[channel_id].stored_end)

@@ -230,7 +230,10 @@ class LimitsInEffect:
             self._fire(channel.name, LimitEvent.FOUND_PLAIN, channel.limits)
 
     def created(self, name: str) -> None:
-        """Protect a new channel from limits below the defaults, unless this leader may tighten limits."""
+        """Protect a new channel from limits below the defaults, unless this leader may tighten limits.
+
+        A channel with `refuse_when_full` keeps its own limits.
+        """
         self.forget(name)  # after the end of the leadership, the registry is emptied before this object
         if not self._agreement.may_tighten() and not self._own_limits(name).refuse_when_full:
             self._fire(name, LimitEvent.CREATED_WITHOUT_QUORUM, protection.DEFAULT_LIMITS)

@@ -77,7 +77,10 @@ def is_service(name: str, mark: QueueMark) -> bool:
 
 
 def was_service(name: str, mark: QueueMark) -> bool:
-    """Return whether the name is no longer a service, but has had jobs as one."""
+    """Return whether the name is no longer a service, but may have had jobs as one.
+
+    A new leader assumes so for an unlisted name of which the mark has no record (B477).
+    """
     return bool(mark.last_jobs.get(digest(name)))
 
 
