@@ -151,7 +151,10 @@ class Configurations:
 
     def applied(self, index: int) -> None:
         """Drop the configurations that are superseded now that all entries up to `index` are applied."""
-        while len(self._items) > 1 and self._items[1][0] <= index:
+        while len(self._items) > 1:
+            successor_index, _ = self._items[1]
+            if successor_index > index:
+                break
             self._items.pop(0)
 
     def restored(self, applied: Configuration | None, index: int) -> None:

@@ -138,7 +138,7 @@ class TransferBackoff:
     calm_checks: int = 0
     """The number of checks in a row at which no transfer was needed, or none was possible."""
 
-    def is_due(self, *, is_needed: bool) -> bool:
+    def count_check(self, *, is_needed: bool) -> bool:
         """Count a check, and return whether to transfer leadership now."""
         if not is_needed:
             self.short_checks = 0

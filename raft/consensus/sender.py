@@ -132,7 +132,7 @@ class MemberProgress:
             return
 
         while sent_s and sent_s[0][0] <= answer.round:
-            self.confirmed_s = sent_s.popleft()[1]
+            _round, self.confirmed_s = sent_s.popleft()
         if answer.is_patient:
             self.patient_s = self.confirmed_s
 
@@ -273,7 +273,8 @@ class LogSender:
         # A keepalive frees no room in the window, so that sending to a follower with a stalled disk stops.
         if answer.is_success or answer.is_rejection:
             while progress.in_flight and progress.in_flight[0][0] <= answer.round:
-                progress.in_flight_bytes -= progress.in_flight.popleft()[1]
+                _round, size = progress.in_flight.popleft()
+                progress.in_flight_bytes -= size
 
         if answer.is_success:
             progress.match_index = max(progress.match_index, answer.next_index - 1)

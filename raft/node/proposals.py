@@ -57,11 +57,11 @@ class Proposals:
     def _complete(self, entry: tuple[int, int], result: object, reason: int) -> None:
         """Pass PySyncObj's result for `entry`, an index and a term, to its callback, unless it was abandoned."""
         if self._waiting and self._waiting[0][0] == entry:
-            done = self._waiting.popleft()[1]
+            _, done, _ = self._waiting.popleft()
             done(Applied(result) if reason == SUCCESS else _UNKNOWN)
 
     def abandon(self) -> None:
         """Complete every waiting proposal as `Unknown`, because leadership has ended."""
         while self._waiting:
-            done = self._waiting.popleft()[1]
+            _, done, _ = self._waiting.popleft()
             done(_UNKNOWN)

@@ -188,16 +188,16 @@ class Links:
 
     def set_targets(self, node_ids: Iterable[str]) -> None:
         """Set the nodes that are sent hellos even if they do not respond. A new one is sent a hello at once."""
-        known = set(self._targets)
+        former_targets = set(self._targets)
         self._targets = tuple(sorted(set(node_ids) - {self._me.node_id}))
         for node_id in self._targets:
             if node_id not in self._peers:
                 self._add(node_id)
-            if node_id not in known:
+            if node_id not in former_targets:
                 self._send_hello(self._peers[node_id])
 
         # A former target that has never sent a hello needs no link state.
-        for node_id in sorted(known.difference(self._targets)):
+        for node_id in sorted(former_targets.difference(self._targets)):
             if self._peers[node_id].session.member is None:
                 self._forget(node_id)
 

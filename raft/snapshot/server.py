@@ -93,7 +93,7 @@ class SnapshotServer:
         self._is_creating = False
         self._waiting: dict[Member, SnapshotRequest] = {}
         """The latest request of each member that waits for the snapshot that is being created."""
-        self._first_index = 1
+        self._lowest_end_index = 1
         """The lowest index at which a snapshot may end, so that the log has the entries that follow it."""
         self._removed_index = 0
         """The index of the snapshot that `remove_unused` deleted last."""
@@ -133,14 +133,14 @@ class SnapshotServer:
         """
         indexes = [] if self._current is None else [self._current.snapshot.index]
         if self._is_creating:
-            indexes.append(self._first_index)
+            indexes.append(self._lowest_end_index)
         if self._clock() < self._removed_hold_until:
             indexes.append(self._removed_index)
         return min(indexes, default=None)
 
     def set_log_start(self, index: int) -> None:
         """Record that the log was trimmed up to `index`. A snapshot that ends before it is useless, and is removed."""
-        self._first_index = max(index, 1)  # a snapshot of the empty state is useless
+        self._lowest_end_index = max(index, 1)  # a snapshot of the empty state is useless
         if self._current is not None and self._current.snapshot.index < index:
             logger.info(
                 "removing an outdated snapshot: the log entries that follow it were trimmed index=%d log_start=%d",
@@ -202,11 +202,11 @@ class SnapshotServer:
                 trace = None if isinstance(result, OSError) else result
                 logger.error("failed to create a snapshot: %s", result, exc_info=trace)
             self._refuse_all(waiting, f"it could not be made: {result}")
-        elif result.index < self._first_index:
+        elif result.index < self._lowest_end_index:
             logger.warning(
                 "discarding a new snapshot: the log entries that follow it were already trimmed index=%d first=%d",
                 result.index,
-                self._first_index,
+                self._lowest_end_index,
             )
             result.close()
             self._refuse_all(waiting, "it was too old when it was made")

@@ -112,4 +112,5 @@ class Deadlines(Generic[K]):
 
 
 def _is_current(current: Mapping[Any, object], entry: tuple[int, object]) -> bool:
-    return current.get(entry[1]) is entry
+    _, key = entry
+    return current.get(key) is entry

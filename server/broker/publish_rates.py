@@ -78,7 +78,7 @@ class PublishRates:
         self._since_ns = self._period_ns = self.unnamed.since_ns = self._shell.monotonic_ns()
         self._shell.call_later(PERIOD_S, self._end_period)
 
-    def tally_of(self, message: PubMsg) -> Tally:
+    def ensure_tally(self, message: PubMsg) -> Tally:
         """Return the tally of the client that sent `message` (B91), or a throwaway one if it is not registered."""
         conn_id = message.connID
         if conn_id:

@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 INTERVAL_NS: Final = 1_000_000_000
 
-FEED_INTERVAL_NS: Final = 60 * INTERVAL_NS
+CHANNEL_INTERVAL_NS: Final = 60 * INTERVAL_NS
 """The least time between a channel's lines about lost dead letters, or about publishes although a source fills it."""
 
 
@@ -36,7 +36,7 @@ class RefusalLog(IngestObserver):
         self._channels = channels
         self._monotonic_ns = monotonic_ns
         self._limit = RateLimit(INTERVAL_NS)
-        self._feed_limit = RateLimit(FEED_INTERVAL_NS)
+        self._per_channel_limit = RateLimit(CHANNEL_INTERVAL_NS)
         self.publishes = RecentRefusals()
         """The publishes that `max_channels` or a full channel refused, and the dead letters that limits removed."""
         self.lost_dead_letters = 0
@@ -131,12 +131,12 @@ class RefusalLog(IngestObserver):
     def dead_letters_lost(self, name: str, count: int) -> None:
         self.lost_dead_letters += count
         self.publishes.count(RefusedWrite("dead_letters_lost", name, ""), self._monotonic_ns(), count)
-        if self._feed_limit.admit(f"lost {name}", self._monotonic_ns()) is not None:
+        if self._per_channel_limit.admit(f"lost {name}", self._monotonic_ns()) is not None:
             logger.error('The limits of channel "%s" are removing dead letters that no durable has read', name)
 
     def beside_feed(self, message: PubMsg, setting: str) -> None:
         """Warn that a client publishes to a channel that a source fills, as its messages do not reach the stream."""
-        if self._feed_limit.admit(message.subject, self._monotonic_ns()) is not None:
+        if self._per_channel_limit.admit(message.subject, self._monotonic_ns()) is not None:
             logger.warning(
                 "[Client:%s] Publishing to channel %s, which is filled by %s: these messages do not reach the stream."
                 " To refuse them, set refuse_publishes",

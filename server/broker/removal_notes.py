@@ -95,6 +95,9 @@ class ChangedSettings:
             is_expiry = setting == "max_age"
             self._changes[channel.channel_id, is_expiry] = (setting, channel.last_seq)
 
+    def _drop_change(self, channel: Channel, *, is_expiry: bool) -> None:
+        self._changes.pop((channel.channel_id, is_expiry), None)
+
     def compare(self, channel: Channel, old: EffectiveLimits, new: EffectiveLimits) -> None:
         """Remember the settings that keep fewer messages under `new` than under `old`.
 
@@ -104,12 +107,12 @@ class ChangedSettings:
         if (new.max_age_ns or inf) < (old.max_age_ns or inf):
             self.add(channel, "max_age")
         elif new.max_age_ns != old.max_age_ns:
-            self._changes.pop((channel.channel_id, True), None)
+            self._drop_change(channel, is_expiry=True)
 
         old_history_ns = _history_ns(old)
         new_history_ns = _history_ns(new)
         if new_history_ns > old_history_ns:
-            self._changes.pop((channel.channel_id, False), None)
+            self._drop_change(channel, is_expiry=False)
         if new_history_ns < old_history_ns:
             self.add(channel, "remove_acked" if old_history_ns == inf else "min_age")
         elif new.refuse_when_full and new_history_ns:
@@ -122,13 +125,13 @@ class ChangedSettings:
     def compare_with_record(self, channel: Channel, new: EffectiveLimits) -> None:
         """Compare a new leader's settings with those that the previous leader has recorded in the channel."""
         stored = channel.limits
-        max_age_ns = (stored.by_leader or new).max_age_ns
-        if new.is_work_queue or new.max_age_ns != max_age_ns:
+        old_max_age_ns = (stored.by_leader or new).max_age_ns
+        if new.is_work_queue or new.max_age_ns != old_max_age_ns:
             # A work queue's recorded settings take precedence. Without them, the channel was an ordinary one.
             plain = {"max_msgs": stored.max_msgs, "max_bytes": stored.max_bytes, "remove_acked": False, "min_age_ns": 0}
             recorded = protection.recorded_fields(channel)
             old_settings = {key: recorded.get(key, default) for key, default in plain.items()}
-            old = replace(new, max_age_ns=max_age_ns, **old_settings)
+            old = replace(new, max_age_ns=old_max_age_ns, **old_settings)
             self.compare(channel, old, new)
 
     def take(self, channel: Channel, first_seq: int, *, is_expiry: bool = False) -> str:

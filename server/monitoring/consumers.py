@@ -83,7 +83,7 @@ def age_s(dispatcher: Dispatcher, seq: int) -> int:
 
 def promise_in_force(record: Record, dispatcher: Dispatcher | None, seq: int, now_ns: int) -> Promise | None:
     """Return a message's scheduled retry or extended ack wait. Only a dispatcher knows whether a job still runs."""
-    promise = Promise.decode(record.delays.at(seq)) if dispatcher is None else dispatcher.promise(seq)
+    promise = Promise.decode(record.delays.at(seq)) if dispatcher is None else dispatcher.latest_promise(seq)
     if (
         promise is None
         or promise.until_ns <= now_ns

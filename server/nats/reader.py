@@ -19,6 +19,9 @@ LINE_CACHE_MAX: Final = 1024
 SID_DIGITS_MAX: Final = 20
 """Maximum number of digits in a NATS subscription ID, which is a 64-bit number."""
 
+NO_SID: Final = 0
+"""The NATS subscription ID of a `Message` that the server builds itself, to replay a request. Real IDs start at 1."""
+
 _NO_RESPONDERS: Final = b"NATS/1.0 503"
 
 

@@ -209,7 +209,7 @@ class Server:
             # last leader does so until it notices that it has lost its quorum.
             may_meet_original = has_just_taken_over or options.partitioning
             ping_subject = "" if may_meet_original else Subjects(options.cluster_id, options.discover_prefix).ping
-            cluster = await self._join_cluster(options, options.cluster, nats, data, ping_subject)
+            cluster = await self._connect_cluster_node(options, options.cluster, nats, data, ping_subject)
         local = await self._open_local_requests(options, nats, data, exchange)
 
         role = RaftRole(
@@ -372,7 +372,7 @@ class Server:
         await exchange.begin()
         return exchange
 
-    async def _join_cluster(
+    async def _connect_cluster_node(
         self, options: Options, cluster: ClusterOptions, nats: NatsAccess, data: NodeStorage, ping_subject: str
     ) -> "ClusterNode":
         from server.cluster.node import ClusterNode  # noqa: PLC0415  often unused

@@ -69,8 +69,9 @@ class NodeMonitoringSource:
     _is_caught_up: bool = False
     _snapshot_space: SnapshotSpace | None = None
     _snapshot_space_due_s: float = float("-inf")
-    _rules: tuple[Options, LimitRules] | None = None
-    """The cached limit rules, with the options from which they were built."""
+    _rules: LimitRules | None = None
+    _rules_built_from: Options | None = None
+    """The options for which `_rules` is cached."""
     _lag_ns: int = 0
     """How late the event loop ran the last sample's timer."""
     load: LoopLoad = field(default_factory=LoopLoad)
@@ -104,9 +105,10 @@ class NodeMonitoringSource:
         if (broker := self._broker) is not None and name in broker.limits.overridden:
             return broker.limits.of(name)
 
-        if self._rules is None or self._rules[0] is not self.options():  # a reload replaces the options
-            self._rules = self.options(), self.options().limits.rules()
-        return applicable_limits(self._rules[1], name)
+        if self._rules is None or self._rules_built_from is not self.options():  # a reload replaces the options
+            self._rules = self.options().limits.rules()
+            self._rules_built_from = self.options()
+        return applicable_limits(self._rules, name)
 
     def registry_of(self, name: str) -> Channels | None:
         """Return the leader's channel registry if it has the channel `name`."""

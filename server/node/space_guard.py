@@ -314,7 +314,7 @@ class SpaceGuard:
         self._compact_if_due(self._loop.time())
 
         successor = self._successor()
-        if self._transfer_backoff.is_due(is_needed=bool(successor)):
+        if self._transfer_backoff.count_check(is_needed=bool(successor)):
             self._step_down.transfer_to(successor, f"{own.shortage}, and node {quote(successor)} has room")
 
     def _successor(self) -> str:

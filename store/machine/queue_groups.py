@@ -195,9 +195,9 @@ def _check(state: State, group: QueueGroup, operation: GroupProgress) -> Refusal
     if operation.last_sent > state.channels_by_id[group.channel_id].last_seq:
         return Refusal(f"progress says {operation.last_sent} was sent, which is beyond the channel's end")
 
-    reported = max(operation.floor, *operation.acked) if operation.acked else operation.floor
-    if reported > last_sent:
-        return Refusal(f"progress acks up to {reported}, sent is {last_sent}")
+    highest_acked = max(operation.floor, *operation.acked) if operation.acked else operation.floor
+    if highest_acked > last_sent:
+        return Refusal(f"progress acks up to {highest_acked}, sent is {last_sent}")
 
     # The new deliveries must directly follow the known ones. `sent` has two bytes for each.
     if operation.sent:

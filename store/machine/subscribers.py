@@ -58,7 +58,7 @@ def decode_view(view: bytes) -> tuple[bytes, Iterator[Client]]:
     Return the concatenated digests of the closed connections, and the registered clients.
     """
     content = pb.ClientView.FromString(view)
-    return content.closed, (decode_client(0, record) for record in content.clients)
+    return content.closed, (decode_client(number=0, content=record) for record in content.clients)
 
 
 def encode_subscription(subscription: Subscription) -> bytes:

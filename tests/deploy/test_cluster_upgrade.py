@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from server.broker.requests.marks import unproven
+from server.broker.requests.marks import unproven_mark
 from server.broker.requests.registration_check import FRESH_NS
 from server.protocol.dead_letter import DeadLetter
 from server.version import COMMIT, VERSION
@@ -283,7 +283,7 @@ def test_node_can_be_downgraded_if_the_other_cluster_group_was_discovered_during
 
     def checked_digest(store: Store) -> str:
         state = store.state
-        assert all(unproven(client_id) in state.closed for client_id in ("before", "mixed", "upgraded"))
+        assert all(unproven_mark(client_id) in state.closed for client_id in ("before", "mixed", "upgraded"))
         assert (list(state.group_tokens), state.used_level) == (["us"], 0)
         return digest(store) + state.group_tokens["us"]
 

@@ -213,7 +213,7 @@ def new_group() -> QueueGroup:
 
 def write_tally(counts: tuple[int, int]) -> bytes:
     messages = PendingMessages(new_group(), {})
-    messages.history_of(7, 1, 0).attempts = counts[0]
+    messages.ensure_history(7, 1, 0).attempts = counts[0]
     messages.count(7, interruptions=counts[1])
     return b"%d" % dict(messages.take_tallies(1))[7]
 
@@ -221,7 +221,7 @@ def write_tally(counts: tuple[int, int]) -> bytes:
 def read_tally(content: bytes) -> object:
     group = new_group()
     group.tallies.put(7, int(content))
-    found = PendingMessages(group, {}).history_of(7, 1, 0)
+    found = PendingMessages(group, {}).ensure_history(7, 1, 0)
     return found.attempts, found.interruptions
 
 
@@ -329,7 +329,7 @@ SAMPLES = {
         records.decode_leader_limits,
     ),
     "closed": single(
-        [closed_connections.digest("_INBOX.a", b"id"), marks.unproven("me"), marks.doubtful(b"id")],
+        [closed_connections.digest("_INBOX.a", b"id"), marks.unproven_mark("me"), marks.doubtful_mark(b"id")],
         b"".join,
         lambda it: list(closed_connections.split(it)),
     ),

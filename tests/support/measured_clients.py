@@ -21,7 +21,7 @@ class MeasuredClients:
         """Connect a client that has published `count` messages with a total of `size` bytes."""
         self.state.clients[client_id] = Client(client_id, b"", "hb", 1, 0, 0, len(self.state.clients))
         if count:
-            tally = self.rates.tally_of(PubMsg(clientID=client_id))
+            tally = self.rates.ensure_tally(PubMsg(clientID=client_id))
             tally.count += count
             tally.size += size
         if is_closed:

@@ -86,7 +86,7 @@ def stalled_dispatcher(key: int) -> Any:
     retry = Promise(PromiseReason.NAK, NOW_NS + 60 * 10**9)
     window = SimpleNamespace(counts={})
     return SimpleNamespace(
-        key=key, context=context, window=window, role=None, lost_total=lambda: 0, promise=lambda _seq: retry
+        key=key, context=context, window=window, role=None, lost_total=lambda: 0, latest_promise=lambda _seq: retry
     )
 
 

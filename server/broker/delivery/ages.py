@@ -46,7 +46,10 @@ class PendingAges:
     def age_ns(self, seq: int, now_ns: int) -> int:
         """Return the time since the first delivery of the pending message `seq`."""
         index = bisect_left(self._samples, (seq,))
-        return now_ns - self._samples[index][1] if index < len(self._samples) else 0
+        if index == len(self._samples):
+            return 0
+        _, seen_ns = self._samples[index]
+        return now_ns - seen_ns
 
 
 def _thinned(samples: tuple[tuple[int, int], ...], now_ns: int) -> tuple[tuple[int, int], ...]:

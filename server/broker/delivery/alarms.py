@@ -45,12 +45,17 @@ Entry = tuple[int, int, Alarm]
 """A heap entry: deadline, tie-breaking serial number, and alarm. It is stale if the alarm's deadline has changed."""
 
 
+def _is_current(entry: Entry) -> bool:
+    due_ns, _, alarm = entry
+    return alarm.due_ns == due_ns
+
+
 class Alarms:
     """A heap of alarms, ordered by deadline and driven by one timer."""
 
     def __init__(self, shell: Shell) -> None:
         self._shell = shell
-        self._heap: PrunedHeap[Entry] = PrunedHeap(lambda entry: entry[2].due_ns == entry[0])
+        self._heap: PrunedHeap[Entry] = PrunedHeap(_is_current)
         self._number = 0
         self._active_count = 0
         self._timer: Cancellable | None = None

@@ -150,4 +150,4 @@ class DeadLettering:
         if not isinstance(result, Refusal):
             self._context.count_dead_letters(self._dispatcher.given_up(), len(seqs))
             for seq in seqs:
-                self._window.gone(seq)
+                self._window.write_off(seq)

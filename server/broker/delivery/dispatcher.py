@@ -240,7 +240,7 @@ class Dispatcher(ABC):
         else:
             retries.promises.flush(reply)
 
-    def promise(self, seq: int) -> Promise | None:
+    def latest_promise(self, seq: int) -> Promise | None:
         """Return a pending message's latest NAK delay, backoff or extension, with its time in Unix nanoseconds."""
         retries = self.redelivery.retries
         if retries is None or (promise := retries.promises.get(seq)) is None:
@@ -420,7 +420,7 @@ class Dispatcher(ABC):
 
     def drop(self, seq: int) -> None:
         """Stop redelivering an unacknowledged message by treating it as acknowledged, and have that replicated."""
-        if self.window.gone(seq):  # otherwise the dispatcher could wait forever for a report that is never sent
+        if self.window.write_off(seq):  # or the dispatcher could wait forever for a report that is never sent
             self.log.unreported += 1
             self._progress_queue.changed[self.key] = self
 

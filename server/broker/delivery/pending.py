@@ -103,7 +103,7 @@ class PendingMessages:
         self._changed: dict[int, None] = {}
         """The sequences whose tally has yet to be replicated."""
 
-    def history_of(self, seq: int, slot: int, sent_ns: int) -> DeliveryHistory:
+    def ensure_history(self, seq: int, slot: int, sent_ns: int) -> DeliveryHistory:
         """Return the history of a pending message. If it has none, create one that is in flight since `sent_ns`."""
         history = self.histories.get(seq)
         if history is None:

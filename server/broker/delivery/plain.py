@@ -128,8 +128,9 @@ class PlainDispatcher(Dispatcher):
         last_sent = window.next_seq - 1
         window.trim()
         window.check()
-        assert last_sent >= self._reported[0]
-        assert floor >= self._reported[1]
+        reported_last_sent, reported_floor = self._reported
+        assert last_sent >= reported_last_sent
+        assert floor >= reported_floor
 
         tallies, lost = self._take_counts()
         is_same_position = (last_sent, floor) == self._reported

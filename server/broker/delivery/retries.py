@@ -79,7 +79,7 @@ class Retries:
         """Whether an expired ack wait cannot be judged until its subscriber answers a probe, or fails to."""
         return bool(self._unconfirmed)
 
-    def _buffer_of(self, subscriber: Subscriber) -> SubscriberBuffer:
+    def _ensure_buffer(self, subscriber: Subscriber) -> SubscriberBuffer:
         if subscriber not in self._buffers:
             self._buffers[subscriber] = SubscriberBuffer(subscriber.ack_wait_ns)
         return self._buffers[subscriber]
@@ -117,7 +117,7 @@ class Retries:
         subscriber = self._subscribers.get(slot)
         is_tracked = seq in pending.histories
         sent_ns = due_ns if subscriber is None else due_ns - subscriber.ack_wait_ns
-        history = pending.history_of(seq, slot, sent_ns)
+        history = pending.ensure_history(seq, slot, sent_ns)
 
         if history.state is not PendingState.IN_FLIGHT:
             pending.enter(history, PendingState.DUE)
@@ -126,7 +126,7 @@ class Retries:
         elif subscriber is None or not self._is_judging:
             pending.failed(seq, is_attempt=False)
         else:
-            buffer = self._buffer_of(subscriber)
+            buffer = self._ensure_buffer(subscriber)
             restarted_until_ns = buffer.restarted_until_ns(history)
             if restarted_until_ns > min(due_ns, now_ns) + SLACK_NS:
                 # An ack has restarted the ack wait (B458). The message is rescheduled even if the new deadline has
@@ -151,7 +151,7 @@ class Retries:
         """Judge a delivery whose ack wait has expired, or make it UNCONFIRMED until the subscriber responds."""
         seq, slot, due_ns = deadline
         probes = self._probes
-        buffer = self._buffer_of(subscriber)
+        buffer = self._ensure_buffer(subscriber)
         has_arrived = probes.has_arrived(subscriber, history.sent_ns, MERGE_NS)
 
         if (failed_ns := subscriber.contact.failed_ns) is not None:
@@ -240,7 +240,7 @@ class Retries:
         """Record a redelivery, and return its ack wait, or 0 if the message stays on its periodic schedule (B260)."""
         limits = self._dispatcher.limits
         ack_wait_ns = subscriber.ack_wait_ns
-        followed_by = self._buffer_of(subscriber).note_redelivered(seq, subscriber.new_below, now_ns)
+        followed_by = self._ensure_buffer(subscriber).note_redelivered(seq, subscriber.new_below, now_ns)
         history = self.pending.sent(seq, subscriber.record.slot, followed_by, now_ns)
 
         # A backoff applies only once a live subscriber has failed to process the message (B275).
@@ -272,7 +272,7 @@ class Retries:
         if self._is_judging:
             next_seq = self._window.next_seq
             if seqs := [seq for seq in seqs if 0 < seq < next_seq]:
-                self._buffer_of(subscriber).note_acked(seqs, now_ns)
+                self._ensure_buffer(subscriber).note_acked(seqs, now_ns)
         return self.trials.acked(subscriber, now_ns) or subscriber in self._unconfirmed
 
     def reconsider(self, subscriber: Subscriber) -> Iterator[None] | None:
@@ -309,14 +309,14 @@ class Retries:
     def reassigned(self, seqs: Sequence[int], slots: Iterable[int]) -> None:
         """Record that messages of departed queue members moved to `slots`. Those in flight count as interrupted."""
         for seq, slot in zip(seqs, slots, strict=True):
-            history = self.pending.history_of(seq, slot, LONG_AGO_NS)
+            history = self.pending.ensure_history(seq, slot, LONG_AGO_NS)
             was_in_flight = history.state < PendingState.DUE
             self._interrupt(seq, slot, interruptions=int(was_in_flight))
         self.promises.end(seqs, PromiseReason.IN_PROGRESS)
 
     def undelivered(self, seqs: list[int], slot: int) -> list[int]:
         """Record that the latest deliveries of `seqs` reached nobody. Return those that are DUE as a result."""
-        seqs = [seq for seq in seqs if self.pending.history_of(seq, slot, LONG_AGO_NS).state < PendingState.DUE]
+        seqs = [seq for seq in seqs if self.pending.ensure_history(seq, slot, LONG_AGO_NS).state < PendingState.DUE]
         for seq in seqs:
             self.pending.lost(seq, slot)
             self.trials.end(seq, slot)
@@ -328,7 +328,7 @@ class Retries:
         holder = self._subscribers.get(slot)
         history = self.pending.histories.get(seq)
         if holder is not None and (history is None or history.state is PendingState.IN_FLIGHT):
-            self._buffer_of(holder).note_expired(seq, self._monotonic_ns())
+            self._ensure_buffer(holder).note_expired(seq, self._monotonic_ns())
 
     def forget(self, seq: int) -> None:
         """Discard what is known about a message that is no longer pending."""
@@ -348,10 +348,10 @@ class Retries:
 
         due_ns = now_ns + holder.ack_wait_ns
         for seq in seqs:
-            history = self.pending.history_of(seq, holder.record.slot, now_ns)
+            history = self.pending.ensure_history(seq, holder.record.slot, now_ns)
             self.pending.extended(history, now_ns)
             self.promises.set(seq, Promise(PromiseReason.IN_PROGRESS, due_ns, holder.record.ack_inbox))
-        self._buffer_of(holder).note_working(seqs[0], self.pending.histories[seqs[0]], now_ns)
+        self._ensure_buffer(holder).note_working(seqs[0], self.pending.histories[seqs[0]], now_ns)
         self._schedule.postpone(seqs, due_ns)
 
     def reject(self, holder: Subscriber, seq: int, delay_ns: int, now_ns: int) -> None:
@@ -359,7 +359,7 @@ class Retries:
         if self._dead_lettering.is_terminated(seq):
             return
 
-        self.pending.history_of(seq, holder.record.slot, now_ns)
+        self.pending.ensure_history(seq, holder.record.slot, now_ns)
         is_attempt = self._dispatcher.limits.max_deliveries > 0 and not self._is_rejected(seq)
         self.pending.failed(seq, is_attempt=is_attempt)
         self.trials.end(seq, holder.record.slot)

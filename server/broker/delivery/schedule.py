@@ -109,7 +109,8 @@ class Schedule:
         """Schedule messages that may have different deadlines. They must be in ascending sequence order."""
         by_deadline: defaultdict[int, list[Deadline]] = defaultdict(list)
         for deadline in deadlines:
-            by_deadline[deadline[2]].append(deadline)
+            _, _, due_ns = deadline
+            by_deadline[due_ns].append(deadline)
         for due_ns, together in by_deadline.items():
             seqs, slots, _ = zip(*together, strict=True)
             self.add(due_ns, array("Q", seqs), array("H", slots), epoch)
@@ -191,7 +192,9 @@ class Schedule:
         """The earliest deadline, or NEVER_NS. It can be too early, because the deadline may be invalid."""
         entry = self._entries.peek()
         heap_due_ns = NEVER_NS if entry is None else entry[0]
-        newest_due_ns = NEVER_NS if self._newest is None else self._newest[2]
+        newest_due_ns = NEVER_NS
+        if self._newest is not None:
+            _, _, newest_due_ns, _ = self._newest
         return min(heap_due_ns, newest_due_ns)
 
 

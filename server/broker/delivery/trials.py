@@ -203,7 +203,7 @@ class Trials:
             return []
         if width > 1:  # this is not a trial, so the client's other subscriptions need not wait
             self._reservations.release(subscriber)
-        elif not self._is_ready_for_trial(subscriber, now_ns):
+        elif not self._check_ready_for_trial(subscriber, now_ns):
             return []
 
         if seqs := self._take(self._suspects, min(capacity, RANGE_MAX)):
@@ -221,7 +221,7 @@ class Trials:
         self.consider(subscriber)
         self._dispatcher.refresh(subscriber)
 
-    def _is_ready_for_trial(self, subscriber: Subscriber, now_ns: int) -> bool:
+    def _check_ready_for_trial(self, subscriber: Subscriber, now_ns: int) -> bool:
         """Return whether a trial can begin on the subscriber. If not, schedule another check.
 
         Its client must have nothing in flight on channels with `max_deliveries`, and must have responded recently. A

@@ -69,7 +69,7 @@ class AckWindow:
         is_pending = self.floor <= seq < self.next_seq and not self.is_acked[seq - self.base]
         return 0 if is_pending else None
 
-    def gone(self, seq: int) -> bool:
+    def write_off(self, seq: int) -> bool:
         """Treat `seq` as acked, because it will not be delivered again. Return whether it was pending."""
         return self.ack(seq)
 
@@ -267,7 +267,7 @@ class GroupWindow:
     def skip_to(self, next_seq: int) -> None:
         self.holders.skip(next_seq - 1)
 
-    def gone(self, seq: int) -> bool:
+    def write_off(self, seq: int) -> bool:
         """Treat `seq` as acked, because a limit (B267) or `max_deliveries` ended it. Return whether it was pending."""
         slot = self.holders.take(seq)
         if slot:

@@ -22,11 +22,11 @@ from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.refusal_log import RefusalLog
 from server.broker.requests.disconnects import Disconnects
 from server.broker.requests.early_requests import EarlyRequests
-from server.broker.requests.marks import ClientMarks, doubtful, unproven
+from server.broker.requests.marks import ClientMarks, doubtful_mark, unproven_mark
 from server.broker.shell import Shell
 from server.config.model import Options
 from server.nats import reserved
-from server.nats.reader import Message
+from server.nats.reader import NO_SID, Message
 from server.protocol import names, responses
 from server.protocol.stan_pb2 import (
     CloseRequest,
@@ -146,7 +146,7 @@ class Clients:
             return
 
         self.connecting[client_id] = reply
-        is_replayed = not message.sid
+        is_replayed = message.sid == NO_SID
         read_ns = self.shell.monotonic_ns() if self._is_grouped and not is_replayed else None
         if client is None:
             self._register(request, reply, read_ns)
@@ -210,8 +210,8 @@ class Clients:
         client_id = client.client_id
         assert client_id not in self.connecting
         self.connecting[client_id] = b""  # there is no request to reply to
-        if client.conn_id and (may_predate_restore or unproven(client_id) in self.marks):
-            self.marks.add(doubtful(client.conn_id))
+        if client.conn_id and (may_predate_restore or unproven_mark(client_id) in self.marks):
+            self.marks.add(doubtful_mark(client.conn_id))
 
         def registered(result: Result) -> None:
             del self.connecting[client_id]
@@ -244,7 +244,7 @@ class Clients:
         connect = None if self.missed is None else self.missed.take_one(client_id)
         if connect is not None:
             payload, reply = connect
-            self._replay_connect(Message(0, b"", reply, b"", payload))
+            self._replay_connect(Message(NO_SID, b"", reply, b"", payload))
 
     def _replay_connect(self, message: Message) -> None:
         """Handle a missed connect request, unless its connection is registered or the client is connecting.
@@ -260,7 +260,7 @@ class Clients:
         client = self.unapplied.client(request.clientID)
         if client is not None and client.conn_id == request.connID and client.heartbeat_inbox == request.heartbeatInbox:
             return
-        if request.clientID in self.connecting or unproven(request.clientID) in self.marks:
+        if request.clientID in self.connecting or unproven_mark(request.clientID) in self.marks:
             return
         self.connect(message)
 
@@ -359,7 +359,7 @@ class Clients:
     def _may_lack_subscriptions(self, client: Client) -> bool:
         """Return whether the client may believe that it has subscriptions which this server has lost."""
         is_from_backup = client.number < self.state.restored_clients
-        return is_from_backup or (self._is_grouped and doubtful(client.conn_id) in self.marks)
+        return is_from_backup or (self._is_grouped and doubtful_mark(client.conn_id) in self.marks)
 
     def _refuse_probing(self) -> None:
         """Refuse all connect requests that wait for a duplicate client ID check, as this node stops leading (B400)."""
@@ -421,7 +421,7 @@ class Clients:
         self.connecting.pop(request.clientID, None)
         if result == refusals.DUPLICATE_CLIENT_ID:
             # An adopted channel has meanwhile registered the client's previous connection here, so start over.
-            self.connect(Message(0, b"", reply, b"", request.SerializeToString()))
+            self.connect(Message(NO_SID, b"", reply, b"", request.SerializeToString()))
             return
         if isinstance(result, Refusal):
             self.refusal_log.registration(request.clientID, result.text)
@@ -443,7 +443,7 @@ class Clients:
         self._note_answered(request.clientID, reply)
         self.note_heard(request.clientID)
         if self._is_grouped:
-            self.marks.discard(doubtful(request.connID))
+            self.marks.discard(doubtful_mark(request.connID))
 
         subjects = self.subjects
         response = ConnectResponse(
@@ -469,9 +469,9 @@ class Clients:
             self.unapplied.heard_ns[client_id] = self.shell.monotonic_ns()
             if self._is_grouped:
                 if is_assumed:
-                    self.marks.add(unproven(client_id))
+                    self.marks.add(unproven_mark(client_id))
                 else:
-                    self.marks.discard(unproven(client_id))
+                    self.marks.discard(unproven_mark(client_id))
 
     def _note_answered(self, client_id: str, reply: bytes) -> None:
         """Note that this leader has answered a connect request, so that it is not replayed as a missed one.

@@ -15,7 +15,7 @@ from store.machine.closed_connections import DIGEST_BYTES, MARK_PREFIX
 from store.machine.state import Result, State
 
 
-def unproven(client_id: str) -> bytes:
+def unproven_mark(client_id: str) -> bytes:
     """Return the mark for a client ID whose subscribe request was accepted while its connection did not respond.
 
     The client may have reconnected unnoticed, so the subscription may be registered under its old connection. The mark
@@ -24,7 +24,7 @@ def unproven(client_id: str) -> bytes:
     return _mark(b"unproven " + client_id.encode())
 
 
-def doubtful(conn_id: bytes) -> bytes:
+def doubtful_mark(conn_id: bytes) -> bytes:
     """Return the mark of a connection that is closed at its next ping, unless its connect request arrives first."""
     return _mark(b"suspect " + conn_id)  # stored marks were hashed with this prefix
 

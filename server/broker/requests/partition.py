@@ -21,7 +21,7 @@ from server.broker.ingest.open_batch import NO_CHANNEL, LiveChannel
 from server.broker.publish_gate import ChannelList, PublishGate, UnknownClientError
 from server.broker.requests.registration_check import RegistrationCheck
 from server.config.units import quote
-from server.nats.reader import Message
+from server.nats.reader import NO_SID, Message
 from server.protocol import responses
 from server.protocol.stan_pb2 import PubMsg
 from server.protocol.subjects import OUTBOX_PREFIX
@@ -173,7 +173,7 @@ class Partition:
         self, handle: Callable[[Message], None], channel_request: ChannelRequest, *, was_registered: bool
     ) -> None:
         """Call `handle` for a client request that a diversion hands back."""
-        message = Message(0, b"", channel_request.reply, b"", channel_request.payload)
+        message = Message(NO_SID, b"", channel_request.reply, b"", channel_request.payload)
         self._as_handed_back(lambda: handle(message), was_registered)
 
     def _as_handed_back(self, handle: Callable[[], None], was_registered: bool) -> None:

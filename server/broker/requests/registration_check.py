@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 from server.broker.requests.client_merge import ClientMerge
 from server.broker.requests.clients import Clients
 from server.broker.requests.early_requests import REFUSED_KEY_MAX, Key
-from server.broker.requests.marks import unproven
+from server.broker.requests.marks import unproven_mark
 from server.nats.reader import Message
 from server.protocol import names
 from store.machine import subscribers
@@ -62,7 +62,7 @@ class RegistrationCheck:
         self._wanted: set[Key] = set()
         """The client IDs and connection IDs whose lookup waits for `LOOKUP_DELAY_S` to pass."""
 
-    def is_current(self, client: Client) -> bool:
+    def check_alive(self, client: Client) -> bool:
         """Return whether the registered connection was recently seen alive. If not, send it a heartbeat.
 
         The client's waiting requests are retried when it replies. They are also retried after SILENCE_S without a reply
@@ -143,9 +143,9 @@ class RegistrationCheck:
     def _found(self, answer: bytes | None) -> None:
         """Register the connection that a lookup has returned, unless its subscriptions here may be lost (O786)."""
         with suppress(DecodeError):
-            client = subscribers.decode_client(0, answer or b"")
+            client = subscribers.decode_client(number=0, content=answer or b"")
             is_valid = names.is_client_id(client.client_id) and names.is_inbox(client.heartbeat_inbox)
-            if is_valid and unproven(client.client_id) not in self.clients.marks:
+            if is_valid and unproven_mark(client.client_id) not in self.clients.marks:
                 self._merge.settle(client, lambda _result: None)
 
     def answer(self, message: Message) -> None:

@@ -149,7 +149,7 @@ class Subscriptions:
         # connection would end silently with that one, so wait until the registration is known to be current (O793).
         partition.clients.connect_if_missed(request.clientID)
         client = None if request.clientID in self.unapplied.contested else self.unapplied.client(request.clientID)
-        if client is None or not (partition.was_registered or partition.registration_check.is_current(client)):
+        if client is None or not (partition.was_registered or partition.registration_check.check_alive(client)):
             later = message if client is None else self._with_fixed_start(message, request)
             partition.registration_check.look_up_soon(request.clientID)
             partition.early_requests.hold(
@@ -265,7 +265,8 @@ class Subscriptions:
         is_online = isinstance(durable, Subscribe) or durable.is_online
         if is_online and not self.unapplied.is_ending(durable):
             if not self.replace_durable:
-                raise RequestError(responses.DUPLICATE_DURABLE, field="durableName", value=key[2])
+                _, _, durable_name = key
+                raise RequestError(responses.DUPLICATE_DURABLE, field="durableName", value=durable_name)
             self._end(durable, CloseSubscription(durable.subscription_id), lambda _result: None)
         if isinstance(durable, Subscribe):
             self.batches.keep(durable)

@@ -181,7 +181,7 @@ class Meters:
 
     def _waited_ns(self, dispatcher: Dispatcher, seq: int) -> int:
         """Return the age of a message, or 0 if it was not redelivered, or its subscriber has asked for more time."""
-        promise = dispatcher.promise(seq)
+        promise = dispatcher.latest_promise(seq)
         if not dispatcher.window.counts.get(seq) or (
             promise is not None and promise.reason is not PromiseReason.BACKOFF
         ):

@@ -89,7 +89,7 @@ class Leadership:
 
         publish_check = components.partition or components.publish_gate
         self._parser.begin_leadership(
-            publish_check, self.listener, components.refusal_log, components.publish_rates.tally_of
+            publish_check, self.listener, components.refusal_log, components.publish_rates.ensure_tally
         )
         self.adopt_trace()
         self._adopt_max_payload()

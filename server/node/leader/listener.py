@@ -19,7 +19,7 @@ from server.errors import SubjectError
 from server.nats import reserved
 from server.nats.connection import NatsConnection
 from server.nats.lobby import Lobby, Request
-from server.nats.reader import Message
+from server.nats.reader import NO_SID, Message
 from server.node.leader.components import Components
 from server.node.leader.held_requests import HeldRequests, Subscription
 from server.node.leader.queue_group_check import QueueGroupCheck
@@ -29,7 +29,7 @@ from server.protocol.stan_pb2 import ConnectRequest
 
 logger = logging.getLogger(__name__)
 
-LOBBY_SID: Final = 0
+LOBBY_SID: Final = NO_SID
 """A placeholder NATS subscription ID for the connect requests that were held during startup. Real IDs start at 1."""
 
 
@@ -66,7 +66,7 @@ class RequestListener:
         parser = components.parser
         subscribe = partial(self.subscribe, only_new=True)
         if components.partition is None:
-            publishes = {f"{served.publish_prefix}.>" for served in components.served}
+            publishes = {f"{subjects.publish_prefix}.>" for subjects in components.served}
             parser.add_publish_sids(map(subscribe, publishes))
         else:
             parser.add_publish_sids(components.partition.open(subscribe))

@@ -115,14 +115,14 @@ def test_leader_without_space_has_successors_only_if_they_form_a_quorum(members,
 
 
 def checks_until_transfer(backoff, *, calm_checks):
-    assert not any(backoff.is_due(is_needed=False) for _ in range(calm_checks))
-    return next(count for count in range(1, TRANSFER_CHECKS_MAX + 1) if backoff.is_due(is_needed=True))
+    assert not any(backoff.count_check(is_needed=False) for _ in range(calm_checks))
+    return next(count for count in range(1, TRANSFER_CHECKS_MAX + 1) if backoff.count_check(is_needed=True))
 
 
 @pytest.mark.spec("O962")
 def test_brief_shortages_cause_no_leadership_transfer():
     backoff = TransferBackoff()
-    assert not any(backoff.is_due(is_needed=bool(check % TRANSFER_CHECKS_MIN)) for check in range(100))
+    assert not any(backoff.count_check(is_needed=bool(check % TRANSFER_CHECKS_MIN)) for check in range(100))
 
 
 @pytest.mark.spec("O962")

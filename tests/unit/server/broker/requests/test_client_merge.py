@@ -6,7 +6,7 @@ import pytest
 
 from server.broker.requests.client_merge import CONTEST_S, ClientMerge
 from server.broker.requests.clients import LATE_CONNECT_S
-from server.broker.requests.marks import doubtful
+from server.broker.requests.marks import doubtful_mark
 from server.broker.requests.registration_check import LOOKUP_DELAY_S, SILENCE_S
 from server.cluster.partitioning.missed_connects import MissedConnects
 from server.config.channel_limits import ChannelLimits
@@ -183,7 +183,7 @@ def test_client_flag_set_in_the_old_log_format_can_be_cleared_in_the_new_format(
 
     It has two encodings, and a cluster can switch to the new one between setting and clearing a flag.
     """
-    parts, mark = leader.leadership.components, doubtful(b"connection")
+    parts, mark = leader.leadership.components, doubtful_mark(b"connection")
     parts.batches.add(RecordGroupToken("eu", "token"))
     parts.clients.marks.add(mark)
     leader.loop.run()
@@ -199,7 +199,7 @@ def test_client_flag_set_in_the_old_log_format_can_be_cleared_in_the_new_format(
 def test_merging_clients_does_not_copy_the_flag_that_a_connection_may_have_lost_subscriptions(leader: Leader) -> None:
     """If it did, a flag that this cluster group has cleared could return from another cluster group."""
     me, parts = leader.client(), leader.leadership.components
-    view = b"".join(subscribers.encode_view(Machine(SetMark(doubtful(me.conn_id), is_set=True)).state))
+    view = b"".join(subscribers.encode_view(Machine(SetMark(doubtful_mark(me.conn_id), is_set=True)).state))
     ClientMerge(leader.store.state, parts.shell, parts.clients).merge(view, lambda _result: None)
     leader.loop.run()
     leader.feed(me.ping_bytes())
