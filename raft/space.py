@@ -95,7 +95,8 @@ def quorum_headroom_mib(configuration: Configuration, headrooms: Mapping[Member,
 def members_blocking_publishes(configuration: Configuration, levels: Mapping[Member, SpaceLevel]) -> list[str]:
     """Return the IDs of the nodes whose lack of disk space forces the cluster to reject publishes.
 
-    The list is empty if the nodes with enough disk space form a quorum. `levels` contains the reachable nodes only.
+    The list is empty if the nodes with enough disk space form a quorum. `levels` contains the reachable nodes only, so
+    an unreachable node is never listed, even if the quorum fails for lack of it.
     """
     reachable = [member for member in configuration.members if member in levels]
     short = [member.node_id for member in reachable if levels[member] is not SpaceLevel.OK]

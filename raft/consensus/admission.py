@@ -165,6 +165,7 @@ class Admission:
         elif not self._is_serving:
             done(NOT_LEADER)
         else:
+            # The operator wants this node after all, so stop refusing its join requests if it was removed earlier.
             self._removed = {member for member in self._removed if member.node_id != node_id}
             self._changes.append(_Change(node_id, is_addition=True, done=done, since_s=self.clock()))
 

@@ -511,9 +511,10 @@ class JournalFiles:
         with self._failing_on_error(file):
             descriptor = open_file(file, os.O_WRONLY, is_synced=self._is_synced)
             try:
-                self._fence.hold(descriptor)
+                self._fence.hold(descriptor)  # the write must fail if the directory lock is lost
                 offset += write_at(descriptor, [_ZEROS[:size]], offset)
-                if self._appender.is_direct:  # writes through the page cache are faster if the zeros stay there
+                # Direct I/O has no use for cached zeros. Buffered writes are faster with them, so there they stay.
+                if self._appender.is_direct:
                     start_writeback(descriptor, 0, 0)  # the file is clean, so this only evicts it from the cache
             finally:
                 os.close(descriptor)

@@ -321,6 +321,7 @@ class Log(list[LogEntry]):
         assert group is self.in_flight
         self.in_flight = None
         self.synced = group.lsn
+        # `_taken_index` is lower than the group's last index if the log was truncated or reset during the write.
         self.durable_index = max(self.durable_index, self._taken_index)
 
     def _emit(self, record: bytes) -> None:

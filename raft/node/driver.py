@@ -192,6 +192,7 @@ class Driver:
     def replicate(self) -> None:
         """Send newly proposed entries to the followers, and start writing them to the journal."""
         if self._peers is not None:
+            # The spares, which are the followers that the quorum does not need, may get small entries later.
             self._spares.send_proposed()
         self.write()
         if self._log.in_flight is None:  # a log without a journal has no write to wait for

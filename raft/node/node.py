@@ -323,6 +323,8 @@ class RaftNode(NodeQueries):
             self._events.on_fatal(error)
 
     def _end(self) -> None:
+        """Stop all work at once. This is the last step of `close`, and the first of `fail`."""
+        # Ending the leader role runs callbacks, which by then can neither propose an entry nor schedule a step.
         self._leader_role.is_stopped = True
         self._driver.close()
         self._leader_role.end()

@@ -85,6 +85,7 @@ class SnapshotServer:
         send: Callable[[Member, Message], None],
         clock: Callable[[], float],
     ) -> None:
+        """`create` starts to make a snapshot, and calls its argument with the snapshot or with the error."""
         self._create = create
         self._send = send
         self._clock = clock

@@ -79,7 +79,11 @@ class PublishRates:
         self._shell.call_later(PERIOD_S, self._end_period)
 
     def ensure_tally(self, message: PubMsg) -> Tally:
-        """Return the tally of the client that sent `message` (B91), or a throwaway one if it is not registered."""
+        """Return the tally of the client that sent `message` (B91), or a throwaway one if it is not registered.
+
+        The client is found by its connection ID, or by its client ID if the message has none. If it has no meter yet,
+        it gets that of a closed connection with the same client ID, or else a new one.
+        """
         conn_id = message.connID
         if conn_id:
             client = self._state.clients_by_conn_id.get(conn_id)

@@ -196,7 +196,11 @@ class QueueMark:
         self.sent_by_name = sent
 
     def last_job_sent(self, name: str, *, to_any_service: bool) -> int:
-        """Return the last job that a deleted durable with this name has received, or 0."""
+        """Return the last job that a deleted durable with this name may have received, or 0.
+
+        A new durable gets the jobs up to it as redeliveries (B473). With `to_any_service`, the deleted durables of all
+        services count too. The result can be too high, because the oldest names share one entry.
+        """
         sent = max(self.sent_by_name.get(digest(name), 0), self.sent_by_name.get(_ANY_NAME, 0))
         if to_any_service:
             sent = max(sent, self.sent_to)

@@ -71,7 +71,8 @@ def lost_while_offline(record: Subscription | QueueGroup, first_seq: int) -> int
     """Return an offline durable's total of lost messages, if its channel begins at `first_seq` (O342, O900).
 
     The removed messages that are unsent or pending are not in `record.lost`. A dispatcher adds each of them in the log
-    operation that also records it as acknowledged, so no message is counted twice.
+    operation that also records it as acknowledged, so no message is counted twice. The total includes `record.lost`,
+    and so the losses from before the durable went offline. All messages up to the *floor* are acknowledged.
     """
     if isinstance(record, QueueGroup):
         holders = record.holders

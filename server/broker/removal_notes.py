@@ -125,7 +125,9 @@ class ChangedSettings:
     def compare_with_record(self, channel: Channel, new: EffectiveLimits) -> None:
         """Compare a new leader's settings with those that the previous leader has recorded in the channel."""
         stored = channel.limits
+        # `by_leader` has the limits that only the leader enforces. Older data lacks it, which counts as no change.
         old_max_age_ns = (stored.by_leader or new).max_age_ns
+        # Of the settings that `compare` remembers, only `max_age` concerns an ordinary channel.
         if new.is_work_queue or new.max_age_ns != old_max_age_ns:
             # A work queue's recorded settings take precedence. Without them, the channel was an ordinary one.
             plain = {"max_msgs": stored.max_msgs, "max_bytes": stored.max_bytes, "remove_acked": False, "min_age_ns": 0}

@@ -375,6 +375,7 @@ class Server:
     async def _connect_cluster_node(
         self, options: Options, cluster: ClusterOptions, nats: NatsAccess, data: NodeStorage, ping_subject: str
     ) -> "ClusterNode":
+        """Build this node's cluster services and open their NATS connection. Raft starts later."""
         from server.cluster.node import ClusterNode  # noqa: PLC0415  often unused
 
         node = ClusterNode(

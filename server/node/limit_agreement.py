@@ -41,7 +41,11 @@ class LimitAgreement:
         return have_quorum(self._cluster.limits_digest, self._other_digests())
 
     def is_confirmed(self) -> bool:
-        """Return whether this node's settings may replace, rather than be combined with, those of a work queue."""
+        """Return whether this node's settings may replace, rather than be combined with, those of a work queue.
+
+        In a cluster, `are_confirmed` decides from the members' limits and a reload in this term. A fault-tolerant
+        server needs a reload. A standalone server has no peer that could disagree.
+        """
         if self._cluster is not None:
             was_reloaded = self._was_reloaded_in_this_term()
             if self._is_alone_after_restore(self._cluster):

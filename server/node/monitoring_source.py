@@ -102,6 +102,11 @@ class NodeMonitoringSource:
         return self.stages.data.store
 
     def limits_of(self, name: str) -> EffectiveLimits:
+        """Return the limits that apply to a channel.
+
+        They follow from this node's configuration, unless the leader overrides it to keep more messages (B478). Only
+        the leader has a broker to ask.
+        """
         if (broker := self._broker) is not None and name in broker.limits.overridden:
             return broker.limits.of(name)
 

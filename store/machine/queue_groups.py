@@ -189,7 +189,10 @@ def _update_counts(state: State, group: QueueGroup, operation: GroupProgress) ->
 
 
 def _check(state: State, group: QueueGroup, operation: GroupProgress) -> Refusal | None:
-    """Return a refusal if the report contradicts the channel or the queue group's earlier progress."""
+    """Return a refusal if the report contradicts the channel or the queue group's earlier progress.
+
+    `operation.moved` is not checked: moving a message that is not pending has no effect on the holders.
+    """
     holders = group.holders
     last_sent = max(holders.last, operation.last_sent)
     if operation.last_sent > state.channels_by_id[group.channel_id].last_seq:
@@ -199,7 +202,7 @@ def _check(state: State, group: QueueGroup, operation: GroupProgress) -> Refusal
     if highest_acked > last_sent:
         return Refusal(f"progress acks up to {highest_acked}, sent is {last_sent}")
 
-    # The new deliveries must directly follow the known ones. `sent` has two bytes for each.
+    # The new deliveries must directly follow the known ones. `sent` has each holder's slot, in two bytes.
     if operation.sent:
         known = max(holders.last, operation.floor)
         end = operation.first + len(operation.sent) // 2 - 1

@@ -241,7 +241,10 @@ class Dispatcher(ABC):
             retries.promises.flush(reply)
 
     def latest_promise(self, seq: int) -> Promise | None:
-        """Return a pending message's latest NAK delay, backoff or extension, with its time in Unix nanoseconds."""
+        """Return a pending message's latest NAK delay, backoff or extension, for monitoring.
+
+        Its time is in Unix nanoseconds, and may have passed.
+        """
         retries = self.redelivery.retries
         if retries is None or (promise := retries.promises.get(seq)) is None:
             return None

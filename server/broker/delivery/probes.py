@@ -129,7 +129,7 @@ class Probes:
         """Stop tracking a subscription, and its client if that has no other."""
         subscription_id = subscriber.record.subscription_id
         contact = subscriber.contact
-        subscriber.quiet_since_ns = None
+        subscriber.quiet_since_ns = None  # cancels a probe that is queued because it was quiet
         del self.subscribers[subscription_id]
         del contact.subscribers[subscription_id]
         contact.waiting.pop(subscription_id, None)
@@ -140,7 +140,7 @@ class Probes:
         self.share.count_backlog(contact, 0, self.shell.monotonic_ns())
         unanswered = self._unanswered.pop(contact.number, None)
         if unanswered is not None and contact.limit_bytes:
-            # The next session with this client ID is paced too (B465).
+            # The client was paced (its bytes in transit were limited), so its next session is paced too (B465).
             self._dropped[contact.client_id] = None
             if len(self._dropped) > pacing.DROPPED_MAX:
                 del self._dropped[next(iter(self._dropped))]

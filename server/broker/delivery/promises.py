@@ -89,7 +89,7 @@ class Promises:
         self._progress = context.progress
         self._reconnected_by_ns = reconnected_by_ns
         self._known: dict[int, Promise | None] = {}
-        """The promises that this dispatcher has made, ended or read from the store."""
+        """The promises that this dispatcher has made, by sequence. None means that one has ended."""
         self._changed: dict[int, None] = {}
         """The sequences whose promise has yet to be proposed, with the latest change last."""
         self._proposed: deque[SetDelays] = deque()
@@ -100,7 +100,7 @@ class Promises:
         return self._context.wall_ns() - self._context.monotonic_ns()
 
     def get(self, seq: int) -> Promise | None:
-        """Return the message's latest promise, whose time may have passed."""
+        """Return the message's latest promise. Its time is on the monotonic clock, and may have passed."""
         if seq in self._known:
             return self._known[seq]
         if (stored := stored_promise(self._dispatcher.record, seq)) is None:

@@ -159,7 +159,9 @@ class Redelivery:
                 return
             seqs = [seq for seq in undelivered[start : start + RANGE_MAX] if dispatcher.window.holder_of(seq) == slot]
             if self.retries is not None:
+                # This records the failed deliveries, and keeps only the messages that become due through it.
                 seqs = self.retries.undelivered(seqs, slot)
+            # `postpone` replaces the deadlines, which here brings them forward.
             dispatcher.schedule.postpone(seqs, dispatcher.context.monotonic_ns())
             yield
 

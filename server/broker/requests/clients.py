@@ -88,6 +88,7 @@ class Clients:
         self.subjects = subjects
         self.refusal_log = refusal_log
         self.missed = missed
+        """The record of the connect requests that may have to be replayed, or None if this server keeps none."""
         self._is_grouped = disconnects.is_recording
         """Whether this server belongs to a cluster group."""
         self.batches = disconnects.batches
@@ -146,6 +147,7 @@ class Clients:
             return
 
         self.connecting[client_id] = reply
+        # A cluster group keeps the time of the first reading, to tell if a connection is newer than a restore (O786).
         is_replayed = message.sid == NO_SID
         read_ns = self.shell.monotonic_ns() if self._is_grouped and not is_replayed else None
         if client is None:
@@ -420,7 +422,8 @@ class Clients:
         """Reply to a connect request, once Raft has applied or refused the client's registration (B42, B43)."""
         self.connecting.pop(request.clientID, None)
         if result == refusals.DUPLICATE_CLIENT_ID:
-            # An adopted channel has meanwhile registered the client's previous connection here, so start over.
+            # A channel has meanwhile moved here from another cluster group, and has brought along the client's previous
+            # connection. Start over, so that `connect` treats that connection as the ID's current owner.
             self.connect(Message(NO_SID, b"", reply, b"", request.SerializeToString()))
             return
         if isinstance(result, Refusal):
@@ -474,7 +477,7 @@ class Clients:
                     self.marks.discard(unproven_mark(client_id))
 
     def _note_answered(self, client_id: str, reply: bytes) -> None:
-        """Note that this leader has answered a connect request, so that it is not replayed as a missed one.
+        """Note that this leader has dealt with a connect request, so that it is not replayed as a missed one.
 
         If it were replayed later, it could replace a newer client with the same ID that is briefly unresponsive.
         """

@@ -143,6 +143,7 @@ class RegistrationCheck:
     def _found(self, answer: bytes | None) -> None:
         """Register the connection that a lookup has returned, unless its subscriptions here may be lost (O786)."""
         with suppress(DecodeError):
+            # The client has no serial number in this store yet. A missing answer decodes to an invalid client.
             client = subscribers.decode_client(number=0, content=answer or b"")
             is_valid = names.is_client_id(client.client_id) and names.is_inbox(client.heartbeat_inbox)
             if is_valid and unproven_mark(client.client_id) not in self.clients.marks:

@@ -68,6 +68,7 @@ class Subscriptions:
         self.partition = partition
         self.skipped_jobs = skipped_jobs
         self.replace_durable = replace_durable
+        """Whether a request for a durable that is online closes that durable, instead of being refused (B292)."""
         self.parser = parser
         self.store = context.store
         self.state = unapplied.state

@@ -125,6 +125,7 @@ class ArrivalTimes:
         if time_ns > now_ns:
             return by_timestamp
 
+        # The added nanosecond includes a message that arrived exactly at `time_ns`.
         by_arrival = self.first_younger(channel, now_ns - time_ns + 1)
         if by_arrival <= by_timestamp:
             return by_timestamp

@@ -97,9 +97,11 @@ def oldest_hold(state: State, channel: Channel, limits: EffectiveLimits, channel
     """Return the hold with the lowest sequence, which bounds what `remove_acked` may remove.
 
     Unlike `holds`, this includes positions and non-durable subscriptions, which count only while the channel has room.
+    This function does not check for room.
     """
     others = [Hold(ack_floor(one) + 1, "consumer", one) for one in state.consumers_of(channel) if not one.durable_name]
     if limits.remove_acked:
         positions = mark_of(state, channel, channels).departures.positions.values()
+        # The leader sets `held_until_s` to 0 when that time has passed, so no clock is needed here.
         others += [Hold(one.floor + 1, "position") for one in positions if one.held_until_s]
     return min([*holds(state, channel, limits, channels), *others], key=lambda hold: hold.seq)

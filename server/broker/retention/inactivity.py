@@ -105,7 +105,10 @@ class Inactivity:
                 self.start_timer()
 
     def reschedule(self, channel: Channel, now_ns: int) -> None:
-        """Follow a change of the channel's max_inactivity. Earlier inactivity still counts (O509)."""
+        """Follow a change of the channel's max_inactivity. The caller must start the sweep timer afterwards.
+
+        Earlier inactivity still counts (O509), unless the channel had no limit, so that its activity was not tracked.
+        """
         channel_id = channel.channel_id
         self.checks.forget(channel_id)
         active_ns = self._active_ns.pop(channel_id, now_ns)

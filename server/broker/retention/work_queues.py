@@ -495,6 +495,8 @@ class WorkQueues:
         # If every name is a service, any durable may be the slowest. One at or below the mark keeps it from moving.
         if not mark.keep_for or mark.keeps_for_all:
             self._collect(live, consumers, durables, low_enough=mark.seq)
+
+        # Count this against the work budget of the current socket read, at one unit for four durables.
         self.channels.parser.charge(len(durables) // 4)
         return list(durables.values())
 

@@ -68,6 +68,9 @@ class HeldRequests:
         assert self.served is not None
         if self._has_dropped:
             logger.warning("some requests were dropped during the leader change: held_max_bytes=%d", HELD_MAX_BYTES)
+
+        # `_after_served` drops the served publishes that are held, and counts their arrival in `served`. The parser
+        # drops the other served requests, and the copies that have yet to arrive.
         self._parser.prepend(self._after_served(self.served, publish_prefixes))
         self._parser.skip(self.served)
         self.close()

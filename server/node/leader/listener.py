@@ -62,7 +62,10 @@ class RequestListener:
         self._handlers[sid] = handler
 
     def open_publishes(self, components: Components) -> None:
-        """Subscribe to the publishes for all channels or, with partitioning, for those of this server."""
+        """Subscribe to the publishes for all channels or, with partitioning, for those of this server.
+
+        This is a separate step, so that a new leader can accept publishes while it still rebuilds its delivery state.
+        """
         parser = components.parser
         subscribe = partial(self.subscribe, only_new=True)
         if components.partition is None:

@@ -167,6 +167,7 @@ class AppliedEntries:
                 if not self.acked_removal.checks.is_empty:
                     self.acked_removal.note_progress(batch.progress)
 
+            # `confirm` checks the lease. `acknowledge` empties the list, so no PubAck is sent twice.
             # If the lease has lapsed, the deliveries are withheld, and `acknowledge_all` has sent the PubAcks.
             if self.shell.confirm():
                 self.pub_acks.acknowledge(batch.acks, self.context.trace)

@@ -14,7 +14,7 @@ COPY_WAIT_NS: Final = 1_000_000_000
 """The time after which the second copy of a request counts as missing. NATS sends both at once."""
 
 PERSISTENCE_NS: Final = 3_000_000_000
-"""How long requests must keep arriving without their queue group copy before the check fails.
+"""How far apart two requests without their queue group copy must arrive for the check to fail.
 
 Requests sent before the leader subscribed (B457) lack that copy too, but they arrive only for a moment.
 """
