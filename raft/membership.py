@@ -146,7 +146,7 @@ class Configurations:
         count = len(self._items)
         while self._items and self._items[-1][0] >= index:
             self._items.pop()
-        self.current = self._items[-1][1] if self._items else None
+        self.current = self._newest()
         return len(self._items) != count
 
     def applied(self, index: int) -> None:
@@ -161,7 +161,13 @@ class Configurations:
         """Replace the configurations up to `index` with `applied`, the configuration of an installed snapshot."""
         later = [item for item in self._items if item[0] > index]
         self._items = later if applied is None else [(0, applied), *later]
-        self.current = self._items[-1][1] if self._items else None
+        self.current = self._newest()
+
+    def _newest(self) -> Configuration | None:
+        if not self._items:
+            return None
+        _, configuration = self._items[-1]
+        return configuration
 
 
 def digest_of_peers(node_ids: Sequence[str]) -> int:

@@ -178,9 +178,12 @@ def advance(state: State, operation: Progress) -> Result:
     if subscription is None or subscription.queue_group:
         return refusals.INVALID_SUBSCRIPTION
     last_sent = max(subscription.last_sent, operation.last_sent)
-    reported = max(operation.floor, operation.acked[-1][1]) if operation.acked else operation.floor
-    if reported > last_sent:
-        return Refusal(f"progress acks up to {reported}, sent is {last_sent}")
+    highest_acked = operation.floor
+    if operation.acked:
+        _, last_in_ranges = operation.acked[-1]
+        highest_acked = max(highest_acked, last_in_ranges)
+    if highest_acked > last_sent:
+        return Refusal(f"progress acks up to {highest_acked}, sent is {last_sent}")
     if operation.last_sent > state.channels_by_id[subscription.channel_id].last_seq:
         return Refusal(f"progress says {operation.last_sent} was sent, which is beyond the channel's end")
     if not _is_ascending(operation.acked):

@@ -31,18 +31,24 @@ class RecentEvents:
     def note(self, seq: int, now_ns: int) -> None:
         """Record an event for message `seq`. Events within one period are merged into one."""
         events = self._events
-        if events and events[-1][1] // self._period_ns == now_ns // self._period_ns:
-            seq = min(seq, events[-1][0])
+        if events:
+            latest_seq, latest_ns = events[-1]
+            if latest_ns // self._period_ns == now_ns // self._period_ns:
+                seq = min(seq, latest_seq)
         # This event supersedes the earlier ones with the same or a higher sequence.
         events[bisect_left(events, (seq,)) :] = [(seq, now_ns)]
 
-        if events[0][1] < now_ns - 2 * self._span_ns:
+        _, oldest_ns = events[0]
+        if oldest_ns < now_ns - 2 * self._span_ns:
             del events[: bisect_left(events, now_ns - self._span_ns, key=itemgetter(1))]
 
     def last_below_ns(self, seq: int) -> int:
         """Return the time of the latest event for a sequence below `seq`, or LONG_AGO_NS."""
         index = bisect_left(self._events, (seq,))
-        return self._events[index - 1][1] if index else LONG_AGO_NS
+        if not index:
+            return LONG_AGO_NS
+        _, event_ns = self._events[index - 1]
+        return event_ns
 
 
 class SubscriberBuffer:

@@ -471,7 +471,7 @@ class Probes:
         # Probe the subscribers that hold messages, and have not acked within QUIET_NS of a delivery.
         quiet_ns = now_ns - QUIET_NS
         while self._quiet and self._quiet[0][0] <= quiet_ns:
-            subscribers = self._quiet[0][1]
+            _, subscribers = self._quiet[0]
             while subscribers:
                 subscriber = subscribers.pop()
                 if subscriber.quiet_since_ns is not None and subscriber.quiet_since_ns <= quiet_ns:

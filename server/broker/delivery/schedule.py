@@ -183,7 +183,10 @@ class Schedule:
         """Drop up to RANGE_MAX of the earliest entries whose messages are all below `oldest`, and so acknowledged."""
         for _ in range(RANGE_MAX):
             entry = self._entries.peek()
-            if entry is None or entry[4][-1] >= oldest:
+            if entry is None:
+                return
+            _due_ns, _first, _number, _epoch, seqs, _slots = entry
+            if seqs[-1] >= oldest:
                 return
             self._entries.pop()
 

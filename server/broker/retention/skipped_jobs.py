@@ -55,7 +55,7 @@ class SkippedJobs:
         job_ranges = list(slowest.acked.gaps(max(slowest.floor + 1, channel.first_seq), new.last_sent))
         job_count = sum(last + 1 - first for first, last in job_ranges)
         first_job = job_ranges[0][0]
-        last_job = job_ranges[-1][1]
+        _, last_job = job_ranges[-1]
 
         others = f" It also skips jobs of {len(behind) - 1} more closed durable(s)." if len(behind) > 1 else ""
         more = f" ({suppressed} similar warnings not shown)" if suppressed else ""
