@@ -15,6 +15,12 @@ INCOMPLETE_FORMAT_VERSION: Final = 1001
 UNVERIFIED_FORMAT_VERSION: Final = 1002
 """The version of an incomplete store whose imported messages have not been compared with the leader's yet."""
 
+COMPRESSED_FORMAT_VERSION: Final = 2
+"""The version of a store that may have compressed blocks. Releases up to 0.10.0 refuse it, and the following two."""
+
+COMPRESSED_INCOMPLETE_FORMAT_VERSION: Final = 2001
+COMPRESSED_UNVERIFIED_FORMAT_VERSION: Final = 2002
+
 NEW_STORE_INDEX: Final = 2
 """The lowest Raft log index that a store created with initial data, as by an import, may record as applied.
 

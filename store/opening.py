@@ -7,7 +7,7 @@ from store.constants import PENDING_MAX_BYTES, TAIL_MAX_BYTES
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import DataDirectory, private_directory
 from store.lmdb.backend import LmdbBackend
-from store.lmdb.environment import StoreIdentity, open_environment
+from store.lmdb.environment import StoreIdentity, open_environment, start_compressing
 from store.persistence.backend import Backend
 from store.store import Callbacks, Store
 
@@ -26,6 +26,7 @@ def open_store(  # noqa: PLR0913 - independent keyword arguments
     database: Backend | None = None,
     is_commit_point: bool = False,
     archiver: "Archiver | None" = None,
+    is_compressing: bool = False,
 ) -> Store:
     """Open or create the store.
 
@@ -35,6 +36,7 @@ def open_store(  # noqa: PLR0913 - independent keyword arguments
     - `is_commit_point` means that there is no journal, so an entry is not durable until the store has written it.
     - `operator_key` is the key for encryption at rest, or None if there is no key.
     - `archiver` archives the messages that limits remove from a FILE store.
+    - `is_compressing` means that LMDB stores new messages compressed.
 
     The store closes `database`, even if this function raises. The store unlocks `directory` when it is closed, but if
     this function raises, the caller must unlock it.
@@ -62,6 +64,8 @@ def open_store(  # noqa: PLR0913 - independent keyword arguments
                     is_random=True,
                 )
             on_failure.callback(environment.close)
+            if is_compressing:
+                environment = start_compressing(environment)
             backend = LmdbBackend(environment, path, archiver)
         store = Store(
             backend,

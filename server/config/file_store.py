@@ -42,6 +42,8 @@ class FileOptions(Frozen):
     auto_sync_ns: int = default("file.auto_sync_ns")
     """Interval between fsyncs when `sync` is off, in nanoseconds. 0 or less means never (O549)."""
     scrub_interval_ns: int = default("file.scrub_interval_ns")
+    compress: bool = default("file.compress")
+    """Whether new messages are stored compressed. Compressed ones are readable either way (O1000)."""
 
     def check(self) -> None:
         """Raise OptionError, with the original's message, if a value is out of range (O52-O66)."""

@@ -304,6 +304,7 @@ def _open_files(
             operator_key=operator_key,
             database=backend,
             archiver=None if archiving is None else archiving.archiver,
+            is_compressing=options.file.compress,
         )
         if backend is not None:
             store.read_in_background()

@@ -14,7 +14,7 @@ from store.constants import READ_AHEAD_BYTES, TAIL_START_BYTES, WRITE_DELAY_S
 from store.encryption.keyring import received_keyring
 from store.errors import StoreError, WriteError
 from store.files.system import MOVES_OPEN_FILES
-from store.lmdb.environment import Environment
+from store.lmdb.environment import Environment, start_compressing
 from store.lmdb.reading.load import load
 from store.lmdb.reading.reader import CommitReader
 from store.lmdb.snapshots.snapshot import (
@@ -351,7 +351,7 @@ class LmdbBackend:
     def prepare(self, directory: Path, key: bytes, *, may_mend: bool = False) -> PreparedCopy:
         """Verify and load the snapshot in `directory`, whose data keys are in `key`. Thread-safe. Raises StoreError."""
         own = self._environment.keyring
-        return prepare_copy(
+        prepared = prepare_copy(
             directory,
             self._environment.identity,
             is_synced=self._environment.is_synced,
@@ -359,6 +359,13 @@ class LmdbBackend:
             own=self.block_at if may_mend else None,
             is_random=True,
         )
+        if self._environment.is_compressing:
+            try:
+                prepared.environment = start_compressing(prepared.environment)
+            except BaseException:
+                prepared.discard()
+                raise
+        return prepared
 
     def install(self, prepared: VerifiedSnapshot) -> "LmdbBackend":
         while self._patches:

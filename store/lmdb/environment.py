@@ -12,13 +12,13 @@ import sys
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import lmdb
 
-from store.constants import LMDB_MAP_MIN_BYTES, STORE_FORMAT_VERSION
+from store.constants import COMPRESSED_FORMAT_VERSION, LMDB_MAP_MIN_BYTES, STORE_FORMAT_VERSION
 from store.encryption.keyring import Keyring, must_store, open_keyring
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import FEATURE_LEVEL
@@ -27,7 +27,7 @@ from store.files.fence import NO_FENCE, Fence
 from store.files.random_reads import RandomReads, is_supported
 from store.files.system import MAP_MAX_BYTES, address_limit, make_mappable, sync_directory
 from store.files.volume import read_volume, wait_until_thawed
-from store.lmdb import layout, records, stored
+from store.lmdb import compression, layout, records, stored
 from store.lmdb.pages import has_known_layout
 from store.machine.state import State
 
@@ -99,6 +99,20 @@ class Environment:
     file: RandomReads | None = None
     """The data file, if it was opened for random access. Its map then reads only one page per fault, so code that
     reads many values must prefetch them (`store.lmdb.reading.tree`)."""
+    may_have_compressed: bool = False
+    """Whether the stored format allows compressed blocks. That describes this file, and is not replicated (O1001)."""
+    is_compressing: bool = False
+    """Whether new blocks are compressed. Invariant: it implies `may_have_compressed`. `start_compressing` sets both."""
+
+    def to_stored(self, key: bytes, data: bytes | memoryview) -> bytes | memoryview:
+        """Return the value that this store keeps under `key` for the block `data`."""
+        return stored.to_stored(key, data, self.keyring, may_compress=self.is_compressing)
+
+    def put_format(self, transaction: "lmdb.Transaction[bytes] | lmdb.Transaction[memoryview]", record: bytes) -> None:
+        """Store the format `record`, adjusted to whether this file may have compressed blocks."""
+        content = records.unseal(layout.FORMAT_KEY, record, self.data_path)
+        content = records.with_compression(content, is_allowed=self.may_have_compressed)
+        transaction.put(layout.FORMAT_KEY, records.seal(layout.FORMAT_KEY, content), db=self.databases[layout.META])
 
     @property
     def page_bytes(self) -> int:
@@ -161,6 +175,7 @@ def open_environment(
                     with handle.begin() as transaction:
                         _read_all(transaction, databases, str(data_path))
             keyring = keyring or _open_keyring(handle, databases[layout.META], operator_key, str(data_path))
+            may_have_compressed = allows_compression(handle, databases[layout.META], str(data_path))
             file = open_random(data_path) if is_random else None
         except BaseException:
             handle.close()
@@ -170,7 +185,32 @@ def open_environment(
         logger.warning(
             "%s can grow to only %d MiB because the address space is limited (ulimit -v)", data_path, map_bytes >> 20
         )
-    return Environment(handle, databases, str(data_path), identity, is_synced, keyring, fence, file)
+    return Environment(
+        handle, databases, str(data_path), identity, is_synced, keyring, fence, file, may_have_compressed
+    )
+
+
+def start_compressing(environment: Environment) -> Environment:
+    """Commit a format that allows compressed blocks, and return the environment that writes them. Raises StoreError.
+
+    The result takes the place of `environment`, and closing either closes both.
+    """
+    compression.load_zstd()
+    compressing = replace(environment, may_have_compressed=True, is_compressing=True)
+    if not environment.may_have_compressed:
+        with translate_errors(environment.data_path), environment.handle.begin(write=True) as transaction:
+            record = transaction.get(layout.FORMAT_KEY, db=environment.databases[layout.META])
+            compressing.put_format(transaction, record or b"")
+    return compressing
+
+
+def allows_compression(handle: lmdb.Environment, meta: "_Database", data_path: str) -> bool:
+    """Return whether the store may have compressed blocks. Raises StoreError if this Python could not read them."""
+    with handle.begin() as transaction:
+        is_allowed = records.may_have_compressed(meta_content(transaction, meta, layout.FORMAT_KEY, data_path))
+    if is_allowed:
+        compression.load_zstd()
+    return is_allowed
 
 
 def open_random(file: Path) -> RandomReads | None:
@@ -302,7 +342,10 @@ def environment_of(
     with handle.begin() as transaction:
         identity = checked_identity(transaction, databases[layout.META], data_path)
         keyring = keyring_of(wrapped_keys(transaction, databases[layout.META], data_path))
-    return Environment(handle, databases, data_path, identity, is_synced, keyring)
+    may_have_compressed = allows_compression(handle, databases[layout.META], data_path)
+    return Environment(
+        handle, databases, data_path, identity, is_synced, keyring, may_have_compressed=may_have_compressed
+    )
 
 
 @contextmanager
@@ -443,8 +486,8 @@ def _open_databases(handle: lmdb.Environment, identity: StoreIdentity, data_path
 def checked_identity(transaction: "lmdb.Transaction[bytes]", meta: "_Database", data_path: str) -> StoreIdentity:
     """Return the stored identity. Raises FormatVersionError if the format is newer, or CorruptionError."""
     version, level = records.decode_version(meta_content(transaction, meta, layout.FORMAT_KEY, data_path))
-    if version > STORE_FORMAT_VERSION and version not in records.INCOMPLETE_VERSIONS:
-        raise FormatVersionError(f"store {data_path}", version, STORE_FORMAT_VERSION)
+    if version > COMPRESSED_FORMAT_VERSION and version not in records.INCOMPLETE_VERSIONS:
+        raise FormatVersionError(f"store {data_path}", version, COMPRESSED_FORMAT_VERSION)
     if level > FEATURE_LEVEL:
         raise FormatVersionError(f"the feature set of store {data_path}", level, FEATURE_LEVEL)
     content = meta_content(transaction, meta, layout.IDENTITY_KEY, data_path)

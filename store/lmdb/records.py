@@ -12,13 +12,32 @@ import google_crc32c
 from google.protobuf.message import DecodeError
 
 from store.codec import codec_of
-from store.constants import INCOMPLETE_FORMAT_VERSION, STORE_FORMAT_VERSION, UNVERIFIED_FORMAT_VERSION
+from store.constants import (
+    COMPRESSED_FORMAT_VERSION,
+    COMPRESSED_INCOMPLETE_FORMAT_VERSION,
+    COMPRESSED_UNVERIFIED_FORMAT_VERSION,
+    INCOMPLETE_FORMAT_VERSION,
+    STORE_FORMAT_VERSION,
+    UNVERIFIED_FORMAT_VERSION,
+)
 from store.entries.operations import LeaderLimits, Limits
 from store.errors import CorruptionError
 from store.lmdb import records_pb2 as pb
 from store.machine.state import Channel, State
 
-INCOMPLETE_VERSIONS: Final = (INCOMPLETE_FORMAT_VERSION, UNVERIFIED_FORMAT_VERSION)
+INCOMPLETE_VERSIONS: Final = (
+    INCOMPLETE_FORMAT_VERSION,
+    UNVERIFIED_FORMAT_VERSION,
+    COMPRESSED_INCOMPLETE_FORMAT_VERSION,
+    COMPRESSED_UNVERIFIED_FORMAT_VERSION,
+)
+
+_WITH_COMPRESSION: Final = {
+    STORE_FORMAT_VERSION: COMPRESSED_FORMAT_VERSION,
+    INCOMPLETE_FORMAT_VERSION: COMPRESSED_INCOMPLETE_FORMAT_VERSION,
+    UNVERIFIED_FORMAT_VERSION: COMPRESSED_UNVERIFIED_FORMAT_VERSION,
+}
+_WITHOUT_COMPRESSION: Final = {marked: plain for plain, marked in _WITH_COMPRESSION.items()}
 
 CHECKSUM: Final = struct.Struct("<I")
 APPLIED: Final = struct.Struct("<QQ")
@@ -69,6 +88,18 @@ def encode_format(state: State) -> bytes:
 
 def is_incomplete(format_content: bytes) -> bool:
     return decode_version(format_content)[0] in INCOMPLETE_VERSIONS
+
+
+def may_have_compressed(format_content: bytes) -> bool:
+    """Return whether the format allows compressed blocks."""
+    return decode_version(format_content)[0] in _WITH_COMPRESSION.values()
+
+
+def with_compression(format_content: bytes, *, is_allowed: bool) -> bytes:
+    """Return the format that differs from the given one at most in whether it allows compressed blocks."""
+    version, level = decode_version(format_content)
+    versions = _WITH_COMPRESSION if is_allowed else _WITHOUT_COMPRESSION
+    return encode_version(versions.get(version, version), level)
 
 
 def encode_identity(cluster_id: str, node_id: str, incarnation: str) -> bytes:

@@ -28,7 +28,14 @@ from store.files.room import require_room
 from store.lmdb import layout, records
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.digest_file import DigestFile, DigestRecorder
-from store.lmdb.environment import DATA_FILE, StoreIdentity, open_environment, open_handle, translate_errors
+from store.lmdb.environment import (
+    DATA_FILE,
+    StoreIdentity,
+    meta_content,
+    open_environment,
+    open_handle,
+    translate_errors,
+)
 from store.machine import channels
 from store.machine.apply import apply_entry
 from store.machine.reading import LengthReader
@@ -179,7 +186,6 @@ def find_or_create(state: State, name: str, first_seq: int, *, is_named: bool = 
 def mark_unverified(directory: Path, identity: StoreIdentity) -> None:
     """Turn an unfinished import into the incomplete store of a new member. Raises StoreError."""
     contents = {
-        layout.FORMAT_KEY: records.encode_version(UNVERIFIED_FORMAT_VERSION),
         layout.IDENTITY_KEY: records.encode_identity(*astuple(identity)),
         layout.APPLIED_KEY: records.encode_applied(0, 0),
     }
@@ -189,6 +195,10 @@ def mark_unverified(directory: Path, identity: StoreIdentity) -> None:
         handle.begin(write=True) as transaction,
     ):
         meta = handle.open_db(layout.META, txn=transaction, create=False)
+        old_format = meta_content(transaction, meta, layout.FORMAT_KEY, str(directory / DATA_FILE))
+        contents[layout.FORMAT_KEY] = records.with_compression(
+            records.encode_version(UNVERIFIED_FORMAT_VERSION), is_allowed=records.may_have_compressed(old_format)
+        )
         for key, content in contents.items():
             transaction.put(key, records.seal(key, content), db=meta)
 

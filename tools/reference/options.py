@@ -46,6 +46,7 @@ NEW_NAMES: Final = frozenset(
         "cluster_secret_file",
         "console_payloads",
         "dead_letters",
+        "file_compress",
         "file_scrub_interval",
         "json",
         "log_json",

@@ -63,8 +63,9 @@ class _Orphans:
                 if value.startswith(stored.SEALED):
                     self._sealed.append(orphan)
                 else:
-                    end = block.first_seq(value) + orphan.messages
-                    self._plain.setdefault(block.subject(value), {})[end] = orphan
+                    data = stored.expand(value) if value.startswith(stored.COMPRESSED) else value
+                    end = block.first_seq(data) + orphan.messages
+                    self._plain.setdefault(block.subject(data), {})[end] = orphan
 
     def within(self, channel: Channel, seqs: range) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys and values of the blocks in a gap, last first. The first may begin with removed messages."""
@@ -104,7 +105,7 @@ class _Orphans:
 def _read_block(file: PageFile, pages: range) -> bytes:
     """Return the verified block in `pages`. Its size was in the leaf, so it is derived from the content."""
     data = file.overflow_data(pages.start, len(pages) * file.page_bytes - HEADER_BYTES)
-    if data.startswith(stored.SEALED):
+    if data.startswith(stored.MARKS):
         _, count, expected = stored.HEAD.unpack_from(data)
         shortest = max(len(data) - file.page_bytes, stored.HEAD.size)
         checksum = google_crc32c.value(count.to_bytes(4, "little") + data[stored.HEAD.size : shortest])

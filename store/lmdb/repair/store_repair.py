@@ -26,7 +26,7 @@ from store.entries.operations import CloseClient, Limits
 from store.errors import CorruptionError, EncryptionKeyError, FormatVersionError, StoreError
 from store.files.fence import NO_FENCE, Fence
 from store.files.room import NoRoomError, require_room
-from store.lmdb import layout, placement, records
+from store.lmdb import layout, placement, records, stored
 from store.lmdb.environment import (
     COMPACT_FILE,
     COMPACT_LOCK_FILE,
@@ -38,6 +38,7 @@ from store.lmdb.environment import (
     meta_content,
     open_handle,
     remove_compact_files,
+    start_compressing,
     translate_errors,
 )
 from store.lmdb.reading.load import load
@@ -184,7 +185,9 @@ def _repair(
     if survey is not None:
         restore_orphans(survey, environment, state)
     with environment.handle.begin(write=True) as transaction:
-        _repair_messages(environment, transaction, state, on_loss, on_read)
+        has_compressed = _repair_messages(environment, transaction, state, on_loss, on_read)
+    if has_compressed:
+        start_compressing(environment)  # a copy whose format record was lost has been given the plain version
     return index, term
 
 
@@ -285,6 +288,8 @@ def _write_records(environment: Environment, state: State, index: int, term: int
             for key, record in items:
                 if record == REMOVED:
                     transaction.delete(key, db=database)
+                elif key == layout.FORMAT_KEY:
+                    environment.put_format(transaction, record)
                 else:
                     transaction.put(key, record, db=database)
 
@@ -305,14 +310,18 @@ def _repair_messages(
     state: State,
     on_loss: OnLoss,
     on_read: Callable[[int], None],
-) -> None:
-    """Delete damaged blocks and blocks of unknown channels, fill the gaps with placeholders, and recount the sizes."""
+) -> bool:
+    """Delete damaged blocks and blocks of unknown channels, fill the gaps with placeholders, and recount the sizes.
+
+    Returns whether any remaining block is compressed.
+    """
     database = environment.databases[layout.MESSAGES]
     channels = state.channels_by_id
     sizes = dict.fromkeys(channels, 0)
     spans = []
     times_ns: dict[placement.Place, int] = {}
     dropped_keys = []
+    has_compressed = False
     cursor = transaction.cursor(database)
     for key, value in cursor:
         on_read(len(value))
@@ -325,6 +334,7 @@ def _repair_messages(
             dropped_keys.append(key)
             continue
         if channel_id in channels:
+            has_compressed = has_compressed or stored.is_compressed(value, environment.keyring)
             messages = block.split(data)
             span = placement.span(key, data)
             spans.append(span)
@@ -351,6 +361,7 @@ def _repair_messages(
         record = records.seal(key, records.encode_channel(channel))
         if record != transaction.get(key, db=environment.databases[layout.CHANNELS]):
             transaction.put(key, record, db=environment.databases[layout.CHANNELS])
+    return has_compressed
 
 
 def _placeholders(channel: Channel, first_seq: int, last_seq: int, time_ns: int) -> Iterator[tuple[bytes, bytes]]:

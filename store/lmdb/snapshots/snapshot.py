@@ -31,12 +31,14 @@ from store.lmdb.environment import (
     LOCK_FILE,
     Environment,
     StoreIdentity,
+    allows_compression,
     meta_content,
     needs_conversion,
     open_environment,
     open_existing,
     open_handle,
     put_keys,
+    start_compressing,
     translate_errors,
     wrapped_keys,
 )
@@ -127,6 +129,8 @@ class PreparedCopy:
                     is_synced=environment.is_synced,
                     keyring=environment.keyring,
                 )
+                if self.environment.is_compressing:
+                    environment = start_compressing(environment)
         _remove(self.directory)
         return environment
 
@@ -389,10 +393,11 @@ def _open_copy(
         if keyring is None or keyring.wrapping is None:
             with handle.begin(write=True) as transaction:
                 put_keys(transaction, databases[layout.META], None)
+        may_have_compressed = allows_compression(handle, databases[layout.META], path)
     except BaseException:
         handle.close()
         raise
-    return Environment(handle, databases, path, identity, is_synced, keyring)
+    return Environment(handle, databases, path, identity, is_synced, keyring, may_have_compressed=may_have_compressed)
 
 
 def _remove(directory: Path) -> None:

@@ -297,7 +297,7 @@ class Compaction:
             JoinedRecord(bytes(key), value) for key, value in self._items(reading, name, first_key)
         )
         if name == layout.MESSAGES and not self.has_bad_page:  # `_keys_to_separate` needs a cursor
-            records = join_records(records, self._source.keyring)
+            records = join_records(records, self._source)
         for key, value, parts in records:
             if used >= budget:
                 self._position = (number, key)

@@ -7,7 +7,7 @@ from typing import Final, Self
 
 from store.errors import InvariantError
 from store.lmdb import layout
-from store.lmdb.environment import Environment, open_environment, put_keys, translate_errors
+from store.lmdb.environment import Environment, open_environment, put_keys, start_compressing, translate_errors
 from store.lmdb.reading.load import ReceivedRecords, Tables, load_records
 from store.machine.state import Recount, State
 
@@ -55,15 +55,18 @@ class PreparedRecords:
                 transaction.drop(environment.databases[name], delete=False)
                 transaction.cursor(environment.databases[name]).putmulti(self.tables[name])
             transaction.cursor(meta).putmulti(kept)
+            environment.put_format(transaction, dict(self.tables[layout.META])[layout.FORMAT_KEY])
 
 
 def open_beside(own: Environment, directory: Path) -> Environment:
-    """Open or create a second store in `directory`, with the identity and the newest data key of `own`."""
+    """Open or create a second store in `directory`, with the identity, newest data key and compression of `own`."""
     keyring = None if own.keyring is None else own.keyring.reduced()
     environment = open_environment(directory, own.identity, is_synced=own.is_synced, keyring=keyring, is_random=True)
     try:
         with translate_errors(environment.data_path), environment.handle.begin(write=True) as transaction:
             put_keys(transaction, environment.databases[layout.META], keyring)
+        if own.is_compressing:
+            environment = start_compressing(environment)
     except BaseException:
         environment.close()
         raise

@@ -14,10 +14,10 @@ from typing import Final, NamedTuple
 import lmdb
 
 from store.constants import BLOCK_LARGE_BYTES, BLOCK_MAX_BYTES, BLOCK_SMALL_BYTES, REWRITE_MAX_BYTES
-from store.encryption.keyring import Keyring
 from store.entries import block
 from store.errors import StoreError
 from store.lmdb import layout, stored
+from store.lmdb.environment import Environment
 from store.lmdb.reading.tree import IRREGULAR, Tree
 from store.lmdb.writing.allocation import PageSearch
 from store.lmdb.writing.batch import Batch, Stored
@@ -66,7 +66,7 @@ class BlockWriter:
         self,
         cursor: "lmdb.Cursor[memoryview]",
         tree: Tree,
-        keyring: Keyring | None,
+        environment: Environment,
         ends: dict[int, SmallEnd],
         search: PageSearch,
     ) -> None:
@@ -74,7 +74,11 @@ class BlockWriter:
         """The key of each stored block, and the part of its value that has the message count."""
         self.joined_keys: list[bytes] = []
         """The deleted keys of the blocks that have become part of an earlier one."""
-        self._cursor, self._tree, self._keyring, self._ends, self._search = cursor, tree, keyring, ends, search
+        self._cursor = cursor
+        self._tree = tree
+        self._environment = environment
+        self._ends = ends
+        self._search = search
 
     def write(self, batch: Batch, *, may_read: bool, may_join: bool) -> None:
         """Store the blocks of `batch`. Without `may_read`, stored blocks are neither extended nor joined."""
@@ -106,7 +110,7 @@ class BlockWriter:
         end_key = layout.MESSAGE_KEY.pack(channel_id, following[0])
         has_block = cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, from_seq))
         while has_block and (key := bytes(cursor.key())) < end_key:
-            current = _joinable(key, cursor.value(), self._keyring)
+            current = _joinable(key, cursor.value(), self._environment)
             if current is None or (blocks and not _precedes(blocks[-1], current)):
                 blocks.clear()
             if current is not None:
@@ -129,10 +133,11 @@ class BlockWriter:
                         cursor.delete()
                         self.joined_keys.append(key)
             key = pack(channel_id, seq)
-            value = stored.to_stored(key, run[0] if len(run) == 1 else block.merge(run), self._keyring)
+            merged = run[0] if len(run) == 1 else block.merge(run)
+            value = self._environment.to_stored(key, merged)
             self._search.put(cursor, key, value)
             self.heads.append((key, value[: stored.HEAD.size]))
-            end.add(seq, len(value))
+            end.add(seq, len(merged))
         end.next_seq = blocks[-1][0] + block.count(blocks[-1][1])
 
 
@@ -160,7 +165,7 @@ class JoinedRecord(NamedTuple):
     parts: int = 1
 
 
-def join_records(records: Iterable[JoinedRecord], keyring: Keyring | None) -> Iterator[JoinedRecord]:
+def join_records(records: Iterable[JoinedRecord], environment: Environment) -> Iterator[JoinedRecord]:
     """Yield the ordered blocks in `records` with the small ones joined, and all others exactly as they are stored."""
     run: list[tuple[JoinedRecord, Stored]] = []
     size = 0
@@ -170,10 +175,10 @@ def join_records(records: Iterable[JoinedRecord], keyring: Keyring | None) -> It
         if len(run) == 1:
             return first
         data = block.merge([data for _, (_, data) in run])
-        return JoinedRecord(first.key, stored.to_stored(first.key, data, keyring), len(run))
+        return JoinedRecord(first.key, environment.to_stored(first.key, data), len(run))
 
     for record in records:
-        current = _joinable(record.key, record.value, keyring)
+        current = _joinable(record.key, record.value, environment)
         if run and not (
             current is not None
             and size + len(current[1]) <= BLOCK_MAX_BYTES
@@ -191,11 +196,19 @@ def join_records(records: Iterable[JoinedRecord], keyring: Keyring | None) -> It
         yield joined()
 
 
-def _joinable(key: bytes, value: bytes | memoryview, keyring: Keyring | None) -> Stored | None:
-    """Return the decrypted block, or None if it is large or damaged, or if joining would remove its encryption."""
-    if len(value) < BLOCK_LARGE_BYTES and (keyring is None or keyring.is_sealing or value[:4] != stored.SEALED):
-        with suppress(StoreError):
-            return int.from_bytes(key[layout.ID_KEY.size :]), stored.from_stored(key, bytes(value), keyring)
+def _joinable(key: bytes, value: bytes | memoryview, environment: Environment) -> Stored | None:
+    """Return the plain block, or None if it is large or damaged, or would lose its encryption or compression."""
+    keyring = environment.keyring
+    would_decrypt = keyring is not None and not keyring.is_sealing and value[:4] == stored.SEALED
+    if len(value) >= BLOCK_LARGE_BYTES or would_decrypt:
+        return None
+
+    with suppress(StoreError):
+        if environment.may_have_compressed and stored.is_compressed(value, keyring):
+            is_large = stored.plain_bytes(value, len(value), keyring) >= BLOCK_LARGE_BYTES
+            if is_large or not environment.is_compressing:
+                return None
+        return int.from_bytes(key[layout.ID_KEY.size :]), stored.from_stored(key, bytes(value), keyring)
     return None
 
 

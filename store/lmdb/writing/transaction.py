@@ -15,7 +15,7 @@ import lmdb
 
 from store.constants import BLOCK_SMALL_BYTES
 from store.errors import CorruptionError
-from store.lmdb import layout, placement, stored
+from store.lmdb import layout, placement
 from store.lmdb.environment import Environment, translate_errors
 from store.lmdb.reading.tree import Tree
 from store.lmdb.writing import deletion
@@ -107,9 +107,9 @@ def _write(
                 deleted += deletion.delete_channels(tree, messages, whole)
         _rewrite_keys(environment, transaction)
         _write_records(environment, transaction, batch)
-        blocks = BlockWriter(messages, tree, environment.keyring, writer_state.small_ends, writer_state.search)
+        blocks = BlockWriter(messages, tree, environment, writer_state.small_ends, writer_state.search)
         blocks.write(batch, may_read=not has_bad_page, may_join=may_join)
-        spliced = write_splices(messages, batch.splices, environment.keyring)
+        spliced = write_splices(messages, batch.splices, environment)
         if archiver is not None:
             meta = databases[layout.META]
             first_seqs = archiver.archive(transaction, meta, messages, tree, batch.ends, environment.keyring)
@@ -128,6 +128,8 @@ def _write_records(environment: Environment, transaction: "lmdb.Transaction[memo
         for key, record in items:
             if record == REMOVED:
                 transaction.delete(key, db=databases[name])
+            elif key == layout.FORMAT_KEY:
+                environment.put_format(transaction, record)
             else:
                 transaction.put(key, record, db=databases[name])
 
@@ -170,7 +172,7 @@ def write_patch(environment: Environment, patch: Patch) -> list[bytes]:
                 for seq, data in patch.blocks:
                     key = layout.MESSAGE_KEY.pack(channel_id, seq)
                     keys.append(key)
-                    cursor.put(key, stored.to_stored(key, data, environment.keyring))
+                    cursor.put(key, environment.to_stored(key, data))
     except CorruptionError as error:
         logger.warning("cannot replace damaged messages: %s", error)
         return []

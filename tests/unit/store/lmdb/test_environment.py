@@ -5,7 +5,7 @@ import threading
 import lmdb
 import pytest
 
-from store.constants import STORE_FORMAT_VERSION
+from store.constants import COMPRESSED_FORMAT_VERSION
 from store.entries import block
 from store.errors import CorruptionError, FormatVersionError, IdentityError, StoreError
 from store.lmdb import environment, layout, records
@@ -66,10 +66,10 @@ def test_store_of_another_cluster_or_node_is_refused(directory, given, text):
 
 @pytest.mark.spec("O533")
 def test_newer_format_is_refused(directory):
-    newer = records.seal(layout.FORMAT_KEY, records.encode_version(STORE_FORMAT_VERSION + 1))
+    newer = records.seal(layout.FORMAT_KEY, records.encode_version(COMPRESSED_FORMAT_VERSION + 1))
     change(directory, layout.META, layout.FORMAT_KEY, newer)
     with pytest.raises(
-        FormatVersionError, match=r"data\.mdb has format version 2, this program supports versions 1 to 1"
+        FormatVersionError, match=r"data\.mdb has format version 3, this program supports versions 1 to 2"
     ):
         open_and_load(directory)
 
@@ -214,9 +214,9 @@ def test_missing_or_empty_store_has_no_identity(tmp_path):
 
 @pytest.mark.spec("O533")
 def test_reading_the_identity_of_a_newer_format_fails(directory):
-    newer = records.seal(layout.FORMAT_KEY, records.encode_version(STORE_FORMAT_VERSION + 1))
+    newer = records.seal(layout.FORMAT_KEY, records.encode_version(COMPRESSED_FORMAT_VERSION + 1))
     change(directory, layout.META, layout.FORMAT_KEY, newer)
-    with pytest.raises(FormatVersionError, match=r"data\.mdb has format version 2"):
+    with pytest.raises(FormatVersionError, match=r"data\.mdb has format version 3"):
         read_store_identity(directory)
 
 

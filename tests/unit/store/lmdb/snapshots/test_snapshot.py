@@ -11,7 +11,7 @@ from random import Random
 import lmdb
 import pytest
 
-from store.constants import STORE_FORMAT_VERSION
+from store.constants import COMPRESSED_FORMAT_VERSION
 from store.entries import block
 from store.entries.operations import DeleteChannel, Progress
 from store.errors import CorruptionError, FormatVersionError, IdentityError, StoreError, WriteError
@@ -195,9 +195,9 @@ def test_copy_of_another_cluster_is_refused(copy):
 
 @pytest.mark.spec("O533")
 def test_copy_of_a_newer_format_is_refused(copy):
-    newer = records.seal(layout.FORMAT_KEY, records.encode_version(STORE_FORMAT_VERSION + 1))
+    newer = records.seal(layout.FORMAT_KEY, records.encode_version(COMPRESSED_FORMAT_VERSION + 1))
     changed(copy, layout.META, lambda cursor: cursor.put(layout.FORMAT_KEY, newer))
-    refused(copy, FormatVersionError, r"data\.mdb has format version 2")
+    refused(copy, FormatVersionError, r"data\.mdb has format version 3")
 
 
 @pytest.mark.spec("O534")

@@ -96,7 +96,7 @@ def written(monkeypatch):
     """Record the size of each block that is stored."""
     sizes, to_stored = [], stored.to_stored
     monkeypatch.setattr(
-        stored, "to_stored", lambda key, data, ring: sizes.append(len(data)) or to_stored(key, data, ring)
+        stored, "to_stored", lambda key, data, ring, **_: sizes.append(len(data)) or to_stored(key, data, ring)
     )
     return sizes
 
