@@ -485,13 +485,18 @@ def _open_databases(handle: lmdb.Environment, identity: StoreIdentity, data_path
 
 def checked_identity(transaction: "lmdb.Transaction[bytes]", meta: "_Database", data_path: str) -> StoreIdentity:
     """Return the stored identity. Raises FormatVersionError if the format is newer, or CorruptionError."""
-    version, level = records.decode_version(meta_content(transaction, meta, layout.FORMAT_KEY, data_path))
+    check_format(meta_content(transaction, meta, layout.FORMAT_KEY, data_path), data_path)
+    content = meta_content(transaction, meta, layout.IDENTITY_KEY, data_path)
+    return StoreIdentity(*records.decode_identity(content))
+
+
+def check_format(content: bytes, data_path: str) -> None:
+    """Raise FormatVersionError if the content of a store's `format` record requires a newer release."""
+    version, level = records.decode_version(content)
     if version > COMPRESSED_FORMAT_VERSION and version not in records.INCOMPLETE_VERSIONS:
         raise FormatVersionError(f"store {data_path}", version, COMPRESSED_FORMAT_VERSION)
     if level > FEATURE_LEVEL:
         raise FormatVersionError(f"the feature set of store {data_path}", level, FEATURE_LEVEL)
-    content = meta_content(transaction, meta, layout.IDENTITY_KEY, data_path)
-    return StoreIdentity(*records.decode_identity(content))
 
 
 def meta_content(transaction: "lmdb.Transaction[bytes]", meta: "_Database", key: bytes, data_path: str) -> bytes:

@@ -16,7 +16,7 @@ Each record has a checksum (`store.lmdb.records`). A block has its own checksum 
 """
 
 import struct
-from typing import Final
+from typing import Final, NamedTuple
 
 META: Final = b"meta"
 CHANNELS: Final = b"channels"
@@ -29,6 +29,7 @@ MESSAGES: Final = b"messages"
 
 RECORD_DATABASES: Final = (META, CHANNELS, CLIENTS, SUBSCRIPTIONS, PROGRESS, GROUPS, GROUP_PROGRESS)
 DATABASES: Final = (*RECORD_DATABASES, MESSAGES)
+"""All databases. Their order is part of the backup format."""
 
 FORMAT_KEY: Final = b"format"
 IDENTITY_KEY: Final = b"identity"
@@ -56,6 +57,14 @@ LOCAL_KEYS: Final = (IDENTITY_KEY, KEYS_KEY, ARCHIVED_KEY)
 
 ID_KEY: Final = struct.Struct(">Q")
 MESSAGE_KEY: Final = struct.Struct(">QQ")
+
+
+class Record(NamedTuple):
+    """A key of any database with its stored value."""
+
+    database: bytes
+    key: bytes
+    value: bytes
 
 
 def archived_key(channel_id: int) -> bytes:

@@ -2,7 +2,7 @@
 
 LMDB reads through its memory map. That would test the page cache instead of the disk, evict the working set, and crash
 the process at some damaged pages. This module uses direct I/O where the file system allows it. It supports data format
-1 of LMDB 0.9 on 64-bit machines, and also encodes pages in that format.
+1 of LMDB 0.9 on 64-bit machines.
 """
 
 import errno
@@ -48,7 +48,6 @@ _OVERFLOW: Final = 4
 _META_PAGE: Final = 8
 _DATA_IN_OVERFLOW: Final = 1
 _DATABASE: Final = 2
-_INTEGER_KEYS: Final = 8
 DEPTH_MAX: Final = 32
 _READ_MAX_BYTES: Final = 128 * 1024
 
@@ -77,13 +76,6 @@ class DatabaseRecord(NamedTuple):
     @classmethod
     def decode(cls, record: bytes | memoryview) -> "DatabaseRecord":
         return cls(*_WHOLE_RECORD.unpack(record))
-
-    def encode(self) -> bytes:
-        return _WHOLE_RECORD.pack(*self)
-
-    @property
-    def pages(self) -> int:
-        return self.branches + self.leaves + self.overflow_pages
 
 
 class Commit(NamedTuple):
@@ -307,55 +299,3 @@ def declared_bytes(start: bytes) -> int | None:
     if any(meta[:2] != (_MAGIC, 1) for meta in metas):
         return None
     return int(max(last_page for *_, last_page, _ in metas) + 1) * page_bytes
-
-
-# ---- encoding, for a copy
-
-
-def encode_meta_pages(main: DatabaseRecord, map_bytes: int, page_bytes: int) -> bytes:
-    """Return the first pages of a file that has one commit and no free pages, and ends with the root of `main`."""
-    free_list = DatabaseRecord(padding=page_bytes, flags=_INTEGER_KEYS).encode()
-    encoded = []
-    for page, (database, last_page) in enumerate([(DatabaseRecord(), META_PAGES - 1), (main, main.root)]):
-        meta = _META.pack(_MAGIC, 1, map_bytes, free_list, database.encode(), last_page, page)
-        encoded.append((_HEADER.pack(page, _META_PAGE, 0, 0) + meta).ljust(page_bytes, b"\0"))
-    return b"".join(encoded)
-
-
-def encode_main_page(page: int, databases: dict[bytes, DatabaseRecord], page_bytes: int) -> bytes:
-    items = [
-        _NODE.pack(_WHOLE_RECORD.size, _DATABASE, len(name)) + name + databases[name].encode()
-        for name in sorted(databases)
-    ]
-    return _encode_page(page, _LEAF, items, page_bytes)
-
-
-def encode_tree_page(page: int, nodes: list[Node], page_bytes: int, *, is_leaf: bool) -> bytes:
-    items = []
-    for key, child, size, data in nodes:
-        if not is_leaf:
-            items.append(_NODE.pack(child & 0xFFFFFFFF, child >> 32, len(key)) + key)
-        elif child:
-            items.append(_NODE.pack(size, _DATA_IN_OVERFLOW, len(key)) + key + _NUMBER.pack(child))
-        else:
-            items.append(_NODE.pack(size, 0, len(key)) + key + data)
-    return _encode_page(page, _LEAF if is_leaf else _BRANCH, items, page_bytes)
-
-
-def encode_overflow_pages(page: int, value: bytes, page_bytes: int) -> bytes:
-    count = -(-(_HEADER.size + len(value)) // page_bytes)
-    header = _HEADER.pack(page, _OVERFLOW, count & 0xFFFF, count >> 16)
-    return b"".join((header, value, bytes(count * page_bytes - _HEADER.size - len(value))))
-
-
-def _encode_page(page: int, kind: int, items: list[bytes], page_bytes: int) -> bytes:
-    """Return a page that has the offsets of `items` after its header, and the items at its end."""
-    data, lower, upper = bytearray(page_bytes), _HEADER.size, page_bytes
-    for item in items:
-        upper -= len(item) + len(item) % 2
-        data[upper : upper + len(item)] = item
-        struct.pack_into("=H", data, lower, upper)
-        lower += 2
-    assert lower <= upper
-    _HEADER.pack_into(data, 0, page, kind, lower, upper)
-    return bytes(data)

@@ -31,6 +31,7 @@ from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from server.storage import location, scrubbing
 from server.storage.backup import file as backup
+from server.storage.backup import records as backup_records
 from server.storage.migrate import ahead, importing
 from server.storage.migrate.shared_directory import FileStamp, SharedDirectory, TakeoverRecord
 from server.storage.streams import identity as stream_identity
@@ -49,6 +50,7 @@ from store.entries.tallies import Delays, Tallies, TallyPages
 from store.files.fence import NO_FENCE
 from store.lmdb import layout, records, stored
 from store.lmdb.digest_file import DigestFile, DigestRecorder
+from store.lmdb.layout import Record
 from store.lmdb.reading.scrub import Damage, ScrubPosition
 from store.machine import closed_connections, subscribers
 from store.machine.state import Channel, QueueGroup, State
@@ -194,6 +196,9 @@ def filled(pages: TallyPages) -> Any:
 
 def read_settings(content: bytes) -> object:
     return protection.earlier_settings(replace(CHANNEL, extension_state={"queue.settings": content}))
+
+
+BACKUP_DATABASES = b"meta channels clients subscriptions progress groups group_progress messages".split()
 
 
 def write_backup(directory: Path, manifest: backup.Manifest) -> None:
@@ -443,6 +448,11 @@ SAMPLES = {
         ),
         write_backup,
         lambda path: read_backup(path / "backup"),
+    ),
+    "backup records": single(
+        [Record(name, b"k", b"v") for name in BACKUP_DATABASES],
+        lambda it: backup_records.encode_start(4096) + b"".join(map(backup_records.encode_record, it)),
+        lambda data: list(backup_records.decode_records(iter([data]), "backup")),
     ),
     "archive slice": files(MESSAGES, write_slice),
     "SQL pending": single([7, 9], lambda it: next(pending.encode_arrays(frozenset(it))) or b"", pending.decode_array),

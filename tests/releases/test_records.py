@@ -35,6 +35,14 @@ UNRELEASED: dict[str, Parts] = {
             "04000000 00000000 b1079c38 e390dd89"
         )
     },
+    "backup records": {
+        "": bytes.fromhex(
+            "5354414e52454353 2c487310 0010000000000000"
+            "ccab4b89 00010001000000 6b76 048748e1 01010001000000 6b76 5cf24d59 02010001000000 6b76"
+            "94de4e31 03010001000000 6b76 1d6eab2c 04010001000000 6b76 d542a844 05010001000000 6b76"
+            "8d37adfc 06010001000000 6b76 451bae94 07010001000000 6b76"
+        )
+    },
     "ahead.json": {"ahead.json": b'{"files":{"\'a/msgs.1.dat\'":[1,2,3,4]},"store_bytes":0}'},
 }
 """The bytes that the page declares for the samples that no release has recorded yet."""

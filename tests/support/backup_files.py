@@ -5,15 +5,18 @@ from typing import BinaryIO
 
 import google_crc32c
 
-from server.storage.backup.file import Manifest, encode_end
+from server.storage.backup.file import LMDB_FORMAT_VERSION, Manifest, encode_end
 from server.storage.backup.source import open_backup
 
 
-def seal(path: Path, manifest: Manifest) -> None:
+def seal(path: Path, manifest: Manifest, version: int = LMDB_FORMAT_VERSION) -> None:
     data = path.read_bytes()
-    path.write_bytes(data + encode_end(manifest, google_crc32c.value(data)))
+    path.write_bytes(data + encode_end(manifest, google_crc32c.value(data), version))
 
 
 def read_backup(path: Path, copy: BinaryIO | None = None) -> Manifest:
     with open_backup(path) as reader:
-        return reader.read(len if copy is None else copy.write)
+        for chunk in reader.chunks():
+            if copy is not None:
+                copy.write(chunk)
+        return reader.manifest

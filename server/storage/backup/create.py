@@ -14,9 +14,9 @@ import re
 import threading
 import time
 import urllib.request
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Sequence
 from concurrent.futures import as_completed
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
@@ -29,9 +29,9 @@ from server.clock import now_ns
 from server.config.units import SECOND_NS
 from server.errors import DataError, UnavailableError
 from server.runtime.background import start_in_thread
-from server.storage.backup.file import CHUNK_BYTES, Manifest
+from server.storage.backup.file import Manifest
 from server.storage.backup.incomplete import INCOMPLETE
-from server.storage.backup.output import DIRECTORY_PREFIX, BackupWriter, Target, Write, open_target, require_backup_room
+from server.storage.backup.output import BackupWriter, Target, open_target, require_backup_room
 from server.storage.backup.verify import VerifiedContents, report
 from server.storage.location import DataPaths, find_data_paths
 from server.storage.phases import BeginPhase, no_phases
@@ -40,25 +40,18 @@ from server.storage.streams.layout import consumers, location_of, streams
 from server.version import VERSION
 from stan_common.tls import system_context
 from store.constants import POSTPONED_MAX_S
-from store.errors import CorruptionError as StoreCorruptionError
 from store.files.directory import is_in_use
-from store.files.room import NoRoomError, is_served, require_room
-from store.files.temporary import TemporaryDirectory, default_parent
+from store.files.room import NoRoomError
 from store.lmdb.environment import DATA_FILE
-from store.lmdb.pages import has_known_layout
-from store.lmdb.reading.check import CheckedFile, check_file
 from store.lmdb.reading.structure import check_structure
 from store.lmdb.snapshots.live import (
     COPY_TRIES,
     UnprotectedReadError,
-    copy_live,
     is_incomplete,
     read_applied,
     sequential_copy,
     used_bytes,
 )
-
-TEMPORARY_ADVICE: Final = "write the backup to a larger volume, or for `-`, set TMPDIR to one"
 
 POLL_S: Final = 0.05
 
@@ -125,11 +118,6 @@ def check_backup_room(paths: DataPaths, target: Target) -> None:
         require_backup_room(target, paths, used_bytes(paths.store))
 
 
-def temporary_parent(target: Target) -> Path:
-    """Return the directory for a backup that needs a temporary copy of the store."""
-    return target.parent if isinstance(target, Path) else default_parent()
-
-
 def current_timestamp() -> str:
     return datetime.fromtimestamp(now_ns() // SECOND_NS, tz=UTC).isoformat().replace("+00:00", "Z")
 
@@ -146,20 +134,21 @@ def write_backup(
 
     def attempt() -> VerifiedContents:
         with open_target(target) as write:
-            with _open_copy(store, target) as (checked, size, write_to):
+            with sequential_copy(store) as copy:
+                checked = copy.content
                 if checked.state.is_incomplete:
                     raise DataError(INCOMPLETE_TEXT)
                 if not checked.state.cluster_id:
                     raise DataError(f'"{source.path}" contains no data yet: its server has never been ready')
-                writer = BackupWriter(write, target, source, size, begin("Writing the backup", size))
-                write_to(writer.add)
+                writer = BackupWriter(write, target, source, copy.size, begin("Writing the backup", copy.size))
+                copy.write_to(writer.add)
             manifest = Manifest(
                 cluster_id=checked.identity.cluster_id,
                 node_id=checked.identity.node_id,
                 index=checked.index,
                 term=checked.term,
                 created=created,
-                data_bytes=size,
+                data_bytes=writer.data_bytes,
                 omitted_streams=stream_count,
                 omitted_consumers=stream_count and len(consumers(store_dir)),
                 release=read_newer_release(source.journal) or VERSION,
@@ -172,40 +161,6 @@ def write_backup(
         with suppress(UnprotectedReadError):
             return attempt()
     return attempt()
-
-
-@contextmanager
-def _open_copy(store: Path, target: Target) -> Iterator[tuple[CheckedFile, int, Callable[[Write], None]]]:
-    """Yield the content of the store, the size of its copy, and a function that writes the copy.
-
-    Only LMDB can read a file with an unknown page layout, such as that of LMDB 1.0, which needs a temporary copy.
-    """
-    if has_known_layout(store / DATA_FILE):
-        with sequential_copy(store) as copy:
-            yield copy.content, copy.size, copy.write_to
-        return
-    with TemporaryDirectory(DIRECTORY_PREFIX, temporary_parent(target)) as temporary:
-        require_room(
-            temporary.parent,
-            used_bytes(store),
-            "a temporary copy of the store",
-            TEMPORARY_ADVICE,
-            is_serving=is_served(temporary),
-        )
-        file = temporary / DATA_FILE
-        copy_live(store, temporary)
-        try:
-            checked = check_file(file)
-        except StoreCorruptionError as error:
-            where = error.where.replace(str(file), str(store / DATA_FILE))
-            raise StoreCorruptionError(where, error.expected, error.found) from error
-        yield checked, file.stat().st_size, partial(_write_file, file)
-
-
-def _write_file(path: Path, write: Write) -> None:
-    with path.open("rb") as file:
-        while chunk := file.read(CHUNK_BYTES):
-            write(chunk)
 
 
 def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:

@@ -2,8 +2,11 @@
 
 The layout of the file is:
 
-    data: an LMDB data file | manifest: JSON | u32 length of the manifest | u32 format version
+    data | manifest: JSON | u32 length of the manifest | u32 format version
     | u32 CRC-32C of all preceding bytes | 8 bytes of magic
+
+In format 2, the data consists of the store's records (`server.storage.backup.records`). In format 1, which releases up
+to 0.10.0 wrote, it is an LMDB data file.
 
 Integers are little-endian. The trailer comes last, and is written only when the data has been verified. The output of a
 backup that has failed or was interrupted is therefore not a backup.
@@ -12,13 +15,14 @@ backup that has failed or was interrupted is therefore not a backup.
 import json
 import os
 import struct
-from collections.abc import Callable
+from collections.abc import Iterator
 from dataclasses import MISSING, asdict, dataclass, fields
 from typing import BinaryIO, Final
 
 import google_crc32c
 
 from server.errors import BackupError
+from server.storage.backup.records import START_MAGIC, decode_start
 from server.storage.release import is_newer, newer_release_text
 from store.lmdb.pages import declared_bytes
 
@@ -26,7 +30,8 @@ CHUNK_BYTES: Final = 1024 * 1024
 
 
 MAGIC: Final = b"STANBKUP"
-FORMAT_VERSION: Final = 1
+FORMAT_VERSION: Final = 2
+LMDB_FORMAT_VERSION: Final = 1
 
 SIZES: Final = struct.Struct("<II")
 """The trailer fields that are needed before the rest of the file is read: manifest length and format version."""
@@ -58,10 +63,10 @@ class Manifest:
         return [newer_release_text("the backup", self.release)] if is_newer(self.release) else []
 
 
-def encode_end(manifest: Manifest, checksum: int) -> bytes:
-    """Return the manifest and trailer that follow LMDB data whose CRC-32C is `checksum`."""
+def encode_end(manifest: Manifest, checksum: int, version: int = FORMAT_VERSION) -> bytes:
+    """Return the manifest and trailer that follow data whose CRC-32C is `checksum`."""
     text = json.dumps(asdict(manifest)).encode()
-    end = text + SIZES.pack(len(text), FORMAT_VERSION)
+    end = text + SIZES.pack(len(text), version)
     return end + CHECKSUM.pack(google_crc32c.extend(checksum, end)) + MAGIC
 
 
@@ -75,9 +80,11 @@ def read_trailer(trailer: bytes, *, path: str, file_bytes: int) -> tuple[int, in
             f"{actual}: the file is not a backup, or was truncated or compressed",
         )
     length, version = SIZES.unpack_from(trailer, len(trailer) - TRAILER_BYTES)
-    if version != FORMAT_VERSION:
+    if version not in (LMDB_FORMAT_VERSION, FORMAT_VERSION):
         raise BackupError(
-            path, f"format version {FORMAT_VERSION}", f"version {version}: it was created by another release"
+            path,
+            f"format version {LMDB_FORMAT_VERSION} or {FORMAT_VERSION}",
+            f"version {version}: it was created by another release",
         )
     if length > min(MANIFEST_MAX_BYTES, file_bytes - TRAILER_BYTES):
         raise BackupError(path, "a manifest within the file", f"one of {length} bytes")
@@ -102,7 +109,12 @@ class BackupReader:
         self.name = name
         self._source = source
         self._start = source.read(CHUNK_BYTES)
-        self.size = declared_bytes(self._start)
+        self._manifest: Manifest | None = None
+        self.has_records = self._start.startswith(START_MAGIC)
+        """Whether the backup has format 2. A stream's version number arrives only at its end."""
+
+        declared = decode_start(self._start) if self.has_records else declared_bytes(self._start)
+        self.size = declared
         """The approximate size of the data, if it is known. It is not verified."""
         if source.seekable():  # a truncated file is refused at once
             position = source.tell()
@@ -110,16 +122,28 @@ class BackupReader:
             source.seek(-min(self.size, TRAILER_BYTES), os.SEEK_END)
             read_trailer(source.read(TRAILER_BYTES), path=name, file_bytes=self.size)
             source.seek(position)
+        self.store_bytes = (declared if self.has_records else self.size) or 0
+        """The approximate size of the restored store, or 0 if it is unknown."""
 
-    def read(self, write: Callable[[bytes], object]) -> Manifest:
-        """Pass the LMDB data to `write`, and return the manifest. After an error, the caller must discard the data."""
-        held, actual, data_bytes = self._start, 0, 0
+    @property
+    def manifest(self) -> Manifest:
+        """The manifest, which is available after all chunks have been read."""
+        assert self._manifest is not None
+        return self._manifest
+
+    def chunks(self) -> Iterator[bytes]:
+        """Yield the data. The checksum is verified at its end, so after an error the caller must discard all of it."""
+        held = self._start
+        actual = data_bytes = 0
         while chunk := self._source.read(CHUNK_BYTES):
             if len(chunk) < MANIFEST_MAX_BYTES + TRAILER_BYTES:  # the manifest may have begun before this chunk
                 held += chunk
                 continue
-            write(held)
-            held, actual, data_bytes = chunk, google_crc32c.extend(actual, held), data_bytes + len(held)
+            yield held
+            actual = google_crc32c.extend(actual, held)
+            data_bytes += len(held)
+            held = chunk
+
         length, expected = read_trailer(held[-TRAILER_BYTES:], path=self.name, file_bytes=len(held))
         actual = google_crc32c.extend(actual, held[: -CHECKSUM.size - len(MAGIC)])
         if actual != expected:
@@ -128,5 +152,5 @@ class BackupReader:
         manifest = decode(held[end:-TRAILER_BYTES], path=self.name)
         if manifest.data_bytes != data_bytes + end:
             raise BackupError(self.name, f"{manifest.data_bytes} bytes of data", str(data_bytes + end))
-        write(held[:end])
-        return manifest
+        self._manifest = manifest
+        yield held[:end]

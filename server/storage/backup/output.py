@@ -18,6 +18,7 @@ import google_crc32c
 from server.errors import DataError
 from server.runtime.background import start_in_thread
 from server.storage.backup.file import CHUNK_BYTES, Manifest, encode_end
+from server.storage.backup.records import encode_record, encode_start
 from server.storage.location import DataPaths
 from server.storage.phases import Advance
 from store.files.directory import is_in_use
@@ -25,13 +26,12 @@ from store.files.room import SERVICE_SHARE, require_room, room_in
 from store.files.system import open_file, sync_data, sync_directory, sync_file
 from store.files.temporary import TemporaryDirectory
 from store.files.volume import Volume, read_volume
+from store.lmdb.layout import Record
+from store.lmdb.snapshots.building import UNSYNCED_MAX_BYTES
 
 DIRECTORY_PREFIX: Final = ".stan-backup-"
 
 WATCH_INTERVAL_S: Final = 0.05
-
-UNSYNCED_MAX_BYTES: Final = 16 * 1024 * 1024
-"""The most that is written to a file between fsyncs. More would fill the memory, and delay the server's fsyncs."""
 
 Target = Path | BinaryIO
 """A file's name, or a stream. A stream must be unbuffered, or else a stalled write would block the process's exit."""
@@ -107,7 +107,10 @@ def _write_all(stream: BinaryIO, data: bytes) -> None:
 
 
 class BackupWriter:
-    """Passes `size` bytes of data to `write`, which appends to `target`. Raises DataError or OSError."""
+    """Encodes records and passes them to `write`, which appends to `target`. Raises DataError or OSError.
+
+    `size` is the space that the records take in the store. It also serves as the estimate of the backup's size.
+    """
 
     def __init__(self, write: Write, target: Target, source: DataPaths, size: int, advance: Advance) -> None:
         require_backup_room(target, source, size)
@@ -117,11 +120,14 @@ class BackupWriter:
         self._advance = advance
         self._floor = free_bytes_floor(read_volume(source.store), size if _is_on_volume_of(target, source.store) else 0)
         self._remaining_bytes = size
-        self._buffer = bytearray()
+        self._buffer = bytearray(encode_start(size))
         self._checksum = 0
+        self.data_bytes = len(self._buffer)
 
-    def add(self, data: bytes) -> None:
+    def add(self, record: Record) -> None:
+        data = encode_record(record)
         self._buffer += data
+        self.data_bytes += len(data)
         if len(self._buffer) < CHUNK_BYTES:
             return
         self._check_growth()
@@ -133,14 +139,14 @@ class BackupWriter:
     def finish(self, manifest: Manifest) -> None:
         """Write the trailer, which makes the output a backup. This can block, so the store must have been closed."""
         rest = self._take()
-        assert not self._remaining_bytes
         self._write(rest + encode_end(manifest, self._checksum))
+        self._advance(self._remaining_bytes)
 
     def _take(self) -> bytes:
         chunk = bytes(self._buffer)
         self._buffer.clear()
         require_backup_room(self._target, self._source, self._remaining_bytes)
-        self._remaining_bytes -= len(chunk)
+        self._remaining_bytes = max(self._remaining_bytes - len(chunk), 0)
         self._checksum = google_crc32c.extend(self._checksum, chunk)
         self._advance(len(chunk))
         return chunk

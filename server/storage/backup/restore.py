@@ -4,21 +4,28 @@ import shutil
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
 from server.storage.backup.file import Manifest
-from server.storage.backup.source import VERIFYING, Source, data_file, extract, open_backup
+from server.storage.backup.source import (
+    VERIFYING,
+    Source,
+    check_backup,
+    extract_data_file,
+    extract_records,
+    open_backup,
+)
 from server.storage.new_directory import Clustered, NewDirectory, NewNode, create_journal
-from server.storage.phases import Advance, BeginPhase, no_phases
+from server.storage.phases import BeginPhase, no_phases
 from store.encryption.keyring import open_keyring
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import STORE_DIRECTORY
 from store.files.room import is_served, require_room
 from store.lmdb.environment import DATA_FILE, StoreIdentity
-from store.lmdb.reading.check import check_file
-from store.lmdb.snapshots.snapshot import prepare_copy
+from store.lmdb.reading.check import without_keys
+from store.lmdb.snapshots.snapshot import PreparedCopy, prepare_copy
 from store.machine.owners import mark_restored
 from store.machine.state import State
 
@@ -72,10 +79,10 @@ def restore(
     with open_backup(source) as reader, ExitStack() as undo:
         if dry_run:
             leftover = sum(file.stat().st_size for file in target.staging.rglob(DATA_FILE))
-            require((reader.size or 0) - leftover)
-            with data_file(source, reader, begin) as (file, manifest):
-                node = NewNode.of(manifest.cluster_id, manifest.node_id, target.directory, clustered)
-                state = check_file(file, advance=begin(VERIFYING, manifest.data_bytes)).state
+            require(reader.store_bytes - leftover)
+            state = check_backup(source, reader, without_keys, begin, is_strict=False).state
+            manifest = reader.manifest
+            node = NewNode.of(manifest.cluster_id, manifest.node_id, target.directory, clustered)
             return _result(target, node, manifest, state)
 
         def remove(path: Path) -> None:
@@ -88,14 +95,32 @@ def restore(
         target.clear()
         copy = target.staging / "copy"
         copy.mkdir(mode=0o700)
-        manifest = extract(reader, copy / DATA_FILE, require, begin)
+
+        keyring_of = cache(partial(open_keyring, given=operator_key))  # deriving a key is slow
+        if reader.has_records:
+            verified_key_ids = extract_records(reader, copy, keyring_of, require, begin)
+            advance = begin("Preparing the store", None)
+        else:
+            extract_data_file(reader, copy / DATA_FILE, require, begin)
+            verified_key_ids = None
+            advance = begin(VERIFYING, reader.manifest.data_bytes)
+
+        manifest = reader.manifest
         node = NewNode.of(manifest.cluster_id, manifest.node_id, target.directory, clustered)
         remove(target.staged_journal(node))
-        state = _populate(copy, target, node, operator_key, begin(VERIFYING, manifest.data_bytes))
+        prepared = prepare_copy(
+            copy,
+            StoreIdentity(node.cluster_id, node.member.node_id, node.member.incarnation),
+            is_synced=True,
+            keyring_of=keyring_of,
+            advance=advance,
+            verified_key_ids=verified_key_ids,
+        )
+        _populate(prepared, target, node)
         target.finish(node, remove)
         undo.pop_all()
         lock.unlock()
-    return _result(target, node, manifest, state)
+    return _result(target, node, manifest, prepared.state)
 
 
 def _remove_if_empty(directories: Sequence[Path]) -> None:
@@ -119,18 +144,8 @@ def _result(target: NewDirectory, node: NewNode, manifest: Manifest, state: Stat
     )
 
 
-def _populate(
-    copy: Path, target: NewDirectory, node: NewNode, operator_key: OperatorKey | None, advance: Advance
-) -> State:
-    """Verify the data file in `copy`, and durably create the store and the journal in their staging directories."""
-    member = node.member
-    prepared = prepare_copy(
-        copy,
-        StoreIdentity(node.cluster_id, member.node_id, member.incarnation),
-        is_synced=True,
-        keyring_of=lambda wrapped: open_keyring(wrapped, operator_key),
-        advance=advance,
-    )
+def _populate(prepared: PreparedCopy, target: NewDirectory, node: NewNode) -> None:
+    """Durably create the store and the journal in their staging directories."""
     try:
         mark_restored(prepared.state)
         prepared.begin_cluster(node.configuration())
@@ -139,4 +154,3 @@ def _populate(
     except BaseException:
         prepared.discard()
         raise
-    return prepared.state

@@ -29,7 +29,7 @@ from raft.membership import Member, decode_configuration
 from raft.state_machine import CommittedEntry
 from server.errors import DataError
 from server.storage.backup import incomplete
-from server.storage.backup.create import TEMPORARY_ADVICE, current_timestamp, temporary_parent, write_backup
+from server.storage.backup.create import current_timestamp, write_backup
 from server.storage.backup.output import DIRECTORY_PREFIX, Target
 from server.storage.backup.verify import VerifiedContents
 from server.storage.location import DataPaths, find_data_paths
@@ -44,7 +44,7 @@ from store.entries import block
 from store.errors import CorruptionError, DirectoryInUseError
 from store.files.directory import LOCK_FILE, STORE_DIRECTORY, DataDirectory, hold_shared_lock
 from store.files.room import require_room
-from store.files.temporary import TemporaryDirectory
+from store.files.temporary import TemporaryDirectory, default_parent
 from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
 from store.lmdb.repair.salvage import read_chunks
@@ -70,10 +70,16 @@ class SurvivorReport(VerifiedContents):
     """A description of each piece of unreadable data that the backup lacks."""
 
 
+def _temporary_parent(target: Target) -> Path:
+    """Return the directory for the temporary copy of the store."""
+    return target.parent if isinstance(target, Path) else default_parent()
+
+
 def check_survivor_room(paths: DataPaths, file: Target) -> None:
     """Raise NoRoomError unless the temporary copy fits. The size of the backup is known only after the repair."""
     size = (paths.store / DATA_FILE).stat().st_size
-    require_room(temporary_parent(file), size, "a temporary copy of the store", TEMPORARY_ADVICE, is_serving=False)
+    advice = "write the backup to a larger volume, or for `-`, set TMPDIR to one"
+    require_room(_temporary_parent(file), size, "a temporary copy of the store", advice, is_serving=False)
 
 
 def back_up_survivor(
@@ -92,9 +98,9 @@ def back_up_survivor(
     """
     created = current_timestamp()
     paths = find_data_paths(directory, log_path)
-    TemporaryDirectory(DIRECTORY_PREFIX, temporary_parent(file)).remove()  # frees what a killed backup has left
+    TemporaryDirectory(DIRECTORY_PREFIX, _temporary_parent(file)).remove()  # frees what a killed backup has left
     check_survivor_room(paths, file)
-    with recovered_copy(paths, temporary_parent(file), operator_key, begin) as copy:
+    with recovered_copy(paths, _temporary_parent(file), operator_key, begin) as copy:
         backup = write_backup(copy.directory / STORE_DIRECTORY, paths, file, created, location_of(directory), begin)
     return SurvivorReport(
         **asdict(backup),

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from raft.journal.identity import read_identity
@@ -10,9 +11,9 @@ from raft.journal.reader import read_journal
 from server.errors import BackupError, DataError
 from server.storage.backup.file import Manifest
 from server.storage.backup.incomplete import INCOMPLETE
-from server.storage.backup.source import VERIFYING, Source, data_file, open_backup
+from server.storage.backup.source import VERIFYING, Source, check_backup, open_backup
 from server.storage.location import find_data_paths
-from server.storage.phases import Advance, BeginPhase, no_phases
+from server.storage.phases import BeginPhase, no_phases
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import Keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
@@ -82,13 +83,10 @@ def verify(source: Source, operator_key: OperatorKey | None = None, begin: Begin
     return _verify_backup(source, operator_key, begin)
 
 
-def _check(file: Path, operator_key: OperatorKey | None, advance: Advance) -> CheckedFile:
-    return check_file(file, lambda wrapped: stored_keyring(wrapped, operator_key), is_strict=True, advance=advance)
-
-
 def _verify_backup(source: Source, operator_key: OperatorKey | None, begin: BeginPhase) -> VerifiedContents:
-    with open_backup(source) as reader, data_file(source, reader, begin) as (file, manifest):
-        checked = _check(file, operator_key, begin(VERIFYING, manifest.data_bytes))
+    with open_backup(source) as reader:
+        checked = check_backup(source, reader, partial(stored_keyring, given=operator_key), begin, is_strict=True)
+    manifest = reader.manifest
     for name, expected, actual in (
         ("cluster ID", manifest.cluster_id, checked.identity.cluster_id),
         ("index", manifest.index, checked.index),
@@ -106,7 +104,8 @@ def _verify_directory(path: Path, operator_key: OperatorKey | None, begin: Begin
     except DirectoryInUseError as error:
         raise DataError(f"{error}: stop the server, or make a backup and verify that") from error
     try:
-        checked = _check(paths.store / DATA_FILE, operator_key, begin(VERIFYING, None))
+        keyring_of = partial(stored_keyring, given=operator_key)
+        checked = check_file(paths.store / DATA_FILE, keyring_of, is_strict=True, advance=begin(VERIFYING, None))
         keyring = stored_keyring(read_key_file(paths.journal), operator_key)
         last_index = _verify_journal(paths.journal, checked, keyring)
     finally:

@@ -7,21 +7,24 @@ without LMDB.
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
 from store.encryption.keyring import Keyring
 from store.errors import CorruptionError
-from store.lmdb import layout, placement, stored
+from store.lmdb import layout, placement, records, stored
 from store.lmdb.environment import (
     Environment,
     StoreIdentity,
+    check_format,
     environment_of,
     open_handle,
     translate_errors,
     verify_block,
 )
-from store.lmdb.reading.load import load
+from store.lmdb.layout import Record
+from store.lmdb.reading.load import ReceivedRecords, Tables, load, load_records, single_content
 from store.lmdb.reading.structure import check_structure
 from store.machine.state import Channel, State
 
@@ -70,6 +73,30 @@ def check_file(
     return CheckedFile(environment.identity, state, index, term)
 
 
+def check_stream(
+    stream: Iterator[Record], place: str, keyring_of: Callable[[bytes | None], Keyring | None]
+) -> tuple[CheckedFile, set[bytes]]:
+    """Verify all records of a store in one pass, as `check_file` does. They must be ordered by database and key.
+
+    Returns the contents, and the IDs of the data keys that the blocks use.
+    """
+    tables: Tables = {name: [] for name in layout.DATABASES}
+    for name, key, value in stream:
+        tables[name].append((key, value))
+        if name == layout.MESSAGES:
+            break
+    blocks = chain(tables[layout.MESSAGES], ((key, value) for _, key, value in stream))
+
+    source = ReceivedRecords(tables, place)
+    with translate_errors(place):
+        check_format(single_content(source, layout.FORMAT_KEY), place)
+        identity = StoreIdentity(*records.decode_identity(single_content(source, layout.IDENTITY_KEY)))
+        checked = CheckedFile(identity, *load_records(source))
+        has_keys = any(source.items(layout.META, layout.KEYS_KEY))
+        keyring = keyring_of(single_content(source, layout.KEYS_KEY) if has_keys else None)
+        return checked, check_block_items(blocks, checked.state, place, keyring)
+
+
 def check_records(path: Path) -> None:
     """Verify the data file at `path` as `check_file` does, except for its blocks of messages."""
     check_structure(path)
@@ -84,10 +111,12 @@ def check_records(path: Path) -> None:
 def check_blocks(environment: Environment, state: State, advance: Callable[[int], None] = lambda _: None) -> set[bytes]:
     """Run `check_block_items` on all blocks. No transaction may be open. `advance` receives the size of each block."""
     with closing(_read_blocks(environment, advance)) as items:
-        return check_block_items(environment, state, items)
+        return check_block_items(items, state, environment.data_path, environment.keyring)
 
 
-def check_block_items(environment: Environment, state: State, items: Iterable[tuple[bytes, bytes]]) -> set[bytes]:
+def check_block_items(
+    items: Iterable[tuple[bytes, bytes]], state: State, place: str, keyring: Keyring | None
+) -> set[bytes]:
     """Verify each block's checksum, and that each channel's blocks cover its sequences exactly once.
 
     Returns the IDs of the data keys that the blocks use.
@@ -97,18 +126,18 @@ def check_block_items(environment: Environment, state: State, items: Iterable[tu
     def verified_spans() -> Iterator[placement.Span]:
         end = placement.START
         for key, data in items:
-            verify_block(key, data, environment.data_path, environment.keyring)
+            verify_block(key, data, place, keyring)
             key_ids.add(stored.data_key_id(data))
             span = placement.span(key, data)
-            placement.check_order(end, span.start, environment.data_path)
+            placement.check_order(end, span.start, place)
             yield span
             end = span.end
             channel = state.channels_by_id.get(end[0])
             if channel is not None and span.start[1] <= channel.last_seq + 1 < end[1]:
-                raise _wrong_end(environment, channel, end[1] - 1)
+                raise _wrong_end(place, channel, end[1] - 1)
 
     for channel, seqs in placement.gaps(verified_spans(), state.channels_by_id):
-        raise _wrong_end(environment, channel, seqs.start - 1)
+        raise _wrong_end(place, channel, seqs.start - 1)
     return key_ids
 
 
@@ -131,6 +160,6 @@ def _read_blocks(
         handle.set_mapsize(handle.info()["map_size"])
 
 
-def _wrong_end(environment: Environment, channel: Channel, actual: int) -> CorruptionError:
-    where = f"{environment.data_path}, channel {channel.name}"
+def _wrong_end(place: str, channel: Channel, actual: int) -> CorruptionError:
+    where = f"{place}, channel {channel.name}"
     return CorruptionError(where, f"blocks up to {channel.last_seq}", f"blocks without a gap up to {actual}")

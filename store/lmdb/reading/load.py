@@ -69,11 +69,10 @@ class StoredRecords:
 
 
 class ReceivedRecords:
-    """The records that the leader has sent."""
+    """The records that the leader has sent, or that were read from a backup."""
 
-    place = "the leader's snapshot"
-
-    def __init__(self, tables: Tables) -> None:
+    def __init__(self, tables: Tables, place: str = "the leader's snapshot") -> None:
+        self.place = place
         self._tables = tables
 
     def items(self, name: bytes, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -101,9 +100,9 @@ def load_records(source: Records, on_damage: OnDamage = refuse) -> tuple[State, 
     """
     path = source.place
     with translate_errors(path):
-        index, term = records.decode_applied(_single(source, layout.APPLIED_KEY))
-        state = records.decode_cluster(_single(source, layout.CLUSTER_KEY))
-        state.is_incomplete = records.is_incomplete(_single(source, layout.FORMAT_KEY))
+        index, term = records.decode_applied(single_content(source, layout.APPLIED_KEY))
+        state = records.decode_cluster(single_content(source, layout.CLUSTER_KEY))
+        state.is_incomplete = records.is_incomplete(single_content(source, layout.FORMAT_KEY))
         _check_meta_keys(source, on_damage)
         _load_channels(source, state, on_damage)
         for channel_id, content in _contents(source, layout.META, on_damage, layout.EXTENSION_KEY):
@@ -159,7 +158,8 @@ def _report_damage(on_damage: OnDamage) -> Iterator[None]:
         on_damage(error)
 
 
-def _single(source: Records, key: bytes) -> bytes:
+def single_content(source: Records, key: bytes) -> bytes:
+    """Return the content of the meta record `key`. Raises CorruptionError if it is missing or damaged."""
     for _, record in source.items(layout.META, key):
         return records.unseal(key, record, source.place)
     raise CorruptionError(source.place, f"a record {key.decode()}", "none")

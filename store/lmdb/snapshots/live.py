@@ -32,8 +32,8 @@ from store.lmdb.environment import (
     open_handle,
     translate_errors,
 )
+from store.lmdb.pages import has_known_layout
 from store.lmdb.snapshots.sequential_copy import SequentialCopy
-from store.lmdb.snapshots.snapshot import copy_environment
 
 COPY_TRIES: Final = 5
 """Maximum number of attempts to read the store while its files are being replaced, which is rare."""
@@ -67,15 +67,17 @@ def used_bytes(directory: Path) -> int:
 def sequential_copy(directory: Path) -> Iterator[SequentialCopy]:
     """Yield a copy of the newest commit in `directory`, whose pages the server cannot reuse during the `with` block.
 
-    The file must have a known layout. What was written is valid only if the block ends without an error. Raises
-    UnprotectedReadError, another StoreError, or OSError.
+    What was written is valid only if the block ends without an error. Raises UnprotectedReadError, another StoreError,
+    or OSError.
     """
 
     @contextmanager
     def begin(environment: Environment) -> Iterator[tuple[SequentialCopy, Environment, tuple[int | None, ...]]]:
         environment = _with_databases(environment)
         with closing(RandomReads(directory / DATA_FILE)) as file, environment.view() as transaction:
-            yield SequentialCopy(replace(environment, file=file), transaction), environment, _files(directory)
+            if has_known_layout(directory / DATA_FILE):
+                environment = replace(environment, file=file)
+            yield SequentialCopy(environment, transaction), environment, _files(directory)
 
     with _reading(directory, begin) as (copy, environment, files):
         try:
@@ -102,18 +104,6 @@ def _with_databases(environment: Environment) -> Environment:
     return replace(
         environment, databases={name: environment.handle.open_db(name, create=False) for name in layout.DATABASES}
     )
-
-
-def copy_live(directory: Path, target: Path) -> tuple[int, int]:
-    """Copy the store in `directory` consistently into `target`, and return the index and term of its last entry.
-
-    Raises CorruptionError, FormatVersionError or StoreError, in which case no copy is left.
-    """
-    try:
-        return _read(directory, lambda environment: copy_environment(environment, target))
-    except StoreError:
-        (target / DATA_FILE).unlink(missing_ok=True)
-        raise
 
 
 def _read(directory: Path, action: Callable[[Environment], Result]) -> Result:

@@ -294,6 +294,7 @@ def prepare_copy(
     own: BlockAt | None = None,
     is_random: bool = False,
     advance: Callable[[int], None] = lambda _: None,
+    verified_key_ids: set[bytes] | None = None,
 ) -> PreparedCopy:
     """Verify and load the store copy in `directory`, and write `identity` into it, durably if `is_synced`.
 
@@ -303,6 +304,9 @@ def prepare_copy(
     blocks, damaged messages are no reason to reject the copy. With `is_random`, the verified copy is reopened for
     random access. `advance` receives the size of each block that is verified.
 
+    A caller that has itself built the copy from verified records passes the IDs of their data keys as
+    `verified_key_ids`. The pages and blocks are then not read again.
+
     Raises:
         EncryptionKeyError: the copy is encrypted, and the keyring does not decrypt it.
         CorruptionError, FormatVersionError: the copy is damaged or has a newer format.
@@ -311,12 +315,17 @@ def prepare_copy(
     """
     path = directory / DATA_FILE
     try:
-        check_structure(path)
+        if verified_key_ids is None:
+            check_structure(path)
         with translate_errors(str(path)):
             environment = _open_copy(directory, identity, is_synced=is_synced, keyring_of=keyring_of)
             try:
                 state, index, term = load(environment)
-                used = _check_or_mend(environment, state, own, advance)
+                if state.is_incomplete:
+                    raise StoreError(f"{path} is the copy of an incomplete store")  # noqa: TRY301
+                used = verified_key_ids
+                if used is None:
+                    used = _check_or_mend(environment, state, own, advance)
                 is_converted, keyring = _convert(environment, used)
             except BaseException:
                 environment.close()
@@ -341,8 +350,6 @@ def _check_or_mend(
     environment: Environment, state: State, own: BlockAt | None, advance: Callable[[int], None]
 ) -> set[bytes]:
     """Verify the blocks, and return the IDs of the data keys that they use."""
-    if state.is_incomplete:
-        raise StoreError(f"{environment.data_path} is the copy of an incomplete store")
     try:
         return check_blocks(environment, state, advance)
     except CorruptionError:

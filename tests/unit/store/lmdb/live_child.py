@@ -8,7 +8,15 @@ import time
 from pathlib import Path
 
 from store.lmdb.environment import open_handle
-from store.lmdb.snapshots.live import copy_live, read_applied
+from store.lmdb.snapshots.building import build_store
+from store.lmdb.snapshots.live import read_applied, sequential_copy
+
+
+def copy_live(directory: Path, target: Path) -> tuple[int, int]:
+    """Copy a store as a backup and a restore do, and return the index and term of its last entry."""
+    with sequential_copy(directory) as copy, build_store(target, lambda _: None) as write:
+        copy.write_to(write)
+    return copy.content.index, copy.content.term
 
 
 def main(directory: Path, what: str, target: str = "") -> None:

@@ -3,9 +3,11 @@
 from pathlib import Path
 
 from raft.membership import Configuration, Member
-from server.storage.backup.file import Manifest
+from server.storage.backup.file import FORMAT_VERSION, Manifest
+from server.storage.backup.records import encode_record, encode_start
 from store.entries.operations import SetExtensionState
 from store.lmdb.environment import DATA_FILE, StoreIdentity, open_environment
+from store.lmdb.snapshots.live import sequential_copy
 from store.lmdb.snapshots.snapshot import copy_environment
 from store.lmdb.writing.batch import collect
 from store.lmdb.writing.transaction import write
@@ -29,7 +31,7 @@ def machine() -> Machine:
     return made
 
 
-def make_backup(directory: Path, *, index: int = INDEX) -> Path:
+def make_backup(directory: Path, *, index: int = INDEX, version: int = FORMAT_VERSION) -> Path:
     """Back up the state of `machine`, as a member of a three-node cluster would have it after entry `index`."""
     store, copy = directory / "source", directory / "copied"
     store.mkdir()
@@ -39,6 +41,10 @@ def make_backup(directory: Path, *, index: int = INDEX) -> Path:
     copy_environment(environment, copy)
     environment.close()
     file = copy / DATA_FILE
+    if version == FORMAT_VERSION:
+        with sequential_copy(store) as records, file.open("wb") as output:
+            output.write(encode_start(records.size))
+            records.write_to(lambda record: output.write(encode_record(record)))
     seal(
         file,
         Manifest(
@@ -49,5 +55,6 @@ def make_backup(directory: Path, *, index: int = INDEX) -> Path:
             created="2026-01-02T03:04:05Z",
             data_bytes=file.stat().st_size,
         ),
+        version,
     )
     return file.rename(directory / "backup")

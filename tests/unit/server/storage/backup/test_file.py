@@ -14,10 +14,10 @@ from tests.support.backup_files import read_backup
 from tests.unit.server.storage.backup.backups import INDEX, SOURCE, TERM, make_backup
 
 
-@pytest.fixture(scope="module")
-def backup(tmp_path_factory):
-    """An intact backup file."""
-    return make_backup(tmp_path_factory.mktemp("backup"))
+@pytest.fixture(scope="module", params=[1, 2])
+def backup(request, tmp_path_factory):
+    """An intact backup file of each format."""
+    return make_backup(tmp_path_factory.mktemp("backup"), version=request.param)
 
 
 def test_verify_reports_the_contents_and_leaves_the_file_unchanged(backup):
@@ -66,11 +66,11 @@ def test_corruption_of_any_manifest_or_trailer_byte_is_detected(backup, tmp_path
 def test_backup_of_a_newer_release_is_reported_as_such(backup, tmp_path):
     content = backup.read_bytes()
     at = len(content) - TRAILER_BYTES
-    length, version = SIZES.unpack_from(content, at)
+    length, _ = SIZES.unpack_from(content, at)
     newer = tmp_path / "newer"
-    newer.write_bytes(content[:at] + SIZES.pack(length, version + 1) + content[at + SIZES.size :])
+    newer.write_bytes(content[:at] + SIZES.pack(length, 3) + content[at + SIZES.size :])
     with pytest.raises(
-        BackupError, match="expected format version 1, found version 2: it was created by another release"
+        BackupError, match="expected format version 1 or 2, found version 3: it was created by another release"
     ):
         verify(newer)
 

@@ -24,10 +24,10 @@ from tests.support.store_digest import digest_state
 from tests.unit.server.storage.backup.backups import GENESIS, INDEX, SOURCE, TERM, machine, make_backup
 
 
-@pytest.fixture(scope="module")
-def backup(tmp_path_factory):
+@pytest.fixture(scope="module", params=[1, 2])
+def backup(request, tmp_path_factory):
     """Create a backup of one member of a three-node cluster."""
-    return make_backup(tmp_path_factory.mktemp("backup"))
+    return make_backup(tmp_path_factory.mktemp("backup"), version=request.param)
 
 
 def opened(directory, cluster=None):

@@ -145,7 +145,8 @@ def test_corrupt_data_is_reported_as_lost_and_the_rest_is_kept(folder, tmp_path)
     assert "messages 41 to 50 of channel foo are lost" in str(made.losses)
     assert "messages 1 to 30 of channel foo are lost" in str(made.losses)  # they are one block
     assert f"dropped entries {INDEX + 2} to {INDEX + 3} of the journal" in str(made.losses)
-    assert check_file(tmp_path / "new").state.channels["foo"].last_seq == 60
+    restore(tmp_path / "new", tmp_path / "salvaged")
+    assert check_file(tmp_path / "salvaged/store/data.mdb").state.channels["foo"].last_seq == 60
 
 
 def test_messages_of_a_later_leader_are_not_saved_across_a_lost_entry(folder, tmp_path):

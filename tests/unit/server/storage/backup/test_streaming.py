@@ -72,6 +72,44 @@ def test_backup_is_piped_into_a_restore_without_temporary_files(data, tmp_path, 
     assert verify(tmp_path / "restored").messages == made.result().messages == 60
 
 
+@pytest.mark.spec("O1021")
+def test_stream_is_verified_without_temporary_files(data, tmp_path, monkeypatch):
+    monkeypatch.setattr("server.storage.backup.source.TemporaryDirectory", None)
+    content = (tmp_path / "backup").read_bytes()
+    assert verify(Pipe(content)).messages == 60
+    assert restore(Pipe(content), data.with_name("new"), dry_run=True).index == backups.INDEX
+
+
+@pytest.mark.spec("O1021")
+def test_stream_of_format_1_is_verified_and_restored(tmp_path):
+    content = backups.make_backup(tmp_path, version=1).read_bytes()
+    restore(Pipe(content), tmp_path / "data", dry_run=True)
+    restore(Pipe(content), tmp_path / "data")
+    assert verify(Pipe(content)).messages == verify(tmp_path / "data").messages == 30
+
+
+@pytest.mark.spec("O664")
+def test_damage_long_before_the_trailer_is_reported_as_that_of_the_backup(data, tmp_path):
+    """The bytes cover the start, the sizes, keys and values of the first records, and a block."""
+    intact = (tmp_path / "backup").read_bytes()
+    for at in (*range(40), *range(40, 600, 13), MIB):
+        content = bytearray(intact)
+        content[at] ^= 0x80
+        with pytest.raises(BackupError, match="expected checksum"):
+            restore(Pipe(content), data.with_name("new"))
+        assert not data.with_name("new").exists()
+
+
+@pytest.mark.spec("O666")
+def test_restore_stops_when_the_volume_fills(data, tmp_path, monkeypatch):
+    def begin(_description, _total):
+        return lambda _: set_free(monkeypatch, 0)
+
+    with pytest.raises(NoRoomError):
+        restore(tmp_path / "backup", data.with_name("new"), begin=begin)
+    assert not data.with_name("new").exists()
+
+
 @pytest.mark.spec("O664")
 def test_output_of_a_failed_backup_does_not_restore(data, tmp_path):
     file, stream = data / "store" / "data.mdb", Pipe()
@@ -87,15 +125,16 @@ def test_output_of_a_failed_backup_does_not_restore(data, tmp_path):
 @pytest.mark.spec("O664")
 @pytest.mark.parametrize("size", [0, *(2 * CHUNK_BYTES + extra for extra in (-400, -175, -100, 0, 70_000))])
 def test_stream_is_accepted_only_whole_wherever_its_chunks_end(tmp_path, size):
-    file, content, parts = tmp_path / "backup", os.urandom(size), []
+    file, content = tmp_path / "backup", os.urandom(size)
     manifest = Manifest(cluster_id="c", node_id="n", index=1, term=1, created="", data_bytes=size)
     file.write_bytes(content)
     seal(file, manifest)
-    assert BackupReader(Pipe(file.read_bytes()), "pipe").read(parts.append) == manifest
-    assert b"".join(parts) == content
+    reader = BackupReader(Pipe(file.read_bytes()), "pipe")
+    assert b"".join(reader.chunks()) == content
+    assert reader.manifest == manifest
     for end in (0, size // 2, size, -20, -1):
         with pytest.raises(BackupError):
-            BackupReader(Pipe(file.read_bytes()[:end]), "pipe").read(len)
+            list(BackupReader(Pipe(file.read_bytes()[:end]), "pipe").chunks())
 
 
 @pytest.mark.spec("O665")
@@ -181,7 +220,7 @@ def test_only_a_backup_to_a_file_starts_again_after_a_takeover(data, tmp_path):
     assert make_backup(data, tmp_path / "new", wait_s=0, begin=begin) == verify(tmp_path / "new")
 
 
-def test_store_of_the_newer_engine_is_backed_up_through_a_temporary_copy(data, monkeypatch):
+def test_store_of_the_newer_engine_is_backed_up(data, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(environment, "ENGINE", 1)
         compact(data / "store", is_synced=False, check_room=lambda _size: None)

@@ -13,6 +13,7 @@ from store.lmdb.writing.batch import collect
 from store.lmdb.writing.transaction import write
 from tests.support.store_digest import digest_state
 from tests.unit.store.builders import SETUP, Machine, messages
+from tests.unit.store.lmdb.live_child import copy_live
 from tests.unit.store.lmdb.live_readers import answer, child
 
 OWNER = StoreIdentity("test-cluster", "a", "i")
@@ -99,22 +100,22 @@ def test_backup_is_retried_if_a_snapshot_replaced_the_store_meanwhile(directorie
         environment.close()
     copies = []
 
-    def copy_and_replace(environment, path):
-        copies.append(real(environment, path))
+    def copy_and_replace(environment, transaction):
+        copies.append(real(environment, transaction))
         if len(copies) <= times:
             data = (other / "data.mdb").read_bytes()
             (directory / "new").write_bytes(data)
             (directory / "new").rename(directory / "data.mdb")
         return copies[-1]
 
-    real = live.copy_environment
-    monkeypatch.setattr(live, "copy_environment", copy_and_replace)
+    real = live.SequentialCopy
+    monkeypatch.setattr(live, "SequentialCopy", copy_and_replace)
     if times == 1:
-        assert live.copy_live(directory, target) == (8, 1)
-        assert copies == [(7, 1), (8, 1)]
+        assert copy_live(directory, target) == (8, 1)
+        assert [copy.content.index for copy in copies] == [7, 8]
     else:
         with pytest.raises(StoreError, match="replaced"):
-            live.copy_live(directory, target)
+            copy_live(directory, target)
         assert list(target.iterdir()) == []
 
 

@@ -12,10 +12,13 @@ from store.lmdb.environment import DATA_FILE, LOCK_FILE, StoreIdentity, open_env
 from store.lmdb.pages import declared_bytes
 from store.lmdb.reading import check
 from store.lmdb.reading.check import check_file
+from store.lmdb.reading.structure import check_structure
+from store.lmdb.snapshots.building import build_store
 from store.lmdb.snapshots.live import UnprotectedReadError, sequential_copy
 from store.lmdb.writing.batch import collect
 from store.lmdb.writing.transaction import write
 from tests.unit.store.builders import SETUP, Machine, messages
+from tests.unit.store.lmdb.live_child import copy_live
 from tests.unit.store.lmdb.live_readers import answer, child
 
 
@@ -35,28 +38,36 @@ def records_of(path):
 
 
 def copied(store):
-    with sequential_copy(store) as copy, store.with_name("copy").open("wb") as file:
-        copy.write_to(file.write)
-        assert file.tell() == copy.size
-    return store.with_name("copy")
+    target = store.with_name("copy")
+    shutil.rmtree(target, ignore_errors=True)
+    target.mkdir()
+    copy_live(store, target)
+    return target / DATA_FILE
 
 
-@pytest.mark.parametrize("sizes", [[], [1], [100, 70_000] * 150, [3_000_000, 5000]], ids=len)
-def test_copy_has_all_records_and_is_as_small_as_that_of_lmdb(tmp_path, sizes):
+@pytest.mark.parametrize("sizes", [[], [1], [100, 70_000] * 150, [3_000_000] * 7], ids=len)
+def test_copy_has_all_records_and_about_the_announced_size(tmp_path, sizes):
     store = create(tmp_path / "store", sizes)
     file = copied(store)
     check_file(file, is_strict=True)
     assert records_of(file) == records_of(store)
     with open_handle(store, is_read_only=True) as handle:
-        handle.copy(str(tmp_path), compact=True)
-    assert declared_bytes(file.read_bytes()) == file.stat().st_size == (tmp_path / DATA_FILE).stat().st_size
+        page_bytes = handle.stat()["psize"]
+    with sequential_copy(store) as copy:  # the last commits leave a few free pages
+        assert declared_bytes(file.read_bytes()) == file.stat().st_size <= copy.size + 32 * page_bytes
 
 
 @pytest.mark.spec("O664")
 def test_damage_fails_the_copy_or_does_not_reach_it(tmp_path):
-    """Bits are flipped at both ends of the pages, where their headers and items are."""
+    """Bits are flipped at both ends of the pages, where their headers and items are.
+
+    LMDB reads the list of databases and the identity before the copy begins, and can crash at damage there. Those two
+    pages are protected only by the check that precedes the backup of a stopped server.
+    """
     store = create(tmp_path / "store", [1500, 66_000] * 5)
-    copied(store).replace(store / DATA_FILE)
+    with open_handle(store, is_read_only=True) as handle:
+        handle.copy(str(tmp_path), compact=True)
+    (tmp_path / DATA_FILE).replace(store / DATA_FILE)
     intact, expected, chance, failures = (store / DATA_FILE).read_bytes(), records_of(store), Random(1), 0
     with open_handle(store, is_read_only=True) as handle:
         size = handle.stat()["psize"]
@@ -65,9 +76,12 @@ def test_damage_fails_the_copy_or_does_not_reach_it(tmp_path):
     ]
     for _ in range(300):
         data = bytearray(intact)
-        data[chance.choice(starts) + chance.randrange(-70, 30) % size] ^= 1 << chance.randrange(8)
+        start = chance.choice(starts)
+        data[start + chance.randrange(-70, 30) % size] ^= 1 << chance.randrange(8)
         (store / DATA_FILE).write_bytes(data)
         try:
+            if any(key in intact[start : start + size] for key in (layout.GROUP_PROGRESS, layout.IDENTITY_KEY)):
+                check_structure(store / DATA_FILE)
             file = copied(store)
         except StoreError:
             failures += 1
@@ -85,13 +99,13 @@ def replace_file(path):
 def test_copy_continues_after_a_compaction_has_replaced_the_files(tmp_path):
     store = create(tmp_path / "store", [5000])
     expected = records_of(store)
-    with sequential_copy(store) as copy, (tmp_path / "copy").open("wb") as file:
+    with sequential_copy(store) as copy, build_store(tmp_path, lambda _: None) as add:
         answer(child(store, "clear"))
         (store / LOCK_FILE).unlink()
         replace_file(store / DATA_FILE)
         answer(child(store, "clear"))
-        copy.write_to(file.write)
-    assert records_of(tmp_path / "copy") == expected
+        copy.write_to(add)
+    assert records_of(tmp_path) == expected
 
 
 @pytest.mark.spec("O664")
