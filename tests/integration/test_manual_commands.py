@@ -4,6 +4,7 @@ A `text` block is the output of the block before it. Every other block must be r
 """
 
 import re
+import shutil
 import sys
 from collections.abc import Iterator
 from contextlib import closing
@@ -28,6 +29,7 @@ NOT_RUN = {
     "README.md": ["tools/check"],  # it runs the tests
     "docs/operate/backup.md": ["docker compose exec", "docker compose down"],  # they need Docker
 }
+BORG_BLOCKS = ("borg init", "borg create", "borg extract")
 READY = "… Streaming Server is ready"
 IMPORTED = "cluster test-cluster: 1 channel…, 3 messages, 0 clients"
 
@@ -101,6 +103,12 @@ def test_backup(terminal: Terminal, tmp_path: Path) -> None:
     terminal.run('ssh() { shift; sh -c "$*"; }')
     terminal.run(*page.take("pipefail"))
     terminal.run("set +o pipefail; test -d downloaded/store")
+
+    terminal.run("stan-admin channels purge orders --keep 0 --server local:// --yes")
+    terminal.run(*page.take("--dir rescue"), READY)
+    terminal.run(*page.take("messages publish"))
+    terminal.start("stan-sub -all orders", '[#1] Received: sequence:2 subject:"orders" data:"tea" …')
+    terminal.run("kill $!; wait $!")
     terminal.stop()
 
     terminal.start(*page.take("--dir restored"), READY)
@@ -110,7 +118,31 @@ def test_backup(terminal: Terminal, tmp_path: Path) -> None:
     start_three_nodes(terminal)
     joined = [f'… node "node-{n}" has caught up and becomes a member' for n in (2, 3)]
     terminal.start("tail -qF -n +1 cluster/node-{1,2,3}.txt", READY, "… Recovered 1 channel(s)", *joined)
+    for part in BORG_BLOCKS:  # the next test runs them
+        page.take(part)
     assert page.blocks == []
+
+
+@pytest.mark.spec("O1020")
+@pytest.mark.skipif(not shutil.which("borg"), reason="needs borgbackup")
+def test_nightly_backup_with_borg(terminal: Terminal, tmp_path: Path) -> None:
+    (init,), (nightly,), (extract,) = map(Page("docs/operate/backup.md").take, BORG_BLOCKS)
+    (tmp_path / "borg-passphrase").write_text("secret")
+    terminal.start("nats-streaming-server -st FILE -dir data", READY)
+    terminal.run("stan-pub orders darjeeling")
+    terminal.stop()
+    terminal.run(f"export BORG_BASE_DIR=$PWD; {init}")
+    terminal.run(f"{nightly}; echo status $?", "status 0")
+    terminal.run("borg list >archives")
+
+    # A backup that fails neither adds an archive nor displaces the good one.
+    file = tmp_path / "data/store/data.mdb"
+    file.write_bytes(file.read_bytes().replace(b"darjeeling", b"DARJEELING"))
+    terminal.run(f"{nightly.replace('{utcnow}', 'next')}; echo status $?", "… is damaged: …", "status 2")
+    terminal.run("borg list | cmp - archives")
+
+    terminal.run(extract)
+    terminal.run("stan-admin verify last-night", "messages 1")
 
 
 def test_work_queue(terminal: Terminal, tmp_path: Path) -> None:
