@@ -28,6 +28,7 @@ KEEPING_DATA: Final = frozenset(
         "cluster add",
         "cluster remove",
         "cluster transfer",
+        "compact",
         "dead-letters replay",
         "encrypt",
         "messages copy",

@@ -1,4 +1,4 @@
-"""The commands that work directly on stored data: `stan-admin backup`, `verify`, `restore` and `encrypt`."""
+"""The commands that work directly on stored data: `stan-admin backup`, `verify`, `restore`, `encrypt` and `compact`."""
 
 import dataclasses
 import os
@@ -16,7 +16,7 @@ from rich.table import Table
 
 from raft.errors import RaftError
 from server.admin.arguments import addresses
-from server.admin.encryption_key import KeyOption, operator_key
+from server.admin.encryption_key import CipherOption, KeyOption, operator_key
 from server.admin.output import AsJson, DryRun, IgnoredYes, Yes, clean, fail, finish_dry_run, progress, show
 from server.admin.progress import shown_phases
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
@@ -225,9 +225,7 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
         ),
     ] = "",
     key: KeyOption = "",
-    cipher: Annotated[
-        str, typer.Option(metavar="NAME", help="AES or CHACHA. The default depends on the CPU architecture.")
-    ] = "",
+    cipher: CipherOption = "",
     store_dir: Annotated[
         Path | None, typer.Option(help="Directory of the embedded JetStream, if it is not `jetstream` in --dir.")
     ] = None,
@@ -259,6 +257,39 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
             planned = run(dry_run=True)
             form = "unencrypted" if planned.cipher is None else f"encrypted with {planned.cipher}"
             effect = f"All data in {planned.path} is rewritten, {form}"
+            finish_dry_run(effect, dataclasses.asdict(planned), as_json=as_json)
+        with progress() as report:
+            done = run(report)
+    _show(done, as_json=as_json)
+
+
+def compact(
+    directory: Annotated[Path, typer.Option("--dir", help="Data directory of a stopped server.")],
+    compress: Annotated[bool, typer.Option("--compress", help="Compress the stored messages.")] = False,
+    decompress: Annotated[
+        bool, typer.Option("--decompress", help="Decompress them, so that release 0.10.0 can open the store.")
+    ] = False,
+    key: KeyOption = "",
+    cipher: CipherOption = "",
+    yes: IgnoredYes = False,  # noqa: ARG001
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Rewrite a stopped server's store, with or without compression.
+
+    This removes free pages, and erases the remains of deleted channels from the store and the journal. Without
+    --compress or --decompress, each message keeps its form. Encrypted data needs its key, and stays encrypted.
+    """
+    from server.storage.backup.reencryption import compact_directory  # noqa: PLC0415  slow to import
+
+    if compress and decompress:
+        fail("pass either --compress or --decompress, not both")
+    with exit_on_error():
+        wanted = compress if compress or decompress else None
+        run = partial(compact_directory, directory, operator_key(key, cipher=cipher), compress=wanted)
+        if dry_run:
+            planned = run(dry_run=True)
+            effect = f"The store in {planned.path} is rewritten, and then takes about {planned.store_bytes:,} bytes"
             finish_dry_run(effect, dataclasses.asdict(planned), as_json=as_json)
         with progress() as report:
             done = run(report)

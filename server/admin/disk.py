@@ -98,6 +98,9 @@ def _node(node: Entry) -> Iterator[RenderableType]:
     yield Text()
     yield Text(clean(f"Node {name} ({node['url']})" if name else f"Server {node['url']}"), HEADING)
     yield from (Text(clean(note)) for note in node["notes"])
+    if saved := node.get("compression_saved_bytes"):  # release 0.10.0 does not report it
+        stored = sum(volume["parts"]["messages"] for volume in node["volumes"])
+        yield Text(f"Compression saves {_size(saved)}: {_size(stored + saved)} of messages take {_size(stored)}")
     for number, volume in enumerate(node["volumes"]):
         used, full_in_s = volume["used_bytes"], volume["full_in_s"]
         if number:

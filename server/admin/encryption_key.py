@@ -18,6 +18,10 @@ KeyOption = Annotated[
     ),
 ]
 
+CipherOption = Annotated[
+    str, typer.Option(metavar="NAME", help="AES or CHACHA. The default depends on the CPU architecture.")
+]
+
 
 def operator_key(key: str, *, encrypt: bool | None = None, cipher: str = "") -> OperatorKey | None:
     """Return the encryption key from `key` or the environment, or None if there is none. Raises OptionError."""

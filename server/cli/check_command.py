@@ -64,6 +64,6 @@ def _check_takeover(options: Options) -> None:
         from server.storage.migrate.ahead import check_room  # noqa: PLC0415  slow to import, and seldom needed
 
         try:
-            check_room(Path(options.dir))
+            check_room(Path(options.dir), is_compressing=options.file.compress)
         except OSError as error:
             print(f"{PROGRAM}: warning: the server would not start on this machine: {error}", file=sys.stderr)

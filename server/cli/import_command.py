@@ -103,6 +103,9 @@ def stan_file(  # noqa: PLR0913, PLR0917  options of a command
     clustered: IsClustered = False,
     node_id: NodeId = "",
     log_path: LogPath = "",
+    file_compress: Annotated[
+        bool, typer.Option("--file-compress", help="Compress the messages, as the server's -file_compress does.")
+    ] = False,
     ahead: Annotated[
         bool,
         typer.Option(
@@ -118,11 +121,14 @@ def stan_file(  # noqa: PLR0913, PLR0917  options of a command
 
     if ahead:
         if any((sources[1:], directory, dry_run, drop_damaged, source_log_path, clustered, node_id, log_path)):
-            _abort("--ahead takes one directory, and only --key-file, --not-encrypted, --file-crc-poly and --json")
+            _abort(
+                "--ahead takes one directory, and only --key-file, --not-encrypted, --file-crc-poly, --file-compress"
+                " and --json"
+            )
         with _exit_on_error(sources[0], is_clustered=False), _progress() as progress:
             reading = _read_options(drop_damaged, key_file, not_encrypted, None, file_crc_poly)
             key = EncryptionOptions(encrypt=True, key=KeyText(reading.key.decode())).operator_key()
-            count = import_ahead(sources[0], reading, key, progress)
+            count = import_ahead(sources[0], reading, key, progress, is_compressing=file_compress)
         text = f"{count:,} messages are copied: the server imports the rest when it starts on this directory"
         print_output(f"{json.dumps({'messages': count}) if as_json else text}\n")
         return
@@ -136,7 +142,7 @@ def stan_file(  # noqa: PLR0913, PLR0917  options of a command
             for source, path in zip(sources, log_paths, strict=True)
         ]
         original = opened(*nodes[0]) if len(nodes) == 1 else opened_latest(nodes)
-        _run_import(original, directory, node, as_json=as_json)
+        _run_import(original, directory, node, as_json=as_json, is_compressing=file_compress)
 
 
 @app.command("stan-sql")
@@ -202,11 +208,19 @@ def _read_options(
 
 
 def _run_import(
-    source: AbstractContextManager[OriginalData], directory: Path | None, node: Clustered | None, *, as_json: bool
+    source: AbstractContextManager[OriginalData],
+    directory: Path | None,
+    node: Clustered | None,
+    *,
+    as_json: bool,
+    is_compressing: bool = False,
 ) -> None:
     """Import the data into `directory`, or only examine it if `directory` is None, and print the report."""
     with _progress() as progress:
-        report = examine(source, progress) if directory is None else import_data(source, directory, node, progress)
+        if directory is None:
+            report = examine(source, progress, is_compressing=is_compressing)
+        else:
+            report = import_data(source, directory, node, progress, is_compressing=is_compressing)
     if as_json:
         show(report, as_json=True, render=str)
     else:

@@ -283,7 +283,9 @@ class Server:
 
             memory.resume_gc()
             assert self._reloader.options.cluster is not None
-            self._stages.rebuild = Rebuild(damage, self._reloader.options.cluster)
+            self._stages.rebuild = Rebuild(
+                damage, self._reloader.options.cluster, compresses=self._reloader.options.file.compress
+            )
             await self._stages.rebuild.run(nats, self.shutdown)
 
         if self.shutdown.is_requested:

@@ -74,6 +74,7 @@ class Healer:
             self.set_aside = ", ".join(map(str, find_set_aside(data.directory)))
 
         self._data = data
+        self._compresses = options.file.compress
         self._gauge = gauge
         self._store = data.store
         self._examined_state = data.store.state
@@ -287,11 +288,12 @@ class Healer:
         cluster = ClusterFacts(statistics.leader_id or "", statistics.members, up, facts)
         volume = self._gauge.reading.volumes[self._data.directory]
         room_bytes = None if raft.is_replacing_store else room_on(volume, CATCH_UP_SHARE)
+        compressed_bytes = self._store.copy_bytes() if self._compresses else None
         return Observation(
             is_damaged=True,
             has_repaired=has_repaired,
             successor=self._successor(),
-            obstacle=obstacle(raft.member.node_id, cluster, room_bytes),
+            obstacle=obstacle(raft.member.node_id, cluster, room_bytes, compressed_bytes),
         )
 
     def _enter(self, state: HealingState) -> None:

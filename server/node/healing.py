@@ -96,10 +96,11 @@ class ClusterFacts(NamedTuple):
     """False if the node can get all data from the leader's log, so that the leader's store plays no part."""
 
 
-def obstacle(own: str, cluster: ClusterFacts, room_bytes: int | None) -> str:
+def obstacle(own: str, cluster: ClusterFacts, room_bytes: int | None, compressed_bytes: int | None = None) -> str:
     """Return why node `own` must not give up its data for the leader's, or "" if it may.
 
     `room_bytes` is its disk space for the copy, or None if the copy has begun and is itself using the space.
+    `compressed_bytes` is the size of its damaged store if the node compresses, and otherwise None.
     """
     reachable_others = set(cluster.up).intersection(cluster.members) - {own}
     if 2 * len(reachable_others) <= len(cluster.members):
@@ -114,12 +115,20 @@ def obstacle(own: str, cluster: ClusterFacts, room_bytes: int | None) -> str:
         return ""
 
     leader_space = leader.snapshot_space
-    if room_bytes < leader_space.size_bytes:
+    leader_writes_copy = cluster.needs_snapshot and not leader.copies_messages
+    if leader_writes_copy:
+        needed_bytes = leader_space.size_bytes  # the leader's file arrives as it is
+    elif compressed_bytes is None:
+        needed_bytes = max(leader_space.size_bytes, leader_space.plain_bytes)
+    else:
+        # The leader may not compress. The node's own store then shows best what the messages will take.
+        needed_bytes = min(leader_space.size_bytes, compressed_bytes)
+
+    if room_bytes < needed_bytes:
         return (
             "it has no disk space for a copy of the store beside its damaged files: enlarge its volume, or replace"
             " it with an empty one"
         )
-    leader_writes_copy = cluster.needs_snapshot and not leader.copies_messages
     if leader_writes_copy and leader_space.room_bytes < leader_space.size_bytes:
         return f'the leader "{cluster.leader}" has no disk space for a snapshot'
     return ""

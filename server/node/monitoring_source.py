@@ -277,7 +277,8 @@ class NodeMonitoringSource:
             if usage.volume.total_bytes:
                 # The snapshots that are being sent or received are temporary, so their space counts as free.
                 room_bytes = max(usage.volume.free_bytes + usage.transit_bytes - usage.volume.reserve_bytes, 0)
-                self._snapshot_space = SnapshotSpace(data.store.copy_bytes(), room_bytes)
+                plain_bytes = sum(channel.total_bytes for channel in data.store.state.channels.values())
+                self._snapshot_space = SnapshotSpace(data.store.copy_bytes(), room_bytes, plain_bytes)
         return self._snapshot_space
 
     def descriptors(self) -> tuple[int, int]:

@@ -28,6 +28,9 @@ from server.node.shutdown import Shutdown
 from server.runtime.background import start_in_thread
 from server.storage.damaged_files import DamagedNodeError, set_aside
 from server.version import VERSION
+from store.files.directory import STORE_DIRECTORY
+from store.files.system import allocated_bytes
+from store.lmdb.environment import DATA_FILE
 
 logger = logging.getLogger(__name__)
 
@@ -37,9 +40,13 @@ ANSWER_CURRENT_NS: Final = 3 * 10**9
 
 
 def rebuild_obstacle(
-    own: str, others: Collection[Introduction], facts: Mapping[str, NodeFacts], room_bytes: int
+    own: str,
+    others: Collection[Introduction],
+    facts: Mapping[str, NodeFacts],
+    room_bytes: int,
+    compressed_bytes: int | None = None,
 ) -> str:
-    """Return why `others` cannot rebuild node `own`, or "" if they can. Pure."""
+    """Return why `others` cannot rebuild node `own`, or "" if they can. See `obstacle` for the sizes. Pure."""
     reasons = []
     for leader in (other for other in others if other.is_leader):
         # The genesis is a cluster's random ID, so this leaves out the nodes of any other cluster.
@@ -50,7 +57,7 @@ def rebuild_obstacle(
             reasons.append("another node has its ID")
         else:
             cluster = ClusterFacts(leader.node_id, leader.members, up, facts, needs_snapshot=leader.is_log_trimmed)
-            reasons.append(obstacle(own, cluster, room_bytes))
+            reasons.append(obstacle(own, cluster, room_bytes, compressed_bytes))
 
     # The empty string sorts first: one leader that can rebuild the node is enough.
     return min(reasons, default=NO_LEADER)
@@ -59,10 +66,11 @@ def rebuild_obstacle(
 class Rebuild:
     """Runs the stage LOCKED_OUT of `server.node.healing`."""
 
-    def __init__(self, error: DamagedNodeError, cluster: ClusterOptions) -> None:
+    def __init__(self, error: DamagedNodeError, cluster: ClusterOptions, *, compresses: bool) -> None:
         self.node_id = error.record.node_id
         self.state = HealingState(HealingStage.LOCKED_OUT)
         self._error = error
+        self._compresses = compresses
         self._secret = cluster.secret.get_secret_value().encode()
         self._subjects = RaftSubjects(error.record.cluster_id, cluster.group)
         self._inbox = new_inbox()
@@ -128,4 +136,12 @@ class Rebuild:
         others = [other for heard_ns, other in self._answers.values() if now_ns < heard_ns + ANSWER_CURRENT_NS]
         facts = {name: report.node for name, report in self._reports.current(now_ns).items()}
         room_bytes = room_to_receive(self._error.directory)
-        return Observation(is_open=False, obstacle=rebuild_obstacle(self.node_id, others, facts, room_bytes))
+        compressed_bytes = self._store_bytes() if self._compresses else None
+        reason = rebuild_obstacle(self.node_id, others, facts, room_bytes, compressed_bytes)
+        return Observation(is_open=False, obstacle=reason)
+
+    def _store_bytes(self) -> int:
+        try:
+            return allocated_bytes(self._error.directory / STORE_DIRECTORY / DATA_FILE)
+        except OSError:
+            return 0  # the copy still checks the space before each step

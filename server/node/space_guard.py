@@ -42,7 +42,7 @@ from server.storage.disk_gauge import DiskGauge, Written
 from server.storage.disk_watch import COPIES, MEASURE_INTERVAL_S, DiskSpace, DiskWatch, StorageSpace
 from server.storage.opening import NodeStorage
 from server.storage.streams.usage import StreamSize, describe_streams, measure_streams
-from store.files.room import shortage
+from store.files.room import STEP_BYTES, shortage
 
 if TYPE_CHECKING:
     from server.monitoring.status.facts import NodeFacts
@@ -231,7 +231,11 @@ class SpaceGuard:
         self._router.refuse_publishes(refusal, self._shortage(is_leader=is_leader))
 
     def store_shortage(self, task: str, size: int) -> str:
-        """Describe the reachable member with the least room if `task` cannot add `size` bytes there, or return ""."""
+        """Describe the reachable member that lacks the most room for `size` bytes of messages, or return "".
+
+        How well the messages compress is not known in advance. A member that compresses therefore needs room only for
+        the next step of `task`, which checks again before each one.
+        """
         raft = self._raft
         unsent = COPIES * self.waiting_bytes()  # the followers' reports do not include these publishes yet
         rooms = {raft.member: self._storage_space.spare_bytes(is_fresh=True)}
@@ -240,9 +244,15 @@ class SpaceGuard:
             if room is not None and raft.configuration is not None and member in raft.configuration.members:
                 rooms[member] = max(room - unsent, 0)
 
-        fullest = min(rooms, key=rooms.__getitem__)
-        place = "for the store" if self._reloader.options.cluster is None else f"on node {quote(fullest.node_id)}"
-        return shortage(place, task, size, rooms[fullest])
+        options = self._reloader.options
+        compressing = {node_id for node_id, node in self._facts().items() if node.compresses}
+        if options.store == "FILE" and options.file.compress:
+            compressing.add(raft.member.node_id)
+        needs = {member: min(size, STEP_BYTES) if member.node_id in compressing else size for member in rooms}
+
+        fullest = min(rooms, key=lambda member: rooms[member] - needs[member])
+        place = "for the store" if options.cluster is None else f"on node {quote(fullest.node_id)}"
+        return shortage(place, task, needs[fullest], rooms[fullest])
 
     def stream_shortage(self, task: str, size: int, backlog_bytes: int) -> str:
         """Describe the lack of space if `task` cannot add `size` bytes to the embedded streams, or return "" (O618).

@@ -68,7 +68,7 @@ async def check_takeover(options: Options, status: TakeoverStatus) -> None:
     A cluster node continues without room, because it needs less if another node has already imported the data.
     """
     try:
-        await _in_thread(partial(check_room, Path(options.dir)))
+        await _in_thread(partial(check_room, Path(options.dir), is_compressing=options.file.compress))
     except NoRoomError as error:
         status.obstacle = str(error)
         if options.cluster is None:

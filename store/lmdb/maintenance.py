@@ -34,6 +34,10 @@ class FileMaintenance:
 
     # ---- space
 
+    @property
+    def is_compressing(self) -> bool:
+        return self._backend.view.environment.is_compressing
+
     def space(self) -> DataFileSpace:
         return self._backend.space()
 

@@ -34,6 +34,7 @@ from store.lmdb.environment import (
     meta_content,
     open_environment,
     open_handle,
+    start_compressing,
     translate_errors,
 )
 from store.machine import channels
@@ -44,6 +45,9 @@ from store.original.messages import Run
 
 TRANSACTION_BYTES: Final = scaled(32 * 1024 * 1024, at_least=1024 * 1024)
 """Bytes of imported message data after which the current LMDB transaction is committed."""
+
+COMPRESSED_TRANSACTION_BYTES: Final = min(TRANSACTION_BYTES, 8 * 1024 * 1024)
+"""The limit with compression. It is lower, because each transaction needs room in case it does not compress."""
 
 TERM: Final = 1
 
@@ -68,9 +72,19 @@ class TargetStore:
         *,
         records_digests: bool = False,
         is_serving: bool = True,
+        is_compressing: bool = False,
     ) -> None:
         """Open or create the store in `directory`. See `require_room` for `is_serving`. Raises StoreError."""
         environment = open_environment(directory, identity, is_synced=True, operator_key=operator_key)
+        self._transaction_bytes = TRANSACTION_BYTES
+        if is_compressing:
+            self._transaction_bytes = COMPRESSED_TRANSACTION_BYTES
+            try:
+                environment = start_compressing(environment)
+            except BaseException:
+                environment.close()
+                raise
+
         self._backend = LmdbBackend(environment, directory)
         self.state, index, _ = self._backend.load()
         self.index = max(index, NEW_STORE_INDEX)
@@ -97,7 +111,7 @@ class TargetStore:
         channel.last_timestamp_ns = append.last_timestamp_ns
         if self._recorder is not None:
             self._recorder.add(channel.channel_id, run.first_seq, run.messages)
-        if self.state.changes.block_bytes >= TRANSACTION_BYTES:
+        if self.state.changes.block_bytes >= self._transaction_bytes:
             self._wait()
             self._require_room(self.state.changes.block_bytes)
             self.commit()

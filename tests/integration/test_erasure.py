@@ -48,15 +48,17 @@ async def check_served(url: str, cluster_id: str, kept: dict[str, bytes]) -> Non
 
 
 @pytest.mark.asyncio
-@pytest.mark.parametrize("encrypts", [False, True])
-async def test_rewritten_directory_has_no_deleted_payload(tmp_path: Path, encrypts: bool) -> None:
+@pytest.mark.spec("O1010")
+@pytest.mark.parametrize("command", ["compact", "encrypt --off", "encrypt"])
+async def test_rewritten_directory_has_no_deleted_payload(tmp_path: Path, command: str) -> None:
     """With encryption, the other payloads are not readable either."""
     with ServerProcess(directory=tmp_path) as server:
         kept = await fill_and_delete(server.url, server)
         server.stop()
     assert files_with(SECRET, tmp_path)
+    encrypts = command == "encrypt"
     variables = KEY if encrypts else {}
-    done = stan_admin("encrypt", *["--off"] * (not encrypts), "--dir", str(tmp_path), "--yes", **KEY)
+    done = stan_admin(*command.split(), "--dir", str(tmp_path), "--yes", **KEY)
     assert done.status == 0, done
     assert files_with(SECRET, tmp_path) == []
     assert files_with(KEPT, tmp_path) == ["data.mdb"] * (not encrypts)
@@ -75,7 +77,7 @@ async def test_cluster_is_rewritten_one_node_at_a_time() -> None:
             wait_page(f"{node.monitoring_url}/streaming/channelsz", lambda page: page.get("names") == sorted(kept))
             node.stop()
             assert files_with(SECRET, node.home)
-            assert stan_admin("encrypt", "--off", "--dir", str(node.directory), "--yes", **KEY).status == 0
+            assert stan_admin("compact", "--dir", str(node.directory)).status == 0
             node.spawn()
             node.wait_for_log("Message store is")
             wait_page(f"{node.monitoring_url}/healthz?kind=ready&leader=1", lambda page: page["status"] == "ok")

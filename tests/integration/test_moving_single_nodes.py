@@ -77,6 +77,22 @@ async def test_move_is_refused_until_the_recipient_has_room(tmp_path: Path) -> N
             assert [message.sequence for message in await last.take(1)] == [101]
 
 
+@pytest.mark.spec("O1012")
+@pytest.mark.asyncio
+async def test_channel_moves_to_a_smaller_volume_of_a_recipient_that_compresses(tmp_path: Path) -> None:
+    with ExitStack() as running:
+        running.enter_context(volume(tmp_path / "two", 32))
+        one, two = single_nodes(running, tmp_path, one='">": {}', two="")
+        two.options += ("-file_compress",)
+        two.restart()
+        async with await RawClient.connect(one.url, "publisher", cluster_id=CLUSTER_ID) as publisher:
+            for _ in range(100):
+                assert (await publisher.publish("large", bytes(400_000))).error == ""
+            done = await asyncio.to_thread(command, one.url, "large", to="two", run=stan_admin)
+            assert done.status == 0, done
+            assert "publishes are refused" not in two.log
+
+
 @pytest.mark.spec("O476")
 @pytest.mark.asyncio
 async def test_channel_moves_even_if_limits_remove_messages_before_they_are_copied(tmp_path: Path) -> None:

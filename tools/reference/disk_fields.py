@@ -35,6 +35,7 @@ DISK_DOCUMENTS: Final = (
             "volumes": "the volumes on which this node has files",
             "streams_growth_bytes_per_s": "growth of the embedded JetStream's files; null until it is measured",
             "total_bytes": "size of all channels, as `max_bytes` counts it",
+            "compression_saved_bytes": "how much smaller the store's used pages are than its messages, or 0",
             "total_channels": "number of channels",
             "channels": f"at most {ROWS_MAX} channels, fastest first; empty if the requested `channel` does not exist",
         },

@@ -43,7 +43,10 @@ class CatchUpTarget:
 
     def check_fits(self, total_bytes: int) -> None:
         """Raise ObstacleError if a store with that many bytes of messages cannot fit, even in the file's free pages."""
-        short_bytes = total_bytes - self.store.sizes()[0] - self._room_bytes()
+        if self.store.require_maintenance().is_compressing:
+            return  # the stored size is not known in advance, and `admit` checks each step
+
+        short_bytes = total_bytes - self._capacity_bytes() - self._room_bytes()
         if short_bytes > 0:
             raise ObstacleError(f"{NO_SPACE}: at least {-(-short_bytes // MIB)} MiB more are needed")
 
@@ -64,6 +67,13 @@ class CatchUpTarget:
 
     def discard(self) -> None:
         """Do nothing: the node's own store keeps what it has copied."""
+
+    def _capacity_bytes(self) -> int:
+        """Return the size of the messages that the file can hold, including any that were compressed earlier."""
+        space = self.store.require_maintenance().space()
+        plain_bytes = sum(channel.total_bytes for channel in self.store.state.channels.values())
+        saved_bytes = max(plain_bytes - self.store.pending_bytes - space.live_bytes, 0)
+        return self.store.sizes()[0] + saved_bytes
 
     def _room_bytes(self) -> int:
         return min(room_in(self._directory, CATCH_UP_SHARE), self.store.free_bytes())

@@ -56,11 +56,13 @@ def ceiling(size: int, count: int, trend: Trend, limits: EffectiveLimits) -> Cei
     return Ceiling(max(rooms[limit], 0), limit)
 
 
-def storage_cost(live_bytes: int, message_bytes: int) -> float:
-    """Return the disk space that one byte of encoded messages takes, from the store's pages that are in use."""
+def storage_cost(live_bytes: int, message_bytes: int, *, compresses: bool) -> float:
+    """Return the disk space that one byte of new messages will take, from the store's pages that are in use."""
     if message_bytes < COST_SAMPLE_MIN_BYTES:
         return COST_DEFAULT
-    return min(max(live_bytes / message_bytes, 1.0), COST_MAX)
+    cost = min(live_bytes / message_bytes, COST_MAX)
+    # The stored messages may be compressed although new ones are not.
+    return cost if compresses else max(cost, 1.0)
 
 
 class Demand:

@@ -53,10 +53,14 @@ def build(
     channels = list((source.state() or State()).channels.values())
     sums = yield from _add_up(source, channels, growth)
     volumes = []
+    saved_bytes = 0
     if layout is not None:
+        written_bytes = sums.encoded_bytes - layout.pending_bytes
+        cost = storage_cost(layout.live_bytes, written_bytes, compresses=options.file.compress)
+        if layout.live_bytes:  # a database has no pages here
+            saved_bytes = max(written_bytes - layout.live_bytes, 0)
         for footprint in footprints:
             parts = _parts(footprint, layout, sums.encoded_bytes)
-            cost = storage_cost(layout.live_bytes, sums.encoded_bytes - layout.pending_bytes)
             demand = sums.demand.on_disk(cost) if growth.window_s else None
             volumes.append(_volume(footprint, parts, layout, demand, streams))
     notes = (
@@ -76,6 +80,7 @@ def build(
         "volumes": volumes,
         "streams_growth_bytes_per_s": _rounded(streams),
         "total_bytes": sums.counted_bytes,
+        "compression_saved_bytes": saved_bytes,
         "total_channels": len(channels),
         "channels": [row for *_, row in sorted(sums.fastest, reverse=True)],
     }

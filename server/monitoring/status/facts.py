@@ -71,6 +71,8 @@ class NodeFacts:
     """A snapshot's estimated size and the free disk space for it. None if unknown, or if the node has no peers."""
     copies_messages: bool = False
     """Whether the node needs no whole snapshots. SQL stores and releases up to 0.9.0 do."""
+    compresses: bool = False
+    """Whether the node compresses the messages that it stores."""
     copy: CatchUpProgress | None = None
     limits_digest: int = 0
     """A checksum of the node's configured limits, or 0 if it is unknown."""

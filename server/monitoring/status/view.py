@@ -132,7 +132,8 @@ class StatusView:
 
     def _report(self, internals: Internals, status: NodeStatus) -> NodeReport:
         free_bytes = -1 if internals.storage is None else internals.storage.disk_free_bytes
-        cluster = self._source.options().cluster
+        options = self._source.options()
+        cluster = options.cluster
         peers = () if cluster is None else cluster.peers
         has_peers = internals.raft is not None and len({*internals.raft.members, *peers}) > 1
         open_fds, max_fds = self._source.descriptors()
@@ -162,10 +163,11 @@ class StatusView:
             is_diverged=status.is_diverged,
             quorum_loss=internals.quorum_loss,
             excessive_round_trip_s=0.0 if internals.raft is None else round(internals.raft.excessive_round_trip_s, 3),
+            compresses=options.store == "FILE" and options.file.compress,
             snapshot_space=self._source.snapshot_space() if has_peers else None,
-            copies_messages=self._source.options().store == "FILE",
+            copies_messages=options.store == "FILE",
             copy=status.copy,
-            limits_digest=digest_of(self._source.options().limits) if has_peers else 0,
+            limits_digest=digest_of(options.limits) if has_peers else 0,
             monitoring_url=self.monitoring_url,
         )
         survey = self._current_survey(internals, status)

@@ -1,16 +1,16 @@
-"""Encrypts or decrypts all data in the data directory or database of a stopped server.
+"""Rewrites the data directory or database of a stopped server, for `stan-admin encrypt` and `compact`.
 
 The rules for databases are in `store/sql/conversion.py`. For data directories:
-- The data gets a new data key. When the command finishes, no older key is needed, and the directory's files contain no
-  byte of the previous data.
+- Encrypted data gets a new data key. When the command finishes, no older key is needed, and the directory's files
+  contain no byte of the previous data.
 - If the command is interrupted at any point, a server can still start on the directory, and running the command again
   resumes the work.
 - The journal keeps only the entries that the store lacks. Other nodes that need older entries receive a snapshot.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 
 from raft.journal.alignment import align_journal
@@ -37,7 +37,6 @@ from store.lmdb.environment import (
     COMPACT_FILE,
     DATA_FILE,
     Environment,
-    StoreIdentity,
     open_environment,
     put_keys,
     read_meta,
@@ -45,7 +44,7 @@ from store.lmdb.environment import (
 )
 from store.lmdb.reading.structure import check_structure
 from store.lmdb.records import decode_applied
-from store.lmdb.snapshots.conversion import STEP_BYTES, compact, convert, copy_bytes
+from store.lmdb.snapshots.conversion import STEP_BYTES, Recompression, compact, convert, copy_bytes
 from store.lmdb.stored import PLAIN_ID
 from store.sql.conversion import convert as convert_tables
 
@@ -64,6 +63,16 @@ class Reencrypted:
     """The directory of the embedded JetStream if its streams are encrypted or decrypted too, otherwise None."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Compacted:
+    """The result of compacting a data directory."""
+
+    path: str
+    previous_store_bytes: int
+    store_bytes: int
+    """The size of the LMDB data file afterwards. A dry run estimates it."""
+
+
 def reencrypt(
     directory: Path,
     operator_key: OperatorKey,
@@ -79,46 +88,47 @@ def reencrypt(
 
     Raises EncryptionKeyError before anything is modified. Also raises DataError, StoreError, RaftError, OSError.
     """
-    paths = find_data_paths(directory)
-    directory = paths.path
-    if release := read_newer_release(paths.journal):
-        raise DataError(newer_release_text(f'"{directory}"', release))
-    lock = DataDirectory(directory)
-    try:
-        data_file = paths.store / DATA_FILE
-        check_structure(data_file)
-        identity, applied = read_store_identity(paths.store), read_meta(paths.store, layout.APPLIED_KEY)
-        index, term = (0, 0) if applied is None else decode_applied(applied)
-        if identity is None or not index:
-            raise DataError(
-                f'"{directory}" contains no data yet, so there is nothing to encrypt or decrypt: start its server once,'
-                " stop it when it is ready, and run this command again"
-            )
-        stored_keyring(read_meta(paths.store, layout.KEYS_KEY), operator_key)
-        # Check both keys and the journal before modifying anything.
-        read_journal(paths.journal, stored_keyring(read_key_file(paths.journal), operator_key))
-        if store_dir is None and (directory / SUBDIRECTORY).is_dir():
-            store_dir = directory / SUBDIRECTORY
-        task, advice = "rewriting the store", "enlarge the volume, and run the command again"
-        check_room = partial(require_room, paths.store, task=task, advice=advice, is_serving=is_served(paths.store))
-        needed, freed = _estimate(paths, operator_key)
-        check_room(needed)
+    with _locked(directory) as paths:
+        rewrite = _Rewrite(paths, operator_key, compress=None)
+        if store_dir is None and (paths.path / SUBDIRECTORY).is_dir():
+            store_dir = paths.path / SUBDIRECTORY
         is_shared = store_dir is not None and device_of(store_dir) == device_of(paths.store)
-        result = _plan(str(directory), operator_key, store_dir, freed if is_shared else 0)
+        result = _plan(str(paths.path), operator_key, store_dir, rewrite.freed_bytes if is_shared else 0)
         if dry_run:
             return result
-        record_release(paths.journal)
-        for file in digest_files(paths.store):  # they reveal something about short messages
-            file.unlink()
-        _reencrypt_journal(paths.journal, operator_key, index, term)
-        _reencrypt_store(paths.store, identity, operator_key, on_progress, check_room)
-        if (directory / SNAPSHOT_DIRECTORY).exists():
-            SnapshotFiles(directory / SNAPSHOT_DIRECTORY)  # deletes snapshots left by a killed server
+
+        rewrite.run(on_progress)
         if store_dir is not None:
             reencrypt_streams(store_dir, operator_key)
+        return replace(result, store_bytes=(paths.store / DATA_FILE).stat().st_size)
+
+
+def compact_directory(
+    directory: Path,
+    operator_key: OperatorKey | None,
+    on_progress: Callable[[int, int], None] = lambda _done, _total: None,
+    *,
+    compress: bool | None,
+    dry_run: bool = False,
+) -> Compacted:
+    """Rewrite the journal and the store in `directory`. If `compress` is None, each block keeps its form (O1010).
+
+    JetStream's streams are left unchanged. See `reencrypt` for the other arguments and the errors.
+    """
+    if operator_key is not None:
+        operator_key.must_encrypt = None  # a key must not encrypt data that was not encrypted
+
+    with _locked(directory) as paths:
+        rewrite = _Rewrite(paths, operator_key, compress=compress)
+        data_file = paths.store / DATA_FILE
+        result = Compacted(
+            path=str(paths.path), previous_store_bytes=allocated_bytes(data_file), store_bytes=rewrite.copy_bytes
+        )
+        if dry_run:
+            return result
+
+        rewrite.run(on_progress)
         return replace(result, store_bytes=data_file.stat().st_size)
-    finally:
-        lock.unlock()
 
 
 def reencrypt_database(
@@ -156,18 +166,6 @@ def reencrypt_database(
         locked.close()
 
 
-def _estimate(paths: DataPaths, operator_key: OperatorKey) -> tuple[int, int]:
-    """Return the disk space that rewriting the journal and the store needs, and the space that it frees in the end."""
-    copied = copy_bytes(paths.store)
-    free_pages = max(allocated_bytes(paths.store / DATA_FILE) - copied, 0)
-    journal = paths.journal.iterdir() if device_of(paths.journal) == device_of(paths.store) else ()
-    deleted = sum(allocated_bytes(file) for file in (*journal, paths.store / COMPACT_FILE) if file.is_file())
-    growth = max(min(copied, 2 * STEP_BYTES) - free_pages, 0)  # a step's old pages are reused two commits later
-    if operator_key.must_encrypt is False and read_meta(paths.store, layout.KEYS_KEY) is None:
-        growth = 0  # no block is converted
-    return max(copied + growth - deleted, 0), free_pages + deleted
-
-
 def _plan(path: str, operator_key: OperatorKey, store_dir: Path | None, freed_bytes: int = 0) -> Reencrypted:
     """Return the report for re-encrypting `path`. Raises DataError if JetStream's `store_dir` cannot be converted."""
     if store_dir is not None:
@@ -176,42 +174,127 @@ def _plan(path: str, operator_key: OperatorKey, store_dir: Path | None, freed_by
     return Reencrypted(path=path, cipher=cipher, jetstream_directory=None if store_dir is None else str(store_dir))
 
 
-def _reencrypt_store(
-    directory: Path,
-    identity: StoreIdentity,
-    operator_key: OperatorKey,
-    on_progress: Callable[[int, int], None],
-    check_room: Callable[[int], None],
-) -> None:
-    """Rewrite every block with the new key or as plaintext, then compact the file to erase the old pages."""
-    environment = open_environment(directory, identity, is_synced=True, operator_key=operator_key)
+@contextmanager
+def _locked(directory: Path) -> Iterator[DataPaths]:
+    paths = find_data_paths(directory)
+    if release := read_newer_release(paths.journal):
+        raise DataError(newer_release_text(f'"{paths.path}"', release))
+    lock = DataDirectory(paths.path)
     try:
-        total, done = (directory / DATA_FILE).stat().st_size, 0
+        yield paths
+    finally:
+        lock.unlock()
 
-        def add_progress(size: int) -> None:
+
+class _Rewrite:
+    """The rewrite of the journal and the store in a locked data directory."""
+
+    def __init__(self, paths: DataPaths, operator_key: OperatorKey | None, *, compress: bool | None) -> None:
+        """Check the data, the keys and the disk space, without modifying anything."""
+        self._paths = paths
+        self._operator_key = operator_key
+        self._compress = compress
+        self._data_file = paths.store / DATA_FILE
+        self._is_serving = is_served(paths.store)
+
+        check_structure(self._data_file)
+        identity = read_store_identity(paths.store)
+        applied = read_meta(paths.store, layout.APPLIED_KEY)
+        self._index, self._term = (0, 0) if applied is None else decode_applied(applied)
+        if identity is None or not self._index:
+            raise DataError(
+                f'"{paths.path}" contains no data yet, so there is nothing to rewrite: start its server once,'
+                " stop it when it is ready, and run this command again"
+            )
+        self._identity = identity
+
+        keyring = stored_keyring(read_meta(paths.store, layout.KEYS_KEY), operator_key)
+        read_journal(paths.journal, stored_keyring(read_key_file(paths.journal), operator_key))
+        self._changes_key = keyring is not None or bool(operator_key and operator_key.must_encrypt)
+
+        self.copy_bytes = copy_bytes(paths.store, self._recompression(keyring))
+        """The estimated size of the new data file."""
+        needed_bytes, self.freed_bytes = self._estimate()
+        self._check_room(needed_bytes)
+
+    def run(self, on_progress: Callable[[int, int], None]) -> None:
+        paths = self._paths
+        record_release(paths.journal)
+        for file in digest_files(paths.store):  # they reveal something about short messages
+            file.unlink()
+        _reencrypt_journal(paths.journal, self._operator_key, self._index, self._term)
+        self._rewrite_store(on_progress)
+        if (paths.path / SNAPSHOT_DIRECTORY).exists():
+            SnapshotFiles(paths.path / SNAPSHOT_DIRECTORY)  # deletes snapshots left by a killed server
+
+    def _estimate(self) -> tuple[int, int]:
+        """Return the disk space that the rewrite needs, and the space of the free pages and files that it removes."""
+        paths = self._paths
+        live = copy_bytes(paths.store)
+        free_pages = max(allocated_bytes(self._data_file) - live, 0)
+        journal = paths.journal.iterdir() if device_of(paths.journal) == device_of(paths.store) else ()
+        deleted = sum(allocated_bytes(file) for file in (*journal, paths.store / COMPACT_FILE) if file.is_file())
+
+        growth = 0
+        if self._changes_key:
+            growth = max(min(live, 2 * STEP_BYTES) - free_pages, 0)  # a step's old pages are reused two commits later
+        return max(self.copy_bytes + growth - deleted, 0), free_pages + deleted
+
+    def _rewrite_store(self, on_progress: Callable[[int, int], None]) -> None:
+        """Change the key of every block if there is one, then compact the file to erase the old pages."""
+        passes = 2 if self._changes_key else 1
+        total = passes * self._data_file.stat().st_size
+        done = 0
+
+        def report(size: int) -> None:
             nonlocal done
             done += size
-            check_room(size)
             on_progress(min(done, total), total)
 
-        keyring = environment.keyring
-        if keyring is not None and keyring.is_sealing:
-            keyring = keyring.renewed()
+        keyring = self._change_key(report) if self._changes_key else None
+        compact(
+            self._paths.store,
+            is_synced=True,
+            check_room=self._check_room,
+            recompression=self._recompression(keyring),
+            report=report,
+        )
+        if keyring is not None:
+            with closing(self._open()) as environment:
+                _store_keys(environment, keyring.reduced())
+        on_progress(total, total)
+
+    def _change_key(self, report: Callable[[int], None]) -> Keyring | None:
+        """Rewrite every block in place, with a new key or as plaintext. Return the keys that the store then has."""
+
+        def after_step(size: int) -> None:
+            self._check_room(size)
+            report(size)
+
+        with closing(self._open()) as environment:
+            keyring = environment.keyring
+            if keyring is not None and keyring.is_sealing:
+                keyring = keyring.renewed()
+                _store_keys(environment, keyring)
+                convert(replace(environment, keyring=keyring), keyring, {keyring.newest_id}, after_step)
+                keyring = keyring.reduced(is_renewing=True)
+            else:
+                convert(environment, None, {PLAIN_ID}, after_step)
+                keyring = None
             _store_keys(environment, keyring)
-            convert(replace(environment, keyring=keyring), keyring, {keyring.newest_id}, add_progress)
-            keyring = keyring.reduced(is_renewing=True)
-        else:
-            convert(environment, None, {PLAIN_ID}, add_progress)
-            keyring = None
-        _store_keys(environment, keyring)
-    finally:
-        environment.close()
-    compact(directory, is_synced=True, check_room=check_room)
-    if keyring is not None:
-        environment = open_environment(directory, identity, is_synced=True, operator_key=operator_key)
-        _store_keys(environment, keyring.reduced())
-        environment.close()
-    on_progress(total, total)
+        return keyring
+
+    def _recompression(self, keyring: Keyring | None) -> Recompression | None:
+        if self._compress is None:
+            return None
+        return Recompression(str(self._data_file), keyring, may_compress=self._compress)
+
+    def _open(self) -> Environment:
+        return open_environment(self._paths.store, self._identity, is_synced=True, operator_key=self._operator_key)
+
+    def _check_room(self, size: int) -> None:
+        advice = "enlarge the volume, and run the command again"
+        require_room(self._paths.store, size, "rewriting the store", advice, is_serving=self._is_serving)
 
 
 def _store_keys(environment: Environment, keyring: Keyring | None) -> None:
@@ -219,7 +302,7 @@ def _store_keys(environment: Environment, keyring: Keyring | None) -> None:
         put_keys(transaction, environment.databases[layout.META], keyring)
 
 
-def _reencrypt_journal(directory: Path, operator_key: OperatorKey, index: int, term: int) -> None:
+def _reencrypt_journal(directory: Path, operator_key: OperatorKey | None, index: int, term: int) -> None:
     """Rewrite the on-disk Raft log with the new key or as plaintext, and delete its old files.
 
     Only the entries after entry `index` of `term`, which the store has not applied, are retained.

@@ -11,6 +11,7 @@ from server.storage.original_lock import MESSAGE_FILES
 from store.files.directory import OWN_DIRECTORY
 from store.files.room import require_room
 from store.lmdb.environment import DATA_FILE
+from store.original.sampling import compressed_share
 from store.original.target import SPACE_FACTOR
 
 STAGING_DIRECTORY: Final = "importing"
@@ -36,12 +37,15 @@ def write_note(staging: Path, files: dict[str, FileStamp]) -> None:
     (staging / NOTE_FILE).write_text(note.model_dump_json(), encoding="utf-8")
 
 
-def check_room(directory: Path) -> None:
+def check_room(directory: Path, *, is_compressing: bool = False) -> None:
     """Raise NoRoomError unless the rest of the original's messages fits. Either server may be running."""
     staging = directory / OWN_DIRECTORY / STAGING_DIRECTORY
     note = read_note(staging)
     sizes = {file_key(directory, path): _size(path) for path in directory.glob(MESSAGE_FILES)}
     new_bytes = _growth(sizes, {key: file.size for key, file in note.files.items() if "/msgs." in key})
+    if is_compressing:
+        new_bytes = int(new_bytes * compressed_share(directory.glob(MESSAGE_FILES)))
+
     needed = max(int(new_bytes * SPACE_FACTOR) - (_size(staging / DATA_FILE) - note.store_bytes), 0)
     advice = "enlarge the volume, or import into another with nats-streaming-server import stan-file"
     require_room(directory, needed, "taking over the original's data", advice)

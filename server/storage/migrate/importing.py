@@ -24,6 +24,7 @@ from store.files.room import is_served, require_room
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import Origin, State
 from store.original.recovery import Change, Recovery
+from store.original.sampling import compressed_share
 from store.original.stored import subjects
 from store.original.target import SPACE_FACTOR, TERM, DryRunTarget, TargetStore
 
@@ -33,18 +34,25 @@ PROGRESS_FILE: Final = "import.json"
 """The file in the staging directory that lets an import resume: it has a hash of the source and the new node's IDs."""
 
 
-def examine(original: AbstractContextManager[OriginalData], progress: Progress) -> ImportReport:
+def examine(
+    original: AbstractContextManager[OriginalData], progress: Progress, *, is_compressing: bool = False
+) -> ImportReport:
     """Read the whole source and return the report, without writing anything. Raises DataError, StoreError, OSError."""
     with original as source:
         survey = DryRunTarget()
         copy_messages(source, survey, progress)
         operations, changes = _remaining_operations(source, survey.state)
         survey.apply(operations)
-        return _report(source, survey.state, changes, None)
+        return _report(source, survey.state, changes, None, is_compressing=is_compressing)
 
 
 def import_data(
-    original: AbstractContextManager[OriginalData], target: Path, clustered: Clustered | None, progress: Progress
+    original: AbstractContextManager[OriginalData],
+    target: Path,
+    clustered: Clustered | None,
+    progress: Progress,
+    *,
+    is_compressing: bool = False,
 ) -> ImportReport:
     """Import `original` into `target`, the data directory of a new node, which must be absent or empty.
 
@@ -64,13 +72,15 @@ def import_data(
         lock = destination.lock()
         try:
             node = _resume_or_reset(destination, node, source.fingerprint)
-            changes, state, index = _populate_store(source, destination.staging / STORE_DIRECTORY, node, progress)
+            changes, state, index = _populate_store(
+                source, destination.staging / STORE_DIRECTORY, node, progress, is_compressing=is_compressing
+            )
             create_journal(destination.staged_journal(node), node, index, TERM)
             (destination.staging / PROGRESS_FILE).unlink()
             destination.finish(node, lambda _: None)
         finally:
             lock.unlock()
-        return _report(source, state, changes, (destination.directory, node))
+        return _report(source, state, changes, (destination.directory, node), is_compressing=is_compressing)
 
 
 def encode_progress(fingerprint: str, log_path: str, member: Member) -> bytes:
@@ -101,22 +111,34 @@ def _resume_or_reset(destination: NewDirectory, node: NewNode, fingerprint: str)
 
 
 def _populate_store(
-    source: OriginalData, directory: Path, node: NewNode, progress: Progress
+    source: OriginalData, directory: Path, node: NewNode, progress: Progress, *, is_compressing: bool
 ) -> tuple[list[Change], State, int]:
     """Write the original server's messages, clients and subscriptions to the new store in `directory`.
 
     Returns the items that the import had to drop or alter, the resulting state, and the index of the last log entry.
     """
     is_serving = is_served(directory)
-    target = TargetStore(directory, StoreIdentity(node.cluster_id, *node.member), is_serving=is_serving)
+    target = TargetStore(
+        directory, StoreIdentity(node.cluster_id, *node.member), is_serving=is_serving, is_compressing=is_compressing
+    )
     try:
         copied_bytes = sum(channel.total_bytes for channel in target.state.channels.values())
         advice = "free some space, and run the same command again"
-        require_room(directory, max(source.total_bytes - copied_bytes, 0), "the import", advice, is_serving=is_serving)
+        needed_bytes = int(
+            max(source.total_bytes - copied_bytes, 0) * _stored_share(source, is_compressing=is_compressing)
+        )
+        require_room(directory, needed_bytes, "the import", advice, is_serving=is_serving)
         copy_messages(source, target, progress)
         return finish_store(source, target, node.configuration()), target.state, target.index
     finally:
         target.close()
+
+
+def _stored_share(source: OriginalData, *, is_compressing: bool) -> float:
+    """Estimate the share of their size that the source's messages take in the new store."""
+    if not is_compressing:
+        return 1.0
+    return compressed_share(path for paths in source.slices.values() for path in paths)
 
 
 def finish_store(source: OriginalData, target: TargetStore, configuration: bytes) -> list[Change]:
@@ -147,7 +169,12 @@ def _remaining_operations(source: OriginalData, state: State) -> tuple[list[Oper
 
 
 def _report(
-    source: OriginalData, state: State, changes: list[Change], created: tuple[Path, NewNode] | None
+    source: OriginalData,
+    state: State,
+    changes: list[Change],
+    created: tuple[Path, NewNode] | None,
+    *,
+    is_compressing: bool,
 ) -> ImportReport:
     channels = channel_reports(state)
     directory, node = created if created is not None else (None, None)
@@ -169,7 +196,7 @@ def _report(
         clients=len(state.clients),
         messages=sum(channel.messages for channel in channels),
         message_bytes=sum(channel.message_bytes for channel in channels),
-        store_bytes=int(source.total_bytes * SPACE_FACTOR),
+        store_bytes=int(source.total_bytes * SPACE_FACTOR * _stored_share(source, is_compressing=is_compressing)),
         channels=channels,
         changes=changes,
         losses=source.losses,

@@ -146,7 +146,7 @@ class Takeover:
 
     def read(self) -> OriginalData:
         """Read everything but the messages, and check that nothing would be lost and that the disk has room."""
-        check_room(self._directory)
+        check_room(self._directory, is_compressing=self._options.file.compress)
         encryption = self._options.encryption
         reading = ReadOptions(
             polynomial=self._options.file.crc_poly,
@@ -165,7 +165,10 @@ class Takeover:
     def import_data(self, progress: Progress, others: Callable[[], Iterable[Member]]) -> None:
         """Import the data and commit. `others` is called after the copy, and returns the cluster's other members."""
         source = self._source
-        with _staged(self._staging, source, self._operator_key()) as (target, identity):
+        with _staged(self._staging, source, self._operator_key(), is_compressing=self._options.file.compress) as (
+            target,
+            identity,
+        ):
             skip_copied(source, target)
             copy_messages(source, target, progress)
             me = Member(identity.node_id, identity.incarnation)
@@ -247,19 +250,21 @@ class Takeover:
         sync_directory(self._own)
 
 
-def import_ahead(directory: Path, reading: ReadOptions, key: OperatorKey | None, progress: Progress) -> int:
+def import_ahead(
+    directory: Path, reading: ReadOptions, key: OperatorKey | None, progress: Progress, *, is_compressing: bool = False
+) -> int:
     """Copy the messages of a running original into the staging store, and return how many that now holds."""
     own, info = own_directory(directory), read_info(directory, reading)
     staging = own / STAGING_DIRECTORY
     with _own_lock(own), _owned_like(directory / FOREIGN_FILE, own):
         shared = SharedDirectory(directory)
         shared.check(DirectoryEvent.COPIED_AHEAD)
-        check_room(directory)
+        check_room(directory, is_compressing=is_compressing)
         if info.node_id and not digest_files(staging):  # an earlier release has copied without digests
             shutil.rmtree(staging, ignore_errors=True)
         files = shared.stamps(read_note(staging).files)
         source = list_messages(directory, info, reading, confirm=lambda: None)  # the original may still be writing
-        with _staged(staging, source, key) as (target, _):
+        with _staged(staging, source, key, is_compressing=is_compressing) as (target, _):
             trim_copied(source, target)  # a takeover leaves this to the limits, because it reads the removed blocks
             skip_copied(source, target)
             copy_ahead(source, target, progress)
@@ -300,18 +305,21 @@ def _own_lock(own: Path) -> Iterator[None]:
 
 @contextmanager
 def _staged(
-    staging: Path, source: OriginalData, key: OperatorKey | None
+    staging: Path, source: OriginalData, key: OperatorKey | None, *, is_compressing: bool
 ) -> Iterator[tuple[TargetStore, StoreIdentity]]:
     """Open or create the staging store. A new one is removed if the import is refused."""
     info = source.info
     with _forgotten(key):
-        reopened = _reopened(staging, info, key)
+        reopened = _reopened(staging, info, key, is_compressing=is_compressing)
         try:
             if reopened is None:
                 _clear(staging)
             identity = StoreIdentity(info.cluster_id, info.node_id or random_node_id(), secrets.token_hex(16))
             is_clustered = bool(info.node_id)
-            target, identity = reopened or (TargetStore(staging, identity, key, records_digests=is_clustered), identity)
+            target, identity = reopened or (
+                TargetStore(staging, identity, key, records_digests=is_clustered, is_compressing=is_compressing),
+                identity,
+            )
             with closing(target):
                 yield target, identity
             sync_directory(staging)
@@ -330,7 +338,9 @@ def _forgotten(key: OperatorKey | None) -> Iterator[OperatorKey | None]:
             key.forget()
 
 
-def _reopened(staging: Path, info: ServerInfo, key: OperatorKey | None) -> tuple[TargetStore, StoreIdentity] | None:
+def _reopened(
+    staging: Path, info: ServerInfo, key: OperatorKey | None, *, is_compressing: bool = False
+) -> tuple[TargetStore, StoreIdentity] | None:
     """Return the existing staging store, if it holds only messages, and has the same node ID and encryption key."""
     with suppress(StoreError):
         identity = read_store_identity(staging)
@@ -338,7 +348,9 @@ def _reopened(staging: Path, info: ServerInfo, key: OperatorKey | None) -> tuple
             return None
         is_same_node = identity.cluster_id == info.cluster_id and info.node_id in ("", identity.node_id)
         if is_same_node and bool(read_meta(staging, layout.KEYS_KEY)) == (key is not None):
-            target = TargetStore(staging, identity, key, records_digests=bool(digest_files(staging)))
+            target = TargetStore(
+                staging, identity, key, records_digests=bool(digest_files(staging)), is_compressing=is_compressing
+            )
             if not target.state.cluster_id:
                 return target, identity
             target.close()

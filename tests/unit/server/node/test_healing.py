@@ -37,3 +37,16 @@ def test_damaged_leader_can_rebuild_a_node_from_its_log():
     cluster = ClusterFacts("b", "abc", "bc", {"b": leader}, needs_snapshot=False)
     assert obstacle("a", cluster, 5) == ""
     assert "enlarge its volume" in obstacle("a", cluster, 4)
+
+
+@pytest.mark.spec("O1012")
+@pytest.mark.parametrize(
+    ("leader_bytes", "copies_messages", "compressed_bytes", "needed_bytes"),
+    [(104, True, 25, 25), (25, True, None, 100), (25, True, 104, 25), (104, False, 25, 104)],
+)
+def test_room_for_a_new_store_depends_on_who_compresses(leader_bytes, copies_messages, compressed_bytes, needed_bytes):
+    space = SnapshotSpace(leader_bytes, room_bytes=999, plain_bytes=100)
+    leader = NodeFacts(id="b", version="1", snapshot_space=space, copies_messages=copies_messages)
+    cluster = ClusterFacts("b", "abc", "bc", {"b": leader})
+    assert obstacle("a", cluster, needed_bytes, compressed_bytes) == ""
+    assert "enlarge its volume" in obstacle("a", cluster, needed_bytes - 1, compressed_bytes)

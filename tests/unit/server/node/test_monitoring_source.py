@@ -25,6 +25,7 @@ from server.runtime.loop_timing import TimedSelector
 from server.storage.disk_gauge import DiskGauge, Written
 from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.volume import Volume
+from store.machine.state import State
 from tests.support.leader_harness import leading
 from tests.support.moved_loop import MovedLoop
 
@@ -200,7 +201,9 @@ def gauge_of(directory, volume, monkeypatch):
 def test_metric_of_the_space_available_for_a_snapshot_excludes_the_disk_reserve(tmp_path, monkeypatch):
     """The disk reserve is free space kept so that the journal and the store can always be written."""
     figures = alone(**CLUSTERED)
-    figures.stages.data = SimpleNamespace(directory=tmp_path, store=SimpleNamespace(copy_bytes=lambda: 7))
+    figures.stages.data = SimpleNamespace(
+        directory=tmp_path, store=SimpleNamespace(copy_bytes=lambda: 7, state=State())
+    )
     for total, free, expected in ((400, 150, SnapshotSpace(7, 50)), (400, 50, SnapshotSpace(7, 0)), (0, 0, None)):
         figures.stages.role = role_with(gauge=gauge_of(tmp_path, Volume(total, free), monkeypatch))
         figures.loop.move(SNAPSHOT_SPACE_INTERVAL_S)
@@ -209,7 +212,9 @@ def test_metric_of_the_space_available_for_a_snapshot_excludes_the_disk_reserve(
 
 def test_snapshot_in_transit_does_not_count_as_missing_space(tmp_path, monkeypatch):
     figures = alone(**CLUSTERED)
-    figures.stages.data = SimpleNamespace(directory=tmp_path, store=SimpleNamespace(copy_bytes=lambda: 7))
+    figures.stages.data = SimpleNamespace(
+        directory=tmp_path, store=SimpleNamespace(copy_bytes=lambda: 7, state=State())
+    )
     sink = SnapshotFiles(tmp_path / SNAPSHOT_DIRECTORY).open_sink(7)
     sink.write(0, bytes(7))
     sink.finish()

@@ -6,7 +6,7 @@ import pytest
 
 from raft.space import SpaceLevel
 from server.config.channel_limits import EffectiveLimits
-from server.monitoring.disk.forecast import Demand, Outlook, SpaceLeft, ceiling, forecast
+from server.monitoring.disk.forecast import Demand, Outlook, SpaceLeft, ceiling, forecast, storage_cost
 from server.monitoring.disk.growth import Trend
 from server.storage.disk_watch import space_on
 from store.files.volume import SIZELESS, Volume
@@ -106,3 +106,9 @@ def test_nothing_is_forecast_without_measurements() -> None:
     node.run(2, orders=1)
     documents += [node.document(SIZELESS), node.document(streams=None)]
     assert [one["volumes"][0]["outlook"] for one in documents] == ["unknown", "full", "unknown", "unknown"]
+
+
+@pytest.mark.spec("O1013")
+def test_new_messages_cost_less_than_their_size_only_while_the_node_compresses():
+    assert storage_cost(25 * MIB, 100 * MIB, compresses=True) == 0.25
+    assert storage_cost(25 * MIB, 100 * MIB, compresses=False) == 1
