@@ -29,6 +29,7 @@ SMOKE_TESTS: Final = (
     "tests/conformance/test_inner_loop.py",
     "tests/fuzz/test_inner_loops.py",
     "tests/unit/store/entries/test_block.py",
+    "tests/unit/store/lmdb/test_compression.py",
     "tests/unit/store/original/test_raft_log.py",
     "tests/unit/store/sql/test_database.py",
     "tests/unit/store/sql/test_tls.py",

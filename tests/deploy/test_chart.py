@@ -63,6 +63,17 @@ def test_configuration_rendered_by_the_chart_passes_the_server_configuration_che
     assert [line for line in text.splitlines()[:-1] if not any(one in line for one in expected)] == []
 
 
+@pytest.mark.spec("O1000")
+def test_compression_is_configured_only_on_request(tmp_path: Path) -> None:
+    objects = render({"store": {"file": {"compress": True, "options": {"sync": False}}}})
+    text = the("ConfigMap", objects)["data"]["stan.conf"].replace('"', "")
+    assert "compress: true" in text
+    assert "sync: false" in text
+    *_, pod = prepare(objects, tmp_path / "pods", hosts={}, secrets={})
+    assert check_configuration(pod)[0] == 0
+    assert "compress" not in str(render({}))
+
+
 @pytest.mark.spec("O890")
 def test_work_queue_settings_reach_the_server(tmp_path: Path) -> None:
     """`false` and `0s` are rendered too, so that a channel can override the global settings."""

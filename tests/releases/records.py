@@ -320,6 +320,17 @@ SAMPLES = {
         encode=lambda it: records.encode_format(State(is_incomplete=it, channels={CHANNEL.name: CHANNEL})),
         decode=records.is_incomplete,
     ),
+    "compressed formats": single(
+        (1, 1001, 1002),
+        lambda it: b"".join(records.with_compression(records.encode_version(one), is_allowed=True) for one in it),
+    ),
+    "compressed block": varying(
+        single(
+            block.encode([MESSAGES[0] + bytes(9000)]),
+            lambda it: bytes(stored.to_stored(BLOCK_KEY, it, None, may_compress=True)),
+            lambda content: stored.from_stored(BLOCK_KEY, content, None),
+        )
+    ),
     "range digests": files(MESSAGES, write_digests),
     "ahead.json": files(
         {"'a/msgs.1.dat'": FileStamp(1, 2, 3, 4)}, ahead.write_note, lambda path: ahead.read_note(path).files

@@ -28,6 +28,12 @@ RECORDED = {
 
 UNRELEASED: dict[str, Parts] = {
     "unverified format": {"": bytes.fromhex("ea030000")},
+    "compressed formats": {"": bytes.fromhex("02000000 d1070000 d2070000")},
+    "compressed block": {
+        "": bytes.fromhex("5a5354ff 01000000 43740991 43230000 01000000 0a9de7fd 37230000")
+        + bytes.fromhex("08071204 6a6f6273 22036a6f 622863").ljust(300, b"\0")
+        + bytes.fromhex("28b52ffd 600b214d 00001000 00010006 820758").ljust(1732, b"\0")
+    },
     "range digests": {
         "digests.717f937c": bytes.fromhex(
             "0c000000 0728eedb 02000000 00000000 54000000 5849f8e4 03000000 00000000 22657300 00000000 00000000"

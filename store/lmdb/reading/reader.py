@@ -13,6 +13,7 @@ from typing import Final
 
 import lmdb
 
+from store.constants import BLOCK_MAX_BYTES
 from store.entries import block
 from store.entries.message import timestamp_ns
 from store.errors import CorruptionError, DamagedBlockError, StoreError
@@ -63,8 +64,14 @@ class CommitReader:
         with suppress(*IRREGULAR):
             for node in self.messages.blocks(channel_id, seq, may_wait=may_wait):
                 value = self.messages.value(node, node.size, may_wait=may_wait)
+                if not may_wait and self.environment.may_have_compressed and self._is_slow_to_expand(value):
+                    return None
                 return self.checked_block(node, value, seq, may_wait=may_wait)
         return None
+
+    def _is_slow_to_expand(self, value: bytes) -> bool:
+        """Return whether a block is a large compressed message. Any other block expands in about 0.1 ms."""
+        return stored.plain_bytes(value, len(value), self.environment.keyring) > max(len(value), BLOCK_MAX_BYTES)
 
     def checked_block(self, node: Node, value: bytes, seq: int, *, may_wait: bool = True) -> tuple[int, bytes]:
         """Verify and decrypt the `value` of a block that should contain `seq`. Raises one of `IRREGULAR`."""
@@ -72,7 +79,22 @@ class CommitReader:
         return self._checked_first_seq(node, data, seq, may_wait=may_wait), data
 
     def prefetch(self, channel_id: int, seq: int, max_bytes: int) -> None:
-        self.messages.prefetch(self.messages.blocks(channel_id, seq), max_bytes)
+        """Start reading the blocks that hold about `max_bytes` of messages from `seq` on."""
+        ratio = self._compression_ratio(channel_id, seq, BLOCK_MAX_BYTES, may_wait=True)
+        self.messages.prefetch(self.messages.blocks(channel_id, seq), round(max_bytes / ratio))
+
+    def _compression_ratio(self, channel_id: int, seq: int, read_bytes: int, *, may_wait: bool) -> float:
+        """Estimate the plain bytes per stored byte from `seq` on. The tree has only the stored sizes of blocks.
+
+        This reads `read_bytes` of the first block. A caller passes as much as it will need, to save a disk operation.
+        """
+        if self.environment.may_have_compressed:
+            with suppress(*IRREGULAR):
+                for node in self.messages.blocks(channel_id, seq, may_wait=may_wait):
+                    start = self.messages.value(node, read_bytes, may_wait=may_wait)
+                    plain_bytes = stored.plain_bytes(start, node.size, self.environment.keyring)
+                    return max(plain_bytes / max(node.size, 1), 1.0)
+        return 1.0
 
     def blocks_from(self, channel_id: int, seq: int, max_bytes: int) -> list[tuple[int, bytes]]:
         self.prefetch(channel_id, seq, max_bytes)
@@ -137,7 +159,8 @@ class CommitReader:
         """Return the sizes of consecutive messages from the start of `need`. They may not be enough to meet it."""
         tree, keyring = self.messages, self.environment.keyring
         lengths = array(block.LENGTH_CODE)
-        nodes = _needed(tree.blocks(channel_id, need.seqs.start, may_wait=may_wait), need)
+        ratio = self._compression_ratio(channel_id, need.seqs.start, FIRST_READ_BYTES, may_wait=may_wait)
+        nodes = _needed(tree.blocks(channel_id, need.seqs.start, may_wait=may_wait), need, ratio)
         with suppress(*IRREGULAR):
             for node in (
                 tree.with_first_pages(nodes, with_regions=True) if may_wait else islice(nodes, CACHED_BLOCKS_MAX)
@@ -217,12 +240,12 @@ def _has_damaged_sequence(data: bytes, first_seq: int) -> bool:
     return False
 
 
-def _needed(nodes: Iterator[Node], need: NeededLengths) -> Iterator[Node]:
+def _needed(nodes: Iterator[Node], need: NeededLengths, compression_ratio: float) -> Iterator[Node]:
     """Yield the leading blocks that approximately meet `need`, as far as their keys and sizes show."""
     size = 0
     for node in nodes:
         _, first_seq = layout.MESSAGE_KEY.unpack(node.key)
         if first_seq > need.seqs.start and need.after(first_seq - need.seqs.start, size).is_met:
             return
-        size += node.size
+        size += int(node.size * compression_ratio)
         yield node

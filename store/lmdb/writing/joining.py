@@ -2,6 +2,7 @@
 
 A transaction adds little to a slow channel. It *extends* the last block while that is tiny, which costs a page or two.
 Once the small blocks at the channel's end add up to a large one, it *joins* them, and they are not rewritten again.
+These sizes are those before compression.
 
 Blocks are joined only if they are intact, consecutive and name the same channel. A new checksum would hide damage.
 """
@@ -17,6 +18,7 @@ from store.constants import BLOCK_LARGE_BYTES, BLOCK_MAX_BYTES, BLOCK_SMALL_BYTE
 from store.entries import block
 from store.errors import StoreError
 from store.lmdb import layout, stored
+from store.lmdb.compression import CompressionBackoff
 from store.lmdb.environment import Environment
 from store.lmdb.reading.tree import IRREGULAR, Tree
 from store.lmdb.writing.allocation import PageSearch
@@ -69,6 +71,8 @@ class BlockWriter:
         environment: Environment,
         ends: dict[int, SmallEnd],
         search: PageSearch,
+        *,
+        backoff: CompressionBackoff,
     ) -> None:
         self.heads: list[tuple[bytes, bytes | memoryview]] = []
         """The key of each stored block, and the part of its value that has the message count."""
@@ -79,6 +83,7 @@ class BlockWriter:
         self._environment = environment
         self._ends = ends
         self._search = search
+        self._backoff = backoff
 
     def write(self, batch: Batch, *, may_read: bool, may_join: bool) -> None:
         """Store the blocks of `batch`. Without `may_read`, stored blocks are neither extended nor joined."""
@@ -103,6 +108,7 @@ class BlockWriter:
             self._store(channel_id, old + new, end)
         for channel_id in batch.deleted_channels:
             self._ends.pop(channel_id, None)
+            self._backoff.forget(channel_id)
 
     def _read(self, channel_id: int, from_seq: int, following: Stored) -> list[Stored]:
         """Return those of the stored blocks from `from_seq` on that can be joined with the new block `following`."""
@@ -134,15 +140,27 @@ class BlockWriter:
                         self.joined_keys.append(key)
             key = pack(channel_id, seq)
             merged = run[0] if len(run) == 1 else block.merge(run)
-            value = self._environment.to_stored(key, merged)
+            value = self._to_stored(channel_id, key, merged)
             self._search.put(cursor, key, value)
             self.heads.append((key, value[: stored.HEAD.size]))
             end.add(seq, len(merged))
         end.next_seq = blocks[-1][0] + block.count(blocks[-1][1])
 
+    def _to_stored(self, channel_id: int, key: bytes, data: bytes | memoryview) -> bytes | memoryview:
+        keyring = self._environment.keyring
+        if not self._environment.is_compressing:
+            return stored.to_stored(key, data, keyring)
+
+        value = stored.to_stored(key, data, keyring, may_compress=self._backoff.should_try(channel_id, len(data)))
+        self._backoff.record(channel_id, len(data), len(value))
+        return value
+
 
 def _find_end(tree: Tree, channel_id: int, next_seq: int) -> SmallEnd:
-    """Find the small blocks before `next_seq` after a start. A cursor would read each block to learn its size."""
+    """Find the small blocks before `next_seq` after a start. A cursor would read each block to learn its size.
+
+    A large block that is compressed can pass for a small one here. The next join then reads it, and leaves it alone.
+    """
     end = SmallEnd(next_seq, first_seq=next_seq)
     with suppress(*IRREGULAR):
         while end.size < BLOCK_LARGE_BYTES and (node := next(tree.blocks(channel_id, end.first_seq - 1), None)):

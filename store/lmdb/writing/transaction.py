@@ -16,6 +16,7 @@ import lmdb
 from store.constants import BLOCK_SMALL_BYTES
 from store.errors import CorruptionError
 from store.lmdb import layout, placement
+from store.lmdb.compression import CompressionBackoff
 from store.lmdb.environment import Environment, translate_errors
 from store.lmdb.reading.tree import Tree
 from store.lmdb.writing import deletion
@@ -43,6 +44,7 @@ class WriterState:
     deletions: deletion.Deletions = field(default_factory=deletion.Deletions)
     small_ends: dict[int, SmallEnd] = field(default_factory=dict)
     search: PageSearch = field(default_factory=PageSearch)
+    backoff: CompressionBackoff = field(default_factory=CompressionBackoff)
 
 
 def write(
@@ -107,7 +109,9 @@ def _write(
                 deleted += deletion.delete_channels(tree, messages, whole)
         _rewrite_keys(environment, transaction)
         _write_records(environment, transaction, batch)
-        blocks = BlockWriter(messages, tree, environment, writer_state.small_ends, writer_state.search)
+        blocks = BlockWriter(
+            messages, tree, environment, writer_state.small_ends, writer_state.search, backoff=writer_state.backoff
+        )
         blocks.write(batch, may_read=not has_bad_page, may_join=may_join)
         spliced = write_splices(messages, batch.splices, environment)
         if archiver is not None:

@@ -15,7 +15,8 @@ streaming {
   {{- if eq .Values.store.type "file" }}
   dir: {{ toRawJson .Values.store.file.path }}
   {{- $archive := .Values.store.backup.enabled | ternary (dict "slice_archive_script" "/etc/stan-config/archive") dict }}
-  {{- with merge $archive .Values.store.file.options }}
+  {{- $compress := .Values.store.file.compress | default false | ternary (dict "compress" true) dict }}
+  {{- with merge $archive $compress .Values.store.file.options }}
   file_options {
     {{- include "stan.entries" . | trim | nindent 4 }}
   }

@@ -27,7 +27,8 @@ from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import CreateChannel, DeleteChannel, Expire, InitCluster, SetExtensionState
 from store.errors import CorruptionError
-from store.lmdb import layout
+from store.lmdb import layout, records
+from store.lmdb.environment import read_meta
 from store.lmdb.pages import DATABASE_RECORD
 from store.lmdb.reading.check import check_file
 from store.lmdb.repair import salvage, store_repair
@@ -46,6 +47,7 @@ class Node:
 
     directory: Path
     is_encrypted: bool
+    is_compressing: bool = False
     published: dict = None
 
     @property
@@ -58,7 +60,8 @@ class Node:
     @contextmanager
     def started(self, *, repairs=False):
         fields = {"encryption": EncryptionOptions.from_fields({"key": "k"}, {})} if self.is_encrypted else {}
-        options = Options(store="FILE", dir=str(self.directory), file=FileOptions(truncate_bad_eof=repairs), **fields)
+        file = FileOptions(truncate_bad_eof=repairs, compress=self.is_compressing and not repairs)
+        options = Options(store="FILE", dir=str(self.directory), file=file, **fields)
         with (
             closing(asyncio.new_event_loop()) as loop,
             closing(open_data(options, loop=loop, on_durable=lambda _: None, on_fatal=lambda _: None)) as data,
@@ -94,6 +97,7 @@ class Node:
         with self.started(repairs=True) as data:
             found = read_all(data.store)
         state = check_file(self.file).state
+        assert records.may_have_compressed(read_meta(self.file.parent, layout.FORMAT_KEY)) == self.is_compressing
         assert found.items() <= self.published.items()
         lost = self.published.keys() - found.keys()
         ranges = LOST.findall(caplog.text)
@@ -153,9 +157,9 @@ def populate(data):
     data.writer.submit(data.log.take(), lambda _: None)
 
 
-@pytest.fixture(params=[False, True], ids=["plain", "encrypted"])
+@pytest.fixture(params=["plain", "encrypted"])
 def node(request, tmp_path):
-    node = Node(tmp_path / "data", request.param)
+    node = Node(tmp_path / "data", "encrypted" in request.param, "compressed" in request.param)
     with node.started() as data:
         populate(data)
         node.published = read_all(data.store)
@@ -163,7 +167,8 @@ def node(request, tmp_path):
     return node
 
 
-@pytest.mark.spec("O556")
+@pytest.mark.spec("O556", "O1003")
+@pytest.mark.parametrize("node", ["plain", "encrypted", "compressed", "compressed and encrypted"], indirect=True)
 def test_any_damaged_page_costs_only_the_messages_in_it(node, caplog):
     _, nodes = node.pages()
     for page in range(node.file.stat().st_size // PAGE):

@@ -25,9 +25,10 @@ class Site:
     role = Role.LEADER
     is_replacing_store = False
 
-    def __init__(self, directory, sites, *, key=b"", archiver=None):
+    def __init__(self, directory, sites, *, key=b"", archiver=None, is_compressing=False):
         self.member = Member(directory.name, "00")
         self.directory, self._sites, self._key, self._archiver = directory, sites, key, archiver
+        self.is_compressing = is_compressing
         self.leadership = self.sent_bytes = 0
         self.passes = lambda _message: True
         """Called with each outgoing message, which is lost unless the result is true."""
@@ -43,6 +44,7 @@ class Site:
             Callbacks(loop.call_soon_threadsafe, lambda _index: None, self.fail),
             operator_key=OperatorKey(self._key, cipher=Cipher.AES) if self._key else None,
             archiver=self._archiver,
+            is_compressing=self.is_compressing,
             tail_max_bytes=0,
         )
         self.snapshots = Snapshots(self.store, self.directory, loop, request_scrub=lambda: None, may_mend=lambda: False)

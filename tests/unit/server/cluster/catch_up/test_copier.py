@@ -14,7 +14,8 @@ from store.entries import block
 from store.entries.operations import CreateChannel, DeleteChannel, Expire
 from store.errors import CorruptionError, InvariantError, StoreError
 from store.files.volume import Volume
-from store.lmdb import layout
+from store.lmdb import layout, records
+from store.lmdb.environment import read_meta
 from store.lmdb.reading.tree import Tree
 from store.lmdb.writing.archiver import Archiver
 from store.lmdb.writing.completion import PreparedRecords
@@ -57,6 +58,28 @@ async def test_member_fetches_only_missing_messages_also_across_a_restart(site, 
     assert leader.sent_bytes // SIZE == 38 + 2  # each start compares one message
     assert_equal(member, leader)
     assert (bytes([99]) * SIZE in (member.directory / "store/data.mdb").read_bytes()) == (not own_key)
+
+
+@pytest.mark.spec("O1001")
+@pytest.mark.parametrize(("at_first", "later"), [(False, False), (True, True), (True, False)])
+async def test_member_keeps_its_own_choice_of_compression(site, at_first, later):
+    leader, member = site(100, is_compressing=not at_first), site(12, is_compressing=at_first)
+
+    def version_at_restart():
+        member.close()
+        version, _ = records.decode_version(read_meta(member.directory / "store", layout.FORMAT_KEY))
+        member.open()
+        return version
+
+    await member.copy_from(leader, replies=5)
+    member.is_compressing = later
+    assert version_at_restart() == (2001 if at_first else 1001)
+    assert member.copier.is_incomplete
+
+    await member.copy_from(leader)
+    assert version_at_restart() == (2 if at_first else 1)
+    assert_equal(member, leader)
+    assert (bytes([99]) * SIZE in (member.directory / "store/data.mdb").read_bytes()) == (not later)
 
 
 @pytest.mark.spec("O980")

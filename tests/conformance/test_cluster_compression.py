@@ -1,0 +1,91 @@
+"""What release 0.10.0 does with a compressing leader, and with that leader's store."""
+
+import asyncio
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from store.lmdb import layout, records
+from store.lmdb.environment import read_meta
+from store.lmdb.reading.check import check_file
+from tests.conformance.steps import Clients
+from tests.support.admin_process import in_process
+from tests.support.cluster.agreement import all_follow
+from tests.support.releases import Release, former  # noqa: F401  a fixture
+from tests.support.three_nodes import ClusterNode, ThreeNodes
+from tests.unit.store.builders import opened
+
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("former", ["41da12d"], indirect=True)]
+
+PAYLOADS = [b"<%d>" % seq * 20_000 for seq in range(1, 21)]
+
+RECEIVE_SNAPSHOT = """
+import pathlib, sys
+from store.lmdb.snapshots.snapshot import StoreIdentity, prepare_copy
+identity = StoreIdentity("test-cluster", "b", "i")
+prepare_copy(pathlib.Path(sys.argv[1]), identity, is_synced=False, keyring_of=lambda _: None)
+"""
+
+
+def scrub_until(node: ClusterNode, text: str) -> None:
+    assert in_process("scrub", f"--server=local://{node.pid}").status == 0
+    node.wait_for_log(text)
+
+
+@pytest.mark.spec("O1001")
+@pytest.mark.asyncio
+async def test_previous_release_heals_from_a_compressing_leader_but_refuses_its_store(
+    former: Release,  # noqa: F811
+) -> None:
+    with ThreeNodes(options=("-cluster_trailing_logs", "1", "-file_compress")) as nodes:
+        member, compressing = await asyncio.to_thread(nodes.followers)
+        async with Clients(nodes.url) as clients:
+            client = await clients.connect(cluster_id=nodes.cluster_id)
+            for payload in PAYLOADS:
+                assert (await client.publish("kept", payload)).error == ""
+            await all_follow(nodes, client.nats)
+        for node in (member, compressing):
+            node.fork_host = former.host
+            node.options = tuple(word for word in node.options if word != "-file_compress")
+
+        member.kill()
+        member.wipe()
+        member.spawn()
+        await asyncio.to_thread(member.wait_for_log, "done restoring from snapshot")
+
+        file = member.directory / "store/data.mdb"
+        with file.open("r+b") as writing:
+            writing.seek(writing.read().index(PAYLOADS[1]))
+            writing.write(b"!")
+        await asyncio.to_thread(scrub_until, member, "repaired the damaged messages 2 to 2")
+
+        garbage = member.home / "garbage"
+        garbage.write_bytes(bytes(8192))
+        garbage.replace(file)
+        await asyncio.to_thread(scrub_until, member, "has replaced its damaged store")
+        await asyncio.to_thread(member.stop)
+        assert check_file(file).state.channels["kept"].count == len(PAYLOADS)
+        assert not records.may_have_compressed(read_meta(file.parent, layout.FORMAT_KEY))
+
+        await asyncio.to_thread(compressing.stop)
+        file = compressing.directory / "store/data.mdb"
+        before = file.read_bytes()
+        assert PAYLOADS[1] not in before
+        compressing.spawn()
+        assert await asyncio.to_thread(compressing.wait_end) == 1
+        assert "has format version 2" in compressing.log
+        assert file.read_bytes() == before
+
+
+@pytest.mark.spec("O1001")
+def test_previous_release_refuses_a_whole_snapshot(former: Release, tmp_path: Path) -> None:  # noqa: F811
+    snapshot = tmp_path / "snapshot"
+    snapshot.mkdir()
+    with opened(tmp_path, is_compressing=True) as (store, _):
+        store.copy(snapshot)
+    command = [sys.executable, "-c", RECEIVE_SNAPSHOT, snapshot]
+    done = subprocess.run(command, env=os.environ | former.host.variables, capture_output=True, text=True, check=False)
+    assert "has format version 2" in done.stderr
