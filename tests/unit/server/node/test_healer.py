@@ -37,7 +37,7 @@ async def healer(pair, tmp_path, monkeypatch):
     monkeypatch.setattr("server.node.healer.ROUND_S", 0.001)
     monkeypatch.setattr("server.storage.scrubbing.PAUSE_MAX_S", 0)
     data = SimpleNamespace(store=pair.store, writer=None, directory=tmp_path, was_rebuilt=False, has_crashed=False)
-    options = SimpleNamespace(store="FILE", file=SimpleNamespace(scrub_interval_ns=0))
+    options = SimpleNamespace(store="FILE", file=SimpleNamespace(scrub_interval_ns=0, compress=False))
     gauge = SimpleNamespace(reading=SimpleNamespace(volumes={data.directory: Volume(2**30, 2**29)}))
     healer = Healer(
         data,
