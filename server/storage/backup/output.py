@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import wait
 from contextlib import contextmanager, suppress
 from functools import partial
+from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -120,15 +121,14 @@ class BackupWriter:
         self._advance = advance
         self._floor = free_bytes_floor(read_volume(source.store), size if _is_on_volume_of(target, source.store) else 0)
         self._remaining_bytes = size
-        self._buffer = bytearray(encode_start(size))
+        self._buffer = BytesIO()
+        """The next chunk, up to the buffer's position. It is reused, because growing a new one costs page faults."""
         self._checksum = 0
-        self.data_bytes = len(self._buffer)
+        self.data_bytes = self._buffer.write(encode_start(size))
 
     def add(self, record: Record) -> None:
-        data = encode_record(record)
-        self._buffer += data
-        self.data_bytes += len(data)
-        if len(self._buffer) < CHUNK_BYTES:
+        self.data_bytes += self._buffer.write(encode_record(record))
+        if self._buffer.tell() < CHUNK_BYTES:
             return
         self._check_growth()
         written = start_in_thread(partial(self._write, self._take()))
@@ -143,8 +143,8 @@ class BackupWriter:
         self._advance(self._remaining_bytes)
 
     def _take(self) -> bytes:
-        chunk = bytes(self._buffer)
-        self._buffer.clear()
+        chunk = bytes(self._buffer.getbuffer()[: self._buffer.tell()])
+        self._buffer.seek(0)
         require_backup_room(self._target, self._source, self._remaining_bytes)
         self._remaining_bytes = max(self._remaining_bytes - len(chunk), 0)
         self._checksum = google_crc32c.extend(self._checksum, chunk)
