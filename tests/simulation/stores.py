@@ -77,7 +77,11 @@ class DirectReads(StoreReader):
     def __init__(self, store: Store) -> None:
         reader = CommitReader(store._backend.view.environment)
         super().__init__(store.state, reader, None, lambda _call: None, lambda: None)
-        self.reads = self  # `digest` takes it for a store
+
+    @property
+    def reads(self) -> "DirectReads":
+        """Lets `digest` take this for a store. A field would be a cycle that keeps the read transaction open."""
+        return self
 
 
 class WatchedStore(Store):
