@@ -54,7 +54,7 @@ class RawSubscription:
         while (before := len(self.received)) < count:
             await self.wait_until(lambda: len(self.received) > before, timeout_s=timeout_s)
 
-    async def wait_until(self, condition: Callable[[], bool], *, timeout_s: float = DEFAULT_TIMEOUT_S) -> None:
+    async def wait_until(self, condition: Callable[[], bool], *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> None:
         """Wait until `condition` holds. It is evaluated after each received message.
 
         Each new message restarts the timeout. A redelivery does not, because it can repeat forever.
@@ -65,7 +65,7 @@ class RawSubscription:
                     before = len(self.received)
                     self._changed.clear()
                     await self._changed.wait()
-                    if not all(message.redelivered for message in self.received[before:]):
+                    if timeout_s is not None and not all(message.redelivered for message in self.received[before:]):
                         deadline.reschedule(asyncio.get_running_loop().time() + timeout_s)
         except TimeoutError:
             raise TimeoutError(
