@@ -5,15 +5,18 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from random import Random
 
 import pytest
 
+from server.protocol import stan_pb2 as pb
 from store.lmdb import layout, records
 from store.lmdb.environment import read_meta
 from store.lmdb.reading.check import check_file
 from tests.conformance.steps import Clients
 from tests.support.admin_process import in_process
-from tests.support.cluster.agreement import all_follow
+from tests.support.cluster.agreement import RECOVERY_S, all_follow, end_alike, leader_of
+from tests.support.compression import compressible_bytes, has_compressed_blocks
 from tests.support.releases import Release, former  # noqa: F401  a fixture
 from tests.support.three_nodes import ClusterNode, ThreeNodes
 from tests.unit.store.builders import opened
@@ -89,3 +92,44 @@ def test_previous_release_refuses_a_whole_snapshot(former: Release, tmp_path: Pa
     command = [sys.executable, "-c", RECEIVE_SNAPSHOT, snapshot]
     done = subprocess.run(command, env=os.environ | former.host.variables, capture_output=True, text=True, check=False)
     assert "has format version 2" in done.stderr
+
+
+@pytest.mark.spec("O1001")
+@pytest.mark.asyncio
+@pytest.mark.timeout(300)
+async def test_mixed_nodes_stay_equal_through_kills_and_catch_ups(former: Release, tmp_path: Path) -> None:  # noqa: F811
+    """Each node is killed while it leads, and catches up from the next one, which also serves all messages."""
+    nodes = ThreeNodes(options=("-cluster_trailing_logs", "1", "-cluster_allow_add_remove_node"), is_patient=True)
+    compressing, previous, plain = nodes.nodes.values()
+    compressing.options += ("-file_compress",)
+    previous.fork_host = former.host
+    chance = Random(0)
+    acked: list[bytes] = []
+
+    async def publish_through(leader: ClusterNode) -> None:
+        """Make a node the leader, publish more messages, and replay all of them."""
+        if await leader_of(nodes) is not leader:
+            command = ("cluster", "transfer", leader.node_id, "--yes", "--cluster", nodes.cluster_id)
+            done = await asyncio.to_thread(in_process, *command, "--server", nodes.url)
+            assert done.status == 0, done
+        await asyncio.to_thread(nodes.wait_until, lambda: leader.leads_in, f"{leader.name} leads")
+
+        async with Clients(nodes.url) as clients:
+            client = await clients.connect(cluster_id=nodes.cluster_id)
+            for size in (100, 3000, 20_000, 200_000) * 10:
+                payload = compressible_bytes(chance, size)
+                assert (await client.publish("kept", payload)).error == ""
+                acked.append(payload)
+            replay = await client.subscribe("kept", start=pb.First, auto_ack=True)
+            for payload in acked:
+                assert (await replay.next()).data == payload
+
+    with nodes:
+        await publish_through(previous)
+        for killed, successor in ((previous, compressing), (compressing, plain), (plain, previous)):
+            killed.kill()
+            await publish_through(successor)
+            killed.spawn()
+            await asyncio.to_thread(killed.wait_for_log, "done restoring from snapshot", timeout_s=RECOVERY_S)
+        await end_alike(nodes, tmp_path)
+        assert [node for node in nodes.nodes.values() if has_compressed_blocks(node.directory)] == [compressing]
