@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
+from random import Random
 from typing import Final, TypeVar
 
 import pytest
@@ -26,6 +27,7 @@ from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.cluster import NODES, Cluster
 from tests.support.cluster.disks import PlainDisk
 from tests.support.cluster.node import SIGTERM_STATUS, Node, NodeSettings
+from tests.support.compression import compressible_bytes, has_compressed_blocks
 from tests.support.ledger import Ledger, duplicated
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.raw_nats import NoRespondersError
@@ -70,12 +72,13 @@ class Channel:
         number = len(self.sent_s)
         self.sent_s.append(time.time())
         self.ledger.sent[number] = None
-        ack = client.publish_nowait(self.name, (b"%d" % number).ljust(size))
+        prefix = b"%d " % number
+        ack = client.publish_nowait(self.name, prefix + compressible_bytes(Random(number), size - len(prefix)))
         ack.add_done_callback(lambda _: ack.cancelled() or ack.result().error or self.ledger.owed.add(number))
         return ack
 
     def note(self, message: pb.MsgProto) -> None:
-        self.received.append((message.sequence, int(message.data), time.time()))
+        self.received.append((message.sequence, int(message.data.partition(b" ")[0]), time.time()))
 
     @property
     def newest(self) -> int:
@@ -369,3 +372,7 @@ def test_service_returns_after_each_fault_and_no_acked_message_is_lost() -> None
         loop.call(Campaign(cluster, channels).run(is_distant="distant" in environment), timeout_s=None)
         assert not cluster.unexpected_ends()
         assert not [node.name for node in cluster.nodes.values() if "Traceback" in node.server.log]
+        if "compression" in environment:
+            for node in cluster.nodes.values():
+                node.kill()
+                assert has_compressed_blocks(node.data_directory), node.name

@@ -5,7 +5,7 @@ import os
 import random
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,7 +17,7 @@ from tests.support.processes import LoggedProcess
 
 VARIABLE: Final = "TEST_ENVIRONMENT"
 PYTHONS: Final = ("debian-python", "newest-python")
-CONDITIONS: Final = ("overlayfs", "slow-volume", "small-memory", "cpu-limit", "distant", "expiry")
+CONDITIONS: Final = ("overlayfs", "slow-volume", "small-memory", "cpu-limit", "distant", "expiry", "compression")
 SERVER: Final = "server="
 """The prefix of a word that selects another server: a commit, a checkout, or a virtual environment that has one."""
 
@@ -114,12 +114,14 @@ class Environment:
                 (cgroups[controller] / file).write_text(str(value))
         return cgroups
 
-    def _command(self, program: Path, stack: ExitStack) -> list[str]:
+    def _command(self, program: Path, stack: ExitStack, arguments: Sequence[str]) -> list[str]:
         """Return a command for one start, with new cgroups as a restarted container has."""
         unset = ["--unset=PYTHONPATH"]
         if "small-memory" in self:
             unset.append("--unset=NATS_STREAMING_MEMORY_LIMIT")  # the server must find the cgroup's limit itself
-        return hosts.command_in(self.limit_cgroups(stack).values(), ["env", *unset, str(program)])
+        if "compression" in self and "FILE" in arguments:
+            arguments = ["-file_compress", *arguments]
+        return hosts.command_in(self.limit_cgroups(stack).values(), ["env", *unset, str(program), *arguments])
 
 
 def selected() -> Environment:

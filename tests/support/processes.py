@@ -35,8 +35,8 @@ class Run:
 class LoggedProcess:
     """A program that can run several times, one run after the other. All times are monotonic nanoseconds."""
 
-    server_command: ClassVar[Callable[[], Sequence[str]] | None] = None
-    """Set by an active `Environment`. It returns the command that `fork_server` then runs instead of forking."""
+    server_command: ClassVar[Callable[[Sequence[str]], Sequence[str]] | None] = None
+    """Set by an active `Environment`. It turns arguments into the command that `fork_server` runs instead of a fork."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -115,7 +115,7 @@ class LoggedProcess:
         """Start the streaming server as a `WarmProcess`, in a network namespace unless its name is empty."""
         host = self.fork_host
         if LoggedProcess.server_command is not None and host is None and module == "server":
-            self.execute([*entering(namespace), *LoggedProcess.server_command(), *words], environment=environment)
+            self.execute([*entering(namespace), *LoggedProcess.server_command(words)], environment=environment)
             return
         self._begin(lambda: WarmProcess(module, words, environment=environment, namespace=namespace, host=host))
 

@@ -42,6 +42,9 @@ CAMPAIGNS: Final = {
 }
 """The kinds that also run alone, with options of their own."""
 
+DAMAGES: Final = ("one", "all", "one", "power", "removal", "power --compress", "one --compress")
+"""Their number is coprime to 2 and 3, by which a seed also selects a short log and encryption."""
+
 KINDS: Final[dict[str, Callable[[int], str]]] = {
     "simulation": lambda n: (
         f"python -m tests.simulation.run --seeds {n * SIMULATION_SEEDS}:{(n + 1) * SIMULATION_SEEDS}"
@@ -60,7 +63,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "mysql": lambda _: "python -m nox -s mysql",
     "jetstream": lambda n: f"{CAMPAIGNS['jetstream']} --rounds 1 --episodes 5 --seed {n}",
     "original": lambda n: f"{CAMPAIGNS['original']} --rounds 4 --jobs 2 --seed {n * 4}",
-    "damage": lambda n: f"{CAMPAIGNS['damage']} --kind {('one', 'all', 'one', 'power', 'removal')[n % 5]} --seed {n}",
+    "damage": lambda n: f"{CAMPAIGNS['damage']} --kind {DAMAGES[n % len(DAMAGES)]} --seed {n}",
     "copies": lambda n: f"{CAMPAIGNS['copies']} --rounds 5 --seed {n}",
     "nfs": lambda n: f"{CAMPAIGNS['nfs']} --rounds 1 --seed {n}",
     "environment": lambda n: f"{CAMPAIGNS['environment']} --seed {n}",

@@ -17,10 +17,14 @@ from tests.support.cluster.damage_rounds import KINDS, Rounds
 from tests.support.cluster.removal_rounds import RemovalRounds
 
 
-def run_cluster(kind: str, seed: int, count: int) -> Counter[str]:
+def run_cluster(kind: str, seed: int, count: int, *, is_compressing: bool) -> Counter[str]:
     totals = Counter[str]()
     with ExitStack() as stack:
-        rounds = RemovalRounds(kind, seed, stack) if kind == "removal" else Rounds(kind, seed, stack)
+        rounds: RemovalRounds | Rounds
+        if kind == "removal":
+            rounds = RemovalRounds(kind, seed, stack)
+        else:
+            rounds = Rounds(kind, seed, stack, is_compressing=is_compressing)
         try:
             for _ in range(count):
                 outcomes = rounds.run()
@@ -47,11 +51,16 @@ def main() -> int:
     parser.add_argument("--clusters", type=int, default=1)
     parser.add_argument("--rounds", type=int, default=10, help="rounds on each cluster")
     parser.add_argument("--seed", type=int, default=1, help="seed of the first cluster")
+    parser.add_argument("--compress", action="store_true", help="use --file_compress, and payloads that compress")
     options = parser.parse_args()
+    if options.compress and options.kind == "removal":
+        parser.error("--compress cannot be combined with --kind removal, which damages the fields of plain blocks")
     if min(options.clusters, options.rounds) < 1:
         parser.error(f"--clusters and --rounds: at least 1 is required, got {min(options.clusters, options.rounds)}")
     seeds = range(options.seed, options.seed + options.clusters)
-    totals = sum((run_cluster(options.kind, seed, options.rounds) for seed in seeds), Counter[str]())
+    totals = Counter[str]()
+    for seed in seeds:
+        totals += run_cluster(options.kind, seed, options.rounds, is_compressing=options.compress)
     print(", ".join(f"{number} {name}" for name, number in sorted(totals.items())))
     return int(bool(totals["failed"]))
 

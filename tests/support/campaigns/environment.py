@@ -20,6 +20,8 @@ def main() -> int:
     parser.add_argument("--commit", help="run the server of this commit, checkout or virtual environment")
     options = parser.parse_args()
     environment = environments.draw(options.seed)
+    if options.commit:  # releases up to 0.10.0 refuse --file_compress
+        environment = environments.Environment(tuple(word for word in environment.words if word != "compression"))
     if reason := environment.missing_prerequisite():
         parser.error(reason)
     words = str(environment) + (f",{environments.SERVER}{options.commit}" if options.commit else "")

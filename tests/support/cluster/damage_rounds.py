@@ -24,6 +24,7 @@ from tests.support.cluster import damage
 from tests.support.cluster.agreement import end_alike
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.disks import IMAGE_BYTES, ImageDisk, run_directory
+from tests.support.compression import compressible_bytes, has_compressed_blocks
 from tests.support.pages import fetch
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient, RawSubscription
@@ -52,7 +53,8 @@ OUTCOMES: Final = {
 class Application:
     """Publishes steadily, and checks everything that a durable and each replay receive."""
 
-    def __init__(self, client: RawClient, chance: Random) -> None:
+    def __init__(self, client: RawClient, chance: Random, *, is_compressible: bool) -> None:
+        self._is_compressible = is_compressible
         self._client, self._chance, self._numbers = client, chance, count()
         self._sent: dict[bytes, tuple[str, asyncio.Future[pb.PubAck]]] = {}
         self._seen: dict[tuple[str, int], tuple[bytes, int]] = {}
@@ -69,7 +71,12 @@ class Application:
 
     def _publish(self) -> asyncio.Future[pb.PubAck]:
         channel = self._chance.choice(CHANNELS)
-        data = b"%d " % next(self._numbers) + self._chance.randbytes(self._chance.choice((10, 300, 3000)))
+        data = b"%d " % next(self._numbers)
+        if self._is_compressible:
+            # The largest size is compressed at once, and the others when their blocks are joined.
+            data += compressible_bytes(self._chance, self._chance.choice((10, 300, 3000, 12_000)))
+        else:
+            data += self._chance.randbytes(self._chance.choice((10, 300, 3000)))
         self._sent[data] = channel, self._client.publish_nowait(channel, data)
         return self._sent[data][1]
 
@@ -226,9 +233,10 @@ class SupervisedCluster:
 class Rounds(SupervisedCluster):
     """The rounds of `KINDS`, during which an application keeps publishing."""
 
-    def __init__(self, kind: str, seed: int, stack: ExitStack) -> None:
-        super().__init__(kind, seed, stack)
-        self._application = Application(self._client, Random(seed))
+    def __init__(self, kind: str, seed: int, stack: ExitStack, *, is_compressing: bool = False) -> None:
+        super().__init__(kind, seed, stack, *["-file_compress"] * is_compressing)
+        self._is_compressing = is_compressing
+        self._application = Application(self._client, Random(seed), is_compressible=is_compressing)
         self._loop.call(self._application.start(), timeout_s=DEADLINE_S)
         self._settle()
 
@@ -245,6 +253,12 @@ class Rounds(SupervisedCluster):
             assert "Traceback" not in node.log, f"{node.name} logged a traceback"
             assert self._kind != "power" or not ALARM.search(node.log), f"{node.name} raised a false alarm"
         return self._outcomes() - before + Counter(exits=self._exits)
+
+    def finish(self, copies: Path) -> None:
+        super().finish(copies)
+        is_encrypted = bool(self._variables)
+        if self._is_compressing and not is_encrypted:
+            assert all(has_compressed_blocks(node.directory) for node in self._all), "a node has compressed nothing"
 
     # ---- faults
 
