@@ -75,6 +75,53 @@ three nodes, the original does so only with `--cluster_sync`. CPU is the user an
 NATS and the database. CPU per message also includes deferred writes.
 """
 
+COMPRESSION: Final = """
+## Compression
+
+To measure what [`--file_compress`](operate/run.md#compression) saves on your data, put one payload on each line of a
+file, and run:
+
+```sh
+python benchmarks/disk_saving.py FILE    # add --slow for slowly filled channels
+```
+
+| MB on disk per 100 MB of payloads | this server | with `--file_compress` | JetStream | with s2 |
+|---|---|---|---|---|
+| events | 105 | 23 | 102 | 19 |
+| events, slowly | 109 | 24 | 102 | 21 |
+| invoices | 105 | 23 | 102 | 18 |
+| invoices, slowly | 109 | 26 | 102 | 19 |
+| log lines | 129 | 28 | 128 | 32 |
+| log lines, slowly | 134 | 29 | 128 | 34 |
+
+| CPU ms per MB | this server | added by `--file_compress` | JetStream | added by s2 |
+|---|---|---|---|---|
+| events | 52 | 3 | 29 | 5 |
+| events, slowly | 164 | 12 | 45 | 6 |
+| invoices | 70 | 6 | 35 | 6 |
+| invoices, slowly | 191 | 24 | 53 | 8 |
+
+**The CPU figures are rough.** They come from one run on an overloaded machine, and a repetition changed an added time
+by up to 14 ms. For log lines, the noise exceeded the added time. The run measured commit `4b958bdb` on 2027-01-01, on
+2 cores (Intel Xeon) with a load average of about 15, ext4, Python 3.11.7 and nats-server 2.15.1.
+
+Four standalone servers take turns to receive each payload once, in one channel. A slow run has one channel per MB
+instead, and gives each about 4 KiB per transaction of the store. To finish in minutes, it turns off the postponement of
+transactions. This server's figures count `data.mdb` with its free pages, but neither the journal nor the CPU time of
+NATS. JetStream's count the blocks of one stream. It compresses only finished blocks, so a filler of 8 MiB ends the last
+one. The filler counts towards the CPU time, but not the space.
+
+The payloads are public data:
+
+- **Events:** the first 20 MB (8,792 events) of the hour 2015-01-01-15 of [GH Archive](https://www.gharchive.org).
+- **Invoices:** the first 20 MB (10,008 invoices) of Daqing Chen's Online Retail data from the UCI Machine Learning
+  Repository, in [Databricks' copy](https://github.com/databricks/Spark-The-Definitive-Guide). Each invoice was
+  converted to one compact JSON object with a list of its items.
+- **Log lines:** all 16 samples (4.4 MB, 32,000 lines) of [Loghub](https://github.com/logpai/loghub), one after the
+  other. See Zhu et al., *Loghub: A Large Collection of System Log Datasets for AI-driven Log Analytics*, ISSRE 2023.
+"""
+"""The results of disk_saving.py. They need outside data, so they are not part of results.json."""
+
 CONDITIONS: Final = """
 Commit `{commit}` was measured on {date}:
 
@@ -384,7 +431,7 @@ def documents(results: dict[str, Row]) -> dict[Path, str]:
     bars = {title: _bars(loads, name) for name, title in APPLICATIONS.items()}
     title = "The rate of this server divided by the original's, with default options. Right of the line is faster."
     files = {
-        REPOSITORY / "docs" / "benchmarks.md": page + _all_conditions(results),
+        REPOSITORY / "docs" / "benchmarks.md": page + COMPRESSION + _all_conditions(results),
         REPOSITORY / "docs" / "images" / "benchmarks.svg": chart(title, bars),
     }
     if results.keys() >= {*README_SUITES} and len({_conditions(results[suite]) for suite in README_SUITES}) == 1:
