@@ -13,8 +13,10 @@ from raft.journal.identity import (
     check_identity,
     lock_directory,
     read_identity,
+    remove_remnants,
     write_identity,
 )
+from store.files.fence import Fence
 
 IDENTITY = JournalIdentity(cluster_id="c1", node_id="n1", incarnation="0123456789abcdef" * 2)
 
@@ -101,3 +103,14 @@ def checksum(line: bytes) -> bytes:
     import google_crc32c  # noqa: PLC0415
 
     return f"{google_crc32c.value(line):08x}\n".encode()
+
+
+@pytest.mark.parametrize("has_segment", [False, True])
+def test_remnants_of_a_wipe_are_removed_only_if_no_segment_is_left(tmp_path, has_segment):
+    names = {"identity.json", "2.spare", "notes.txt"}
+    if has_segment:
+        names.add("1.segment")
+    for name in names:
+        (tmp_path / name).touch()
+    remove_remnants(tmp_path, Fence())
+    assert {file.name for file in tmp_path.iterdir()} == (names if has_segment else {"notes.txt"})

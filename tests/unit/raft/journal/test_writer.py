@@ -272,3 +272,20 @@ async def test_failed_sync_stops_the_writer(tmp_path, monkeypatch):
     writer.close()
     await asyncio.sleep(0)
     assert done == []
+
+
+def test_a_call_returns_its_result_or_its_error_without_stopping_the_writer(tmp_path):
+    journal = open_small(tmp_path)
+    failures = []
+    writer = FileWriter(
+        journal.files, post=lambda call, error: call(error), on_failure=failures.append, guard=lambda: None
+    )
+    try:
+        failed = writer.call(lambda _files: (tmp_path / "missing").stat())
+        writer.shrink()
+        later = writer.call(lambda files: files.deleted_segments())
+        assert isinstance(failed.exception(DEADLINE_S), FileNotFoundError)
+        assert not later.result(DEADLINE_S).files
+    finally:
+        writer.close()
+    assert failures == []

@@ -51,3 +51,14 @@ def test_withdrawn_member_replaces_its_store_only_if_it_may(loop, may_fetch):
     leader.propose("one")
     nodes.move(5)
     assert (damaged.data == ["one"]) == may_fetch
+
+
+def test_a_leader_keeps_its_newest_entries_when_asked_to_discard_all(loop):
+    nodes = Nodes(loop, "abc")
+    leader = nodes.leader()
+    leader.propose("one")
+    nodes.move(1)
+    assert not leader.node.discard_entries(leader.node.last_applied)
+    leader.propose("two")
+    nodes.move(1)
+    assert [follower.data for follower in nodes.followers(leader)] == [["one", "two"]] * 2

@@ -10,7 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from raft.snapshot.files import COPY_FILE, REMOVAL_THREAD, WRITE_OUT_BYTES, FileSink, FileSnapshot, SnapshotFiles
+from raft.snapshot.files import (
+    COPY_FILE,
+    REMOVAL_THREAD,
+    WRITE_OUT_BYTES,
+    FileSink,
+    FileSnapshot,
+    SnapshotFiles,
+    bytes_in_transit,
+)
 from store.lmdb.environment import DATA_FILE
 from tests.support.snapshot_threads import at_once, await_removals
 from tests.unit.raft.snapshot.fakes import MemorySink, MemorySnapshot
@@ -270,3 +278,12 @@ def test_a_transfer_does_not_recreate_a_wiped_data_directory(tmp_path):
     with pytest.raises(FileNotFoundError):
         files.open_sink(100)
     assert not (tmp_path / "data").exists()
+
+
+def test_a_snapshot_counts_as_in_transit_until_it_is_discarded(files, tmp_path):
+    sink = files.open_sink(len(CONTENT))
+    sink.write(0, CONTENT)
+    assert bytes_in_transit(tmp_path) == len(CONTENT)
+    sink.discard()
+    await_removals()
+    assert bytes_in_transit(tmp_path) == 0
