@@ -14,9 +14,10 @@ import pytest
 from server.broker.limits import protection
 from server.broker.limits.in_effect import REMOVING_LIMITS
 from server.broker.retention.limit_replication import LimitReplication
-from server.cluster import limits, node
+from server.cluster import limits
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import StoreLimits
+from server.node import limit_agreement
 from tests.simulation.client import Client, Subscription
 from tests.simulation.host import Host
 from tests.simulation.profile import Profile
@@ -155,7 +156,7 @@ def test_only_a_quorum_or_a_reload_tightens_a_limit(seed: int) -> None:
 
 
 def test_a_leader_that_tightens_limits_alone_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node, "have_quorum", lambda *_: True)
+    monkeypatch.setattr(limit_agreement, "have_quorum", lambda *_: True)
     with pytest.raises(AssertionError, match="max_"):
         list(map(test_only_a_quorum_or_a_reload_tightens_a_limit, SEEDS))
 
@@ -187,7 +188,9 @@ def test_the_configuration_of_the_running_nodes_takes_effect(seed: int) -> None:
 
 
 def test_a_leader_that_waits_for_a_failed_member_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node, "are_confirmed", lambda *digests, **_: limits.are_confirmed(*digests, was_reloaded=False))
+    monkeypatch.setattr(
+        limit_agreement, "are_confirmed", lambda *digests, **_: limits.are_confirmed(*digests, was_reloaded=False)
+    )
     with pytest.raises(ViolationError, match="the configuration is not in effect"):
         run(*SEEDS)
 
