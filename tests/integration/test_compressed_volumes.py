@@ -163,7 +163,7 @@ async def test_payloads_stop_compressing_on_a_nearly_full_volume(tmp_path: Path,
     """With a limit, the new messages replace the old ones, whose pages are too few for them."""
     with volume(tmp_path / "disk", 200) as disk:
         await stored(disk / "data", 56, COMPRESS)
-        leave_free(disk, 48)
+        remount(disk, f"size={60 * MIB}")
         with ServerProcess(directory=disk / "data", options=(*COMPRESS, "-mb", limit), monitoring=True) as server:
             shown = await asyncio.to_thread(stan_admin, "disk", "--monitor", server.monitoring_url)
             assert "56 MiB of messages take" in shown.out
@@ -182,12 +182,13 @@ async def test_payloads_stop_compressing_on_a_nearly_full_volume(tmp_path: Path,
 
 @pytest.mark.spec("O1012")
 async def test_copy_fits_because_it_is_compressed(tmp_path: Path) -> None:
-    with volume(tmp_path / "disk", 200) as disk:
-        payloads = await stored(disk / "data", 60, COMPRESS)
-        leave_free(disk, 90)
+    with volume(tmp_path / "disk", 400) as disk:
+        payloads = await stored(disk / "data", 120, COMPRESS)
+        remount(disk, f"size={170 * MIB}")  # `leave_free` would add the journal, whose size varies and then shrinks
         with ServerProcess(directory=disk / "data") as server:
             copy = ("messages", "copy", "orders", "copy", "--yes", "--server")
-            assert "the copy needs" in (await asyncio.to_thread(stan_admin, *copy, f"local://{server.pid}")).err
+            refused = await asyncio.to_thread(stan_admin, *copy, f"local://{server.pid}")
+            assert "for the store: the copy needs" in refused.err
         with ServerProcess(directory=disk / "data", options=COMPRESS) as server:
             done = await asyncio.to_thread(stan_admin, *copy, f"local://{server.pid}")
             assert done.status == 0, done
