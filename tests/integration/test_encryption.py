@@ -43,7 +43,6 @@ async def test_nothing_on_disk_is_readable_without_the_key(server: ServerProcess
     server.kill()
     assert "right" not in server.log
     assert files_with(server.directory) == []
-    assert files_with(server.directory, b"orders")  # names are readable
     server.environment = keys("wrong")
     assert "encryption key does not match the store" in refusal(server)
     server.environment, server.options = keys(), ()
@@ -54,6 +53,7 @@ async def test_nothing_on_disk_is_readable_without_the_key(server: ServerProcess
     await publish(server.url, 41, 50)
     server.stop()
     assert files_with(server.directory) == []
+    assert files_with(server.directory, b"orders")  # names are readable in the store, which a stop brings up to date
 
 
 @pytest.mark.asyncio
