@@ -34,11 +34,13 @@ docker compose version
 step "base image"
 BASE_IMAGE=$(sed -n 's/^ARG BASE_IMAGE=//p' Dockerfile)
 cp -- "$BUILDER" /run/check/base.tar
-tar --append --file /run/check/base.tar --directory "$WHEELS/.." wheels
+# `--append` would use the base's format, which limits a file's name to 100 bytes.
+tar --create --format=pax --file /run/check/wheels.tar --directory "$WHEELS/.." wheels
+tar --concatenate --file /run/check/base.tar /run/check/wheels.tar
 gzip --fast /run/check/base.tar # faster than the engine's own compression
 docker import --change 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels' \
     /run/check/base.tar.gz "$BASE_IMAGE"
-rm /run/check/base.tar.gz
+rm /run/check/base.tar.gz /run/check/wheels.tar
 
 step "tests"
 CHECKOUT_GID=$(stat -c %g deploy)
