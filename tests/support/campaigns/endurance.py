@@ -22,7 +22,7 @@ from tests.support.endurance.run import Endurance, EnduranceError
 from tests.support.installations import InstallationError, install
 from tests.support.releases import NEWEST
 
-WORDS: Final = (*environments.PYTHONS, "overlayfs", "cpu-limit")
+WORDS: Final = (*environments.PYTHONS, "overlayfs", "cpu-limit", "compression")
 """The words of TEST_ENVIRONMENT that apply. The run has its own memory limit, volumes, network and channels."""
 
 

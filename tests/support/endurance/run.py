@@ -280,7 +280,8 @@ class Endurance(ClusterBase[InstalledNode]):
             self._serve("light", 3)
             self._announce("restart" if self._former == self._tested else "upgrade", self._described(node))
             self._stop(node)
-            self._launch(self._tested, node)
+            compresses = "compression" in self._environment and node.name == SPARED
+            self._launch(self._tested, node, options=("-file_compress",) if compresses else ())
             self._let_lead(nodes[0])
 
     def _pause(self, *names: str, shortest_s: float = 0.1) -> None:
