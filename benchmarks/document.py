@@ -40,8 +40,7 @@ it. The original does so with `--cluster_sync`. Disk operations are counted
 {table}
 
 At full load, this server is faster in {wins} of [{cells} combinations](docs/benchmarks.md#default-options) of program
-and store, and slower in {losses}. A separate benchmark measures
-[how fast a node catches up after a reboot](benchmarks/README.md#a-node-rejoins-its-cluster).
+and store, and slower in {losses}.
 
 """
 
@@ -154,7 +153,8 @@ DISK_OPERATIONS: Final = f"""
 
 Three nodes run on [emulated cloud volumes](../benchmarks/README.md#small-cloud-volumes) and share an external NATS
 server. A Python client publishes to 50 channels, each with a durable worker. Scrubs and compactions are disabled.
-Each figure covers one window of {DISK_WINDOW_S} s, and includes deferred writes.
+Each figure covers one window of {DISK_WINDOW_S} s, and includes deferred writes. The machine kept dirty pages for
+600 s. With Linux's default of 30 s, a server that does not fsync writes more often.
 
 Operations per second on the busiest volume{{on}}
 
