@@ -55,6 +55,7 @@ ANNOUNCED_LEVELS = {
     "fd849eb": 6,
     "92c9f53": 6,
     "a3dec12": 6,
+    "41da12d": 6,
 }
 """The feature level of each earlier release that announces one."""
 
@@ -65,6 +66,7 @@ REPORTED_VERSIONS = {
     "fd849eb": "0.8.0",
     "92c9f53": "0.9.0",
     "a3dec12": "0.9.0",
+    "41da12d": "0.10.0",
 }
 """The version of each earlier release whose nodes send reports to each other."""
 

@@ -94,7 +94,7 @@ def contents(directory: Path) -> dict[Path, int]:
 
 
 @pytest.mark.spec("O1010")
-@pytest.mark.parametrize("former", ["a3dec12"], indirect=True)
+@pytest.mark.parametrize("former", ["41da12d"], indirect=True)
 async def test_store_is_compressed_gets_another_key_and_returns_to_0_10_0(tmp_path: Path, former: Release) -> None:  # noqa: F811
     def size_after(*command: str) -> int:
         done = in_process(*command, "--dir", str(tmp_path), "--json", **{KEY_VARIABLE: "key"})

@@ -27,19 +27,11 @@ RECORDED = {
 }
 
 UNRELEASED: dict[str, Parts] = {
-    "unverified format": {"": bytes.fromhex("ea030000")},
     "compressed formats": {"": bytes.fromhex("02000000 d1070000 d2070000")},
     "compressed block": {
         "": bytes.fromhex("5a5354ff 01000000 43740991 43230000 01000000 0a9de7fd 37230000")
         + bytes.fromhex("08071204 6a6f6273 22036a6f 622863").ljust(300, b"\0")
         + bytes.fromhex("28b52ffd 600b214d 00001000 00010006 820758").ljust(1732, b"\0")
-    },
-    "range digests": {
-        "digests.717f937c": bytes.fromhex(
-            "0c000000 0728eedb 02000000 00000000 54000000 5849f8e4 03000000 00000000 22657300 00000000 00000000"
-            "00000000 30000000 00000000 01000000 00000000 03000000 00000000 9c65bed2 aa9c6ba7 03000000 00000000"
-            "04000000 00000000 b1079c38 e390dd89"
-        )
     },
     "backup records": {
         "": bytes.fromhex(
@@ -49,7 +41,6 @@ UNRELEASED: dict[str, Parts] = {
             "8d37adfc 06010001000000 6b76 451bae94 07010001000000 6b76"
         )
     },
-    "ahead.json": {"ahead.json": b'{"files":{"\'a/msgs.1.dat\'":[1,2,3,4]},"store_bytes":0}'},
 }
 """The bytes that the page declares for the samples that no release has recorded yet."""
 

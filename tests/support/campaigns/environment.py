@@ -1,6 +1,6 @@
 """Runs the conformance tests and the ledger campaign in the environment that a seed draws.
 
-    tools/soak environment --seed 7 --commit a3dec123
+    tools/soak environment --seed 7 --commit 41da12d8
 
 The seed repeats the environment, but not the timing. The campaign needs root.
 """
