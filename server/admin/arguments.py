@@ -51,6 +51,7 @@ UNCHECKED: Final = frozenset(
         "--tls_client_cert",
         "--tls_client_key",
         "--cluster_group",
+        "--actor",
     )
 )
 """The options that may be empty or repeated, because they do not select which data is destroyed."""

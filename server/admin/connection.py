@@ -94,6 +94,15 @@ class ClusterAddress:
     ] = ""
     cert: Annotated[str, _option("--tls_client_cert", "TLS client certificate.", metavar="FILE")] = ""
     key: Annotated[str, _option("--tls_client_key", "Private key of the TLS client certificate.", metavar="FILE")] = ""
+    actor: Annotated[
+        str,
+        _option(
+            "--actor",
+            "Name that the server logs for your changes to stored data. Defaults to your user name, also under sudo.",
+            metavar="NAME",
+            variable="STAN_ACTOR",
+        ),
+    ] = ""
 
     @property
     def urls(self) -> tuple[str, ...]:

@@ -3,6 +3,7 @@
 import asyncio
 import getpass
 import json
+import os
 import socket
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
@@ -36,13 +37,14 @@ class DataLink:
     """A client for one cluster's data API. A request that is refused or not answered raises ServerError.
 
     `needs_nats` is set for a command that does not work with `local://`, so that no error suggests it.
+    `actor` is the name that the server logs for the requests, instead of the current user's.
     """
 
-    def __init__(self, link: Link | None, cluster_id: str, *, needs_nats: bool = False) -> None:
+    def __init__(self, link: Link | None, cluster_id: str, *, needs_nats: bool = False, actor: str = "") -> None:
         self._nats = link
         self._cluster_id = cluster_id
         self._needs_nats = needs_nats
-        self._operator = f"{_user()}@{socket.gethostname()}"
+        self._operator = f"{actor or _user()}@{socket.gethostname()}"
         self._may_probe = True
         self._has_polled = False
         self._retries: dict[object, LeaderRetries[object]] = {}
@@ -155,7 +157,8 @@ class LocalDataLink(DataLink):
     """Sends the requests to a node's local socket. Those that must reach several servers raise ServerError."""
 
     def __init__(self, address: ClusterAddress) -> None:
-        super().__init__(None, "" if address.cluster_id == ClusterAddress().cluster_id else address.cluster_id)
+        cluster_id = "" if address.cluster_id == ClusterAddress().cluster_id else address.cluster_id
+        super().__init__(None, cluster_id, actor=address.actor)
         self._sockets = cycle(local.find_sockets(address.server))
         self._socket = next(self._sockets)
         """The socket that last replied. Probes try each node in turn, because one may hang or be cut off."""
@@ -186,7 +189,10 @@ def run_requests(
 ) -> Result:
     """Run the coroutine function `requests` on one connection and return its result. A ServerError exits."""
     if not address.server.startswith(local_socket.URL):
-        return run_connected(address, lambda link: requests(DataLink(link, address.cluster_id, needs_nats=needs_nats)))
+        return run_connected(
+            address,
+            lambda link: requests(DataLink(link, address.cluster_id, needs_nats=needs_nats, actor=address.actor)),
+        )
 
     async def run() -> Result:
         return await requests(LocalDataLink(address))
@@ -217,10 +223,13 @@ def _is_unknown(reply: dict[str, Any]) -> bool:
 
 
 def _user() -> str:
+    """Return the name of the person who runs this command, rather than of the account that sudo or doas switched to."""
+    if name := os.environ.get("SUDO_USER") or os.environ.get("DOAS_USER"):
+        return name
     try:
         return getpass.getuser()
     except (ImportError, KeyError, OSError):  # in a container, the user ID may have no name
-        return "unknown"
+        return f"uid-{os.getuid()}"
 
 
 async def find_servers(

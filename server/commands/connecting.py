@@ -3,6 +3,7 @@
 import contextlib
 import dataclasses
 import logging
+import os
 import re
 import ssl
 from pathlib import Path
@@ -36,7 +37,7 @@ def connection_flags(client_id: str) -> tuple[Flag, ...]:
              "Client ID, unique among connected clients", client_id),
         Flag(("cr", "creds"), FlagKind.STRING, "creds", "Options", "file", "NATS credentials file"),
         Flag(("u",), FlagKind.STRING, "user", "Options", "user", "User name"),
-        Flag(("pw",), FlagKind.STRING, "password", "Options", "password", "Password"),
+        Flag(("pw",), FlagKind.STRING, "password", "Options", "password", "Password (prefer STAN_PASSWORD, which ps does not show)"),
         Flag(("cd",), FlagKind.STRING, "authorities", "Options", "directory",
              "CA certificates (*.pem) to verify the NATS servers with"),
         Flag(("cf",), FlagKind.STRING, "certificate", "Options", "file", "TLS client certificate"),
@@ -104,9 +105,14 @@ def _security(values: Values) -> "Security":
         raise UsageError("Error: -cf and -ck must be used together: a certificate needs its key.")
     if values.text("password") and not values.text("user"):
         raise UsageError("Error: -pw needs a user name (-u).")
+
+    user = values.text("user")
+    password = values.text("password")
+    if user and not password:
+        password = os.environ.get("STAN_PASSWORD", "")  # unlike an option, it does not appear in ps
     tls = ClientTls(cert=values.text("certificate"), key=values.text("key"))
     built = build_security(
-        login=Login(values.text("user") or None, values.text("password")),
+        login=Login(user or None, password),
         client_tls=tls,
         credentials_file=values.text("creds"),
         nkey_seed_file="",

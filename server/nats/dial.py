@@ -9,6 +9,7 @@ import asyncio
 import json
 import socket
 import ssl
+import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
@@ -37,6 +38,18 @@ The underlying error is often just a connection reset.
 NOT_TLS_REASON: Final = "WRONG_VERSION_NUMBER"
 """OpenSSL's error reason when the peer answers a TLS handshake in plain text."""
 
+NO_INFO: Final = "nats: empty response from server when expecting INFO message"
+"""The library's error message for a peer that closes the connection, or sends something else, instead of INFO."""
+
+INFO_WAIT_S: Final = 0.25
+"""Seconds to wait for INFO, in addition to a round trip, before assuming that the NATS server expects TLS first.
+
+Such a server closes the connection after its TLS timeout, which is 2 s by default. A wrong guess costs a reconnect.
+"""
+
+ROUND_TRIP_MAX_S: Final = 0.75
+"""The upper bound for that round trip. It is estimated from the time to connect, which includes the DNS lookup."""
+
 
 @dataclass(frozen=True, slots=True)
 class Security:
@@ -53,6 +66,8 @@ class Security:
     """The name that the NATS server's certificate must have. If empty, the name comes from its address (O171)."""
     tls_first: bool = False
     """Whether the NATS server expects the TLS handshake before it sends INFO."""
+    detects_tls_first: bool = False
+    """Whether a connection that requires TLS begins the handshake if the NATS server sends no INFO."""
 
 
 def build_security(
@@ -90,6 +105,7 @@ def build_security(
         tls_required=client_tls.is_required,
         server_name=client_tls.server_name,
         tls_first=own_server is not None and own_server.awaits_tls,
+        detects_tls_first=own_server is None,
     )
 
 
@@ -139,11 +155,14 @@ async def dial(address: Address, name: str, security: Security, early_subs: byte
     except ConfigError as error:  # the file was valid at startup, and may be valid again later
         raise DialError(str(error), is_refused=False) from error
     was_loaded = tls.is_loaded(context)
+    must_be_secure = address.is_secure or security.tls_required
+    detects_tls_first = security.detects_tls_first and must_be_secure
     client = _Client(
         login=address.login or security.login,
         key=key,
-        must_be_secure=address.is_secure or security.tls_required,
+        must_be_secure=must_be_secure,
         tls_first=security.tls_first,
+        detects_tls_first=detects_tls_first,
         early_subs=early_subs,
     )
     try:
@@ -163,9 +182,9 @@ async def dial(address: Address, name: str, security: Security, early_subs: byte
         raise
     except ssl.SSLError as error:
         await _close(client)
-        if security.tls_first and error.reason == NOT_TLS_REASON:
-            # With handshake_first set to "auto", the NATS server falls back to sending INFO after 50 ms.
-            return await dial(address, name, replace(security, tls_first=False), early_subs)
+        if (security.tls_first or detects_tls_first) and error.reason == NOT_TLS_REASON:
+            # The NATS server sent INFO after all: it was slow, or its handshake_first is "auto", which waits for 50 ms.
+            return await dial(address, name, replace(security, tls_first=False, detects_tls_first=False), early_subs)
         raise DialError(_error_message(error, client), is_refused=False) from error
     except socket.gaierror as error:
         await _close(client)
@@ -185,20 +204,49 @@ class _Client(library.client.Client):  # type: ignore[misc]  # the library is no
     _io_writer: Any
 
     def __init__(
-        self, *, login: Login, key: UserKey | None, must_be_secure: bool, tls_first: bool, early_subs: bytes
+        self,
+        *,
+        login: Login,
+        key: UserKey | None,
+        must_be_secure: bool,
+        tls_first: bool,
+        detects_tls_first: bool,
+        early_subs: bytes,
     ) -> None:
         super().__init__()
         self._login = login
         self._key = key
-        self._must_be_secure = must_be_secure
+        self.must_be_secure = must_be_secure
         self._tls_first = tls_first
+        self._detects_tls_first = detects_tls_first
         self._early_subs = early_subs
 
     async def _select_next_server(self) -> None:
-        """Open the TCP connection, and start TLS at once if the NATS server expects the handshake first."""
+        """Open the TCP connection, and start TLS if the NATS server expects the handshake first."""
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
         await super()._select_next_server()
-        if not self._tls_first:
-            return
+
+        # Always trying TLS first would make an ordinary NATS server log a handshake error for every connection.
+        if self._detects_tls_first:
+            round_trip_s = min(loop.time() - began_s, ROUND_TRIP_MAX_S)
+            self._tls_first = not await self._responds_within(INFO_WAIT_S + round_trip_s)
+        if self._tls_first:
+            await self._start_tls()
+
+    async def _responds_within(self, timeout_s: float) -> bool:
+        """Return whether the NATS server sends data or closes the connection in time. The data remains readable."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                received = await self._io_reader.read(sys.maxsize)  # the whole buffer, so that its order is kept
+        except TimeoutError:
+            return False
+        if not self._io_reader.at_eof():
+            self._io_reader.feed_data(received)
+        return True
+
+    async def _start_tls(self) -> None:
+        """Perform the TLS handshake, unless a plaintext INFO has already arrived."""
         loop = asyncio.get_running_loop()
         reader = asyncio.StreamReader(limit=library.client.DEFAULT_BUFFER_SIZE)
         protocol = asyncio.StreamReaderProtocol(reader)
@@ -209,13 +257,10 @@ class _Client(library.client.Client):  # type: ignore[misc]  # the library is no
             self._io_reader = reader
             self._tls_first = False
             return
-        transport = await loop.start_tls(
-            self._io_writer.transport,
-            protocol,
-            self.options["tls"],
-            server_hostname=self.options["tls_hostname"],
-            ssl_handshake_timeout=STEP_TIMEOUT_S,
-        )
+        async with asyncio.timeout(STEP_TIMEOUT_S):
+            transport = await loop.start_tls(
+                self._io_writer.transport, protocol, self.options["tls"], server_hostname=self.options["tls_hostname"]
+            )
         assert transport is not None
         self._io_reader = reader
         self._io_writer = asyncio.StreamWriter(transport, protocol, reader, loop)
@@ -224,7 +269,7 @@ class _Client(library.client.Client):  # type: ignore[misc]  # the library is no
         """Decide from the NATS server's INFO whether to start TLS, which is used if either side requires it."""
         if self._tls_first:
             info["tls_required"] = False  # TLS is already up, and the library would start it again
-        elif self._must_be_secure and not info.get("tls_required"):
+        elif self.must_be_secure and not info.get("tls_required"):
             if not info.get("tls_available"):
                 raise NatsError(NO_TLS)
             info["tls_required"] = True
@@ -274,6 +319,8 @@ def _error_message(error: Exception, client: _Client) -> str:
         text = tls.failure(error) if isinstance(error, ssl.SSLError) else _generic_message(error)
         demands = client._server_info.get("tls_verify")  # noqa: SLF001  no public API
         return f"{NO_CLIENT_CERTIFICATE} ({text})" if demands else text
+    if str(error) == NO_INFO and not client.must_be_secure:
+        return f"{NO_INFO} (if the NATS server has handshake_first, use a tls:// URL)"
     if isinstance(error, NatsError):
         return str(error).replace("'", "")  # the library keeps the quotes of the -ERR line
     if isinstance(error, TimeoutError):

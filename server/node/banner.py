@@ -10,6 +10,7 @@ from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
 from server.config.nats_checks import max_payload
 from server.config.units import format_duration, friendly_bytes, quote
+from server.monitoring.routes import CONSOLE
 from server.version import VERSION
 from stan_common.memory_budget import BUDGET_BYTES, BUDGET_MAX_BYTES, IDLE_BYTES, LIMIT_BYTES, MIB
 from store import compiled
@@ -43,6 +44,13 @@ def opening_lines(cluster_id: str, server_id: str, commit: str) -> list[str]:
         f"Inner loop: {_inner_loop()}",
         *_memory_lines(),
     ]
+
+
+def console_line(monitoring_url: str | None) -> str:
+    """Return the line with the web console's address, or with the option that enables it."""
+    if monitoring_url is None:
+        return "Web console is off: enable it with -m 8222"
+    return f"Web console: {monitoring_url}{CONSOLE}"
 
 
 def _memory_lines() -> list[str]:

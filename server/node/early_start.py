@@ -95,6 +95,8 @@ class EarlyStart:
         if head_start is None:
             await listeners.opened(HOLD_MAX_S)  # JetStream may recover for minutes before the port opens
         listeners.report()
+        monitoring_url = None if listeners.monitoring is None else listeners.monitoring.local_url
+        logger.info("%s", banner.console_line(monitoring_url))
 
     def _publish_check_target(self, options: Options) -> None:
         """Write the server's address to the file in which the container's health check looks it up."""

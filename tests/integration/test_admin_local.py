@@ -18,7 +18,7 @@ from tests.support.raw_client import RawClient
 from tests.support.three_nodes import ThreeNodes, bad_lines
 
 
-@pytest.mark.spec("O870", "O871", "O933")
+@pytest.mark.spec("O870", "O871", "O933", "O1061")
 def test_purge_on_any_node():
 
     async def publish(url):
@@ -29,7 +29,7 @@ def test_purge_on_any_node():
         asyncio.run(publish(cluster.url))
         for sequence, node in enumerate(cluster.nodes.values(), 1):
             place = ("--server", f"local://{node.pid}")
-            purge = ("channels", "purge", "orders", "--to-seq", str(sequence), "--yes", *place)
+            purge = ("channels", "purge", "orders", "--to-seq", str(sequence), "--yes", "--actor", "ann", *place)
             assert in_process("messages", "get", "orders", "3", "--json", *place).document["size"] == 900_000
             assert 'not "other"' in in_process(*purge, "--cluster", "other").err
             assert in_process(*purge) == (0, "purged: 1 channel, 1 message\n", "")
@@ -37,7 +37,7 @@ def test_purge_on_any_node():
             node.wait_for_log("action=purge first=3 last=3")
         (lines,) = {tuple(re.findall("Removal: .*", node.log)) for node in cluster.nodes.values()}
         form = (
-            r'Removal: channel="orders" action=purge first=(.) last=\1 reason=operator by="\S+@\S+ local://" via=local'
+            r'Removal: channel="orders" action=purge first=(.) last=\1 reason=operator by="ann@\S+ local://" via=local'
         )
         assert [re.fullmatch(rf"{form} time=[\d-]+T[\d:]+Z index=\d+", line)[1] for line in lines] == ["1", "2", "3"]
         for words in ("cluster peers", "channels move orders --to eu", "jetstream status"):

@@ -126,6 +126,15 @@ def test_port_minus_1_selects_a_free_port_and_logs_it() -> None:
         assert page(f"http://{line.rpartition(' ')[2]}/streaming/serverz")["state"] == "STANDALONE"
 
 
+@pytest.mark.spec("O1060")
+def test_logged_address_opens_the_console_despite_a_base_path(tmp_path: Path) -> None:
+    config = tmp_path / "stan.conf"
+    config.write_text('http_base_path: "/nats"')
+    with ServerProcess(store="MEMORY", options=("-m", "-1", "-c", str(config))) as running:
+        reply = fetch(running.wait_for_log("Web console: ").rpartition(" ")[2])
+    assert (reply.status, reply.headers["Content-Type"]) == (200, "text/html; charset=utf-8")
+
+
 @pytest.mark.spec("O302")
 def test_monitoring_port_in_use_is_a_fatal_error(server: ServerProcess) -> None:
     second = ServerProcess(store="MEMORY", options=("-m", str(server.monitoring_port)))

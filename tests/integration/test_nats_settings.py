@@ -168,7 +168,10 @@ async def test_tls_first_connection_succeeds_with_any_handshake_first_setting(
 
 @pytest.mark.spec("O246")
 @pytest.mark.asyncio
-async def test_tls_first_connection_is_retried_after_a_plaintext_info(files: tuple[Path, CertificateFiles]) -> None:
+@pytest.mark.parametrize("setting", ["tls_first", "detects_tls_first"])
+async def test_tls_first_connection_is_retried_after_a_plaintext_info(
+    files: tuple[Path, CertificateFiles], setting: str
+) -> None:
     """A plaintext INFO from NATS breaks the TLS handshake, so the second attempt reads the INFO first."""
     folder, (cert, key) = files
     context = ssl.create_default_context(cafile=folder / "ca.pem")
@@ -191,7 +194,7 @@ async def test_tls_first_connection_is_retried_after_a_plaintext_info(files: tup
     with NatsProcess(configuration=f'tls {{ timeout: 60, cert_file: "{cert}", key_file: "{key}" }}') as nats:
         async with await asyncio.start_server(connect, HOST, 0) as proxy:
             address = parse(f"tls://{HOST}:{proxy.sockets[0].getsockname()[1]}")
-            security = Security(tls_context=lambda: context, server_name="stan.example", tls_first=True)
+            security = Security(tls_context=lambda: context, server_name="stan.example", **{setting: True})
             await (await dial(address, "test", security)).close()
             await asyncio.gather(*attempts)
     assert len(attempts) == 2

@@ -90,6 +90,7 @@ def test_server_listens_on_the_given_ports_and_monitoring_is_off_by_default() ->
     with Command(f"-a {HOST} -p {port}", port=port) as server:
         assert is_served(port)
         assert "monitor" not in server.log
+        assert "Web console is off: enable it with -m 8222" in server.log
     with Command(f"-a {HOST} -p {other} -m {port}", port=other):
         assert is_served(other)
         assert is_served(port)

@@ -282,12 +282,14 @@ def _notes(groups: Sequence[GroupStatus], *, has_transfers: bool) -> Iterator[st
 # ---- carrying out
 
 
-async def carry_out(link: Link, cluster_id: str, balancing: Balancing, report: Callable[[Step], None]) -> None:
+async def carry_out(
+    link: Link, cluster_id: str, balancing: Balancing, report: Callable[[Step], None], *, actor: str = ""
+) -> None:
     """Take the steps in order until one fails. Record the outcome of each, and then call `report` with it.
 
     A move that is refused changes nothing, so the remaining moves continue as far as they still lower the load.
     """
-    data = DataLink(link, cluster_id, needs_nats=True)
+    data = DataLink(link, cluster_id, needs_nats=True, actor=actor)
     loads = {name: traffic.load for name, traffic in balancing.traffic.items()}
     for step in balancing.steps:
         state, reason = "done", ""
@@ -337,7 +339,7 @@ def _carry_out_and_report(address: ClusterAddress, balancing: Balancing, *, as_j
         elif not as_json:
             show_result(None, f"{describe(step)}: done", as_json=False)
 
-    run_connected(address, lambda link: carry_out(link, address.cluster_id, balancing, report))
+    run_connected(address, lambda link: carry_out(link, address.cluster_id, balancing, report, actor=address.actor))
     done, total = balancing.done_count, len(balancing.steps)
     show_result(balancing.document(), f"Completed {done} of {counted(total, 'step')}.", as_json=as_json)
     if done < total:

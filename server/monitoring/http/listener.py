@@ -84,6 +84,14 @@ class MonitoringPort:
         return f"{self._scheme}://{join(self.host, self.number)}"
 
     @property
+    def local_url(self) -> str:
+        """A URL that a browser on this machine can open, which it cannot do with a wildcard address."""
+        if self.host not in WILDCARDS:
+            return self.url
+        host = "127.0.0.1" if self.ssl_context is None else "localhost"  # certificates rarely name an IP address
+        return f"{self._scheme}://{join(host, self.number)}"
+
+    @property
     def startup_log_line(self) -> str:
         """The startup log line for the port, worded as the NATS server words it (O204)."""
         return f"Starting {self._scheme} monitor on {join(self.host, self.number)}"

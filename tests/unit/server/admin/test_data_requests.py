@@ -3,7 +3,7 @@
 import json
 from contextlib import nullcontext
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from typer.testing import CliRunner
@@ -25,6 +25,7 @@ def server(monkeypatch):
 
     async def request_once(_link, subject, payload, _timeout_s):
         verb = subject.split(".", 3)[3]
+        server.sender = json.loads(payload)["from"]
         server.requests[verb] = {name: value for name, value in json.loads(payload).items() if name != "from"}
         return json.dumps({"result": server.results[verb]} if verb in server.results else {"error": "unknown request "})
 
@@ -248,3 +249,26 @@ def test_dry_run_of_a_move_asks_both_sides(server, monkeypatch, group, refusal, 
     }
     done = CliRunner().invoke(app, ["channels", "move", "a", "--to", "n", "--dry-run"])
     assert (done.exit_code, text in done.stderr) == (status, True), done.stderr
+
+
+@pytest.mark.spec("O1061")
+@pytest.mark.parametrize(
+    ("words", "variables", "name"),
+    [
+        ([], {"USER": "ann"}, "ann"),
+        ([], {"USER": "root", "SUDO_USER": "ann"}, "ann"),
+        ([], {"USER": "root", "DOAS_USER": "ann"}, "ann"),
+        ([], {"SUDO_USER": "ann", "STAN_ACTOR": "cron"}, "cron"),
+        (["--actor", "bob"], {"STAN_ACTOR": "cron"}, "bob"),
+        (["--actor", ""], {"USER": "ann"}, "ann"),
+        ([], {}, "uid-1000"),
+    ],
+)
+def test_request_names_the_person_who_runs_the_command(server, monkeypatch, words, variables, name):
+    monkeypatch.setattr("os.getuid", lambda: 1000)
+    monkeypatch.setattr("pwd.getpwuid", Mock(side_effect=KeyError))
+    unset = dict.fromkeys(("LOGNAME", "USER", "LNAME", "USERNAME", "SUDO_USER", "DOAS_USER", "STAN_ACTOR"))
+    server.results = {"read.durables": [DURABLE | {"refused": ""}], "change.durables.remove": {"removed": 1}}
+    done = CliRunner().invoke(app, ["durables", "rm", "foo", "d", "--yes", *words], env=unset | variables)
+    assert done.exit_code == 0
+    assert server.sender.partition("@")[0] == name

@@ -1,8 +1,12 @@
 """The assembled monitoring service."""
 
+import ssl
+from unittest.mock import Mock
+
 import pytest
 
 from server.config.model import Options
+from server.monitoring.http.listener import MonitoringPort
 from server.monitoring.service import Monitoring
 from tests.support.monitoring_source import MonitoringSource
 from tests.support.ports import HOST
@@ -28,3 +32,19 @@ async def test_streaming_endpoints_metrics_and_health_share_one_port() -> None:
     finally:
         await monitoring.stop()
     assert statuses == {"/streaming/serverz": 200, "/metrics": 200, "/healthz": 200, "/varz": 200, "/streaming/x": 404}
+
+
+@pytest.mark.spec("O1060")
+@pytest.mark.parametrize(
+    ("host", "url"),
+    [
+        ("", "http://127.0.0.1:8222"),
+        ("0.0.0.0", "http://127.0.0.1:8222"),
+        ("::", "https://localhost:8222"),
+        ("::1", "http://[::1]:8222"),
+        ("stan.example", "https://stan.example:8222"),
+    ],
+)
+def test_local_url_replaces_only_a_wildcard_host(host: str, url: str) -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER) if url.startswith("https") else None
+    assert MonitoringPort(host, Mock(getsockname=lambda: (host, 8222)), context).local_url == url

@@ -1,6 +1,7 @@
 """Connecting to a NATS server. tests/integration/test_nats_security.py covers TLS and authentication."""
 
 import asyncio
+import socket
 from collections.abc import Callable
 from pathlib import Path
 
@@ -256,3 +257,11 @@ def test_credentials_file_and_seed_file_cannot_be_combined() -> None:
     error = refusal(lambda: build(credentials="a", seed="b"))
     assert str(error).startswith("credentials cannot be combined with nkey_seed_file: ")
     assert error.option == "nkey_seed_file"
+
+
+@pytest.mark.spec("O1062")
+@pytest.mark.asyncio
+async def test_server_that_sends_neither_info_nor_a_tls_handshake_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("server.nats.dial.STEP_TIMEOUT_S", 0.1)
+    with socket.create_server((HOST, 0)) as listener, pytest.raises(DialError, match="nats: timeout"):
+        await dial(Address(*listener.getsockname(), is_secure=True), "n", build(client_tls=ClientTls(skip_verify=True)))
