@@ -11,6 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+import trustme
 
 from store.sql.database import Database
 from store.sql.source import parse_source
@@ -75,9 +76,33 @@ def read_and_stop(terminal: Terminal, last_seq: int) -> None:
 
 def test_readme(terminal: Terminal) -> None:
     page = Page("README.md")
-    terminal.start(*page.take("tools/serve"), READY)
+    (console,) = re.findall(r"<(http://\S+/console)>", page.text)
+    terminal.start(*page.take("tools/serve"), f"… Web console: {console}", READY)
     terminal.start(*page.take("tools/stan sub"))
     assert page.blocks == []
+
+
+def test_route_password(terminal: Terminal, tmp_path: Path) -> None:
+    page = Page("docs/operate/cluster.md")
+    terminal.run(*page.take("routes.conf"))
+    (start,) = page.take("for n in 1 2 3")
+    terminal.run(re.sub(r"-routes \S+", "-c routes.conf", start))
+    terminal.start("tail -qF -n +1 cluster/node-{1,2,3}.txt", READY)
+    terminal.run("head -n 1 </dev/tcp/127.0.0.1/6222", 'INFO …"auth_required":true…')
+    assert (tmp_path / "routes.conf").stat().st_mode & 0o077 == 0
+
+
+def test_password_and_tls(terminal: Terminal, tmp_path: Path) -> None:
+    authority = trustme.CA()
+    (tmp_path / "CA_DIRECTORY").mkdir()
+    authority.cert_pem.write_to_path(tmp_path / "CA_DIRECTORY/ca.pem")
+    certificate = authority.issue_cert("localhost")
+    certificate.cert_chain_pems[0].write_to_path(tmp_path / "server.pem")
+    certificate.private_key_pem.write_to_path(tmp_path / "server.key")
+
+    page = Page("docs/operate/secure.md")
+    terminal.start(*page.take("auth.conf"), READY)
+    terminal.run(*page.take("stan-pub"), "Published [orders] : 'hello'")
 
 
 def test_tutorial(terminal: Terminal, tmp_path: Path) -> None:
