@@ -37,7 +37,7 @@ def connection_flags(client_id: str) -> tuple[Flag, ...]:
              "Client ID, unique among connected clients", client_id),
         Flag(("cr", "creds"), FlagKind.STRING, "creds", "Options", "file", "NATS credentials file"),
         Flag(("u",), FlagKind.STRING, "user", "Options", "user", "User name"),
-        Flag(("pw",), FlagKind.STRING, "password", "Options", "password", "Password (prefer STAN_PASSWORD, which ps does not show)"),
+        Flag(("pw",), FlagKind.STRING, "password", "Options", "password", "Password (default: $STAN_PASSWORD)"),
         Flag(("cd",), FlagKind.STRING, "authorities", "Options", "directory",
              "CA certificates (*.pem) to verify the NATS servers with"),
         Flag(("cf",), FlagKind.STRING, "certificate", "Options", "file", "TLS client certificate"),
