@@ -61,6 +61,6 @@ def test_path_check_ignores_strings_that_only_resemble_paths() -> None:
     assert missing_paths(text) == ["raft/gone.py"]
 
 
-def test_architecture_document_lists_every_raft_log_operation_in_source_order() -> None:
-    text = (ROOT / "internals/design/architecture.md").read_text(encoding="utf-8")
+def test_storage_document_lists_every_raft_log_operation_in_source_order() -> None:
+    text = (ROOT / "internals/design/storage.md").read_text(encoding="utf-8")
     assert re.findall(r"^\| `(\w+)` \|", text, re.MULTILINE) == [one.__name__ for one in get_args(Operation)]
