@@ -1,6 +1,7 @@
 """The systemd unit file is valid and consistent with the program."""
 
 import configparser
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -10,6 +11,7 @@ import pytest
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
 from server.runtime.signals import EXIT_TERMINATED
+from tests.architecture.checkout import PACKAGES, files
 
 ROOT = Path(__file__).parents[3]
 UNIT = ROOT / "deploy" / "systemd" / "nats-streaming-server.service"
@@ -59,3 +61,24 @@ def test_systemd_analyze_accepts_the_unit_file(tmp_path: Path) -> None:
     # systemd also reports on other units, and on features that a container lacks.
     assert [line for line in done.stderr.splitlines() if UNIT.name in line] == []
     assert done.returncode == 0, done.stderr
+
+
+def system_calls(names: list[str]) -> set[str]:
+    """Expand the groups in a system call filter, such as `@system-service`, with systemd's own lists."""
+    calls = {name for name in names if not name.startswith("@")}
+    if groups := set(names) - calls:
+        listing = subprocess.check_output(["systemd-analyze", "syscall-filter", *groups], text=True, timeout=60)
+        calls |= system_calls(re.findall(r"(?m)^ +([@\w-]+)$", listing))
+    return calls
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd on this machine")
+def test_filter_allows_the_system_calls_that_the_source_names(service: configparser.SectionProxy) -> None:
+    """The server falls back to a slower method when some calls are denied, so no error would reveal that."""
+    source = "".join(path.read_text(encoding="utf-8") for path in files(*PACKAGES, suffix=".py"))
+    functions = re.findall(r'\b(?:os|fcntl|resource|signal|library|CDLL\([^)]*\))(?:\.|, ")(\w+)', source)
+    used = set(functions) & system_calls(["@known"])
+    used.discard("execv")  # a system call only on SPARC; the C library's function calls execve
+    assert used >= {"mincore", "fallocate", "prctl", "fsync"}
+    assert used - system_calls(service["SystemCallFilter"].split()) == set()
