@@ -1,7 +1,9 @@
 """Tasks for contributors. Run one with `tools/nox -s SESSION -- ARGUMENTS`, and the tests with `tools/check`."""
 
+import argparse
 import os
 import re
+import runpy
 import shutil
 import sys
 import tempfile
@@ -279,8 +281,20 @@ def client(session: nox.Session) -> None:
 
 @nox.session(python=False)
 def chart(session: nox.Session) -> None:
-    """Package the Helm chart into dist/."""
-    session.run("tools/run", "helm", "package", "--destination=dist", "deploy/helm/stan")
+    """Package the Helm chart into dist/. With `-- HOST/NAME`, its default image is in that repository."""
+    with tempfile.TemporaryDirectory() as directory:
+        copy = Path(directory, "stan")
+        shutil.copytree("deploy/helm/stan", copy)
+        if session.posargs:
+            repository_name = runpy.run_path("tools/push_images.py")["repository_name"]
+            try:
+                repository = repository_name(" ".join(session.posargs))
+            except argparse.ArgumentTypeError as error:
+                session.error(f"the image repository is invalid: {error}")
+            values = copy / "values.yaml"
+            text = re.sub(r"(?m)^  repository: .*", f"  repository: {repository}", values.read_text(encoding="utf-8"))
+            values.write_text(text, encoding="utf-8")
+        session.run("tools/run", "helm", "package", "--destination=dist", copy)
 
 
 @nox.session(python=False)

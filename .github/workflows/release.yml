@@ -13,6 +13,9 @@ on:
 permissions:
   contents: read
 
+env:
+  REGISTRY: ghcr.io
+
 jobs:
   build:
     if: github.event_name != 'release'
@@ -40,6 +43,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         if: matrix.part == 'chart' || matrix.part == 'image'
       - run: tools/nox -s ${{ matrix.part }}
+        if: matrix.part != 'chart'
+      - run: tools/nox -s chart -- "$REGISTRY/$GITHUB_REPOSITORY"
+        if: matrix.part == 'chart'
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: ${{ matrix.part }}-${{ matrix.runner }}
@@ -84,7 +90,6 @@ jobs:
       - name: Push the release's images
         env:
           GH_TOKEN: ${{ github.token }}
-          REGISTRY: ghcr.io
           REGISTRY_AUTH_FILE: ${{ runner.temp }}/registry-auth.json
           TAG: ${{ github.event.release.tag_name }}
         run: |
