@@ -46,6 +46,7 @@ def main() -> int:
             return 1
     pages = library / "server" / "admin" / "pages"  # for `stan-admin manual`
     shutil.copytree("docs/operate", pages)
+    shutil.copy("docs/reference/earlier-releases.md", pages)
     make_readable(pages)
     names = runpy.run_path(str(library / "server" / "version.py"))
     (library / "server" / names["COMMIT_FILE"]).write_text(names["checked_out"](Path()), encoding="utf-8")

@@ -544,21 +544,21 @@ tests:
           - exp_labels: {severity: critical, job: stan, instance: b}
             exp_annotations:
               summary: "b has damaged data that is not repaired"
-              description: "`stan-admin status` names the damage, and says why the node cannot repair it. See `stan-admin manual damage`."
+              description: "`stan-admin status` names the damage, and says why the node cannot repair it. See `stan-admin manual repair damaged-data`."
       - alertname: StanStoreRepaired
         eval_time: 6m
         exp_alerts:
           - exp_labels: {severity: warning, job: stan, instance: b}
             exp_annotations:
               summary: "b has repaired damaged data in the last day"
-              description: "The data was restored, but the disk may be failing, or another program may be deleting files. The node's log says which. See `stan-admin manual damage`."
+              description: "The data was restored, but the disk may be failing, or another program may be deleting files. The node's log says which. See `stan-admin manual repair damaged-data`."
       - alertname: StanScrubOverdue
         eval_time: 6m
         exp_alerts:
           - exp_labels: {severity: warning, job: stan, instance: b}
             exp_annotations:
               summary: "b has not checked its whole store for two scrub intervals"
-              description: "Damage may go unnoticed. See the node's log, and `stan-admin manual damage`."
+              description: "Damage may go unnoticed. See the node's log, and `stan-admin manual repair damaged-data`."
       - alertname: StanStoreUnreadable
         eval_time: 15s
         exp_alerts:

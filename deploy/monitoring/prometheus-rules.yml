@@ -247,7 +247,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has damaged data that is not repaired"
-          description: "`stan-admin status` names the damage, and says why the node cannot repair it. See `stan-admin manual damage`."
+          description: "`stan-admin status` names the damage, and says why the node cannot repair it. See `stan-admin manual repair damaged-data`."
 
       - alert: StanStoreRepaired
         expr: stan_store_recently_repaired == 1
@@ -255,7 +255,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has repaired damaged data in the last day"
-          description: "The data was restored, but the disk may be failing, or another program may be deleting files. The node's log says which. See `stan-admin manual damage`."
+          description: "The data was restored, but the disk may be failing, or another program may be deleting files. The node's log says which. See `stan-admin manual repair damaged-data`."
 
       - alert: StanScrubOverdue
         expr: stan_store_scrub_overdue == 1
@@ -264,7 +264,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has not checked its whole store for two scrub intervals"
-          description: "Damage may go unnoticed. See the node's log, and `stan-admin manual damage`."
+          description: "Damage may go unnoticed. See the node's log, and `stan-admin manual repair damaged-data`."
 
       - alert: StanDiskLow
         expr: stan_disk_low == 1

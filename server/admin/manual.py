@@ -9,7 +9,7 @@ import typer
 from server.admin.output import fail
 
 _INSTALLED: Final = Path(__file__).with_name("pages")
-PAGES: Final = _INSTALLED if _INSTALLED.is_dir() else Path(__file__).parents[2] / "docs" / "operate"
+_CHECKOUT_DOCS: Final = Path(__file__).parents[2] / "docs"
 
 _MERGED_PAGES: Final = {"damage": ("repair", "damaged-data")}
 """The page and section that replace each former page. Messages and alerts of any release may cite its name."""
@@ -26,16 +26,13 @@ def manual(
     section: Annotated[str, typer.Argument(metavar="[SECTION]", help="Section to print, such as disk-space.")] = "",
 ) -> None:
     """Print a page of the manual, or list the pages."""
-    texts = {
-        path.relative_to(PAGES).with_suffix("").as_posix(): path.read_text(encoding="utf-8")
-        for path in sorted(PAGES.rglob("*.md"))
-    }
+    texts = {name: path.read_text(encoding="utf-8") for name, path in sorted(page_files().items())}
     if not page:
         for name, text in texts.items():
             print(f"{name:<{max(map(len, texts))}}  {text.splitlines()[0].lstrip('# ')}")
         return
     name, _, anchor = page.partition("#")  # the form of the links between pages
-    name = name.removesuffix(".md")
+    name = name.removeprefix("../reference/").removesuffix(".md")
     section = section or anchor
     if name in _MERGED_PAGES:
         name, whole = _MERGED_PAGES[name]
@@ -47,6 +44,18 @@ def manual(
     if section and section not in by_anchor:
         fail(f"SECTION cannot be {section!r}, allowed: {', '.join(by_anchor)}")
     print((by_anchor[section] if section else texts[name]).rstrip())
+
+
+def page_files() -> dict[str, Path]:
+    """Return the file of each page by its name. The wheel and the images have all pages in one directory."""
+    if _INSTALLED.is_dir():
+        return _pages_in(_INSTALLED)
+    earlier_releases = _CHECKOUT_DOCS / "reference" / "earlier-releases.md"
+    return _pages_in(_CHECKOUT_DOCS / "operate") | {earlier_releases.stem: earlier_releases}
+
+
+def _pages_in(directory: Path) -> dict[str, Path]:
+    return {path.relative_to(directory).with_suffix("").as_posix(): path for path in directory.rglob("*.md")}
 
 
 def sections(text: str) -> dict[str, str]:

@@ -86,7 +86,7 @@ class Rebuild:
         reason = f" They cannot yet, because {self.state.obstacle}." if self.state.obstacle else ""
         return (
             f"{self._error}; this node does not vote, and waits for a quorum of the other members to rebuild it."
-            f"{reason} See `stan-admin manual damage`"
+            f"{reason} See `stan-admin manual repair damaged-data`"
         )
 
     async def run(self, nats: NatsAccess, shutdown: Shutdown) -> None:

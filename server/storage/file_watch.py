@@ -209,7 +209,7 @@ class FileWatch:
     def _report(self, details: str) -> None:
         damage = f"this node lacks {DELETED_TEXT} {details}" if details else ""
         if damage not in ("", self.damage):
-            logger.error("%s: see `stan-admin manual damage deleted-files`", damage)
+            logger.error("%s: see `stan-admin manual repair deleted-files`", damage)
         self.damage = damage
 
 

@@ -16,6 +16,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from server.admin.manual import page_files
 from server.nats.library import SPARE_PACKAGE
 from server.version import COMMIT_FILE, checked_out
 from store.build_record import RECORD, SUFFIX
@@ -129,8 +130,7 @@ def test_wheel_contains_exactly_the_expected_files(wheel: Path) -> None:
     expected = {relative(path) for path in files(*PACKAGES, suffix="") if path.is_file()}
     if not wheel.name.endswith("-py3-none-any.whl"):
         expected |= {RECORD, *(name.removesuffix(".c") + SUFFIX for name in expected if name.endswith(".c"))}
-    manual = ROOT / "docs" / "operate"
-    expected |= {f"server/admin/pages/{path.relative_to(manual)}" for path in manual.rglob("*.md")}
+    expected |= {f"server/admin/pages/{name}.md" for name in page_files()}
     if checked_out(ROOT):
         expected.add(f"server/{COMMIT_FILE}")
     spare = {name for name in names if name.startswith(f"{SPARE_PACKAGE}/")}

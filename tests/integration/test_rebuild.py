@@ -58,7 +58,7 @@ async def test_damaged_node_gives_no_vote_to_a_node_that_lacks_messages(tmp_path
         assert contents(damaged.home) == before
         status = in_process("status", "--monitor", damaged.monitoring_url).out
         assert WAITS in status
-        assert "manual damage if-it-does-not-heal" in status
+        assert "manual repair if-it-does-not-heal" in status
         intact.spawn()
         damaged.wait_for_log(REBUILT)
         damaged.wait_for_log("Messages are encrypted at rest")

@@ -211,7 +211,7 @@ def _no_leader(facts: Facts) -> Problem:
         return Problem("no_quorum", ERROR, "FT group", text, "If no standby takes over, see this server's log")
     if facts.own.damage:
         text = f"node {quote(facts.own.id)} is damaged and knows no leader"
-        return Problem("no_quorum", ERROR, CLUSTER, text, "See `stan-admin manual damage if-it-does-not-heal`")
+        return Problem("no_quorum", ERROR, CLUSTER, text, "See `stan-admin manual repair if-it-does-not-heal`")
     if facts.quorum_loss is not None:
         return Problem("no_quorum", ERROR, CLUSTER, facts.quorum_loss.text, facts.quorum_loss.advice)
     for peer in facts.peers.values():  # an unreachable node's report may be 10 seconds old
@@ -272,20 +272,21 @@ def _of_readiness(node: NodeFacts) -> Iterator[Problem]:
     if node.damage:
         advice = "Restore a backup, or drop the unreadable messages: `stan-admin manual repair damaged-data`"
         if node.id:
-            advice = "If this persists, see `stan-admin manual damage if-it-does-not-heal`"
+            advice = "If this persists, see `stan-admin manual repair if-it-does-not-heal`"
         if DELETED_TEXT in node.damage:
-            advice = "Restart it if you meant to wipe it, or else first see `stan-admin manual damage deleted-files`"
+            advice = "Restart it if you meant to wipe it, or else first see `stan-admin manual repair deleted-files`"
         yield _at_node(node.id, "store_unreadable", ERROR, node.damage, advice)
     if node.recent_repair:
-        advice = "Its disk may be failing, so check or replace it: `stan-admin manual damage`"
+        advice = "Its disk may be failing, so check or replace it: `stan-admin manual repair damaged-data`"
         if DELETED_TEXT in node.recent_repair:
-            advice = "Exclude its directories from any cleanup: `stan-admin manual damage deleted-files`"
+            advice = "Exclude its directories from any cleanup: `stan-admin manual repair deleted-files`"
         yield _at_node(node.id, "store_repaired", WARNING, f"it has {node.recent_repair}", advice)
     if node.is_scrub_overdue or node.scrub_error:
         text = "its store has not been checked completely for two scrub intervals"
         if node.scrub_error:
             text = f"its store cannot be scrubbed: {node.scrub_error}"
-        yield _at_node(node.id, "scrub_overdue", UNKNOWN, text, "See its log, and `stan-admin manual damage`")
+        advice = "See its log, and `stan-admin manual repair damaged-data`"
+        yield _at_node(node.id, "scrub_overdue", UNKNOWN, text, advice)
     if node.is_diverged:
         text = "its history differs from the quorum's, and it may have acknowledged messages that the cluster lacks"
         advice = "Save its data, then start it with empty directories: `stan-admin manual repair a-diverged-node`"
@@ -311,7 +312,7 @@ def _rebuild_advice(node: NodeFacts) -> str:
     return (
         f"It is being rebuilt, and its damaged files are in {quote(node.set_aside)}. If it lacks space, enlarge its"
         " volume. Replace it with an empty one only if the other nodes are intact:"
-        " `stan-admin manual damage if-it-does-not-heal`"
+        " `stan-admin manual repair if-it-does-not-heal`"
     )
 
 

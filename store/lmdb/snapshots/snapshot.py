@@ -225,7 +225,7 @@ def copy_environment(environment: Environment, directory: Path) -> tuple[int, in
     except (OSError, lmdb.Error) as error:
         path.unlink(missing_ok=True)
         is_damage = isinstance(error, lmdb.IncompatibleError | lmdb.CorruptedError | lmdb.PageNotFoundError)
-        hint = "; the store seems to be damaged, see `stan-admin manual damage`" if is_damage else ""
+        hint = "; the store seems to be damaged, see `stan-admin manual repair damaged-data`" if is_damage else ""
         raise StoreError(f"copying {environment.data_path} to {path} failed: {error}{hint}") from error
     except StoreError:
         path.unlink()

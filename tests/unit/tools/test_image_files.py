@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from server.admin.manual import page_files
 from server.cli import alive_command
 from server.version import VERSION
 
@@ -36,7 +37,7 @@ def test_the_final_image_has_bytecode_for_the_standard_library() -> None:
 def test_every_user_can_read_what_the_image_installs_from_a_private_checkout(tmp_path: Path) -> None:
     """COPY keeps the modes of the checkout and gives the files to root, but the server runs as another user."""
     checkout = tmp_path / "checkout"
-    for name in ("server", "raft", "store", "stan_common", "tools", "deploy/docker", "docs/operate"):
+    for name in ("server", "raft", "store", "stan_common", "tools", "deploy/docker", "docs"):
         shutil.copytree(ROOT / name, checkout / name, ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("pyproject.toml", "nats_streaming_commands.py"):
         shutil.copy(ROOT / name, checkout)
@@ -50,3 +51,10 @@ def test_every_user_can_read_what_the_image_installs_from_a_private_checkout(tmp
     assert {path.suffix for path in installed} >= {".py", ".pyc", ".md"}
     assert [path for path in installed if not path.stat().st_mode & stat.S_IROTH] == []
     assert [path for path in installed if path.is_dir() and not path.stat().st_mode & stat.S_IXOTH] == []
+    (pages,) = image.glob("lib/*/site-packages/server/admin/pages")
+    assert set(pages.rglob("*.md")) == {pages / f"{name}.md" for name in page_files()}
+
+
+def test_build_context_has_every_page_of_the_manual() -> None:
+    included = [ROOT / name for name in re.findall(r"(?m)^!(.*)", (ROOT / ".dockerignore").read_text())]
+    assert [path for path in page_files().values() if not any(map(path.is_relative_to, included))] == []

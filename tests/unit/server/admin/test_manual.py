@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from server.admin.manual import sections
+from server.admin.manual import page_files, sections
 from tests.architecture.checkout import PACKAGES, files
 from tests.support.admin_process import in_process
 
@@ -15,9 +15,28 @@ def test_messages_refer_only_to_installed_manual_pages():
     source = "".join(path.read_text(encoding="utf-8") for path in paths)
     code = re.sub(r'(?s:""".*?""")|# .*', "", source)
     assert re.findall(r"docs/\S+\.md", code) == []
-    cited = set(re.findall(r"`stan-admin (manual [^`]+)`", code))
+
+
+@pytest.mark.spec("O874")
+def test_texts_cite_pages_and_sections_by_their_current_names():
+    """The command also accepts former names, but does not list them."""
+    current = set(page_files())
+    for name, path in page_files().items():
+        current |= {f"{name} {anchor}" for anchor in sections(path.read_text(encoding="utf-8"))}
+
+    paths = [
+        path for suffix in (".py", ".yml", ".json", ".md") for path in files(*PACKAGES, "deploy", "docs", suffix=suffix)
+    ]
+    source = "".join(path.read_text(encoding="utf-8") for path in paths)
+    cited = set(re.findall(r"`stan-admin manual ([a-z][^`]*)`", source))
     assert cited
-    assert [words for words in cited if in_process(*words.split()).status] == []
+    assert cited - current == set()
+
+
+@pytest.mark.spec("O874")
+@pytest.mark.parametrize("name", ["earlier-releases", "../reference/earlier-releases.md"])
+def test_page_for_earlier_releases_is_printed(name: str):
+    assert in_process("manual", name).out.startswith("# Earlier releases")
 
 
 @pytest.mark.spec("O874")
