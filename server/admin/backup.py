@@ -267,7 +267,7 @@ def compact(
     directory: Annotated[Path, typer.Option("--dir", help="Data directory of a stopped server.")],
     compress: Annotated[bool, typer.Option("--compress", help="Compress the stored messages.")] = False,
     decompress: Annotated[
-        bool, typer.Option("--decompress", help="Decompress them, so that release 0.10.0 can open the store.")
+        bool, typer.Option("--decompress", help="Decompress them, so that earlier releases can open the store.")
     ] = False,
     key: KeyOption = "",
     cipher: CipherOption = "",

@@ -3,7 +3,7 @@
 
 image:
   repository: nats-streaming-server
-  tag: "0.10.0"
+  tag: "0.11.0"
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
