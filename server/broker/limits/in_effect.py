@@ -44,7 +44,7 @@ class LimitState(StrEnum):
     DISPUTED = auto()
     """The channel may be a work queue whose leader could not record that, so `REMOVING_LIMITS` do not apply.
 
-    This node's `remove_acked` does apply.
+    This node's `remove_acked` waits for a quorum, as in `AWAITING_QUORUM`, but not for the end of the dispute.
     """
     AWAITING_QUORUM = auto()
     """Each limit of a plain channel is the higher of this node's and the earlier one, and `remove_acked` waits."""
@@ -307,9 +307,14 @@ class LimitsInEffect:
         unlimited = protection.without_removing_limits(own)
         if unlimited == own:
             return LimitEvent.NOTHING_TO_PROTECT
-        if self._are_rules_outdated or self._agreement.is_disputed():
-            return unlimited
-        return LimitEvent.DISPUTE_ENDED
+        if not self._are_rules_outdated and not self._agreement.is_disputed():
+            return LimitEvent.DISPUTE_ENDED
+
+        # The channel may just as well be a plain one, whose acknowledged messages only a quorum may give up (O984).
+        if own.remove_acked and not self._has_quorum():
+            self._awaited.add(LimitEvent.QUORUM_REACHED)
+            return replace(unlimited, min_age_ns=protection.KEEP_HISTORY_NS)
+        return unlimited
 
     def _examine_plain(self, own: EffectiveLimits, earlier: Limits) -> LimitEvent | EffectiveLimits:
         loosened = protection.no_tighter_than(own, earlier)

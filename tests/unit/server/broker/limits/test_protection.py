@@ -91,6 +91,27 @@ def test_a_tighter_limit_waits_for_a_quorum_through_elections(tighter):
         assert sum(channel.count for channel in leader.store.state.channels.values()) <= 1
 
 
+@pytest.mark.spec("O984", "B478")
+@pytest.mark.parametrize("elections", [1, 2])
+def test_a_disputed_channel_keeps_acknowledged_messages_until_there_is_a_quorum(elections):
+    with leading(limits=StoreLimits(max_msgs=0, max_bytes=0)) as leader:
+        me = leader.client()
+        me.publish("foo", 5)
+        me.ack(me.subscribe("foo", "in.late", durable="late"), 1, 2, 3)
+        me.end("subclose", "foo", "in.late")
+
+        leader.are_limits_disputed = True
+        leader.may_tighten_limits = False
+        for _ in range(elections):
+            elect(leader, StoreLimits(remove_acked=True, max_msgs=1))
+            leader.loop.move(3)
+            assert leader.channel("foo").count == 5
+
+        leader.may_tighten_limits = True
+        leader.loop.move(3)
+        assert leader.channel("foo").count == 2
+
+
 @pytest.mark.spec("O984")
 @pytest.mark.parametrize("remove_acked", [False, True])
 def test_a_new_channel_keeps_the_default_limits_until_there_is_a_quorum(remove_acked):
