@@ -32,6 +32,7 @@ from store.encryption.key_file import KEY_FILE
 from store.errors import LockLostError
 from store.files.deleted import DELETED_TEXT, Fate, RewriteError, write_back
 from store.files.directory import LOCK_FILE, STOP_FILE, TAKEOVER_FILE, DataDirectory
+from store.files.fence import WORKSPACES_DIRECTORY
 
 logger = logging.getLogger(__name__)
 
@@ -40,7 +41,7 @@ LAST_CHECK_MAX_S: Final = 2.0
 """The longest time for which a shutdown waits for its check."""
 
 FILE_AGE_MAX_S: Final = 600.0
-"""The age at which the store's file and the active segment get a new modification time."""
+"""The age at which the store's file, the active segment and the workspace on NFS get a new modification time."""
 
 NAMED_MAX: Final = 3
 
@@ -89,6 +90,12 @@ class SmallFiles:
         directory = self._directory
         if directory.lock.fate() in (Fate.MOVED, Fate.REPLACED):  # the path may be another server's by now
             return []
+
+        # On NFS, no file can be created or renamed without the workspace. It is usually empty, so a cleanup by age
+        # could remove it.
+        for workspace in (directory.path / WORKSPACES_DIRECTORY).glob("*"):
+            _touch_if_old(workspace)
+
         rewritten = [directory.path / LOCK_FILE] if directory.lock.rewrite() else []
         for file in self._files():
             if self._is_deleted(file) and file.parent.is_dir():

@@ -16,6 +16,7 @@ from server.config.model import Options
 from server.storage import file_watch
 from server.storage.file_watch import FileLoss, FileWatch, loss_of
 from server.storage.opening import NodeStorage, open_data
+from store.files import volume
 from store.files.deleted import Fate
 from store.files.directory import DirectoryLock
 from tests.unit.raft.journal.journals import append, open_small, segments, write
@@ -88,6 +89,20 @@ async def test_irreplaceable_files_of_an_idle_node_do_not_grow_old(tmp_path, mon
         os.utime(file, (0, 0))
         await FileWatch(data, Mock(), Mock()).check()
         assert file.stat().st_mtime > 0
+
+
+@pytest.mark.spec("O920")
+@pytest.mark.linux
+@pytest.mark.asyncio
+async def test_workspace_of_an_idle_node_on_nfs_does_not_grow_old(tmp_path, monkeypatch):
+    (tmp_path / "mounts").write_text("x / nfs4 rw 0 0\n")
+    monkeypatch.setattr(volume, "MOUNTS", tmp_path / "mounts")
+    monkeypatch.setattr("raft.journal.files.may_preallocate", lambda _volume: False)
+    async with opened(tmp_path / "data") as data:
+        workspace = data.store.directory.fence.workspace(data.directory)
+        os.utime(workspace, (0, 0))
+        await FileWatch(data, Mock(), Mock()).check()
+        assert workspace.stat().st_mtime > 0
 
 
 @pytest.mark.asyncio
