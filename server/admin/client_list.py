@@ -41,26 +41,28 @@ def list_clients(
 ) -> None:
     """List connected clients, and how much they publish.
 
-    Only the leader measures MSGS/S and BYTES/S, which cover the last 10 to 20 seconds. A list that is sorted by one of
+    MSGS/S and BYTES/S cover the last 10 to 20 seconds. A list that is sorted by one of
     them also has the clients that published in that time and have closed since.
     """
     by_rate = {} if sort is Order.ID else {"sort": sort.value}
 
-    def read(monitor: Monitor) -> tuple[str, Entry, Entry]:
+    def read(monitor: Monitor) -> tuple[Monitor, Entry, Entry]:
         serverz = listable_server(monitor)
-        page = monitor.get_json(CLIENTS_PATH, rates=1, offset=offset, limit=limit or ALL, **by_rate)
-        return monitor.url, serverz, page
+        page = monitor.get_json(CLIENTS_PATH, rates=1, leader=1, offset=offset, limit=limit or ALL, **by_rate)
+        return monitor, serverz, page
 
     with open_monitors(urls) as monitors:
-        url, serverz, page = read_from_best(monitors, read)
+        monitor, serverz, page = read_from_best(monitors, read)
+    url = monitor.url
     is_follower = serverz.get("role") in ("Follower", "Candidate")
-    advice = f"{url} is not the leader, which alone measures publish rates: pass the leader or all nodes to --monitor"
+    too_old = f"{url} is not the leader, which alone measures publish rates: pass the leader or all nodes to --monitor"
+    advice = monitor.take_fallback() or too_old  # a follower of 0.10.0 or earlier does not ask its leader
     if by_rate and "rates_span_s" not in page:
         other = f"{url} reports no publish rates: its release does not measure them, or it is not serving clients now"
         fail(f"cannot sort by {sort}: {advice if is_follower else other}")
     clients = page.get("clients") or []
     show(clients, as_json=as_json, render=lambda: clients_table(clients, page))
-    if is_follower and clients and not as_json:
+    if is_follower and "rates_span_s" not in page and clients and not as_json:
         warn(advice)
     if page.get("is_partitioned") and clients and (by_rate or not as_json):
         owner = f'cluster group "{page["cluster_group"]}"' if "cluster_group" in page else url

@@ -29,7 +29,7 @@ from server.admin.monitoring_client import (
     Urls,
     open_monitors,
 )
-from server.admin.output import AsJson, fail, show
+from server.admin.output import AsJson, fail, show, warn
 from server.admin.status import role_name
 from server.config.units import SECOND_NS, format_duration
 from server.runtime.background import start_in_thread
@@ -166,18 +166,27 @@ def pending(
     """List the subscriptions that are falling behind, worst first.
 
     A subscription is listed if it has unacknowledged messages, has stored messages still to be sent, or has lost
-    messages to the channel's limits. Only the leader measures ACKS/S and DRAIN, the time until the backlog is gone.
+    messages to the channel's limits. DRAIN is the time until the backlog is gone.
     `stan-admin manual slow-consumers` explains the states.
     """
-    rows = _read(urls, lambda monitor: pending_of(_selected(monitor, name, channel)))[offset:][: limit or None]
+
+    def read(monitor: Monitor) -> tuple[list[Entry], str]:
+        every = pending_of(_selected(monitor, name, channel, leader=1))
+        return every[offset:][: limit or None], monitor.take_fallback()
+
+    rows, fallback = _read(urls, read)
     show(rows, as_json=as_json, render=lambda: subscriptions_table(rows, has_rates=True))
+    if fallback and not as_json:
+        warn(fallback)
 
 
-def _selected(monitor: Monitor, argument: str, option: str) -> Iterable[Entry]:
+def _selected(monitor: Monitor, argument: str, option: str, **parameters: int) -> Iterable[Entry]:
     """Read the channel that the argument or --channel names, or all channels."""
     if argument and option and argument != option:
         fail(f"the channel is given twice, as {argument!r} and {option!r}, allowed: one channel")
-    return [read_channel(monitor, argument or option)] if argument or option else read_channels(monitor)
+    if name := argument or option:
+        return [read_channel(monitor, name, **parameters)]
+    return read_channels(monitor, **parameters)
 
 
 def _read(urls: list[str], read: Callable[[Monitor], Result]) -> Result:
@@ -236,15 +245,17 @@ def _read_serverz(monitor: Monitor) -> Entry:
     return serverz | {"is_ready": health != "not ready"}
 
 
-def read_channels(monitor: Monitor, *, offset: int = 0, limit: int = 0) -> Iterator[Entry]:
-    channels = monitor.entries(CHANNELS_PATH, "channels", offset=offset, limit=limit, progress=1)
+def read_channels(monitor: Monitor, *, offset: int = 0, limit: int = 0, **parameters: int) -> Iterator[Entry]:
+    channels = monitor.entries(
+        CHANNELS_PATH, "channels", has_subs=True, offset=offset, limit=limit, progress=1, **parameters
+    )
     return map(original.convert_channel, channels) if original.is_original(listable_server(monitor)) else channels
 
 
-def read_channel(monitor: Monitor, name: str) -> Entry:
+def read_channel(monitor: Monitor, name: str, **parameters: int) -> Entry:
     """Return the named channel with its subscriptions. Raises NotFoundError if it does not exist."""
     is_original = original.is_original(listable_server(monitor))
-    channel = monitor.get_json(CHANNELS_PATH, channel=name, subs=1, progress=1)
+    channel = monitor.get_json(CHANNELS_PATH, channel=name, subs=1, progress=1, **parameters)
     return original.convert_channel(channel) if is_original else channel
 
 

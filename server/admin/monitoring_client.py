@@ -15,10 +15,14 @@ from server.admin.arguments import addresses
 from server.admin.output import fail
 from server.config.nats_urls import redact_url
 from server.errors import ServerError
+from server.monitoring.routes import FALLBACK_HEADER
 from stan_common.tls import system_context
 
 TIMEOUT_S: Final = 5.0
 """Timeout in seconds for connecting, and for each read of the response."""
+
+FORWARDED_TIMEOUT_S: Final = 15.0
+"""The timeout of a request with `leader=1`. A follower waits up to 10 seconds for the leader's answer."""
 
 PAGE_ENTRIES: Final = 1000
 
@@ -85,6 +89,13 @@ class Monitor:
         self._host = host
         self._is_secure = parts.scheme == "https"
         self._prefix = parts.path
+        self._fallback = ""
+
+    def take_fallback(self) -> str:
+        """Return a warning if the node has answered in place of its leader since the last call, or else ""."""
+        reason = self._fallback
+        self._fallback = ""
+        return reason and f"{self.url} shows only what it knows itself, without the leader's rates: {reason}"
 
     def get_json(self, path: str, **parameters: str | int) -> Entry:
         """Return the JSON document at `path`. Raises MonitorError unless the status is 200."""
@@ -160,14 +171,16 @@ class Monitor:
     def fetch(self, path: str, **parameters: str | int) -> tuple[int, str]:
         """Return the HTTP status and body of a GET request. Raises MonitorError."""
         with self._response(path, parameters) as response:
+            self._fallback = response.getheader(FALLBACK_HEADER, self._fallback)
             return response.status, response.read().decode(errors="replace")
 
     @contextmanager
     def _response(self, path: str, parameters: Mapping[str, str | int]) -> Iterator[http.client.HTTPResponse]:
+        timeout_s = FORWARDED_TIMEOUT_S if parameters.get("leader") else TIMEOUT_S
         connection = (
-            http.client.HTTPSConnection(self._host, self._port, timeout=TIMEOUT_S, context=system_context())
+            http.client.HTTPSConnection(self._host, self._port, timeout=timeout_s, context=system_context())
             if self._is_secure
-            else http.client.HTTPConnection(self._host, self._port, timeout=TIMEOUT_S)
+            else http.client.HTTPConnection(self._host, self._port, timeout=timeout_s)
         )
         try:
             query = f"?{urlencode(parameters, errors='surrogateescape')}" if parameters else ""

@@ -115,7 +115,7 @@ class RateSampler:
         nodes = start_in_thread(lambda: read_nodes(self.monitors))
         try:
             now_s = time.monotonic()
-            channels = read_from_best(self.monitors, lambda monitor: list(read_channels(monitor)))
+            channels = read_from_best(self.monitors, lambda monitor: list(read_channels(monitor, leader=1)))
         except MonitorError as error:
             return TopRefresh(nodes.result(), error=str(error))
         rates = self._rates(channels, now_s)

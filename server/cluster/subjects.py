@@ -62,6 +62,10 @@ class RaftSubjects:
         """Return the subject on which a node receives requests and replies about scrubbing and repair (O911)."""
         return self.node(f"repair/{node_id}")
 
+    def query(self, node_id: str) -> str:
+        """Return the subject on which a node receives forwarded monitoring requests, and their answers (O360)."""
+        return self.node(f"query/{node_id}")
+
     @property
     def takeover(self) -> str:
         """The subject on which nodes agree whose data to import (O807), and find other clusters (O809)."""

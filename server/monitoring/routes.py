@@ -15,12 +15,20 @@ from urllib.parse import parse_qs, quote, unquote
 STREAMING: Final = "/streaming"
 CONSOLE: Final = "/streaming/console"
 SEARCH: Final = "/streaming/console/search"
+DETAILS: Final = "/streaming/console/details"
+TRAFFIC: Final = "/streaming/console/traffic"
 EVENTS: Final = "/streaming/events"
 DISK: Final = "/streaming/diskz"
 METRICS: Final = "/metrics"
 HEALTH: Final = "/healthz"
 KIND: Final = "kind"
 """The query parameter whose presence routes `/healthz` to this server instead of the embedded NATS server."""
+
+FORWARDED: Final = ("/streaming/channelsz", "/streaming/clientsz", "/streaming/historyz", DETAILS, TRAFFIC)
+"""The endpoints that accept `leader=1`. None may return payloads, which only the node that was asked can permit."""
+
+FALLBACK_HEADER: Final = "Stan-Fallback"
+"""The response header that says why a node has answered a request with `leader=1` itself (O361)."""
 
 _TARGET: Final = re.compile(r"(?is)(?:[a-z][a-z0-9+.-]*:(?://[^/?]*)?|(?=/))(/[^?]*)?(?:\?(.*))?")
 """Captures the path and query of a request target: `/path?query`, or `http://host/path?query` as proxies send it."""
@@ -101,6 +109,14 @@ def _own_responder(path: str, query: str, *, base_path: str, has_child: bool) ->
     if path in (HEALTH, base_path + HEALTH) and (not has_child or KIND in parameters(query)):
         return Responder.HEALTH
     return None if has_child else Responder.EXTERNAL
+
+
+def asks_leader(route: Route) -> bool:
+    """Return whether a request is for the leader's response. JSONP is not forwarded, because browsers execute it."""
+    if route.path not in FORWARDED:
+        return False
+    values = parameters(route.query)
+    return values.get("leader") == "1" and "callback" not in values
 
 
 def parameters(query: str) -> dict[str, str]:

@@ -4,7 +4,10 @@ This module is imported only if a monitoring port is configured.
 """
 
 import asyncio
-from collections.abc import Iterator, Mapping
+import json
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from http import HTTPStatus
 
 from server.clock import monotonic_ns
 from server.config.model import Options
@@ -14,9 +17,10 @@ from server.runtime import descriptors
 
 from .console import details
 from .console.search import Searches
-from .console.statistics import HISTORY_INTERVAL_S, Overview, RateHistory
+from .console.statistics import HISTORY_INTERVAL_S, ClientTraffic, Overview, RateHistory
 from .disk.endpoint import DiskEndpoint
 from .endpoints.streaming import StreamingEndpoints
+from .forwarding import LeaderResponses
 from .http.limits import HttpLimits
 from .http.listener import WILDCARDS, MonitoringPort
 from .http.server import MonitoringServer
@@ -26,7 +30,7 @@ from .metrics.varz import fetch_varz
 from .node_status import NodeStatus
 from .periodic import Periodic, run_in_slices
 from .response import EndpointResponse
-from .routes import normalize_base_path
+from .routes import TRAFFIC, normalize_base_path
 from .source import MonitoringSource
 from .status.view import StatusView
 
@@ -48,6 +52,8 @@ class Monitoring:
         self._sampler = Periodic("sampling of rates", self._sample)
         self._streaming = StreamingEndpoints(source, self._descriptors, status=status, history=self._history)
         self._overview = Overview(source, status, monotonic_ns)
+        self._traffic = ClientTraffic(source, monotonic_ns)
+        self.leader_responses = LeaderResponses(source, status, self.respond)
         self._searches = Searches(source)
         self._disk = DiskEndpoint(source, monotonic_ns)
         self._server: MonitoringServer | None = None
@@ -67,10 +73,16 @@ class Monitoring:
             await self._server.stop()
         await self._disk.stop()
 
-    def respond(self, path: str, query: str) -> EndpointResponse | None:
-        return details.respond(self._source, path, query, self._status.activities) or self._streaming.respond(
-            path, query
-        )
+    def respond(self, path: str, query: str, connection: Sequence[str] = ()) -> EndpointResponse | None:
+        """Return this node's own response. See `details.respond` for `connection`."""
+        if path == TRAFFIC:
+            body = json.dumps(self._traffic.document())
+            return EndpointResponse(HTTPStatus.OK, "application/json", [body], details.HEADERS)
+        response = details.respond(self._source, path, query, self._status.activities, connection)
+        return response or self._streaming.respond(path, query)
+
+    def from_leader(self, path: str, query: str) -> AbstractAsyncContextManager[Callable[[], EndpointResponse]]:
+        return self.leader_responses.response(path, query)
 
     async def metrics(self, query: str) -> EndpointResponse:
         varz: Mapping[str, object] | None = None

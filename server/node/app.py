@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from server.cluster.node import ClusterNode
     from server.cluster.partitioning.exchange import ChannelListExchange
     from server.extensions.jetstream.mirrors import JetStreamConnection
+    from server.monitoring.service import Monitoring
     from server.monitoring.status.watch import StatusWatch
 
 logger = logging.getLogger(__name__)
@@ -80,6 +81,7 @@ class Server:
         self._stops = early.stops
         """The stop callbacks. At a shutdown, the one that was registered last runs first."""
         self._watch: StatusWatch | None = None
+        self._monitoring: Monitoring | None = None
 
     async def start(self) -> None:
         """Start the components, and return once clients are served or a shutdown has been requested.
@@ -158,6 +160,7 @@ class Server:
         from server.monitoring.service import Monitoring  # noqa: PLC0415  it is slow to import, and often unused
 
         monitoring = Monitoring(self._reloader.options, self._source, self._early.nats.child, self._status_watch().view)
+        self._monitoring = monitoring
         self._stops.push_async_callback(monitoring.stop)
         monitoring.start(port, accepting)
 
@@ -253,6 +256,9 @@ class Server:
 
             self._status_watch().connect(cluster.link, cluster.secret)
             local.forwarding = Forwarding(cluster.link, role.raft, cluster.secret, local)
+            if self._monitoring is not None:
+                queries = self._monitoring.leader_responses.connect(cluster.link, role.raft, cluster.secret)
+                self._stops.callback(queries.close)
 
     def _stop_at_shutdown(self, timer: RepeatingTimer) -> RepeatingTimer:
         self._stops.callback(timer.stop)

@@ -60,7 +60,7 @@ async def test_cluster_transfer_makes_the_named_node_leader_and_loses_no_acked_m
 @pytest.mark.spec("O940-O944")
 @pytest.mark.asyncio
 async def test_clients_ls_finds_the_busiest_publisher_on_the_current_leader(nodes):
-    """A node that is not the leader, or no longer, reports no rates instead of 0."""
+    """A node that is not the leader, or no longer, passes on the leader's rates."""
     urls = {name: one.wait_for_log("Starting http monitor on ").rpartition(" ")[2] for name, one in nodes.nodes.items()}
 
     def clients_ls(where, *words):
@@ -82,9 +82,9 @@ async def test_clients_ls_finds_the_busiest_publisher_on_the_current_leader(node
         await publish_again(large, "rates", b"x")
         await all_follow(nodes, large.nats)
         assert await ranked("msgs") == [("large", False)]
-        listed, refused = await clients_ls(urls[former]), await clients_ls(urls[former], "--sort", "msgs")
-        assert (listed.status, listed.out.split()[-2:], refused.status) == (0, ["-", "-"], 1)
-        assert all("is not the leader" in one.err for one in (listed, refused))
+        listed, by_rate = await clients_ls(urls[former]), await clients_ls(urls[former], "--sort", "msgs")
+        assert [(one.status, one.err) for one in (listed, by_rate)] == [(0, ""), (0, "")]
+        assert "-" not in listed.out.split()[-2:]
 
 
 def test_cluster_remove_removes_a_node_after_confirmation_and_cluster_add_restores_it(nodes):

@@ -301,7 +301,7 @@ async def test_console_sorts_all_clients_by_their_publish_rates(chromium: Browse
         assert (await page.run(table))[:2] == [large, many]
         node.source.rest, node.source.rates = NO_INTERNALS, None
         await page.until(table, lambda found: {cell for row in found for cell in row[2:]} == {"\u2013"})
-        assert "Only the leader's console has publish rates." in await page.run("clients.innerText")
+        assert "Publish rates are unavailable." in await page.run("clients.innerText")
         assert page.complaints == []
 
 

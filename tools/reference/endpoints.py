@@ -107,12 +107,16 @@ PATHS: Final = (
     Path(routes.STREAMING, (), "links to the endpoints below"),
     Path("/streaming/serverz", (_ANYWHERE,), "the server, its state and its totals"),
     Path("/streaming/storez", (_ANYWHERE,), "limits and contents of the store"),
-    Path("/streaming/clientsz", ("offset", "limit", "subs", "rates", "sort", "client", _ANYWHERE), "connected clients"),
-    Path("/streaming/channelsz", ("offset", "limit", "subs", "progress", "channel", _ANYWHERE), "channels"),
+    Path(
+        "/streaming/clientsz",
+        ("offset", "limit", "subs", "rates", "sort", "client", "leader", _ANYWHERE),
+        "connected clients",
+    ),
+    Path("/streaming/channelsz", ("offset", "limit", "subs", "progress", "channel", "leader", _ANYWHERE), "channels"),
     Path(
         "/streaming/statusz", (_ANYWHERE,), "[current problems](../operate/monitor.md#problems), nodes, mirrors, moves"
     ),
-    Path("/streaming/historyz", (_ANYWHERE,), "the rates of this node in the last hour"),
+    Path("/streaming/historyz", ("leader", _ANYWHERE), "the rates of this node in the last hour"),
     Path(routes.DISK, ("limit", "channel"), "[this node's disk use, growth and forecast](../operate/disk-space.md)"),
     Path(
         "/streaming/servicez",
@@ -155,7 +159,15 @@ PARAMETERS: Final = (
         str(health.ProbeKind.READY),
         "the check that `/healthz` performs",
     ),
-    ("leader", "0 or 1", "0", "`ready` also requires a known leader"),
+    (
+        "leader",
+        "0 or 1",
+        "0",
+        (
+            "return [the leader's response](../operate/monitor.md#one-address-is-enough), except with `callback`. "
+            "For `/healthz`, `ready` also requires a known leader"
+        ),
+    ),
 )
 """The name, type, default and description of each query parameter."""
 

@@ -45,6 +45,7 @@ RAFT_MEANINGS: Final[Mapping[str, str]] = {
     "peers": "operator requests to list the cluster members; the leader replies in JSON",
     "transfer": "leadership transfer requests, optionally naming a node; requires `--cluster_allow_add_remove_node`",
     "handover": "the leader's messages to node N before a planned leader change",
+    "query": "the monitoring requests that followers forward to node N, and the answers to its own",
     "repair": "the requests to node N to scrub its store or to supply messages, and the replies to its own",
     "forwarded": "the requests of `stan-admin --server local://`, from a follower to the leader",
     "takeover": "the vote of the nodes that replace a cluster of the original, and the search for a second cluster",
@@ -163,6 +164,7 @@ def node_subjects(cluster_id: str, node_id: str) -> dict[str, str]:
         "node": subjects.node(node_id),
         "handover": subjects.handover(node_id),
         "repair": subjects.repair(node_id),
+        "query": subjects.query(node_id),
     } | found
 
 

@@ -7,7 +7,7 @@ cannot read payloads through an operator's browser.
 import json
 from base64 import b64encode
 from collections import Counter
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import asdict
 from http import HTTPStatus
 from itertools import chain, islice
@@ -20,6 +20,7 @@ from server.monitoring import consumers, routes, unfinished
 from server.monitoring.commands import command, connection_options, skip_command
 from server.monitoring.consumers import Record
 from server.monitoring.response import CHUNK_US, EndpointResponse, Fragment, Fragments, into_chunks
+from server.monitoring.routes import DETAILS
 from server.monitoring.source import MonitoringSource
 from server.monitoring.status.activities import Activities
 from server.monitoring.status.problems import HOLDERS
@@ -28,7 +29,6 @@ from server.protocol.stan_pb2 import MsgProto
 from store.errors import CorruptionError, NotLoadedError
 from store.machine.state import Channel, QueueGroup, State
 
-DETAILS: Final = f"{routes.CONSOLE}/details"
 MESSAGES: Final = f"{routes.CONSOLE}/messages"
 
 ROWS_MAX: Final = 100
@@ -44,22 +44,32 @@ Building = Generator[Fragment, None, Document]
 
 
 def respond(
-    source: MonitoringSource, path: str, query: str, activities: Callable[[], Activities]
+    source: MonitoringSource,
+    path: str,
+    query: str,
+    activities: Callable[[], Activities],
+    connection: Sequence[str] = (),
 ) -> EndpointResponse | None:
-    """Return the response, or None for another path. A failure is reported in the document's `error`."""
+    """Return the response, or None for another path. A failure is reported in the document's `error`.
+
+    `connection` has the options for the commands in a consumer's view, if the operator has asked another node.
+    """
     if path not in (DETAILS, MESSAGES):
         return None
-    fragments = _fragments(source, path, routes.parameters(query), activities())
+    connection = connection or connection_options(source.options(), source.cluster_tag())
+    fragments = _fragments(source, path, routes.parameters(query), activities(), connection)
     return EndpointResponse(HTTPStatus.OK, "application/json", into_chunks(fragments), HEADERS)
 
 
-def _fragments(source: MonitoringSource, path: str, query: Mapping[str, str], activities: Activities) -> Fragments:
+def _fragments(
+    source: MonitoringSource, path: str, query: Mapping[str, str], activities: Activities, connection: Sequence[str]
+) -> Fragments:
     state = source.state() or State()
     document: Document = {"error": "This node has no such channel."}
     if (channel := state.channels.get(query.get("channel", ""))) is not None:
         is_details = path == DETAILS
         document = (
-            yield from _details(source, state, channel, query, activities)
+            yield from _details(source, state, channel, query, activities, connection)
             if is_details
             else _page(source, channel, query)
         )
@@ -72,7 +82,12 @@ def _number(query: Mapping[str, str], name: str) -> int:
 
 
 def _details(
-    source: MonitoringSource, state: State, channel: Channel, query: Mapping[str, str], activities: Activities
+    source: MonitoringSource,
+    state: State,
+    channel: Channel,
+    query: Mapping[str, str],
+    activities: Activities,
+    connection: Sequence[str],
 ) -> Building:
     limits = source.limits_of(channel.name)
     target = limits.dead_letter_channel(channel.name)
@@ -90,7 +105,7 @@ def _details(
         record = yield from _find(state, channel, query)
         if record is None:
             return document | {"error": "This consumer no longer exists."}
-        document["consumer"] = yield from _consumer(source, channel, record)
+        document["consumer"] = yield from _consumer(source, channel, record, connection)
         document["activity"] = activities.of(record, channel)._asdict()
         document["unfinished"] = yield from _unfinished(source, state, channel, record)
     return document
@@ -154,9 +169,9 @@ def _member_role(slot: int, active_slot: int | None) -> str:
     return "active" if slot == active_slot else "standby"
 
 
-def _consumer(source: MonitoringSource, channel: Channel, record: Record) -> Building:
+def _consumer(source: MonitoringSource, channel: Channel, record: Record, connection: Sequence[str]) -> Building:
     oldest, held = yield from _pending(record)
-    key, connection = consumers.id_of(record), connection_options(source.options(), source.cluster_tag())
+    key = consumers.id_of(record)
     dispatcher = source.dispatchers().get(key)
     if isinstance(record, QueueGroup):
         members = record.members

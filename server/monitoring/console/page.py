@@ -17,6 +17,7 @@ SCRIPTS: Final = (
     "text.js",
     "chart.js",
     "table.js",
+    "leader.js",
     "scan.js",
     "channels.js",
     "clients.js",

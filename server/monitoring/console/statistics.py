@@ -36,6 +36,8 @@ SAMPLES_MAX: Final = 3600 // HISTORY_INTERVAL_S
 
 SERIES: Final = ("stored_per_s", "out_msgs_per_s", "journal_write_ms")
 
+TRAFFIC_RATES: Final = ("in_bytes_per_s", "out_msgs_per_s", "out_bytes_per_s", "redelivered_per_s")
+
 
 @dataclass(frozen=True, slots=True)
 class Counters:
@@ -97,6 +99,37 @@ class Overview:
             "pending": None if internals.delivery is None else internals.delivery.pending,
             "stalled": None if internals.delivery is None else internals.delivery.stalled,
             **rates(before, now),
+        }
+
+
+class ClientTraffic:
+    """Supplies the fields of an event that only the leader has, for the consoles of its followers (O360)."""
+
+    def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
+        self._source = source
+        self._monotonic_ns = monotonic_ns
+        self._before: Counters | None = None
+        self._last: Counters | None = None
+        """The latest reading. It is at least a second after `_before`, however many consoles ask."""
+
+    def document(self) -> dict[str, object]:
+        internals = self._source.internals()
+        if internals.delivery is None:
+            return {}
+
+        now = read_counters(self._source, internals, 0, self._monotonic_ns())
+        if self._last is None or now.at_ns - self._last.at_ns > STALE_NS:
+            self._before = None
+            self._last = now
+        elif now.at_ns - self._last.at_ns >= SECOND_NS:
+            self._before = self._last
+            self._last = now
+
+        current = rates(self._before, self._last)
+        return {
+            "pending": internals.delivery.pending,
+            "stalled": internals.delivery.stalled,
+            **{name: current[name] for name in TRAFFIC_RATES},
         }
 
 

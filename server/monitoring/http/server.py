@@ -5,7 +5,8 @@ Any method but CONNECT is answered like GET, and the body of a request is ignore
 
 import asyncio
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 from server.monitoring import routes
@@ -34,6 +35,9 @@ class Endpoints(Protocol):
 
     def respond(self, path: str, query: str) -> EndpointResponse | None:
         """Return the response for a decoded path and an undecoded query, or None for a path outside `/streaming`."""
+
+    def from_leader(self, path: str, query: str) -> AbstractAsyncContextManager[Callable[[], EndpointResponse]]:
+        """Query the leader. Within the block, the function returns its response, or else this node's own."""
 
     async def metrics(self, query: str) -> EndpointResponse: ...
 
@@ -110,6 +114,9 @@ class MonitoringServer:
         route = routes.route(request.target, base_path=self._base_path, has_child=self._proxy is not None)
         if route is None:
             return await exchange.send_text(400, "400 the request has no path")
+        if routes.asks_leader(route):
+            async with self._endpoints.from_leader(route.path, route.query) as create:
+                return await self._sender.send_response(exchange, create)
         return await self._send_route(exchange, route)
 
     async def _send_route(self, exchange: HttpExchange, route: Route) -> None:  # noqa: C901  one case for each responder

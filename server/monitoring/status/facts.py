@@ -76,6 +76,8 @@ class NodeFacts:
     copy: CatchUpProgress | None = None
     limits_digest: int = 0
     """A checksum of the node's configured limits, or 0 if it is unknown."""
+    is_queryable: bool = False
+    """True if the node answers forwarded monitoring requests while it is the leader (O360)."""
     monitoring_url: str = ""
     """The URL of the node's monitoring port. Empty if it has none, or listens on all addresses."""
 

@@ -46,6 +46,7 @@ class StatusView:
         self.reports: NodeReports | None = None
         """The reports of the other nodes; None until this node is connected to a cluster."""
         self.monitoring_url = ""
+        self.is_queryable = False
 
     def survey(self) -> Fragments:
         if (survey := self._current_survey(self._source.internals(), self._source.status())) is not None:
@@ -169,6 +170,7 @@ class StatusView:
             copy=status.copy,
             limits_digest=digest_of(options.limits) if has_peers else 0,
             monitoring_url=self.monitoring_url,
+            is_queryable=self.is_queryable,
         )
         survey = self._current_survey(internals, status)
         leader = None if survey is None else survey.latest

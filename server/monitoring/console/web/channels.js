@@ -130,8 +130,9 @@ function stateOf(one) {
 
 // Only the node that delivers messages counts those that were given up. A 0 on any other node would be a guess.
 function givenUpColumn(title, field) {
+  const isCounted = () => overview.isServing && !FALLBACKS.get("channelsz")
   return {
-    title, kind: "number", text: (one) => (overview.isServing ? integer(one[field]) : UNKNOWN),
+    title, kind: "number", text: (one) => (isCounted() ? integer(one[field]) : UNKNOWN),
     sortKey: (one) => one[field], isWideOnly: true, isAlert: (one) => one[field] > 0,
   }
 }

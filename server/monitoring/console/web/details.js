@@ -77,7 +77,7 @@ class Details {
     byId("details-title").focus()
     for (let isFirst = true; query === this.query; await wait(PAUSE_MS)) {
       if (document.hidden && !isFirst) continue
-      const reply = await readConsole("details", query)
+      const reply = await readConsole("details", { ...query, leader: 1 })
       if (query !== this.query) return
       this.show(reply)
       if (isConsumer) this.backlog.add(reply)
@@ -96,7 +96,7 @@ class Details {
       byId(id).href = `#${new URLSearchParams({ channel: name })}`
     }
     const isFollower = consumer?.member_count && consumer.no_progress_s === null
-    const note = isFollower ? "Only the leader's console has rates, ages and deliveries." : ""
+    const note = isFollower ? "The leader's rates, ages and deliveries are unavailable." : ""
     setText(byId("details-note"), error ?? note)
     const facts = Object.entries({
       ...(consumer && {

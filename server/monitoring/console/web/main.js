@@ -5,6 +5,7 @@ const RETRY_MS = 2000
 const ANNOUNCE_MS = 500
 
 const overview = new Overview()
+const traffic = new LeaderTraffic()
 const search = byId("search")
 let isLive = false
 let lastEventAt = null
@@ -77,7 +78,7 @@ function sums() {
 function showClients() {
   const matches = matcher()
   tables.clients.show(clients.items().filter((one) => matches(one.id)))
-  setText(byId("clients-note"), overview.isServing ? clients.note : "Only the leader's console has publish rates.")
+  setText(byId("clients-note"), overview.isServing ? clients.note : "Publish rates are unavailable.")
 }
 
 function find() {
@@ -108,7 +109,7 @@ function handleEvent(event) {
   serverId = event.server_id
   lastEventAt = new Date()
   if (!isLive) overview.loadHistory()
-  overview.show({ ...event, disk_bytes: disk.usedBytes }, sums())
+  overview.show({ ...traffic.complete(event), disk_bytes: disk.usedBytes }, sums())
   banner.show(event)
   clusterTables.show(event)
   setLive(true)

@@ -38,7 +38,7 @@ class Overview {
       new Chart(byId("throughput"), traffic, 10),
       new Chart(byId("writes"), [{ name: "average", field: "journal_write_ms", text: milliseconds }], 1),
     ]
-    this.isServing = false
+    this.isServing = false // whether the page has the statistics of the node that serves clients
     this.historyAt = -Infinity
   }
 
@@ -47,8 +47,9 @@ class Overview {
     this.historyAt = performance.now()
     try {
       const response = await fetch("historyz", { signal: AbortSignal.timeout(TIMEOUT_MS), cache: "no-store" })
-      const history = await response.json()
-      for (const chart of this.charts) chart.setHistory(history)
+      const [throughput, writes] = this.charts
+      writes.setHistory(await response.json()) // each node has its own journal
+      throughput.setHistory(await (await fetchFromLeader("historyz")).json())
     } catch (error) {
       console.info(`historyz: ${error.message}`)
     }

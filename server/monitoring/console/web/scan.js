@@ -82,7 +82,7 @@ class Scan {
 
   // Returns the parsed JSON response, or null if the requested entry has been deleted.
   async request(query) {
-    const response = await fetch(this.url + query, { signal: AbortSignal.timeout(TIMEOUT_MS) })
+    const response = await fetchFromLeader(this.url + query)
     if (response.status === 404) return null
     if (!response.ok) throw new Error(await response.text())
     return response.json()

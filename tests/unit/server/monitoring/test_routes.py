@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.monitoring.routes import Responder, Route, normalize_base_path, parameters, route
+from server.monitoring.routes import Responder, Route, asks_leader, normalize_base_path, parameters, route
 
 
 @pytest.mark.spec("O303", "O305")
@@ -120,3 +120,20 @@ def test_base_path_slashes_are_normalized(given: str, expected: str) -> None:
 
 def test_parameters_are_decoded_and_the_first_value_wins() -> None:
     assert parameters("a=1&a=2&b=%20x&c&=d") == {"a": "1", "b": " x", "c": "", "": "d"}
+
+
+@pytest.mark.spec("O360")
+@pytest.mark.parametrize(
+    ("target", "is_forwarded"),
+    [
+        ("/streaming/channelsz?leader=1", True),
+        ("/streaming/channelsz", False),
+        ("/streaming/channelsz?leader=1&callback=f", False),
+        ("/streaming/console/messages?leader=1", False),
+        ("/streaming/console/search?leader=1", False),
+        ("/streaming/serverz?leader=1", False),
+        ("/metrics?leader=1", False),
+    ],
+)
+def test_statistics_are_forwarded_on_request_and_payloads_never(target, is_forwarded):
+    assert asks_leader(route(target, base_path="", has_child=False)) == is_forwarded
