@@ -61,8 +61,8 @@ def test_copy_has_all_records_and_about_the_announced_size(tmp_path, sizes):
 def test_damage_fails_the_copy_or_does_not_reach_it(tmp_path):
     """Bits are flipped at both ends of the pages, where their headers and items are.
 
-    LMDB reads the list of databases and the identity before the copy begins, and can crash at damage there. Those two
-    pages are protected only by the check that precedes the backup of a stopped server.
+    LMDB reads the list of databases and the identity before the copy begins, and can crash if the offset of an item in
+    those two pages is wrong. Only the check that precedes the backup of a stopped server protects it from that.
     """
     store = create(tmp_path / "store", [1500, 66_000] * 5)
     with open_handle(store, is_read_only=True) as handle:
@@ -77,10 +77,13 @@ def test_damage_fails_the_copy_or_does_not_reach_it(tmp_path):
     for _ in range(300):
         data = bytearray(intact)
         start = chance.choice(starts)
-        data[start + chance.randrange(-70, 30) % size] ^= 1 << chance.randrange(8)
+        offset = chance.randrange(-70, 30)
+        data[start + offset % size] ^= 1 << chance.randrange(8)
+        is_read_first = any(key in intact[start : start + size] for key in (layout.GROUP_PROGRESS, layout.IDENTITY_KEY))
+        changes_item_offsets = offset >= 12  # their number is stored there, and they follow
         (store / DATA_FILE).write_bytes(data)
         try:
-            if any(key in intact[start : start + size] for key in (layout.GROUP_PROGRESS, layout.IDENTITY_KEY)):
+            if is_read_first and changes_item_offsets:
                 check_structure(store / DATA_FILE)
             file = copied(store)
         except StoreError:
