@@ -41,6 +41,9 @@ TRAILER_BYTES: Final = SIZES.size + CHECKSUM.size + len(MAGIC)
 MANIFEST_MAX_BYTES: Final = 64 * 1024
 """The maximum length of a manifest, in bytes. It keeps a damaged length field from causing a huge read."""
 
+_COMPRESSORS: Final = {"gzip": b"\x1f\x8b", "zstd": b"\x28\xb5\x2f\xfd", "xz": b"\xfd7zXZ\0", "bzip2": b"BZh"}
+"""The first bytes of the output of common compression programs."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Manifest:
@@ -73,10 +76,10 @@ def encode_end(manifest: Manifest, checksum: int, version: int = FORMAT_VERSION)
 def read_trailer(trailer: bytes, *, path: str, file_bytes: int) -> tuple[int, int]:
     """Return the manifest length and the checksum from the last bytes of the file `path`. Raises BackupError."""
     if len(trailer) < TRAILER_BYTES or trailer[-len(MAGIC) :] != MAGIC:
-        actual = f"{trailer[-len(MAGIC) :]!r}" if trailer else "an empty file"
+        actual = "other data" if trailer else "an empty file"
         raise BackupError(
             path,
-            f"the end of a backup, {MAGIC!r}",
+            "the end of a backup",
             f"{actual}: the file is not a backup, or was truncated or compressed",
         )
     length, version = SIZES.unpack_from(trailer, len(trailer) - TRAILER_BYTES)
@@ -102,6 +105,12 @@ def decode(text: bytes, *, path: str) -> Manifest:
         raise BackupError(path, f"a manifest with {', '.join(names)}", repr(text[:200])) from error
 
 
+def _refuse_compressed(start: bytes, path: str) -> None:
+    for program, magic in _COMPRESSORS.items():
+        if start.startswith(magic):
+            raise BackupError(path, "a backup", f"{program} data: decompress it first, for example with {program} -dc")
+
+
 class BackupReader:
     """Reads the backup in the buffered stream `source` once. Raises BackupError, which has `name`, or OSError."""
 
@@ -109,6 +118,7 @@ class BackupReader:
         self.name = name
         self._source = source
         self._start = source.read(CHUNK_BYTES)
+        _refuse_compressed(self._start, name)
         self._manifest: Manifest | None = None
         self.has_records = self._start.startswith(START_MAGIC)
         """Whether the backup has format 2. A stream's version number arrives only at its end."""

@@ -1,6 +1,9 @@
 """The backup file format: incomplete or foreign files are refused."""
 
+import bz2
+import gzip
 import io
+import lzma
 from random import Random
 
 import pytest
@@ -10,6 +13,7 @@ from hypothesis import strategies as st
 from server.errors import BackupError
 from server.storage.backup.file import SIZES, TRAILER_BYTES
 from server.storage.backup.verify import verify
+from store.lmdb.compression import load_zstd
 from tests.support.backup_files import read_backup
 from tests.unit.server.storage.backup.backups import INDEX, SOURCE, TERM, make_backup
 
@@ -63,6 +67,13 @@ def test_corruption_of_any_manifest_or_trailer_byte_is_detected(backup, tmp_path
             read_backup(file)
 
 
+@pytest.mark.parametrize("program", ["gzip", "zstd", "xz", "bzip2"])
+def test_compressed_backup_is_refused_with_advice(backup, program):
+    module = {"gzip": gzip, "zstd": load_zstd(), "xz": lzma, "bzip2": bz2}[program]
+    with pytest.raises(BackupError, match=f"expected a backup, found {program} data: decompress it first"):
+        verify(io.BytesIO(module.compress(backup.read_bytes())))
+
+
 def test_backup_of_a_newer_release_is_reported_as_such(backup, tmp_path):
     content = backup.read_bytes()
     at = len(content) - TRAILER_BYTES
@@ -79,5 +90,5 @@ def test_backup_of_a_newer_release_is_reported_as_such(backup, tmp_path):
 def test_foreign_file_is_reported_as_not_a_backup(tmp_path, content):
     file = tmp_path / "foreign"
     file.write_bytes(content)
-    with pytest.raises(BackupError, match="the file is not a backup, or was truncated"):
+    with pytest.raises(BackupError, match=r"end of a backup, found [a-z ]+: the file is not a backup"):
         verify(file)
