@@ -4,7 +4,7 @@ The rules for databases are in `store/sql/conversion.py`. For data directories:
 - Encrypted data gets a new data key. When the command finishes, no older key is needed, and the directory's files
   contain no byte of the previous data.
 - If the command is interrupted at any point, a server can still start on the directory, and running the command again
-  resumes the work.
+  resumes the work. Only a kill of a command that root runs can leave files that the server's user cannot open.
 - The journal keeps only the entries that the store lacks. Other nodes that need older entries receive a snapshot.
 """
 
@@ -28,7 +28,8 @@ from server.storage.streams.layout import SUBDIRECTORY
 from store.encryption.key_file import read_key_file, write_key_file
 from store.encryption.keyring import Keyring, open_keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
-from store.files.directory import SNAPSHOT_DIRECTORY, DataDirectory
+from store.files.directory import LOCK_FILE, SNAPSHOT_DIRECTORY, DataDirectory
+from store.files.ownership import keep_owner
 from store.files.room import device_of, is_served, require_room
 from store.files.system import allocated_bytes
 from store.lmdb import layout
@@ -219,13 +220,18 @@ class _Rewrite:
 
     def run(self, on_progress: Callable[[int, int], None]) -> None:
         paths = self._paths
-        record_release(paths.journal)
-        for file in digest_files(paths.store):  # they reveal something about short messages
-            file.unlink()
-        _reencrypt_journal(paths.journal, self._operator_key, self._index, self._term)
-        self._rewrite_store(on_progress)
-        if (paths.path / SNAPSHOT_DIRECTORY).exists():
-            SnapshotFiles(paths.path / SNAPSHOT_DIRECTORY)  # deletes snapshots left by a killed server
+        snapshots = paths.path / SNAPSHOT_DIRECTORY
+        with keep_owner(self._data_file, [paths.path / LOCK_FILE, paths.journal]):
+            record_release(paths.journal)
+            for file in digest_files(paths.store):  # they reveal something about short messages
+                file.unlink()
+            _reencrypt_journal(paths.journal, self._operator_key, self._index, self._term)
+
+        # The journal has its owner again before the long part, during which a kill is most likely.
+        with keep_owner(self._data_file, [paths.store, snapshots]):
+            self._rewrite_store(on_progress)
+            if snapshots.exists():
+                SnapshotFiles(snapshots)  # deletes snapshots left by a killed server
 
     def _estimate(self) -> tuple[int, int]:
         """Return the disk space that the rewrite needs, and the space of the free pages and files that it removes."""

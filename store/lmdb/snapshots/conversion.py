@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from stan_common.memory_budget import scaled
 from store.encryption.keyring import Keyring
 from store.errors import CorruptionError
+from store.files.ownership import copy_owner_and_mode
 from store.files.system import sync_directory
 from store.lmdb import layout, records, stored
 from store.lmdb.environment import (
@@ -164,6 +165,7 @@ def compact(
         ):
             for name in layout.DATABASES:
                 _copy_records(source, target, name, recompression, check_room, report)
+        copy_owner_and_mode(path, compacted)
         compacted.replace(path)
     finally:
         remove_compact_files(directory)

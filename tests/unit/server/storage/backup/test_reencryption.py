@@ -1,6 +1,7 @@
 """Encrypting and decrypting a whole data directory, with interruptions. tests/integration covers the clients' view."""
 
 import asyncio
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import cast
@@ -13,7 +14,7 @@ from server.config.encryption import EncryptionOptions
 from server.config.model import Options
 from server.config.sql import SqlOptions
 from server.errors import DataError
-from server.storage.backup.reencryption import reencrypt, reencrypt_database
+from server.storage.backup.reencryption import compact_directory, reencrypt, reencrypt_database
 from server.storage.opening import NodeStorage, open_data
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
@@ -122,6 +123,41 @@ def test_interrupted_reencryption_leaves_usable_data_and_can_be_finished(
     reencrypt(tmp_path, operator_key(must_encrypt=must_encrypt))
     assert (readable(tmp_path) == []) == must_encrypt
     assert content(loop, tmp_path, "k" if must_encrypt else "") == before
+
+
+@pytest.mark.spec("O1010")
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can create files for another user")
+@pytest.mark.parametrize("command", ["compact", "encrypt", "interrupted"])
+def test_rewrite_by_root_keeps_the_owner_and_mode(
+    loop: asyncio.AbstractEventLoop, tmp_path: Path, command: str
+) -> None:
+    directory = tmp_path / "data"
+    data = opened(loop, directory)
+    fill(data)
+    data.close()
+    (directory / "jetstream").mkdir()
+    foreign = tmp_path / "foreign"
+    foreign.touch()
+    (directory / "store" / "link").symlink_to(foreign)
+    for path in (directory, *directory.rglob("*")):
+        os.lchown(path, 1234, 4321)
+    data_file = directory / "store" / "data.mdb"
+    data_file.chmod(0o640)
+
+    def interrupt(_done: int, _total: int) -> None:
+        raise KeyboardInterrupt
+
+    if command == "compact":
+        compact_directory(directory, None, compress=True)
+    elif command == "encrypt":
+        reencrypt(directory, operator_key())
+    else:
+        with pytest.raises(KeyboardInterrupt):
+            reencrypt(directory, operator_key(), interrupt)
+
+    assert [path for path in directory.rglob("*") if (path.lstat().st_uid, path.lstat().st_gid) != (1234, 4321)] == []
+    assert data_file.stat().st_mode & 0o777 == 0o640
+    assert foreign.stat().st_uid == 0
 
 
 @pytest.mark.slow
