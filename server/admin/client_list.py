@@ -1,14 +1,17 @@
 """`stan-admin clients ls`: the clients, and how much each publishes (O944)."""
 
+from datetime import datetime
 from enum import StrEnum
 from typing import Annotated, Final
 
 import typer
 
-from server.admin.columns import Column, Columns, rate, short
+from server.admin.columns import Column, Columns, rate, short, uptime
 from server.admin.listings import OFFLINE, Limit, Offset, listable_server, read_from_best
 from server.admin.monitoring_client import DEFAULT_URLS, Entry, Monitor, Urls, open_monitors
 from server.admin.output import AsJson, fail, show, warn
+from server.config.units import SECOND_NS
+from server.monitoring import json_text
 
 CLIENTS_PATH: Final = "/streaming/clientsz"
 
@@ -21,6 +24,9 @@ COLUMNS: Final = (
     Column("HEARTBEAT INBOX", is_minor=True),
     Column("MSGS/S", is_number=True),
     Column("BYTES/S", is_number=True),
+    Column("MSGS", is_number=True),
+    Column("BYTES", is_number=True),
+    Column("SINCE", is_number=True, rank=1),
 )
 
 
@@ -30,11 +36,13 @@ class Order(StrEnum):
     ID = "id"
     MSGS = "msgs"
     BYTES = "bytes"
+    TOTAL_MSGS = "total_msgs"
+    TOTAL_BYTES = "total_bytes"
 
 
 def list_clients(
     urls: Urls = DEFAULT_URLS,
-    sort: Annotated[Order, typer.Option(help="Sort by ID, or by messages or bytes per second.")] = Order.ID,
+    sort: Annotated[Order, typer.Option(help="Sort by ID, or by messages or bytes per second or in total.")] = Order.ID,
     offset: Offset = 0,
     limit: Limit = 0,
     as_json: AsJson = False,
@@ -43,6 +51,9 @@ def list_clients(
 
     MSGS/S and BYTES/S cover the last 10 to 20 seconds. A list that is sorted by one of
     them also has the clients that published in that time and have closed since.
+
+    MSGS and BYTES are totals. They count from the client's first publish to the current leader, and SINCE is how long
+    ago that was.
     """
     by_rate = {} if sort is Order.ID else {"sort": sort.value}
 
@@ -77,13 +88,26 @@ def clients_table(clients: list[Entry], page: Entry) -> Columns:
             "closed" if client.get("is_closed") else str(client.get("subs_count", "-")),
             client["hb_inbox"] or "-",
             *_rates(client.get("msgs_per_s"), client.get("bytes_per_s")),
+            *_totals(client, page),
         )
         for client in clients
     ]
     if page.get("closed_msgs_per_s"):  # many brief clients can outweigh the busiest one
-        rows.append(("(total)", "closed", "-", *_rates(page["closed_msgs_per_s"], page["closed_bytes_per_s"])))
+        rates = _rates(page["closed_msgs_per_s"], page["closed_bytes_per_s"])
+        rows.append(("(total)", "closed", "-", *rates, "-", "-", "-"))
     return Columns(COLUMNS, rows, row_styles={number: OFFLINE for number, row in enumerate(rows) if row[1] == "closed"})
 
 
 def _rates(msgs_per_s: float | None, bytes_per_s: float | None) -> tuple[str, str]:
     return rate(msgs_per_s), "-" if bytes_per_s is None else short(bytes_per_s, base=1024)
+
+
+def _totals(client: Entry, page: Entry) -> tuple[str, str, str]:
+    """Return the cells MSGS, BYTES and SINCE. Releases up to 0.10.0 report rates, but no totals."""
+    if "total_msgs" not in client:
+        return "-", "-", "-"
+    since = "-"
+    if "totals_since" in client:
+        age = datetime.fromisoformat(page["now"]) - datetime.fromisoformat(client["totals_since"])
+        since = uptime(json_text.uptime(int(age.total_seconds()) * SECOND_NS))
+    return short(client["total_msgs"]), short(client["total_bytes"], base=1024), since

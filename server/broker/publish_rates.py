@@ -1,8 +1,9 @@
-"""Measures how many messages and bytes per second each client publishes (O940, O941).
+"""Measures how many messages and bytes each client publishes, per second and in total (O940, O941).
 
 The parser adds each publish to its client's tally, which covers the current period. A rate covers that period and the
 previous one, even if the client connected later. The rates of all clients are therefore comparable, and a new client
-with one message does not seem to be the busiest.
+with one message does not seem to be the busiest. The totals grow by a whole period when it ends, so they add no work
+per message.
 
 Clients are identified by their ID, so that an application that connects for each message has one rate.
 """
@@ -10,7 +11,7 @@ Clients are identified by their ID, so that an application that connects for eac
 from collections import OrderedDict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from server.broker.ingest.tally import Tally
 from server.broker.shell import Shell
@@ -22,7 +23,7 @@ from store.machine.state import State
 
 PERIOD_S: Final = 10
 
-METER_BYTES: Final = 400
+METER_BYTES: Final = 500
 """The approximate memory of a closed client's meter, without its ID, which has no length limit (B60)."""
 
 CLOSED_MAX_BYTES: Final = scaled(4 * 1024 * 1024, at_least=256 * 1024)
@@ -32,16 +33,37 @@ Rate = tuple[float, float]
 """Messages per second and bytes per second."""
 
 
+class Reading(NamedTuple):
+    """A client's rates and totals at one moment. The defaults describe a client that has not published."""
+
+    rate: Rate = (0.0, 0.0)
+    total_msgs: int = 0
+    total_bytes: int = 0
+    first_publish_ns: int | None = None
+    """The wall clock time of the first publish that the totals include."""
+
+
 @dataclass(slots=True)
 class PublishMeter:
-    """One client's publishes since the monotonic time `since_ns`."""
+    """One client's publishes."""
 
     client_id: str
     since_ns: int
+    """The monotonic time from which the rate counts."""
+    first_publish_ns: int | None = None
+    """The wall clock time from which the totals count."""
     tally: Tally = field(default_factory=Tally)
     """The publishes of the current period. The next two fields have those of the previous one."""
     previous_count: int = 0
     previous_size: int = 0
+    ended_count: int = 0
+    """The publishes of all periods that have ended, including the previous one."""
+    ended_size: int = 0
+
+    def read(self, now_ns: int) -> Reading:
+        total_msgs = self.ended_count + self.tally.count
+        total_bytes = self.ended_size + self.tally.size
+        return Reading(self.rate(now_ns), total_msgs, total_bytes, self.first_publish_ns)
 
     def rate(self, now_ns: int) -> Rate:
         seconds = _span_s(self.since_ns, now_ns)
@@ -50,6 +72,7 @@ class PublishMeter:
         return count / seconds, size / seconds
 
     def merge(self, other: "PublishMeter") -> None:
+        """Add the rate of `other` to this meter's. The totals of a merged meter are not reported."""
         self.tally.count += other.tally.count
         self.tally.size += other.tally.size
         self.previous_count += other.previous_count
@@ -98,7 +121,7 @@ class PublishRates:
             if client_id in self._closed:
                 meter = self._take_closed(client_id)
             else:
-                meter = PublishMeter(client_id, self._since_ns)
+                meter = PublishMeter(client_id, self._since_ns, self._shell.wall_ns())
             self._connected[client_id] = meter
         return meter.tally
 
@@ -114,9 +137,9 @@ class PublishRates:
             oldest_id = next(iter(self._closed))
             self.unnamed.merge(self._take_closed(oldest_id))
 
-    def rate_of(self, client_id: str, now_ns: int) -> Rate:
+    def read(self, client_id: str, now_ns: int) -> Reading:
         meter = self._connected.get(client_id) or self._closed.get(client_id)
-        return (0.0, 0.0) if meter is None else meter.rate(now_ns)
+        return Reading() if meter is None else meter.read(now_ns)
 
     def closed_ids(self) -> list[str]:
         """Return the IDs of the closed clients that have a meter. A new client may have connected with one of them."""
@@ -153,6 +176,8 @@ class PublishRates:
             meter.since_ns = self._since_ns
             meter.previous_count = tally.count
             meter.previous_size = tally.size
+            meter.ended_count += tally.count
+            meter.ended_size += tally.size
             tally.count = tally.size = 0  # reset in place, because the parser has cached this object
             if not meter.previous_count and self._closed.get(meter.client_id) is meter:
                 self._take_closed(meter.client_id)

@@ -75,6 +75,7 @@ async def test_clients_ls_finds_the_busiest_publisher_on_the_current_leader(node
             await asyncio.gather(*(many.publish("rates", b"x") for _ in range(20)), large.publish("rates", bytes(9000)))
         assert await ranked("msgs") == [("-many", True), ("large", False)]
         assert await ranked("bytes") == [("large", False), ("-many", True)]
+        assert await ranked("total_msgs") == [("-many", True), ("large", False)]
 
         former = (await asyncio.to_thread(nodes.wait_leader)).node_id
         await all_follow(nodes, large.nats)

@@ -2,6 +2,7 @@
 
 import asyncio
 import shlex
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -21,7 +22,7 @@ from tests.support import browser
 from tests.support.admin_process import in_process
 from tests.support.browser import Browser, Page
 from tests.support.console_page import BANNER, FAINT, OVERFLOWING, PATH, ROWS, banner, rows
-from tests.support.measured_clients import MeasuredClients
+from tests.support.measured_clients import FIRST_PUBLISH_NS, MeasuredClients
 from tests.support.monitoring_source import GROUPED, NO_INTERNALS, MonitoringSource
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
@@ -292,13 +293,18 @@ async def test_console_sorts_all_clients_by_their_publish_rates(chromium: Browse
     node.add("many", 5000, 50_000)
     node.add(HOSTILE, 20, 900_000, is_closed=True)
     node.source.rest = replace(NO_INTERNALS, delivery=DeliveryStatistics(0, 0, 0, 0, 0, 0))
-    many, large = ["many", "0", "500", "4.9 KiB"], [HOSTILE, "closed", "2", "88 KiB"]
+    since = time.strftime("%b %d", time.localtime(FIRST_PUBLISH_NS / 1e9))
+    many = ["many", "0", "500", "4.9 KiB", "5,000", "49 KiB", since]
+    large = [HOSTILE, "closed", "2", "88 KiB", "20", "879 KiB", since]
     async with serving(node.state, source=node.source) as url:
         page = await chromium.open(url)
         await page.until(table, lambda found: found[:2] == [many, large])
         assert "All closed clients: 2 messages/s, 88 KiB/s." in await page.run("clients.innerText")
         await page.run("clients.querySelectorAll('thead button')[3].click()")
         assert (await page.run(table))[:2] == [large, many]
+        node.let_rates_expire()
+        await page.run("clients.querySelectorAll('thead button')[4].click()")
+        await page.until(table, lambda found: found[0] == ["many", "0", "0", "0 B", "5,000", "49 KiB", since])
         node.source.rest, node.source.rates = NO_INTERNALS, None
         await page.until(table, lambda found: {cell for row in found for cell in row[2:]} == {"\u2013"})
         assert "Publish rates are unavailable." in await page.run("clients.innerText")
@@ -323,7 +329,7 @@ async def test_console_can_search_sort_and_page_ten_thousand_channels(chromium: 
     async with serving(machine.state) as url:
         page = await chromium.open(url)
         await page.until(RANGE, lambda text: text == "1\u201325 of 10,000")
-        assert await rows(page, "clients", 1) == [["<'me'>&", "4", "\u2013", "\u2013"]]
+        assert await rows(page, "clients", 1) == [["<'me'>&", "4", *["\u2013"] * 5]]
         await page.run("for (const _ of [1, 2]) document.querySelector('#channels thead button').click()")
         assert (await rows(page, "channels", 25))[-1][0] == "c.09978"  # behind two with other letters
         await page.run("document.querySelectorAll('#channels nav button')[1].click()")

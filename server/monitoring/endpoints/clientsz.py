@@ -8,7 +8,7 @@ from collections.abc import Generator, Iterable
 from datetime import tzinfo
 from typing import Final
 
-from server.broker.publish_rates import PublishRates, Rate
+from server.broker.publish_rates import PublishRates, Reading
 from server.monitoring.json_text import (
     FIELD_US,
     INDENT,
@@ -26,15 +26,15 @@ from server.monitoring.source import MonitoringSource
 from store.machine.state import Client, State
 
 from .envelope import SORT_US, identity, paginate, paging
-from .publishers import rank, rate_fields
+from .publishers import rank, rate_fields, reading_fields
 from .query import Query
 from .subscriptions import Entry, SubscriptionWriter
 
 CLIENT_US: Final = 4
 """Measured CPU time of formatting a client without its subscriptions, in microseconds."""
 
-RATES_US: Final = 4
-"""The additional CPU time for its rates."""
+RATES_US: Final = 10
+"""The additional CPU time for its rates and totals."""
 
 
 def client_list_fragments(source: MonitoringSource, state: State, query: Query, zone: tzinfo | None) -> Fragments:
@@ -46,7 +46,7 @@ def client_list_fragments(source: MonitoringSource, state: State, query: Query, 
     if source.publish_rates() is not rates:  # a leadership that has ended meanwhile has discarded its meters
         ranking, measurement = None, []
     if ranking is not None:
-        listed = (_ranked(state, client_id, rate) for client_id, rate in ranking.page.items())
+        listed = (_ranked(state, client_id, reading) for client_id, reading in ranking.page.items())
         count, total, cost_us = len(ranking.page), ranking.total, 0.0
         measurement += rate_fields(ranking.closed, "closed_")
     else:
@@ -79,15 +79,15 @@ def _measurement(source: MonitoringSource, rates: PublishRates) -> list[Field]:
 
 
 def _rates_of(source: MonitoringSource, client: Client, *, has_rates: bool) -> list[Field]:
-    """Return a client's current rates. The leadership, and its meters, can end while a response is being written."""
+    """Return a client's rates and totals. The leadership, and its meters, can end while a response is written."""
     rates = source.publish_rates() if has_rates else None
-    return [] if rates is None else rate_fields(rates.rate_of(client.client_id, rates.now_ns()))
+    return [] if rates is None else reading_fields(rates.read(client.client_id, rates.now_ns()))
 
 
-def _ranked(state: State, client_id: str, rate: Rate) -> tuple[Client, list[Field]]:
+def _ranked(state: State, client_id: str, reading: Reading) -> tuple[Client, list[Field]]:
     if client_id in state.clients:
-        return state.clients[client_id], rate_fields(rate)
-    return Client(client_id, b"", "", 0, 0, 0, 0), [*rate_fields(rate), ("is_closed", "true")]
+        return state.clients[client_id], reading_fields(reading)
+    return Client(client_id, b"", "", 0, 0, 0, 0), [*reading_fields(reading), ("is_closed", "true")]
 
 
 def _client(

@@ -40,10 +40,12 @@ class QueryError(ServerError):
 
 
 class SortKey(StrEnum):
-    """The rates by which clients can be sorted."""
+    """The rates and totals by which clients can be sorted."""
 
     MSGS = "msgs"
     BYTES = "bytes"
+    TOTAL_MSGS = "total_msgs"
+    TOTAL_BYTES = "total_bytes"
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,9 +64,9 @@ class Query:
     """Whether to add each consumer's state, rates and times. They are optional because they change every second."""
     service: str = ""
     has_rates: bool = False
-    """Whether to add each client's publish rates."""
+    """Whether to add each client's publish rates and totals."""
     sort: SortKey | None = None
-    """The rate by which to sort the clients. It is read only with `rates=1`, because the original ignores `sort`."""
+    """The value by which to sort the clients. It is read only with `rates=1`, because the original ignores `sort`."""
 
 
 def read_query(raw: str) -> Query:
@@ -77,7 +79,7 @@ def read_query(raw: str) -> Query:
     has_rates = _number(values.get("rates", "")) == 1
     sort = values.get("sort", "") if has_rates else ""
     if sort and sort not in set(SortKey):
-        raise QueryError(HTTPStatus.BAD_REQUEST, f"invalid parameter sort: must be {' or '.join(SortKey)}")
+        raise QueryError(HTTPStatus.BAD_REQUEST, f"invalid parameter sort: must be one of {', '.join(SortKey)}")
     return Query(
         offset=max(_number(values.get("offset", "")), 0),
         limit=limit if limit > 0 else LIMIT_DEFAULT,

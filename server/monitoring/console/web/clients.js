@@ -1,6 +1,7 @@
-// The table of clients and their publish rates.
+// The table of clients and their publish rates and totals.
 
 const TOP_CLIENTS = 100
+const DAY_MS = 24 * 3600 * 1000
 
 // Only the leader measures rates. Those that a node has reported before it lost the leadership are out of date.
 function publishColumn(title, field, format) {
@@ -9,17 +10,45 @@ function publishColumn(title, field, format) {
 }
 
 const CLIENT_COLUMNS = [
-  { title: "Client", kind: "name", text: (one) => one.id, sortKey: (one) => one.id, isSelectable: true },
+  {
+    title: "Client", kind: "name", text: (one) => one.id, sortKey: (one) => one.id, isSelectable: true,
+    below: totalSummary,
+  },
   {
     title: "Subs", kind: "number", text: (one) => (one.isClosed ? "closed" : integer(one.subs)),
     sortKey: (one) => one.subs,
   },
   publishColumn("Msgs/s", "msgs", ackRate),
   publishColumn("Bytes/s", "bytes", bytes),
+  { ...publishColumn("Msgs", "total_msgs", integer), isWideOnly: true },
+  { ...publishColumn("Bytes", "total_bytes", bytes), isWideOnly: true },
+  { ...publishColumn("Since", "since", timeOrDate), isWideOnly: true, field: null }, // the server cannot rank by it
 ]
 
-function readClient({ id, subs_count: subs, msgs_per_s: msgs, bytes_per_s: size, is_closed: isClosed }) {
-  return { id, subs, msgs, bytes: size, isClosed }
+function totalSummary(client) {
+  if (!overview.isServing || !client.since) return ""
+  return `${plural(client.total_msgs, "msg")} since ${timeOrDate(client.since)}`
+}
+
+// Formats a time of the last 24 hours as a time of day, and an earlier one as a date.
+function timeOrDate(milliseconds) {
+  if (milliseconds == null) return UNKNOWN
+  const time = new Date(milliseconds)
+  if (Date.now() - milliseconds < DAY_MS) return time.toLocaleTimeString("en", { timeStyle: "short", hourCycle: "h23" })
+  return time.toLocaleDateString("en", { month: "short", day: "numeric" })
+}
+
+function readClient(entry) {
+  return {
+    id: entry.id,
+    subs: entry.subs_count,
+    msgs: entry.msgs_per_s,
+    bytes: entry.bytes_per_s,
+    total_msgs: entry.total_msgs,
+    total_bytes: entry.total_bytes,
+    since: entry.totals_since && Date.parse(entry.totals_since),
+    isClosed: entry.is_closed,
+  }
 }
 
 // A round over thousands of clients takes long, and misses those that have closed. Each poll therefore also has the
@@ -41,8 +70,9 @@ class ClientScan extends Scan {
     this.closed = entries.filter((one) => one.is_closed).map((one) => ({ ...readClient(one), key: one.id }))
     const { closed_msgs_per_s: msgs, closed_bytes_per_s: size } = top
     this.note = [
+      "Totals count from a client's first publish to the current leader.",
       msgs ? `All closed clients: ${ackRate(msgs)} messages/s, ${bytes(size)}/s.` : "",
-      top.is_partitioned ? "Rates cover only the channels that this server owns." : "",
+      top.is_partitioned ? "Rates and totals cover only the channels that this server owns." : "",
     ].join(" ").trim()
     return super.readPage(offset)
   }

@@ -157,7 +157,7 @@ def test_listings_page_consistently_and_derive_missing_counts(run):
     lags = {one["client_id"]: one["lag"] for one in pages}
     assert lags == {"billing": 499, "left": 9, "joined": 0, "worker": 0, "x": 99, "y": 99}
     assert [(row[0], row[-1]) for row in rows(run("channels ls", "old"))] == [("idle", "0"), ("orders", "6")]
-    assert rows(run("clients ls", "standby", "active")) == [["worker", "-", "hb", "-", "-"]]
+    assert rows(run("clients ls", "standby", "active")) == [["worker", "-", "hb", *["-"] * 5]]
 
 
 @pytest.mark.spec("O944")

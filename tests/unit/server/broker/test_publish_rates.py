@@ -3,7 +3,7 @@
 import pytest
 
 from server.broker import publish_rates
-from server.broker.publish_rates import METER_BYTES, PERIOD_S, PublishRates
+from server.broker.publish_rates import METER_BYTES, PERIOD_S, PublishRates, Reading
 from server.protocol import stan_pb2 as pb
 from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
 
@@ -15,7 +15,7 @@ def rates_of(leader: Leader) -> PublishRates:
 def counted(leader: Leader, client_id: str) -> tuple[int, int]:
     """Return the messages and bytes that a client's rates stand for."""
     rates = rates_of(leader)
-    msgs, size = (one * rates.span_s(rates.now_ns()) for one in rates.rate_of(client_id, rates.now_ns()))
+    msgs, size = (one * rates.span_s(rates.now_ns()) for one in rates.read(client_id, rates.now_ns()).rate)
     return round(msgs), round(size)
 
 
@@ -78,7 +78,7 @@ def test_rates_cover_the_current_and_the_previous_period() -> None:
         leader.client("new").publish("a", 3)
         now_ns = rates.now_ns()
         assert rates.span_s(now_ns) == pytest.approx(15)
-        assert [rates.rate_of(name, now_ns)[0] for name in ("steady", "new")] == pytest.approx([4, 0.2])
+        assert [rates.read(name, now_ns).rate[0] for name in ("steady", "new")] == pytest.approx([4, 0.2])
         leader.loop.move(2 * PERIOD_S)
         assert counted(leader, "steady") == (0, 0)
 
@@ -126,4 +126,24 @@ def test_new_leadership_measures_from_its_own_start() -> None:
         leader.regain()
         client.publish("a", 6)
         leader.loop.move(2)
-        assert rates_of(leader).rate_of("me", leader.monotonic_ns())[0] == pytest.approx(3)
+        assert rates_of(leader).read("me", leader.monotonic_ns()).rate[0] == pytest.approx(3)
+        assert rates_of(leader).read("me", leader.monotonic_ns()).total_msgs == 6
+
+
+@pytest.mark.spec("O940", "O941")
+def test_totals_outlast_the_rates_until_the_client_is_forgotten() -> None:
+    with leading() as leader:
+        rates, importer = rates_of(leader), leader.client("importer")
+        leader.loop.move(5)
+        began_ns = leader.leadership.components.shell.wall_ns()
+        importer.publish("a", 50)
+        leader.loop.move(2 * PERIOD_S)
+        assert rates.read("importer", rates.now_ns()) == Reading((0, 0), 50, leader.parser.received_bytes, began_ns)
+
+        importer.close()
+        session(leader, "importer", 2)
+        reading = rates.read("importer", rates.now_ns())
+        assert (reading.total_msgs, reading.first_publish_ns) == (52, began_ns)
+
+        leader.loop.move(2 * PERIOD_S)
+        assert rates.read("importer", rates.now_ns()) == Reading()

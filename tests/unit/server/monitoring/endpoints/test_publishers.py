@@ -64,13 +64,22 @@ def test_client_that_has_connected_again_is_listed_once(node):
     node.add("cron", 0, 0)
     found = page(node.source, "clientsz", "rates=1&sort=msgs")
     assert (found["total"], found["closed_msgs_per_s"]) == (4, 0)
-    assert found["clients"][1] == {"id": "cron", "hb_inbox": "hb", "subs_count": 0, "msgs_per_s": 2, "bytes_per_s": 40}
+    assert found["clients"][1] == {
+        "id": "cron",
+        "hb_inbox": "hb",
+        "subs_count": 0,
+        "msgs_per_s": 2,
+        "bytes_per_s": 40,
+        "total_msgs": 20,
+        "total_bytes": 400,
+        "totals_since": "2023-11-15T12:00:00Z",
+    }
 
 
 @pytest.mark.spec("O943")
 def test_unknown_sort_key_is_refused(node):
     status, _, text = refused(node.source, "clientsz", "rates=1&sort=size")
-    assert (status, text) == (400, "invalid parameter sort: must be msgs or bytes\n")
+    assert (status, text) == (400, "invalid parameter sort: must be one of msgs, bytes, total_msgs, total_bytes\n")
 
 
 @pytest.mark.spec("O311", "O943")
@@ -97,3 +106,18 @@ def test_leadership_that_ends_during_the_response_yields_no_false_zeros(node, qu
     list(node.rates.clear_in_steps())
     clients = json.loads(text + "".join(one.text for one in parts))["clients"]
     assert [list(one) for one in clients] == [["id", "hb_inbox", "subs_count"]] * 3
+
+
+@pytest.mark.spec("O943")
+def test_totals_rank_the_publishers_of_past_bursts_first(node):
+    node.let_rates_expire()
+    node.add("steady", 5, 50)
+    assert listed(node, "sort=msgs")[0][0] == "steady"
+    assert [name for name, *_ in listed(node, "sort=total_msgs")] == ["many", "large", "steady", "idle"]
+    assert [name for name, *_ in listed(node, "sort=total_bytes")] == ["large", "many", "steady", "idle"]
+
+
+@pytest.mark.spec("O942")
+def test_client_that_has_not_published_has_totals_of_zero_without_a_start(node):
+    idle = page(node.source, "clientsz", "rates=1&client=idle")
+    assert (idle["total_msgs"], idle["total_bytes"], "totals_since" in idle) == (0, 0, False)
