@@ -795,3 +795,25 @@ tests:
       - alertname: StanQueueFull
         eval_time: 7m
         exp_alerts: []
+
+  - name: a limit that locks clients out raises one alert for all channels and leaders
+    interval: 1m
+    input_series:
+      - series: stan_channel_recently_locked_out{job="stan", instance="a", channel="one", limit="max_channels"}
+        values: "_ _ 1 1 stale"
+      - series: stan_channel_recently_locked_out{job="stan", instance="b", channel="two", limit="max_channels"}
+        values: "_ _ _ 1 1 1 stale"
+    alert_rule_test:
+      - alertname: StanClientsLockedOut
+        eval_time: 1m
+        exp_alerts: []
+      - alertname: StanClientsLockedOut
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stan, limit: max_channels}
+            exp_annotations:
+              summary: "The limit max_channels locks clients out"
+              description: "It has refused subscriptions or publishes within the last 5 minutes. Run `stan-admin status` to see the channels. Remove unused durables or channels, or raise the limit."
+      - alertname: StanClientsLockedOut
+        eval_time: 7m
+        exp_alerts: []

@@ -176,6 +176,15 @@ groups:
           summary: "Work queue {{ $labels.channel }} is full"
           description: "It has refused publishes within the last 5 minutes. Run `stan-admin status` to see which consumer holds its jobs. Start or repair that consumer, add workers, or raise the channel limits."
 
+      - alert: StanClientsLockedOut
+        # There is one alert per limit, because max_channels refuses every new channel name.
+        expr: max by (job, namespace, limit) (stan_channel_recently_locked_out) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The limit {{ $labels.limit }} locks clients out"
+          description: "It has refused subscriptions or publishes within the last 5 minutes. Run `stan-admin status` to see the channels. Remove unused durables or channels, or raise the limit."
+
       - alert: StanJetStreamStopped
         expr: stan_jetstream_up == 0
         for: 5m

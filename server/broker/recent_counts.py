@@ -28,6 +28,12 @@ REFUSAL_REASONS: Final = {
 
 OTHER_REASON: Final = "other"
 
+LOCK_OUT_LIMITS: Final = {responses.TOO_MANY_SUBSCRIPTIONS: "max_subs", responses.TOO_MANY_CHANNELS: "max_channels"}
+"""For each error that locks a client out of a channel, the limit that causes it."""
+
+NAME_MAX: Final = 1000
+"""The reported characters of a locked-out channel's name, which can be as long as a whole message."""
+
 CONSUMERS_MAX: Final = 10_000
 """The most consumers whose counts are kept. Beyond it, the least recently updated one is forgotten."""
 
@@ -50,7 +56,7 @@ class RecentCount:
 
 
 class RefusedWrite(NamedTuple):
-    """Why messages for a channel were refused. `kind` is the problem's name in `stan-admin status`."""
+    """Why messages or subscriptions for a channel were refused. `kind` is the problem's name in `stan-admin status`."""
 
     kind: str
     channel: str
@@ -58,7 +64,7 @@ class RefusedWrite(NamedTuple):
 
 
 class RecentRefusals(OrderedDict[RefusedWrite, RecentCount]):
-    """Counts refused publishes or dead letters per channel and reason, with the most recently updated count last."""
+    """Counts refused publishes, subscriptions or dead letters per channel and reason, most recently updated last."""
 
     def count(self, refusal: RefusedWrite, now_ns: int, messages: int = 1) -> None:
         self.setdefault(refusal, RecentCount()).add(messages, now_ns)

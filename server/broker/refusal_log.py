@@ -11,7 +11,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from server.broker.ingest.parser import IngestObserver
-from server.broker.recent_counts import RecentRefusals, RefusedWrite
+from server.broker.recent_counts import LOCK_OUT_LIMITS, NAME_MAX, RecentRefusals, RefusedWrite
 from server.config.units import quote
 from server.nats.reader import Message
 from server.protocol import responses
@@ -39,6 +39,8 @@ class RefusalLog(IngestObserver):
         self._per_channel_limit = RateLimit(CHANNEL_INTERVAL_NS)
         self.publishes = RecentRefusals()
         """The publishes that `max_channels` or a full channel refused, and the dead letters that limits removed."""
+        self.subscriptions = RecentRefusals()
+        """The subscribe requests that `max_subs` or `max_channels` refused."""
         self.lost_dead_letters = 0
 
     def connect(self, request: ConnectRequest, text: str) -> None:
@@ -74,6 +76,11 @@ class RefusalLog(IngestObserver):
             self._log(f"Unknown client {quote(client_id)} in close request", suppressed)
 
     def subscribe(self, message: Message, text: str) -> None:
+        """Log a refused subscribe request, and count it for monitoring if a limit has refused it."""
+        if text in LOCK_OUT_LIMITS:
+            channel = SubscriptionRequest.FromString(message.payload).subject[:NAME_MAX]
+            self.subscriptions.count(RefusedWrite("subscriptions_refused", channel, text), self._monotonic_ns())
+
         suppressed = self._admit("subscribe", text)
         if suppressed is None:
             return

@@ -258,6 +258,13 @@ RECENTLY_FULL: Final = Metric(
     "1 for each channel that was too full for a publish in the last 5 minutes. Leader only, for at most 100 channels.",
     ("channel",),
 )
+RECENTLY_LOCKED_OUT: Final = Metric(
+    MetricType.GAUGE,
+    "stan_channel_recently_locked_out",
+    "1 for each channel on which the limit max_subs or max_channels refused a subscription or publish in the last"
+    " 5 minutes. Leader only, for at most 200 channels.",
+    ("channel", "limit"),
+)
 DELIVERY: Final[tuple[MetricReader[DeliveryStatistics], ...]] = (
     _gauge(
         "stan_delivery_subscriptions",
@@ -495,7 +502,7 @@ def node_metrics() -> Iterator[Metric]:
     """Return the definitions of all node-level metrics, with related ones next to each other."""
     yield from (NSS_INFO, NSS_ACTIVE, *_metrics(NSS_STORED), *_metrics(NSS_TRAFFIC))
     yield from (BUILD_INFO, GROUP_INFO, *_metrics(HEALTH), *_metrics(STORED), *_metrics(TRAFFIC), *_metrics(DELIVERY))
-    yield from (REFUSED, RECENTLY_FULL, UNOWNED, STALE)
+    yield from (REFUSED, RECENTLY_FULL, RECENTLY_LOCKED_OUT, UNOWNED, STALE)
     yield from (*_metrics(RAFT), RAFT_ROLE, PEER_UP, PEER_LAG, PEER_IN_FLIGHT, *_metrics(LEVEL), LEVEL_AWAITED)
     yield from (*_metrics(COPY), *_metrics(STORAGE), *_metrics(SCRUB), JOURNAL_SYNCS, DISK_FREE, DISK_STREAMS)
     yield from (*_metrics(WATCHDOG), NATS_CONNECTED, *_metrics(NODE), *_metrics(CHILD))

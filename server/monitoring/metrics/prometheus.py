@@ -8,7 +8,7 @@ from typing import Final
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
-from server.broker.recent_counts import OTHER_REASON, REFUSAL_REASONS
+from server.broker.recent_counts import LOCK_OUT_LIMITS, NAME_MAX, OTHER_REASON, REFUSAL_REASONS
 from server.clock import monotonic_ns
 from server.config.units import SECOND_NS
 from server.monitoring.endpoints.serverz import RUNTIME
@@ -113,6 +113,7 @@ def _node(source: MonitoringSource, server: NodeStatus, internals: Internals, pr
         format_metrics(definitions.HEALTH, server),
         format_metrics(definitions.TRAFFIC, traffic),
         _refusals(source, traffic.refused),
+        _lock_outs(source),
         format_metrics(definitions.WATCHDOG, internals),
         _single(definitions.NATS_CONNECTED, server.is_nats_connected),
         format_metrics(definitions.NODE, internals),
@@ -149,6 +150,20 @@ def _refusals(source: MonitoringSource, counts: Mapping[str, int]) -> str:
         if refusal.kind == "publishes_refused" and refusal.reason == FULL_CHANNEL and count.recent(now_ns)
     ]
     return text + _each(definitions.RECENTLY_FULL, [(name, 1) for name in full])
+
+
+def _lock_outs(source: MonitoringSource) -> str:
+    now_ns = monotonic_ns()
+    # `max_channels` may have refused both publishes and subscriptions on a channel, which share one series.
+    series = {
+        (refusal.channel[:NAME_MAX], LOCK_OUT_LIMITS[refusal.reason])
+        for refusal, count in source.refusals()
+        if refusal.reason in LOCK_OUT_LIMITS and count.recent(now_ns)
+    }
+    if not series:
+        return ""
+    metric = definitions.RECENTLY_LOCKED_OUT
+    return metric.head() + "".join(sample(metric, labels, 1) for labels in sorted(series))
 
 
 def _raft(raft: NodeStatistics) -> str:

@@ -101,6 +101,7 @@ class RecentLoss:
 
     It is `lost`, `dead_letters` or `dropped` for a consumer, `copy_lost` for a mirror or source, and
     `publishes_refused`, `channel_full` or `dead_letters_refused` if the leader refused to store them.
+    With `subscriptions_refused`, the count is one of subscribe requests instead of messages.
     """
     channel: str
     consumer: str

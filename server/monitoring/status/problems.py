@@ -16,6 +16,7 @@ from server.extensions.jetstream.status import STARTING
 from server.monitoring.commands import command, skip_command
 from server.monitoring.json_text import rfc3339
 from server.monitoring.node_status import NO_LEADER
+from server.protocol.responses import TOO_MANY_CHANNELS
 from store.files.deleted import DELETED_TEXT
 
 from .facts import Facts, LateAcks, LeaderFacts, NodeFacts, RecentLoss, Unresponsive, WaitingMessages
@@ -53,11 +54,16 @@ _SHRINK_STREAMS: Final = (
     "Shrink the streams, or free or add space: `stan-admin manual jetstream/storage streams-fill-the-disk`"
 )
 
+_ALLOW_CHANNELS: Final = "Raise `max_channels`, or delete channels that are no longer needed"
+
 _LOSSES: Final = {
     "lost": (
         ERROR,
         "lost, because the channel's limits, a purge or damage removed messages that it had not processed",
-        "Fix or remove the consumer, or raise the limits: `stan-admin manual monitor lost-messages`",
+        (
+            "Search the log for `Removal:` lines, which record purges. If there was none, fix or remove the consumer, "
+            "or raise the limits: `stan-admin manual monitor lost-messages`"
+        ),
     ),
     "dropped": (
         ERROR,
@@ -83,7 +89,14 @@ REFUSALS: Final = {
         "to store a dead letter",
         "Such messages wait. Remove the cause, skip them, or raise `max_deliveries`: `stan-admin manual dead-letters`",
     ),
-    "publishes_refused": ("to publish", "Raise `max_channels`, or delete channels that are no longer needed"),
+    "publishes_refused": ("to publish", _ALLOW_CHANNELS),
+    "subscriptions_refused": (
+        "to subscribe",
+        (
+            "Offline durables count towards `max_subs`. Remove the unused ones, or raise the limit: "
+            "`stan-admin manual monitor lock-outs`"
+        ),
+    ),
     "channel_full": ("to publish", "Publishing resumes as consumers acknowledge. To allow bursts, raise the limits"),
 }
 """For each kind of refused write, the words that describe the attempt, and the advice to the operator."""
@@ -523,6 +536,8 @@ def _of_losses(losses: Iterable[RecentLoss]) -> Iterator[Problem]:
     for loss in losses:
         if loss.kind in REFUSALS:
             action, advice = REFUSALS[loss.kind]
+            if loss.reason == TOO_MANY_CHANNELS:  # a subscription creates its channel, as a publish does
+                advice = _ALLOW_CHANNELS
             text = f"{loss.count} recent {'attempt' if loss.count == 1 else 'attempts'} {action} failed: {loss.reason}"
             yield _at_channel(loss.channel, "", loss.kind, ERROR, text, advice)
         elif loss.kind in _LOSSES:  # a later release may report more kinds, which count as omitted

@@ -193,8 +193,12 @@ class Components:
             self.parser.observe(context.trace or self.refusal_log, is_traced=is_enabled)
 
     def refusals(self) -> list[tuple[RefusedWrite, RecentCount]]:
-        """Return the recent counts of refused dead letters and publishes."""
-        return [*self.dead_letter_channels.refusals.items(), *self.refusal_log.publishes.items()]
+        """Return the recent counts of refused dead letters, publishes and subscriptions."""
+        return [
+            *self.dead_letter_channels.refusals.items(),
+            *self.refusal_log.publishes.items(),
+            *self.refusal_log.subscriptions.items(),
+        ]
 
     def _build_ingest(self, services: NodeServices) -> None:
         """Construct the components that check publishes and collect them in batches, and the channel registry."""

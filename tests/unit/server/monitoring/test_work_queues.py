@@ -1,4 +1,4 @@
-"""What monitoring shows of the work queue settings, with a leader in virtual time."""
+"""What monitoring shows of the work queue settings and of limits that refuse clients, with a leader in virtual time."""
 
 import json
 from dataclasses import replace
@@ -9,6 +9,7 @@ import pytest
 from raft.membership import Member
 from server.admin.listings import consumers_of, subscriptions_of, subscriptions_table
 from server.broker.channels import ChannelBridge, Uncopied
+from server.broker.recent_counts import RECENT_NS
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.quorum_loss import QuorumLoss
 from server.config.channel_limits import ChannelLimits
@@ -353,4 +354,29 @@ def test_a_limit_that_waits_for_a_quorum_is_listed():
         (problem,) = watcher.problems()
         assert "the leader's max_age would keep fewer messages, and waits until a quorum" in problem.text
         leader.may_tighten_limits = True
+        assert watcher.problems() == []
+
+
+@pytest.mark.spec("O359")
+@pytest.mark.parametrize(
+    ("channel", "error", "limit"),
+    [("foo", "too many subscriptions per channel", "max_subs"), ("new", "too many channels", "max_channels")],
+)
+def test_refused_subscriptions_are_listed_with_their_limit_for_five_minutes(channel, error, limit):
+    """Every attempt counts, although the log suppresses repeated lines. Refusals for other reasons do not."""
+    limits = StoreLimits(max_channels=1, max_subs=1)
+    with leading(limits=limits) as leader:
+        watcher, former, service = Watcher(leader, limits), leader.client("former"), leader.client("service")
+        former.subscribe("foo", "in", durable="d")
+        former.close()
+        for name in (channel, channel, channel, "not..valid"):
+            leader.feed(service.subscribe_bytes(name, "in2"))
+        watcher.source.refused = leader.leadership.components.refusals()
+
+        (problem,) = watcher.problems()
+        assert (problem.kind, problem.severity, problem.channel) == ("subscriptions_refused", "error", channel)
+        assert problem.text == f"3 recent attempts to subscribe failed: {error}"
+        assert f"`{limit}`" in problem.advice
+
+        leader.loop.move(RECENT_NS / 1e9)
         assert watcher.problems() == []

@@ -22,7 +22,7 @@ from server.monitoring.source import DeliveryStatistics, Internals, StorageStati
 from server.monitoring.status.facts import LateAcks
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from server.protocol.bridge_status import BridgeStatus
-from server.protocol.responses import FULL_CHANNEL, TOO_MANY_CHANNELS
+from server.protocol.responses import FULL_CHANNEL, TOO_MANY_CHANNELS, TOO_MANY_SUBSCRIPTIONS
 from server.storage.streams.usage import StreamSize
 from server.version import COMMIT, VERSION
 from store.entries.operations import CreateChannel
@@ -129,6 +129,9 @@ def refusals():
     counts.count(RefusedWrite("publishes_refused", "drained", FULL_CHANNEL), monotonic_ns() - RECENT_NS)
     counts.count(RefusedWrite("publishes_refused", "jobs", FULL_CHANNEL), monotonic_ns())
     counts.count(RefusedWrite("publishes_refused", "new", TOO_MANY_CHANNELS), monotonic_ns())
+    counts.count(RefusedWrite("subscriptions_refused", "new", TOO_MANY_CHANNELS), monotonic_ns())
+    counts.count(RefusedWrite("subscriptions_refused", "orders", TOO_MANY_SUBSCRIPTIONS), monotonic_ns())
+    counts.count(RefusedWrite("subscriptions_refused", "tidied", TOO_MANY_SUBSCRIPTIONS), monotonic_ns() - RECENT_NS)
     return list(counts.items())
 
 
@@ -599,3 +602,10 @@ def test_refused_publishes_are_reported_by_reason_and_full_channels_by_name(sour
     assert counts.pop(("channel_full",)) == 8
     assert list(counts.values()) == [0] * 5
     assert found["stan_channel_recently_full"].values("channel") == {("jobs",): 1}
+
+
+@pytest.mark.spec("O359")
+def test_recent_lock_outs_have_one_series_per_channel_and_limit(source):
+    found = shown(source)["stan_channel_recently_locked_out"].values("channel", "limit")
+    assert found == {("new", "max_channels"): 1, ("orders", "max_subs"): 1}
+    assert text_of(source).count("stan_channel_recently_locked_out{") == 2

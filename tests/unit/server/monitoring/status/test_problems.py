@@ -167,6 +167,7 @@ def test_problems_are_capped_per_kind_and_the_omitted_ones_counted():
     ]
     problems, omitted = find_problems(Facts(own=A, leader=LeaderFacts(losses=losses, problem_count=100)))
     assert [one.kind for one in problems] == ["lost"] * SAME_KIND_MAX + ["dead_letters"] * SAME_KIND_MAX
+    assert "`Removal:`" in problems[0].advice, "higher limits would not have prevented a purge"
     assert (len(problems) <= PROBLEMS_MAX, omitted) == (True, 100 - len(problems))
 
 
