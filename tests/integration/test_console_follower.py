@@ -42,7 +42,8 @@ async def hold_messages(client: RawClient, channel: str) -> None:
 async def shows_leaders_statistics(page: Page, consumers: int) -> None:
     await page.until(UNACKED, lambda text: text == str(3 * consumers))
     await page.until(ROWS.format("consumers"), lambda rows: [row[ACKS_COLUMN] for row in rows] == ["0"] * consumers)
-    await page.until(ROWS.format("clients"), lambda rows: bool(rows) and UNKNOWN not in rows[0])
+    # The last column, Since, has no value until the client publishes to this leader.
+    await page.until(ROWS.format("clients"), lambda rows: bool(rows) and UNKNOWN not in rows[0][:-1])
     await page.until("fallback.innerText", "".__eq__)
 
 
