@@ -8,7 +8,18 @@ from server.admin.arguments import KEEPING_DATA
 from server.admin.main import app
 
 ROOT = typer.main.get_command(app)
-MAY_BE_EMPTY = {"user", "password", "token", "credentials", "nkey_seed_file", "ca", "cert", "key", "cluster_group"}
+MAY_BE_EMPTY = {
+    "user",
+    "password",
+    "token",
+    "credentials",
+    "nkey_seed_file",
+    "ca",
+    "cert",
+    "key",
+    "cluster_group",
+    "actor",
+}
 
 
 def leaves(command, path=()):
