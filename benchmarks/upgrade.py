@@ -1,6 +1,7 @@
-"""Upgrades three nodes from 0.9.0 under traffic and rolls them back, by the steps of docs/operate/upgrade.md.
+"""Upgrades three nodes from a release under traffic and rolls them back, by the steps of docs/operate/upgrade.md.
 
     tools/soak upgrade --gigabytes 4 --full 80
+    tools/soak upgrade --release 92c9f53 --only first,second,no_transfer
 
 Each scenario begins and ends with the old release on all nodes. A failure leaves the nodes' logs. It needs root.
 """
@@ -29,14 +30,18 @@ from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cold_stores import PAYLOAD, Contents
 from tests.support.hosts import create_image, missing_prerequisite
 from tests.support.installations import install
+from tests.support.releases import NEWEST
 
-OLD_COMMIT: Final = "92c9f53"
 CHANNELS: Final = 20
 OVERHEAD_BYTES: Final = 400_000_000
 """The approximate space that the file system, the journal and the application's messages take."""
 
 SNAPSHOT_TEXTS: Final = ("snapshot transfer started", "did not provide a snapshot", "failed to write a snapshot")
-SCENARIOS: Final = ("order", "first", "second", "no_transfer", "paused")
+SCENARIOS: Final = {
+    NEWEST: ("order", "late", "paused"),
+    "92c9f53": ("order", "first", "second", "no_transfer", "paused"),
+}
+"""The scenarios for each old release. They differ because 0.9.0 catches up only through whole snapshots."""
 
 
 class Campaign:
@@ -47,7 +52,7 @@ class Campaign:
         loop.call(self._application.start(cluster.target().port), timeout_s=DEADLINE_S)
 
     def order(self) -> None:
-        """Only the first node of an upgrade must return quickly, but every node of a rollback."""
+        """With 0.9.0, only the first node of an upgrade must return quickly, but every node of a rollback."""
         cluster = self._cluster
         first, *others = cluster.leader_last()
         with self._step("upgrade a follower, and make it the leader"):
@@ -61,6 +66,16 @@ class Campaign:
         for name in cluster.leader_last():
             with self._step("roll a node back"):
                 self._restart(cluster.old, name)
+
+    def late(self) -> None:
+        """Every node of an upgrade and of a rollback returns late, and copies only the messages that it lacks."""
+        cluster = self._cluster
+        for action, server in (("upgrade", cluster.new), ("roll back", cluster.old)):
+            for name in cluster.leader_last():
+                with self._step(f"{action} a node after a long outage"):
+                    self._outlast_log(name)
+                    self._restart(server, name)
+                    cluster.nodes[name].wait_for_log("copied the missing messages")
 
     def first(self) -> None:
         """The first node of an upgrade returns too late, and so does the first node of the rollback."""
@@ -184,10 +199,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="tools/soak upgrade", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--gigabytes", type=float, default=4.0, help="the old messages on each node (default: 4)")
     parser.add_argument("--full", type=int, default=80, help="how full the volumes are, in percent (default: 80)")
-    parser.add_argument("--only", metavar="A,B", type=some_of(SCENARIOS), default=SCENARIOS, help=", ".join(SCENARIOS))
-    parser.add_argument("--old", type=Path, help="the bin directory of an installed 0.9.0 (default: install it)")
+    parser.add_argument("--release", choices=SCENARIOS, default=NEWEST, help=f"the old release (default: {NEWEST})")
+    names = sorted(set(itertools.chain(*SCENARIOS.values())))
+    parser.add_argument("--only", metavar="A,B", type=some_of(names), help=", ".join(names))
+    parser.add_argument("--old", type=Path, help="the bin directory of the old release (default: install it)")
     parser.add_argument("--new", type=Path, help="that of the new release (default: install the checkout)")
     options = parser.parse_args()
+    allowed = SCENARIOS[options.release]
+    scenarios = options.only or allowed
+    if not set(scenarios) <= set(allowed):
+        parser.error(f"--only: got {','.join(scenarios)}, allowed with {options.release}: {', '.join(allowed)}")
     for name, low, high in (("gigabytes", 0.1, 1000), ("full", 1, 90)):
         if not low <= getattr(options, name) <= high:
             parser.error(f"--{name}: must be between {low} and {high}, got {getattr(options, name)}")
@@ -195,14 +216,14 @@ def main() -> int:
         parser.error(reason)
     contents = Contents(CHANNELS, round(options.gigabytes * 1e9 / CHANNELS / len(PAYLOAD)))
     with tempfile.TemporaryDirectory(prefix="upgrade-") as scratch:
-        old = options.old or install(Path(scratch, "old"), OLD_COMMIT)
+        old = options.old or install(Path(scratch, "old"), options.release)
         new = options.new or install(Path(scratch, "new"))
         images = [Path(scratch, f"node-{number}.img") for number in (1, 2, 3)]
         for image in images:
             create_image(image, (contents.payload_bytes + OVERHEAD_BYTES) * 100 // options.full // 4096 * 4096)
         with hosted(partial(MixedCluster, old, new), images, GIB) as cluster:
             try:
-                run(cluster, contents, options.only)
+                run(cluster, contents, scenarios)
             except Exception:  # noqa: BLE001  any failure needs the logs
                 traceback.print_exc()
                 kept = Path(tempfile.mkdtemp(prefix="upgrade-logs-"))
