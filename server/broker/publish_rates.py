@@ -33,7 +33,7 @@ Rate = tuple[float, float]
 """Messages per second and bytes per second."""
 
 
-class Reading(NamedTuple):
+class PublishReading(NamedTuple):
     """A client's rates and totals at one moment. The defaults describe a client that has not published."""
 
     rate: Rate = (0.0, 0.0)
@@ -60,10 +60,10 @@ class PublishMeter:
     """The publishes of all periods that have ended, including the previous one."""
     ended_size: int = 0
 
-    def read(self, now_ns: int) -> Reading:
+    def read(self, now_ns: int) -> PublishReading:
         total_msgs = self.ended_count + self.tally.count
         total_bytes = self.ended_size + self.tally.size
-        return Reading(self.rate(now_ns), total_msgs, total_bytes, self.first_publish_ns)
+        return PublishReading(self.rate(now_ns), total_msgs, total_bytes, self.first_publish_ns)
 
     def rate(self, now_ns: int) -> Rate:
         seconds = _span_s(self.since_ns, now_ns)
@@ -137,9 +137,9 @@ class PublishRates:
             oldest_id = next(iter(self._closed))
             self.unnamed.merge(self._take_closed(oldest_id))
 
-    def read(self, client_id: str, now_ns: int) -> Reading:
+    def read(self, client_id: str, now_ns: int) -> PublishReading:
         meter = self._connected.get(client_id) or self._closed.get(client_id)
-        return Reading() if meter is None else meter.read(now_ns)
+        return PublishReading() if meter is None else meter.read(now_ns)
 
     def closed_ids(self) -> list[str]:
         """Return the IDs of the closed clients that have a meter. A new client may have connected with one of them."""

@@ -8,7 +8,7 @@ from collections.abc import Generator, Iterable
 from datetime import tzinfo
 from typing import Final
 
-from server.broker.publish_rates import PublishRates, Reading
+from server.broker.publish_rates import PublishRates, PublishReading
 from server.monitoring.json_text import (
     FIELD_US,
     INDENT,
@@ -84,7 +84,7 @@ def _rates_of(source: MonitoringSource, client: Client, *, has_rates: bool) -> l
     return [] if rates is None else reading_fields(rates.read(client.client_id, rates.now_ns()))
 
 
-def _ranked(state: State, client_id: str, reading: Reading) -> tuple[Client, list[Field]]:
+def _ranked(state: State, client_id: str, reading: PublishReading) -> tuple[Client, list[Field]]:
     if client_id in state.clients:
         return state.clients[client_id], reading_fields(reading)
     return Client(client_id, b"", "", 0, 0, 0, 0), [*reading_fields(reading), ("is_closed", "true")]

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import UTC
 from typing import Final
 
-from server.broker.publish_rates import PublishRates, Rate, Reading
+from server.broker.publish_rates import PublishRates, PublishReading, Rate
 from server.config.units import SECOND_NS
 from server.monitoring.json_text import Field, rfc3339, string
 from server.monitoring.response import Fragment
@@ -19,7 +19,7 @@ SLICE_CLIENTS: Final = 200
 RANK_US: Final = 2
 """The measured CPU time of computing and sorting one client's rate, or of merging it, in microseconds."""
 
-_SORT_VALUES: Final[Mapping[SortKey, Callable[[Reading], float]]] = {
+_SORT_VALUES: Final[Mapping[SortKey, Callable[[PublishReading], float]]] = {
     SortKey.MSGS: lambda reading: reading.rate[0],
     SortKey.BYTES: lambda reading: reading.rate[1],
     SortKey.TOTAL_MSGS: lambda reading: reading.total_msgs,
@@ -31,7 +31,7 @@ _SORT_VALUES: Final[Mapping[SortKey, Callable[[Reading], float]]] = {
 class Ranking:
     """One page of all connected and recently closed clients, with the readings by which they were sorted."""
 
-    page: dict[str, Reading]
+    page: dict[str, PublishReading]
     total: int
     closed: Rate
     """The sum for all closed clients, including those whose IDs are no longer known."""
@@ -66,7 +66,7 @@ def rate_fields(rate: Rate, prefix: str = "") -> list[Field]:
     return [(f"{prefix}msgs_per_s", f"{rate[0]:.2f}"), (f"{prefix}bytes_per_s", f"{rate[1]:.2f}")]
 
 
-def reading_fields(reading: Reading) -> list[Field]:
+def reading_fields(reading: PublishReading) -> list[Field]:
     fields = rate_fields(reading.rate)
     fields += [("total_msgs", str(reading.total_msgs)), ("total_bytes", str(reading.total_bytes))]
     if reading.first_publish_ns is not None:

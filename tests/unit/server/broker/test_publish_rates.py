@@ -3,7 +3,7 @@
 import pytest
 
 from server.broker import publish_rates
-from server.broker.publish_rates import METER_BYTES, PERIOD_S, PublishRates, Reading
+from server.broker.publish_rates import METER_BYTES, PERIOD_S, PublishRates, PublishReading
 from server.protocol import stan_pb2 as pb
 from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
 
@@ -138,7 +138,9 @@ def test_totals_outlast_the_rates_until_the_client_is_forgotten() -> None:
         began_ns = leader.leadership.components.shell.wall_ns()
         importer.publish("a", 50)
         leader.loop.move(2 * PERIOD_S)
-        assert rates.read("importer", rates.now_ns()) == Reading((0, 0), 50, leader.parser.received_bytes, began_ns)
+        assert rates.read("importer", rates.now_ns()) == PublishReading(
+            (0, 0), 50, leader.parser.received_bytes, began_ns
+        )
 
         importer.close()
         session(leader, "importer", 2)
@@ -146,4 +148,4 @@ def test_totals_outlast_the_rates_until_the_client_is_forgotten() -> None:
         assert (reading.total_msgs, reading.first_publish_ns) == (52, began_ns)
 
         leader.loop.move(2 * PERIOD_S)
-        assert rates.read("importer", rates.now_ns()) == Reading()
+        assert rates.read("importer", rates.now_ns()) == PublishReading()
