@@ -35,8 +35,11 @@ NO_CLIENT_CERTIFICATE: Final = "nats: the NATS server requires a trusted client 
 The underlying error is often just a connection reset.
 """
 
-NOT_TLS_REASON: Final = "WRONG_VERSION_NUMBER"
-"""OpenSSL's error reason when the peer answers a TLS handshake in plain text."""
+NOT_TLS_ERRORS: Final = ("wrong version number", "record layer failure")
+"""OpenSSL's errors when the peer answers a TLS handshake in plain text.
+
+OpenSSL 3.2 reports the second one, for which older Pythons have no `reason`.
+"""
 
 NO_INFO: Final = "nats: empty response from server when expecting INFO message"
 """The library's error message for a peer that closes the connection, or sends something else, instead of INFO."""
@@ -182,7 +185,8 @@ async def dial(address: Address, name: str, security: Security, early_subs: byte
         raise
     except ssl.SSLError as error:
         await _close(client)
-        if (security.tls_first or detects_tls_first) and error.reason == NOT_TLS_REASON:
+        is_plain_text = any(text in str(error) for text in NOT_TLS_ERRORS)
+        if (security.tls_first or detects_tls_first) and is_plain_text:
             # The NATS server sent INFO after all: it was slow, or its handshake_first is "auto", which waits for 50 ms.
             return await dial(address, name, replace(security, tls_first=False, detects_tls_first=False), early_subs)
         raise DialError(_error_message(error, client), is_refused=False) from error

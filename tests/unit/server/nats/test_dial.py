@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import ssl
 from collections.abc import Callable
 from pathlib import Path
 
@@ -265,3 +266,21 @@ async def test_server_that_sends_neither_info_nor_a_tls_handshake_times_out(monk
     monkeypatch.setattr("server.nats.dial.STEP_TIMEOUT_S", 0.1)
     with socket.create_server((HOST, 0)) as listener, pytest.raises(DialError, match="nats: timeout"):
         await dial(Address(*listener.getsockname(), is_secure=True), "n", build(client_tls=ClientTls(skip_verify=True)))
+
+
+@pytest.mark.spec("O1062")
+@pytest.mark.asyncio
+@pytest.mark.parametrize("text", ["[SSL: WRONG_VERSION_NUMBER] wrong version number", "[SSL] record layer failure"])
+async def test_late_info_causes_a_second_attempt_with_any_openssl(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
+    attempts = []
+
+    async def connect(client) -> None:
+        attempts.append(client._detects_tls_first)
+        error = ssl.SSLError(ssl.SSL_ERROR_SSL, text)
+        error.reason = None
+        raise error
+
+    monkeypatch.setattr("server.nats.dial._Client._select_next_server", connect)
+    with pytest.raises(DialError):
+        await dial(Address(HOST, free_port(), is_secure=True), "n", build(client_tls=ClientTls(skip_verify=True)))
+    assert attempts == [True, False]
