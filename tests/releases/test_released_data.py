@@ -34,9 +34,6 @@ HERE = Path(__file__).parent
 EXPECTED = json.loads((HERE / "expected.json").read_text())
 RELEASES = [*(pytest.param(one, marks=pytest.mark.slow) for one in OLDER), NEWEST]
 
-CLUSTER_RELEASES = [*(one for one in OLDER if one != "a3dec12"), NEWEST]
-"""The tests with several servers are the slowest. They omit a3dec12, whose formats 41da12d covers."""
-
 each_release = pytest.mark.parametrize("release", RELEASES)
 since_second_release = pytest.mark.parametrize("release", RELEASES[1:])
 
@@ -132,7 +129,7 @@ async def test_backup_of_an_earlier_release_is_restored(release: str, options: S
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-@pytest.mark.parametrize("release", CLUSTER_RELEASES)
+@each_release
 async def test_cluster_resumes_and_all_nodes_reach_the_same_state(release: str, tmp_path: Path) -> None:
     folder = extracted(release, "cluster", tmp_path)
     (folder / "stan.conf").write_text(f"streaming {{ {LIMITS}, {PATIENT} }}")
@@ -165,7 +162,7 @@ async def test_store_with_a_purge_a_delete_dead_letters_and_a_mirror_opens(relea
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-@pytest.mark.parametrize("release", CLUSTER_RELEASES[1:])
+@since_second_release
 async def test_cluster_groups_open_after_a_channel_move(release: str, tmp_path: Path) -> None:
     folder = extracted(release, "groups", tmp_path)
 
