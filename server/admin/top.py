@@ -69,6 +69,8 @@ class TopRefresh:
     channels: Sequence[ChannelRate] = ()
     subscriptions: Sequence[Entry] = ()
     error: str = ""
+    warning: str = ""
+    """Why the leader's rates are missing, if a node has answered in its place."""
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         """Yield the tables, shortened to fit a terminal's height. Other output gets `ROWS_MAX` rows of each."""
@@ -78,7 +80,7 @@ class TopRefresh:
         lagging = self.subscriptions[: min(max(available_rows // 2, 1), ROWS_MAX)]
         busy = self.channels[: min(max(available_rows - len(lagging), 1), ROWS_MAX)]
         yield nodes_table(self.nodes, truncate=True)
-        yield Text()
+        yield Text(clean(self.warning))  # otherwise an empty line
         if self.error:
             yield Text(clean(self.error))
             return
@@ -112,17 +114,21 @@ class RateSampler:
     """For each channel at the previous sample: its last sequence, and the last one sent to each subscription."""
 
     def sample(self) -> TopRefresh:
+        def read(monitor: Monitor) -> tuple[list[Entry], str]:
+            channels = list(read_channels(monitor, leader=1))
+            return channels, monitor.take_fallback()
+
         nodes = start_in_thread(lambda: read_nodes(self.monitors))
         try:
             now_s = time.monotonic()
-            channels = read_from_best(self.monitors, lambda monitor: list(read_channels(monitor, leader=1)))
+            channels, warning = read_from_best(self.monitors, read)
         except MonitorError as error:
             return TopRefresh(nodes.result(), error=str(error))
         rates = self._rates(channels, now_s)
         rates.sort(
             key=lambda channel: (-(channel.in_per_s or 0) - (channel.out_per_s or 0), -channel.msgs, channel.name)
         )
-        return TopRefresh(nodes.result(), rates[:ROWS_MAX], pending_of(channels)[:ROWS_MAX])
+        return TopRefresh(nodes.result(), rates[:ROWS_MAX], pending_of(channels)[:ROWS_MAX], warning=warning)
 
     def _rates(self, channels: Sequence[Entry], now_s: float) -> list[ChannelRate]:
         elapsed_s, before = now_s - self._sampled_s, self._sent

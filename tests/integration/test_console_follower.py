@@ -66,8 +66,9 @@ async def test_followers_console_shows_the_statistics_of_each_leader_in_turn(clu
             successor = await asyncio.to_thread(cluster.wait_leader)
             await hold_messages(client, "mail")
             await shows_leaders_statistics(page, 2)
+            (survivor,) = (node for node in cluster.followers() if node is not leader)
             if successor is watched:
-                page = await chromium.open(cluster.followers()[0].monitoring_url + PATH)
+                page = await chromium.open(survivor.monitoring_url + PATH)
                 await shows_leaders_statistics(page, 2)
 
             await page.run("location.hash = 'channel=mail&name=d&client=shop&durable=1'")
@@ -79,3 +80,7 @@ async def test_followers_console_shows_the_statistics_of_each_leader_in_turn(clu
         await page.until(f"{UNACKED} === undefined")
         assert len(await page.run(ROWS.format("channels"))) == 2
         assert (await page.run(FAINT), await page.run(OVERFLOWING), page.complaints) == ([], [], [])
+
+    for command in (("pending",), ("top", "--count", "1", "--interval", "0.1")):
+        done = await asyncio.to_thread(in_process, *command, "--monitor", survivor.monitoring_url)
+        assert "shows only what it knows itself" in done.out + done.err, done
