@@ -29,6 +29,9 @@ REMOVAL_S: Final = 3.0
 ESTIMATE_BYTES: Final = 32
 """The most by which a leader overestimates a message whose sequence and timestamp it has not encoded yet."""
 
+SPARE_DIVISOR: Final = 128
+"""A publish may displace one more message than it must for every 128 that the channel has (B475)."""
+
 
 class Removal(NamedTuple):
     """The circumstances in which a message was removed."""
@@ -62,6 +65,8 @@ class Retention:
         self._timestamps: dict[tuple[str, int], int] = {}
         self._sizes: dict[tuple[str, int], int] = {}
         self._removals: dict[tuple[str, int], Removal] = {}
+        self._highest_counts: dict[str, int] = defaultdict(int)
+        """The most messages that each channel has had. A leader decides on a displacement some entries earlier."""
         self._losers: set[str] = set()
         """The consumers that count messages as lost, although neither a purge nor a full channel explains that."""
         self._viewers: dict[str, set[str]] = defaultdict(set)
@@ -104,8 +109,10 @@ class Retention:
         lasting, self._viewers[name] = viewers & self._viewers[name], viewers
         removed, self.first[name] = range(self.first[name], channel.first_seq), channel.first_seq
         self._remembered[name].update(range(_first_remembered(channel), channel.last_seq + 1))
+        spare = self._highest_counts[name] // SPARE_DIVISOR
+        self._highest_counts[name] = max(self._highest_counts[name], channel.count)
         for seq in removed:
-            needs_room = self._exceeds_limits(channel, seq, ESTIMATE_BYTES)
+            needs_room = self._exceeds_limits(channel, max(seq - spare, 1), ESTIMATE_BYTES)
             self._removals[name, seq] = Removal(self._world.time.now_ns, needs_room, lasting)
             self._world.counts["displacements"] += needs_room
         if name != "limited" and not self._world.jobs.purged_to[name]:
