@@ -189,6 +189,9 @@ class Incoming:
         """Take the `number`th request or marker that the donor has forwarded. `connection` is empty if unknown."""
         if self._held is not None:
             if not isinstance(request, int) and self._fits(request):
+                if not connection and request.kind not in (ACK, PUBLISH):
+                    # The request has only a client ID, which may belong to another connection by the adoption.
+                    connection = self.clients.sender_of(request).connection
                 self._held.append(partial(self.forwarded, session, number, connection, request))
             return
         if session != self._session or number <= self._last_forwarded:

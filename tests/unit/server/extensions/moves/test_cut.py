@@ -231,3 +231,15 @@ def test_previous_owner_of_a_moved_channel_stops_forwarding_for_clients_that_rea
     outgoing.settled_number = FENCE
     assert list(map(outgoing.take, requests)) == [False, True, False, True]
     assert forwarded == [b"me", b"new", b"ack"]
+
+
+@pytest.mark.parametrize(("sender_at_adoption", "served"), [(ME, [1]), (RequestSender(b"again", "again", 3), [])])
+def test_held_subscribe_request_is_served_only_for_the_connection_that_sent_it(
+    sender_at_adoption: RequestSender, served: list[int]
+) -> None:
+    """The donor has not registered the client yet. After a timeout, the client may reconnect with the same ID."""
+    move = Move()
+    move.incoming.forwarded(SESSION, 1, "", ChannelRequest(SUBSCRIBE, b"", b"1"))
+    move.sender = sender_at_adoption
+    move.incoming.open(SESSION, FENCE)
+    assert move.stored == served
