@@ -149,7 +149,7 @@ async def test_wiped_node_refuses_publishes_stops_and_restarts_empty(tmp_path: P
         shutil.rmtree(directory)
         os.kill(server.pid, signal.SIGCONT)
         problem = await asyncio.to_thread(wait_problems, server, "store_unreadable", "acknowledges no messages")
-        assert "damage deleted-files" in problem["advice"]
+        assert "repair deleted-files" in problem["advice"]
         assert await refusal(server.url) == responses.DELETED_STORE
         await asyncio.to_thread(save_as_in_the_manual, server, tmp_path)
 
