@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from server.protocol import stan_pb2 as pb
+from server.storage.location import read_record
 from tests.support.pages import fetch
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
@@ -45,6 +46,11 @@ def forbidding_calls(server: ServerProcess, directory: Path, trace: Path) -> Ite
     assert [call for call in on_files if "RWF_NOWAIT" not in call and not call.startswith("mmap(")] == []
 
 
+def has_joined(node: ServerProcess) -> bool:
+    record = read_record(node.directory)
+    return record is not None and record.has_joined
+
+
 async def use(url: str, servers: list[ServerProcess]) -> None:
     async with await RawClient.connect(url, "client", cluster_id=servers[0].cluster_id) as client:
         for number in range(ROUNDS):
@@ -69,7 +75,9 @@ async def test_event_loops_of_a_cluster_do_not_use_their_files(tmp_path: Path) -
     for name in "abc":
         nodes[name].monitoring_port = free_port()
     with nodes, ExitStack() as stack:
-        nodes.wait_leader()
+        # A node records once, on its event loop, that it has joined. The last one can do so after the election.
+        nodes.wait_until(lambda: all(has_joined(nodes[name]) for name in "abc"), "all nodes to join")
         for name in "abc":
+            await asyncio.to_thread(fetch, f"{nodes[name].monitoring_url}/metrics")  # it responds after that write
             stack.enter_context(forbidding_calls(nodes[name], nodes[name].home, tmp_path / name))
         await use(nodes.url, [nodes[name] for name in "abc"])
