@@ -5,6 +5,7 @@ import getpass
 import json
 import os
 import socket
+import sys
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from itertools import cycle
@@ -229,6 +230,8 @@ def _user() -> str:
     try:
         return getpass.getuser()
     except (ImportError, KeyError, OSError):  # in a container, the user ID may have no name
+        if sys.platform == "win32":
+            return "unknown"
         return f"uid-{os.getuid()}"
 
 
