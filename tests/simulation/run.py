@@ -17,6 +17,7 @@ from . import (  # noqa: F401  they register defects
     distance_scenarios,
     handover_scenarios,
     read_scenarios,
+    restart_scenarios,
     revert_scenarios,
     reverts,
     steady,

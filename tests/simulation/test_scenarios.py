@@ -16,6 +16,7 @@ from tests.simulation import (  # noqa: F401  they register their scenarios
     partition_scenarios,
     read_scenarios,
     readiness_scenarios,
+    restart_scenarios,
     revert_scenarios,
     steady_scenarios,
     subscription_scenarios,
@@ -86,6 +87,7 @@ def run_until_it_fails(scenario: str) -> None:
     "O889",
     "O980",
     "O981",
+    "O1095",
     "R21",
 )
 @pytest.mark.slow

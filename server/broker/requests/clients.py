@@ -20,6 +20,7 @@ from server.broker.heartbeats import HeartbeatSender
 from server.broker.ingest.batches import Done
 from server.broker.outgoing_requests import OutgoingRequests
 from server.broker.refusal_log import RefusalLog
+from server.broker.requests.arrival_order import ArrivalOrder
 from server.broker.requests.disconnects import Disconnects
 from server.broker.requests.early_requests import EarlyRequests
 from server.broker.requests.marks import ClientMarks, doubtful_mark, unproven_mark
@@ -57,6 +58,9 @@ SERVER_PROTOCOL: Final = 1
 
 class MissedConnectSource(Protocol):
     """The missed connect requests, as (payload, reply subject) pairs. `MissedConnects` implements it."""
+
+    def has(self, client_id: str) -> bool:
+        """Return whether `client_id` has a missed connect request."""
 
     def take_one(self, client_id: str) -> tuple[bytes, bytes] | None:
         """Remove and return the missed connect request of `client_id`, if there is one."""
@@ -101,6 +105,8 @@ class Clients:
             self, self.state, self.unapplied, shell, disconnects.heartbeats, requests, options.hb_timeout_ns / 1e9
         )
         self.early_requests = EarlyRequests(shell) if options.partitioning else None
+        self.arrivals = ArrivalOrder()
+        """The order of recent requests. It stays empty without partitioning."""
         self.connecting: dict[str, bytes] = {}
         """The reply subject of each connect request in progress, by client ID."""
         self._probing: dict[str, bytes] = {}
@@ -128,6 +134,10 @@ class Clients:
             self._refuse_connect(reply, responses.INVALID_CLIENT_ID, request)
             return
 
+        is_replayed = message.sid == NO_SID
+        if self.early_requests is not None and not is_replayed:
+            self.arrivals.note_connect(_digest(request))
+
         if self._was_closed(request):
             # A late request must not revive a closed connection, so it is ignored (O790).
             self._note_answered(client_id, reply)
@@ -148,7 +158,6 @@ class Clients:
 
         self.connecting[client_id] = reply
         # A cluster group keeps the time of the first reading, to tell if a connection is newer than a restore (O786).
-        is_replayed = message.sid == NO_SID
         read_ns = self.shell.monotonic_ns() if self._is_grouped and not is_replayed else None
         if client is None:
             self._register(request, reply, read_ns)
@@ -162,6 +171,15 @@ class Clients:
             DUPLICATE_PROBE_S,
             lambda answer: self._probed(client, request, reply, read_ns, is_answered=answer is not None),
         )
+
+    def note_subscribe(self, client_id: str, inbox: str) -> None:
+        """Record that a subscribe request has arrived, so that no later connection inherits it (O1095)."""
+        is_missed = self.missed is not None and self.missed.has(client_id)
+        if is_missed or client_id in self.connecting or self.unapplied.client(client_id) is not None:
+            self.arrivals.note_subscribe(client_id, inbox)
+        else:
+            # No connection that could have sent it is known, so it may have overtaken its connect request (B143).
+            self.arrivals.forget_subscribe(client_id, inbox)
 
     @property
     def has_waiting_requests(self) -> bool:
@@ -266,8 +284,11 @@ class Clients:
             return
         self.connect(message)
 
-    def close(self, message: Message) -> None:
-        """Handle a close request (B105), which identifies the client only by its client ID (B55)."""
+    def close(self, message: Message, arrival: int | None = None) -> None:
+        """Handle a close request (B105), which identifies the client only by its client ID (B55).
+
+        `arrival` is its place in `arrivals`, if it had to wait.
+        """
         reply = message.reply
         try:
             client_id = CloseRequest.FromString(message.payload).clientID
@@ -283,13 +304,17 @@ class Clients:
                 return
             # This close applies only to a connect that was read before it. A later connect starts a new connection.
             is_connecting = client_id in self.connecting
+            retry = partial(self.close, message, self.arrivals.latest if arrival is None else arrival)
             self.early_requests.hold(
                 client_id,
                 len(message.payload),
-                retry=(lambda: self.close(message)) if is_connecting else refuse,
+                retry=retry if is_connecting else refuse,
                 refuse=refuse,
                 is_close=True,
             )
+        elif arrival is not None and self.arrivals.connected_after(arrival, client.digest):
+            # The replay of a later connect request has overtaken this close (O1095).
+            self._refuse_close(message, responses.UNKNOWN_CLIENT_ID)
         elif client_id in self.unapplied.unconfirmed:
             # This connection was learned from another cluster group, so the request may be meant for an earlier one
             # with the same client ID. A heartbeat decides (O792).

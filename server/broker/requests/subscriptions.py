@@ -26,7 +26,7 @@ from server.broker.shell import Cancellable
 from server.broker.unapplied import AnySubscription, UnappliedChanges
 from server.errors import RequestError
 from server.nats import reserved
-from server.nats.reader import Message
+from server.nats.reader import NO_SID, Message
 from server.protocol import names, responses, stan_pb2
 from server.protocol.stan_pb2 import SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest
 from server.protocol.tokens import new_token
@@ -90,11 +90,16 @@ class Subscriptions:
     def subscribe(self, message: Message, received_ns: int = 0) -> None:
         """Handle a client's subscribe request: register the subscription, or reply with an error (B82, B83).
 
-        `received_ns` is the wall clock time at which the request arrived, if it had to wait for the store.
+        `received_ns` is the wall clock time at which the request arrived, if it had to wait for the store. Every retry
+        passes a time.
         """
+        has_just_arrived = not received_ns and message.sid != NO_SID
         received_ns = received_ns or self.wall_ns()
         try:
-            self._subscribe(message, received_ns)
+            request = _validated(message.payload, self.state)
+            if self.partition is not None and has_just_arrived:
+                self.partition.clients.note_subscribe(request.clientID, request.inbox)
+            self._subscribe(message, request, received_ns)
         except NotLoadedError as missing:
             after_load(self.batches.shell, missing.load, self._postpone(message, received_ns))
         except RequestError as error:
@@ -105,15 +110,21 @@ class Subscriptions:
         shell = self.batches.shell
         request = SubscriptionRequest.FromString(message.payload)
         key = (request.clientID, request.inbox)
+        sender = self.unapplied.client(request.clientID)
 
         def end(*, is_ready: bool) -> None:
             # Only the first of the retry, the timeout and a close by the client takes effect.
-            if self._postponed.get(key) is timeout:
-                self._postponed.pop(key).cancel()
-                if is_ready:
-                    self.subscribe(message, received_ns)
-                else:
-                    self._refuse(message, responses.WAITED_TOO_LONG)
+            if self._postponed.get(key) is not timeout:
+                return
+            self._postponed.pop(key).cancel()
+            if not is_ready:
+                self._refuse(message, responses.WAITED_TOO_LONG)
+            elif self.partition is None and self.unapplied.client(request.clientID) is not sender:
+                # The client's next connection must not inherit the request (O1095). With partitioning, `sender` may
+                # have been out of date, so the order of arrival decides.
+                self._refuse(message, responses.UNKNOWN_CLIENT_ID)
+            else:
+                self.subscribe(message, received_ns)
 
         timeout = shell.call_later(WAIT_MAX_S, lambda: end(is_ready=False))
         self._postponed[key] = timeout
@@ -127,8 +138,7 @@ class Subscriptions:
         self.refusal_log.early_subscribe(request)
         self._answer(message.reply, responses.INVALID_SUBSCRIPTION_REQUEST)
 
-    def _subscribe(self, message: Message, received_ns: int) -> None:
-        request = _validated(message.payload, self.state)
+    def _subscribe(self, message: Message, request: SubscriptionRequest, received_ns: int) -> None:
         if self.partition is not None:
             self._subscribe_partitioned(self.partition, message, request, received_ns)
         elif self.unapplied.client(request.clientID) is None:
@@ -156,11 +166,14 @@ class Subscriptions:
             partition.early_requests.hold(
                 request.clientID,
                 len(message.payload),
-                retry=lambda: self.subscribe(later),
+                retry=lambda: self.subscribe(later, self.wall_ns()),
                 refuse=lambda: self._refuse_early(message, request),
                 channel=request.subject,
             )
             return
+        if partition.clients.arrivals.subscribe_precedes(request.clientID, request.inbox, client.digest):
+            # The request is from an earlier connection, so nobody reads its inbox (O1095).
+            raise RequestError(responses.INVALID_SUBSCRIPTION_REQUEST, field="inbox", value=request.inbox)
 
         channel = self.channels.find_or_create(request.subject)
         # During a channel move, another copy of the request may have created the subscription (O770).

@@ -59,6 +59,9 @@ class MissedConnects:
         except DecodeError:
             return
 
+    def has(self, client_id: str) -> bool:
+        return client_id in self._kept
+
     def take_one(self, client_id: str) -> tuple[bytes, bytes] | None:
         """Remove a client's saved request, and return its payload and reply subject, or None."""
         self._prune()

@@ -71,8 +71,8 @@ def test_closed_subscription_is_not_woken():
         assert leader.seqs("in") == []
 
 
-@pytest.mark.spec("B81", "B221")
-@pytest.mark.parametrize("outcome", ["loaded", "timed out", "given up"])
+@pytest.mark.spec("B81", "B221", "O1095")
+@pytest.mark.parametrize("outcome", ["loaded", "timed out", "given up", "reconnected"])
 def test_subscribe_that_waits_for_the_store_can_time_out_or_be_cancelled(outcome):
     """A subscription that starts at a point in time must wait until the store has found its first message.
 
@@ -91,6 +91,9 @@ def test_subscribe_that_waits_for_the_store_can_time_out_or_be_cancelled(outcome
         leader.loop.move(3 if outcome == "timed out" else 1)
         if outcome == "given up":
             me.end("subclose", "foo", "in")
+        if outcome == "reconnected":
+            me.close()
+            me.connect()
         reads.finish()
         assert leader.seqs("in") == ([2, 3] if outcome == "loaded" else [])
         assert any(responses.WAITED_TOO_LONG.encode() in one.payload for one in leader.take()) == (
