@@ -21,7 +21,7 @@ Recovery relies on these rules:
 """
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from mmap import mmap
 from typing import Final, NamedTuple
@@ -134,6 +134,19 @@ def read_frame(data: SegmentData, at: int, seed: int) -> JournalFrame | None:
         is_corrected = True
         content = _corrected(data[at + HEADER_BYTES : at + FRAME_ALIGNMENT], 0, header.content_checksum)
     return None if content is None else JournalFrame(header, content, is_corrected)
+
+
+def read_frames(read: Callable[[int], bytes], seed: int) -> Iterator[JournalFrame]:
+    """Yield the complete frames at the start of a stream, one at a time. `read` returns that many further bytes."""
+    while True:
+        start = read(HEADER_BYTES)
+        header = decode_header(start, 0, seed) or _corrected_header(start, 0, seed)
+        if header is None:
+            return
+        frame = read_frame(start + read(header.frame_bytes - HEADER_BYTES), 0, seed)
+        if frame is None:
+            return
+        yield frame
 
 
 def _corrected_header(data: SegmentData, at: int, seed: int) -> JournalHeader | None:

@@ -9,7 +9,7 @@ from raft.errors import CorruptionError
 from stan_common.memory_budget import scaled
 
 from .extent import Extent, recorded_extents
-from .frame import SegmentData, journal_seed, read_frame
+from .frame import SegmentData, journal_seed, read_frame, read_frames
 from .identity import IDENTITY_FILE, SEGMENT_SUFFIX, SPARE_SUFFIX, read_identity, segment_file
 from .overlay import find_extent
 from .recovery import JournalRecovery
@@ -135,8 +135,9 @@ def _end_of(directory: Path, number: int, seed: int) -> tuple[int, int]:
     """Return the sequence number of a segment's last frame, and the log's last index after that frame."""
     file = segment_file(directory, number)
     recovery = JournalRecovery(seed, keeps_commands=False)
-    with suppress(CorruptionError):  # a read that the writer overtakes finds a gap
-        recovery.feed(number, file, read_segment(file))
+    # A copy of the segment may not fit beside the server, and a mapping would fault if the writer shortened the file.
+    with file.open("rb") as opened, suppress(CorruptionError):
+        recovery.feed_alone(number, file, read_frames(opened.read, seed))
     return recovery.sequence, recovery.log.next_index - 1
 
 

@@ -16,6 +16,7 @@ The records of every complete frame are validated against the log that they chan
 each segment is validated against the records of the preceding segments.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -118,6 +119,27 @@ class JournalRecovery:
             if number == self.extent.segment:
                 self._check_extent(file, data, at)
             at = self._check_nothing_newer(number, file, data, at)
+
+    def feed_alone(self, number: int, file: Path, frames: Iterable[JournalFrame]) -> None:
+        """Replay a single segment for as long as each frame continues the one before it. Raises CorruptionError.
+
+        Unlike `feed`, this does not look for damage after those frames, so it does not need the segment in memory.
+        """
+        assert not self.segments
+        segment = LiveSegment(number, file)
+        self.segments.append(segment)
+
+        at = 0
+        for frame in frames:
+            header = frame.header
+            if at == 0 and number > 1:
+                self._continue_at(header)
+            if header.sequence != self.sequence + 1 or header.previous != self.checksum:
+                return
+            self.sequence = header.sequence
+            self.checksum = header.checksum
+            self._replay(segment, at, header, frame.content)
+            at += header.frame_bytes
 
     def finish(self) -> None:
         """Raise CorruptionError if, with all segments replayed, the log's newest or oldest entries are missing."""

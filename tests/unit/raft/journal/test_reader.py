@@ -1,5 +1,7 @@
 """Covers raft/journal/reader.py: the last entry is found without opening the journal, in any state of the files."""
 
+import os
+import tracemalloc
 from random import Random
 
 import pytest
@@ -36,6 +38,23 @@ def test_last_index_is_read_correctly_from_an_open_journal(tmp_path, seed):
         rolled |= segments(tmp_path)[0].stem != "0000000000000001"
     journal.files.close()
     assert rolled, "no file was taken out of the journal"
+
+
+def test_last_index_is_read_without_a_copy_of_the_segment(tmp_path):
+    """A backup reads it within the server's memory limit."""
+    journal = open_small(tmp_path)
+    append(journal, 1, 3)
+    file, _ = journal.files.position
+    journal.files.close()
+    os.truncate(file, size := 16 * 1024 * 1024)
+
+    tracemalloc.start()
+    try:
+        assert read_last_index(tmp_path) == 3
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < size // 2
 
 
 def test_incomplete_last_frame_is_ignored(tmp_path):
