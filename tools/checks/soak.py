@@ -34,6 +34,7 @@ CAMPAIGNS: Final = {
     "jetstream": "python -m tests.support.campaigns.jetstream",
     "kills": "python -m tests.support.campaigns.kills",
     "large": "python -m tests.support.campaigns.large",
+    "memory": "python -m tests.support.campaigns.memory",
     "nfs": "python -m tests.support.campaigns.nfs",
     "original": "python -m tests.support.campaigns.original",
     "rejoin": "python benchmarks/rejoin.py",
@@ -77,13 +78,14 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "arm64": lambda _: "tools/checks/arm64",
     "cold": lambda _: CAMPAIGNS["cold"],
     "large": lambda _: CAMPAIGNS["large"],
+    "memory": lambda _: CAMPAIGNS["memory"],
     "rejoin": lambda _: CAMPAIGNS["rejoin"],
     "upgrade": lambda _: CAMPAIGNS["upgrade"],
     "volume": lambda _: CAMPAIGNS["volume"],
 }
 """The command for a round's seed. The first nine kinds need nothing but Python."""
 
-ON_REQUEST: Final = ("releases", "docker", "podman", "arm64", "cold", "large", "rejoin", "upgrade", "volume")
+ON_REQUEST: Final = ("releases", "docker", "podman", "arm64", "cold", "large", "memory", "rejoin", "upgrade", "volume")
 """The kinds that run only if --only names them. They use no seed, so they have a single round."""
 
 ENDURANCE: Final = "endurance"

@@ -37,13 +37,14 @@ class MemoryShare:
 
     def measure(self, clients: int, step_bytes: int) -> None:
         """Set the limit for this number of clients, each of which may be sent `step_bytes` at once."""
+        margin_bytes = pacing.memory_margin(clients, step_bytes, self._backlogs.total_bytes)
         shares = []
         if self.memory is not None:
             used_bytes = self.memory.used_bytes()
-            shares.append(pacing.memory_share(self.memory.limit_bytes, used_bytes, clients, step_bytes))
+            shares.append(pacing.memory_share(self.memory.limit_bytes, used_bytes, clients, margin_bytes))
         if self._backlogs.total_bytes > pacing.SMALL_BYTES:  # otherwise backlogs are not what fills a follower
             growth_bytes = self._backlogs.growth_bytes(self.monotonic_ns())
-            shares.append(pacing.follower_share(self.follower_memory(), growth_bytes, clients, step_bytes))
+            shares.append(pacing.follower_share(self.follower_memory(), growth_bytes, clients, margin_bytes))
         # A share of 0 means that no limit is needed.
         self.limit_bytes = min(filter(None, shares), default=0)
 

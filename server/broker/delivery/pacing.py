@@ -35,7 +35,7 @@ LIMIT_NS: Final = 2_000_000_000
 """The time that the bytes in transit should take to arrive."""
 
 MARGIN_BYTES: Final = 32 * 1024 * 1024
-"""The free memory below which shares apply, unless a quarter of the limit is less."""
+"""The fixed part of the *margin*, which is the free memory below which shares apply."""
 
 MARGIN_STEPS: Final = 3
 """The steps of deliveries that each client with a backlog adds to that margin.
@@ -62,10 +62,21 @@ class Memory(Protocol):
     def used_bytes(self) -> int: ...
 
 
-def memory_share(limit_bytes: int, used_bytes: int, clients: int, step_bytes: int) -> int:
-    """Return the bytes that each of `clients` may have in transit, or 0 while enough memory is free.
+def memory_margin(clients: int, step_bytes: int, backlog_bytes: int) -> int:
+    """Return the memory that should stay free while `clients` have backlogs of `backlog_bytes` in total.
 
     `step_bytes` is the most that a client is sent at once.
+
+    If backlogs fill the memory, they must leave room for a burst of publishes or a backup. If something else fills it,
+    a large margin would withhold deliveries that fit. The margin therefore grows with the backlogs.
+    """
+    return MARGIN_BYTES + MARGIN_STEPS * clients * step_bytes + backlog_bytes // 2
+
+
+def memory_share(limit_bytes: int, used_bytes: int, clients: int, margin_bytes: int) -> int:
+    """Return the bytes that each of `clients` may have in transit, or 0 while enough memory is free.
+
+    Enough is `margin_bytes` or a quarter of the limit, whichever is less.
 
     The shares add up to a quarter of the free memory, because one step of deliveries may exceed each by as much again,
     and NATS needs more memory than the bytes that it holds. A total of SMALL_BYTES is allowed until the free memory is
@@ -73,7 +84,6 @@ def memory_share(limit_bytes: int, used_bytes: int, clients: int, step_bytes: in
     something else holds stays scarce, and a distant client must still keep up.
     """
     free_bytes = limit_bytes - used_bytes
-    margin_bytes = MARGIN_BYTES + MARGIN_STEPS * clients * step_bytes
     if free_bytes >= min(limit_bytes // 4, margin_bytes):
         return 0
 
@@ -82,13 +92,13 @@ def memory_share(limit_bytes: int, used_bytes: int, clients: int, step_bytes: in
     return max(total_bytes // max(clients, 1), LIMIT_MIN_BYTES)
 
 
-def follower_share(reports: Iterable[tuple[int, int]], growth_bytes: int, clients: int, step_bytes: int) -> int:
+def follower_share(reports: Iterable[tuple[int, int]], growth_bytes: int, clients: int, margin_bytes: int) -> int:
     """Return the least share that the followers' memory allows, or 0. `reports` holds their limits and used bytes.
 
     The leader does not know where a client is connected, so recent growth counts against every follower. For the same
     reason, a client without a backlog never waits.
     """
-    shares = (memory_share(limit, used + growth_bytes, clients, step_bytes) for limit, used in reports)
+    shares = (memory_share(limit, used + growth_bytes, clients, margin_bytes) for limit, used in reports)
     return min((max(share, EVIDENCE_BYTES) for share in shares if share), default=0)
 
 

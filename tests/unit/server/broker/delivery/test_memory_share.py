@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from server.broker.delivery import context
-from server.broker.delivery.pacing import EVIDENCE_BYTES, LIMIT_MIN_BYTES, REPORT_LAG_S, memory_share
+from server.broker.delivery.pacing import EVIDENCE_BYTES, LIMIT_MIN_BYTES, REPORT_LAG_S, memory_margin, memory_share
 from stan_common.memory_budget import MIB
 from tests.support.leader_harness import Leader, leading
 
@@ -67,13 +67,24 @@ def test_memory_that_stays_full_leaves_enough_for_a_distant_client(clients, shar
 
 @pytest.mark.spec("B485")
 @pytest.mark.parametrize(
-    ("limit_mib", "clients", "step_mib", "margin_mib"),
-    [(64, 0, 1, 16), (1024, 0, 1, 32), (1024, 8, 1, 56), (1024, 8, 8, 224), (1024, 1000, 1, 256)],
+    ("limit_mib", "clients", "step_mib", "backlog_mib", "margin_mib"),
+    [
+        (64, 0, 1, 0, 16),
+        (1024, 0, 1, 0, 32),
+        (1024, 8, 1, 0, 56),
+        (1024, 8, 8, 0, 224),
+        (1024, 1000, 1, 0, 256),
+        (1024, 8, 1, 100, 106),
+        (1024, 8, 1, 600, 256),
+    ],
 )
-def test_shares_begin_while_each_clients_next_delivery_still_fits(limit_mib, clients, step_mib, margin_mib):
+def test_shares_begin_while_each_clients_next_delivery_still_fits(
+    limit_mib, clients, step_mib, backlog_mib, margin_mib
+):
+    margin_bytes = memory_margin(clients, step_mib * MIB, backlog_mib * MIB)
     used_bytes = (limit_mib - margin_mib) * MIB
-    assert not memory_share(limit_mib * MIB, used_bytes, clients, step_mib * MIB)
-    assert memory_share(limit_mib * MIB, used_bytes + 1, clients, step_mib * MIB)
+    assert not memory_share(limit_mib * MIB, used_bytes, clients, margin_bytes)
+    assert memory_share(limit_mib * MIB, used_bytes + 1, clients, margin_bytes)
 
 
 @pytest.mark.spec("B485")
@@ -163,7 +174,7 @@ def test_burst_counts_against_a_follower_until_its_report_can_include_it():
 
 @pytest.mark.spec("B486")
 def test_backlog_that_a_report_includes_is_not_counted_again():
-    with leading_with(None, follower := FakeMemory(200)) as leader:
+    with leading_with(None, follower := FakeMemory(190)) as leader:
         leader.client("slow").subscribe("foo", "slow")
         assert deliver_mib(leader, 12) == 12
         follower.used_mib += 12
