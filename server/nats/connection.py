@@ -35,7 +35,7 @@ from .subscriptions import NatsSubscriptions
 from .wire import InputReceiver, Wire
 
 RECONNECT_WAIT_S: Final = 0.25
-"""Seconds to wait before each attempt to reconnect, which tries every known NATS server once (O243)."""
+"""Seconds between two attempts to reconnect, each of which tries every known NATS server once (O243)."""
 
 WRITE_HIGH_WATER: Final = scaled(8 * 1024 * 1024, at_least=256 * 1024)
 """High-water mark of the write buffer, in bytes. With asyncio's default of 64 KiB, writing would pause constantly."""
@@ -147,6 +147,8 @@ class NatsConnection:
         self._reading_paused = False
         self._max_payload = DEFAULT_MAX_PAYLOAD
         self._reconnect_task: asyncio.Task[None] | None = None
+        self._next_attempt_s = 0.0
+        """The event loop's time before which no reconnect is attempted, even if the last one succeeded."""
         self._closing = False
         self._log_limit = RateLimit(REPEAT_INTERVAL_NS)
 
@@ -372,8 +374,13 @@ class NatsConnection:
             await self._shut_down(f"{type(error).__name__}: {error}")
 
     async def _reconnect(self) -> None:
+        loop = asyncio.get_running_loop()
+        if len(candidates(self._configured, self._discovered)) == 1:
+            # There is no other server to move to, and this one needs time to restart or to finish a reload.
+            self._next_attempt_s = loop.time() + RECONNECT_WAIT_S
+
         while True:
-            await asyncio.sleep(RECONNECT_WAIT_S)
+            await asyncio.sleep(self._next_attempt_s - loop.time())
             try:
                 await self._dial_any()
             except NatsUnavailableError as error:
@@ -382,11 +389,18 @@ class NatsConnection:
             else:
                 logger.info('connection "%s" reconnected to NATS Server at "%s"', self.name, self.connected_url)
                 return
+            finally:
+                self._next_attempt_s = loop.time() + RECONNECT_WAIT_S
 
     async def _dial_any(self) -> None:
         """Try the known servers in random order until one connects. Raises NatsUnavailableError if all fail."""
         servers = candidates(self._configured, self._discovered)
         random.shuffle(servers)
+        if self._dial_result is not None:
+            # The server that was lost comes last, because an attempt takes a whole timeout if its host is down.
+            lost = self._dial_result.address
+            servers.sort(key=lambda address: address.url == lost.url)
+
         text, reasons = NO_SERVERS, []
         for address in servers:
             try:

@@ -454,6 +454,31 @@ async def test_reconnect_attempts_are_a_quarter_of_a_second_apart(server: Script
         assert len(server.sessions) == 2
 
 
+@pytest.mark.spec("O1085")
+@pytest.mark.parametrize("is_announced", [False, True])
+@pytest.mark.asyncio
+async def test_connection_moves_to_another_server_at_once_but_does_not_spin(is_announced: bool) -> None:
+    async with ScriptedServer() as one, ScriptedServer() as two:
+        if is_announced:
+            one.info["connect_urls"] = [f"{HOST}:{two.port}"]
+        recorder = Recorder(one.url) if is_announced else Recorder(one.url, two.url)
+        async with recorder as connection:
+            await connection.barrier()
+            first, other = (one, two) if one.sessions else (two, one)
+            lost_s = steady_loop().time()
+            first.sessions[0].close()
+            await recorder.reconnected()
+            moved_s = steady_loop().time()
+            assert moved_s - lost_s < RECONNECT_WAIT_S
+            assert connection.connected_url == other.url
+
+            await connection.barrier()
+            other.sessions[0].close()
+            await recorder.reconnected(2)
+            assert steady_loop().time() - lost_s >= RECONNECT_WAIT_S
+            assert connection.connected_url == first.url
+
+
 @pytest.mark.asyncio
 async def test_unresponsive_server_is_dropped_after_missed_pings(server: ScriptedServer) -> None:
     recorder = Recorder(server.url)
