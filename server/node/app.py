@@ -92,7 +92,7 @@ class Server:
         """
         self._stops.callback(self._source.stop)
         self._source.start(self._early.started_ns)
-        if self._reloader.options.store == "FILE" and awaits_takeover(Path(self._reloader.options.dir)):
+        if _awaits_takeover(self._reloader.options):
             self._stages.takeover = TakeoverStatus("checking the disk space for an import of the original's data")
 
         accepting = asyncio.Event()
@@ -176,6 +176,12 @@ class Server:
 
     async def _serve(self, nats: NatsAccess, router: ClientRouter, lock: StoreLock | None = None) -> None:
         """Recover the store, then serve clients or join the cluster. `lock` is the store lock, if already acquired."""
+        # The original cannot start on its directory after a takeover, so a start that fails at NATS must fail before
+        # it (O1086). A cluster node needs NATS for its vote anyway.
+        connects_first = self._reloader.options.cluster is None and _awaits_takeover(self._reloader.options)
+        if connects_first:
+            await self._connect(router.connection)
+
         has_just_taken_over = False
         if _has_original_files(self._reloader.options):
             from server.node.takeover import take_over  # noqa: PLC0415  slow to import, and seldom needed
@@ -189,22 +195,17 @@ class Server:
         if data is None or self.shutdown.is_requested:
             return
 
-        if self._stages.ft_group is not None:
-            self._stages.ft_group.opened(data.incarnation)
-        memory.resume_gc()
-        self._selector.watch()
-        for line in banner.recovered_lines(options, data):
-            logger.info("%s", line)
+        self._finish_recovery(options, data)
 
-        await self._connect(router.connection)
+        if connects_first:
+            await router.connection.barrier()  # the check for a second server needs NATS, which may be down by now
+        else:
+            await self._connect(router.connection)
         exchange = None
         if options.partitioning:
             exchange = await self._start_partitioning(options, nats, router, data)
 
-        has_unsynced_writes = data.directory is not None and not is_synced(options)
-        if has_unsynced_writes and options.file.auto_sync_ns > 0:
-            sync_timer = auto_sync(self._loop, options.file.auto_sync_ns / 1e9, data.log, data.writer)
-            self._stop_at_shutdown(sync_timer).start()
+        self._start_auto_sync(options, data)
 
         cluster = None
         if options.cluster is not None:
@@ -233,6 +234,20 @@ class Server:
             self._stop_at_shutdown(database_watch(self._loop, data.store, role.step_down)).run_now()
             data.store.resume_work()  # an interrupted deletion of rows must not wait for the next entry
         await role.start(self._early.listeners.lobby, self._watch)
+
+    def _finish_recovery(self, options: Options, data: NodeStorage) -> None:
+        if self._stages.ft_group is not None:
+            self._stages.ft_group.opened(data.incarnation)
+        memory.resume_gc()
+        self._selector.watch()
+        for line in banner.recovered_lines(options, data):
+            logger.info("%s", line)
+
+    def _start_auto_sync(self, options: Options, data: NodeStorage) -> None:
+        has_unsynced_writes = data.directory is not None and not is_synced(options)
+        if has_unsynced_writes and options.file.auto_sync_ns > 0:
+            sync_timer = auto_sync(self._loop, options.file.auto_sync_ns / 1e9, data.log, data.writer)
+            self._stop_at_shutdown(sync_timer).start()
 
     async def _open_local_requests(
         self, options: Options, nats: NatsAccess, data: NodeStorage, exchange: "ChannelListExchange | None"
@@ -442,6 +457,10 @@ class Server:
             self._stages.role.raft.fail(error)
         else:
             self.shutdown.fail(error)
+
+
+def _awaits_takeover(options: Options) -> bool:
+    return options.store == "FILE" and awaits_takeover(Path(options.dir))
 
 
 def _has_original_files(options: Options) -> bool:

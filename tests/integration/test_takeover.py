@@ -18,12 +18,13 @@ from server.protocol import stan_pb2 as pb
 from server.protocol.subjects import ORIGINAL_PING
 from store.files.directory import STOP_FILE
 from tests.support.migration_commands import export
+from tests.support.nats_process import NatsProcess
 from tests.support.original_cluster import OriginalLog, publish, snapshot
 from tests.support.original_store import OriginalStore
 from tests.support.pages import fetch
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.server_process import READY_TEXT, ServerProcess
 from tests.support.three_nodes import ThreeNodes
 from tests.support.warm_python import run
 
@@ -89,6 +90,21 @@ async def test_a_standby_waits_for_the_lock_of_the_original(tmp_path):
             server.wait_ready()
             assert await stored_before(server.url, b"x") == [b"data"]
     assert (tmp_path / "stan..data" / STOP_FILE).exists()
+
+
+@pytest.mark.spec("O1086", "O611")
+async def test_directory_is_taken_over_only_once_nats_accepts_the_server(tmp_path):
+    """The check must not need a connection of its own, because NATS may allow only one."""
+    OriginalStore(tmp_path).channel("journal").slice(1, seqs=range(1, 3))
+    before = set(tmp_path.rglob("*"))
+    with NatsProcess(configuration="max_connections: 1, authorization { token: secret }") as nats:
+        failed = run("server", ["-ns", nats.url, "-st", "FILE", "-dir", str(tmp_path)])
+        assert "Failed to start: nats: Authorization Violation" in failed.stderr
+        assert set(tmp_path.rglob("*")) == before
+
+        with ServerProcess(directory=tmp_path, nats_url=nats.url.replace("//", "//secret@")).spawned() as server:
+            server.wait_for_log(READY_TEXT)
+            assert "Imported 2 messages" in server.log
 
 
 @pytest.fixture
