@@ -3,10 +3,19 @@
 Go accepts short keys, a CA without the key usage extension, and an intermediate CA as a trust anchor.
 `ssl.create_default_context` rejects short keys always, the missing extension from Python 3.13 on, and the intermediate
 CA before 3.13. Cipher suites and TLS versions are Python's defaults.
+
+Go also ignores blank lines in a PEM file, and skips a CA certificate that it cannot parse, whereas OpenSSL rejects the
+whole file (O1088). OpenSSL still gets each file first, because it knows more kinds of PEM blocks.
 """
 
+import binascii
+import os
+import re
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import cache
+from pathlib import Path
 from typing import Final
 
 LEVEL_SHORT_KEYS: Final = 1
@@ -17,6 +26,9 @@ LEVEL_ANY: Final = 0
 
 _WEAK: Final = ("TOO_SMALL", "TOO_WEAK")
 """The suffixes of the error reasons with which OpenSSL rejects a weak certificate."""
+
+_CERTIFICATE: Final = re.compile(rb"^(?:\xef\xbb\xbf)?-----BEGIN (\w+ )?CERTIFICATE-----([^-]*)", re.MULTILINE)
+"""Matches a certificate that is not commented out. The groups are its special kind, such as TRUSTED, and its body."""
 
 
 def client_context(*, verifies: bool = True, kind: type[ssl.SSLContext] = ssl.SSLContext) -> ssl.SSLContext:
@@ -33,8 +45,53 @@ def client_context(*, verifies: bool = True, kind: type[ssl.SSLContext] = ssl.SS
 def system_context() -> ssl.SSLContext:
     """Return a verifying client context that trusts the system's CAs, or those in SSL_CERT_FILE and SSL_CERT_DIR."""
     context = client_context()
-    context.load_default_certs()
+    load_system_cas(context)
     return context
+
+
+def load_system_cas(context: ssl.SSLContext) -> None:
+    """Make a new context trust the system's CAs, or those in SSL_CERT_FILE and SSL_CERT_DIR."""
+    context.load_default_certs()  # it silently ignores a file that it cannot parse
+    path = os.environ.get("SSL_CERT_FILE")
+    if path and not context.cert_store_stats()["x509"]:
+        with suppress(OSError):  # SSL_CERT_DIR may still have the CA
+            load_cas(context, path)
+
+
+def load_cas(context: ssl.SSLContext, path: str) -> None:
+    """Trust the readable certificates in a PEM file, and warn of the others.
+
+    Raises SSLError if it has none, or another OSError if the file cannot be read.
+    """
+    try:
+        context.load_verify_locations(cafile=path)
+    except ssl.SSLError:
+        content = Path(path).read_bytes()
+        blocks = list(_CERTIFICATE.finditer(content))
+        skipped = [block for block in blocks if not _load_ca(context, *block.groups())]
+        if len(skipped) == len(blocks):
+            raise
+        for block in skipped:
+            _warn_of_skipped(path, content.count(b"\n", 0, block.start()) + 1)
+
+
+def _load_ca(context: ssl.SSLContext, special_kind: bytes | None, body: bytes) -> bool:
+    """Trust one certificate if possible, and return whether it was."""
+    if special_kind:  # its restrictions would be lost
+        return False
+    try:
+        context.load_verify_locations(cadata=binascii.a2b_base64(b"".join(body.split()), strict_mode=True))
+    except (ssl.SSLError, ValueError):
+        return False
+    return True
+
+
+@cache  # every connection loads the file, but one warning is enough
+def _warn_of_skipped(path: str, line: int) -> None:
+    import logging  # noqa: PLC0415  the image's health check uses this module, and must stay small
+
+    logger = logging.getLogger(__name__)
+    logger.warning('skipping the unreadable certificate at line %d of the CA file "%s"', line, path)
 
 
 def load_certificate(context: ssl.SSLContext, cert: str, key: str, password: Callable[[], str] | str) -> None:
@@ -42,6 +99,33 @@ def load_certificate(context: ssl.SSLContext, cert: str, key: str, password: Cal
 
     Raises SSLError if the certificate cannot be used at any level.
     """
+    try:
+        _load_at_any_level(context, cert, key, password)
+    except ssl.SSLError:
+        # If the copies fail too, the error about the real files is reported.
+        with suppress(OSError), _without_blank_lines(cert) as cert_copy, _without_blank_lines(key) as key_copy:
+            _load_at_any_level(context, cert_copy, key_copy, password)
+            return
+        raise
+
+
+@contextmanager
+def _without_blank_lines(path: str) -> Iterator[str]:
+    """Yield the path of a cleaned copy in memory, or `path` itself if the system has no such files.
+
+    Python loads a key only from a file, and a copy of a key must not reach a disk.
+    """
+    create = getattr(os, "memfd_create", None)
+    if create is None:
+        yield path
+        return
+    with os.fdopen(create("pem"), "wb") as copy:
+        copy.write(re.sub(rb"\n\s*\n", b"\n", Path(path).read_bytes()))
+        copy.flush()
+        yield f"/proc/self/fd/{copy.fileno()}"
+
+
+def _load_at_any_level(context: ssl.SSLContext, cert: str, key: str, password: Callable[[], str] | str) -> None:
     try:
         context.load_cert_chain(cert, key, password)
     except ssl.SSLError as error:

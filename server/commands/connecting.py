@@ -100,6 +100,7 @@ def _security(values: Values) -> "Security":
     from server.nats.address import Login  # noqa: PLC0415  as above
     from server.nats.dial import build_security  # noqa: PLC0415  as above
     from server.nats.tls import TlsFiles  # noqa: PLC0415  as above
+    from stan_common.tls import load_cas  # noqa: PLC0415  as above
 
     if bool(values.text("certificate")) != bool(values.text("key")):
         raise UsageError("Error: -cf and -ck must be used together: a certificate needs its key.")
@@ -127,7 +128,7 @@ def _security(values: Values) -> "Security":
     context = TlsFiles(tls.model_copy(update={"ca": files[0]})).context()
     for file in files[1:]:
         try:
-            context.load_verify_locations(cafile=file)
+            load_cas(context, file)
         except (OSError, ssl.SSLError) as error:
             raise ClientError(f"file {quote(file)} (-cd) contains no readable certificate: {error}") from error
     return dataclasses.replace(built, tls_context=lambda: context)

@@ -160,6 +160,8 @@ async def dial(address: Address, name: str, security: Security, early_subs: byte
     was_loaded = tls.is_loaded(context)
     must_be_secure = address.is_secure or security.tls_required
     detects_tls_first = security.detects_tls_first and must_be_secure
+    # Certificates omit the final dot of an absolute name, and NATS rejects a handshake that includes it (O1087).
+    tls_hostname = (security.server_name or address.tls_name or address.host).removesuffix(".")
     client = _Client(
         login=address.login or security.login,
         key=key,
@@ -177,7 +179,7 @@ async def dial(address: Address, name: str, security: Security, early_subs: byte
             connect_timeout=STEP_TIMEOUT_S,
             no_echo=bool(early_subs),
             tls=context,
-            tls_hostname=security.server_name or address.tls_name or address.host,
+            tls_hostname=tls_hostname,
         )
         return _ready(client, address)
     except asyncio.CancelledError:

@@ -16,7 +16,7 @@ from typing import Final, NoReturn
 from server.config.client_tls import CA_OPTION, CERT_OPTION, KEY_OPTION, ClientTls
 from server.config.nats_checks import lower_keys
 from server.config.units import quote
-from stan_common.tls import client_context, load_certificate
+from stan_common.tls import client_context, load_cas, load_certificate, load_system_cas
 
 from . import files
 
@@ -142,7 +142,7 @@ class _SystemTrust(ssl.SSLContext):
     ) -> ssl.SSLObject:
         """Load the system's CAs if necessary. asyncio calls this method to begin a handshake."""
         if not self.is_loaded:
-            self.load_default_certs()
+            load_system_cas(self)
             self.is_loaded = True
         return super().wrap_bio(incoming, outgoing, server_side, server_hostname, session)
 
@@ -168,7 +168,7 @@ def failure(error: ssl.SSLError) -> str:
 def _trust(context: ssl.SSLContext, path: str) -> None:
     files.read(path, *_CA)
     try:
-        context.load_verify_locations(cafile=path)
+        load_cas(context, path)
     except ssl.SSLError as error:
         raise files.file_error(path, *_CA, "contains no PEM certificate") from error
 

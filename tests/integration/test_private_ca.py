@@ -10,15 +10,21 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+import trustme
 
+from server.config.client_tls import ClientTls
 from server.errors import UnavailableError
+from server.nats.address import parse
+from server.nats.dial import DialError, Security, dial
+from server.nats.tls import TlsFiles
 from server.storage.backup.create import committed_index
 from store.errors import DatabaseUnreachableError
 from store.sql.database import Database
 from store.sql.source import parse_source
 from tests.support.admin_process import stan_admin
-from tests.support.certificates import CertificateFiles, write_openssl_certificate
+from tests.support.certificates import CertificateFiles, write_authority, write_certificate, write_openssl_certificate
 from tests.support.databases import DRIVERS, shared_server
+from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.server_process import ServerProcess
 from tests.support.warm_python import run
@@ -98,3 +104,17 @@ def test_database_connections_accept_the_private_ca(driver: str, tmp_path: Path,
             Database.connect(parse_source(driver, source))
         monkeypatch.setenv("SSL_CERT_FILE", ca)
         Database.connect(parse_source(driver, source)).close()
+
+
+@pytest.mark.spec("O1087")
+@pytest.mark.asyncio
+async def test_absolute_host_name_matches_the_certificate_of_nats(tmp_path: Path) -> None:
+    authority = trustme.CA()
+    trusted = TlsFiles(ClientTls(ca=write_authority(authority, tmp_path / "ca.pem")))
+    cert, key = write_certificate(authority, tmp_path, "nats", "nats.example")
+    with NatsProcess(configuration=f'tls {{ cert_file: "{cert}", key_file: "{key}", timeout: 60 }}') as nats:
+        address = parse(nats.url)
+        dialled = await dial(address, "test", Security(tls_context=trusted.context, server_name="nats.example."))
+        await dialled.close()
+        with pytest.raises(DialError, match="Hostname mismatch"):
+            await dial(address, "test", Security(tls_context=trusted.context, server_name="other.example."))

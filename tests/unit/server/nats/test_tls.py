@@ -315,3 +315,55 @@ def test_expired_certificate_is_reported_as_expired(pki: Pki, tmp_path: Path) ->
     with pytest.raises(ssl.SSLCertVerificationError) as caught:
         shake(TlsFiles(ClientTls(ca=pki.ca)).context(), serving(expired), NAME)
     assert tls.failure(caught.value).endswith("cannot be verified: certificate has expired")
+
+
+CORRUPT = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+
+
+def with_blank_lines(path: str, directory: Path, newline: str = "\n") -> str:
+    copy = directory / Path(path).name
+    copy.write_text(Path(path).read_text().replace("-----END", "\n-----END"), newline=newline)
+    return str(copy)
+
+
+@pytest.mark.spec("O1088")
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+@pytest.mark.parametrize("is_system", [False, True])
+def test_ca_file_may_have_blank_lines(pki: Pki, tmp_path: Path, newline: str, is_system: bool, monkeypatch, caplog):
+    ca = with_blank_lines(pki.ca, tmp_path, newline)
+    if is_system:
+        monkeypatch.setenv("SSL_CERT_FILE", ca)
+    shake(TlsFiles(ClientTls(ca="" if is_system else ca)).context(), serving(pki.server), NAME)
+    assert caplog.messages == []
+
+
+@pytest.mark.linux
+@pytest.mark.spec("O1088")
+def test_certificate_and_key_may_have_blank_lines(pki: Pki, tmp_path: Path) -> None:
+    cert, key = (with_blank_lines(path, tmp_path) for path in pki.client)
+    context = TlsFiles(ClientTls(ca=pki.ca, cert=cert, key=key)).context()
+    assert shake(context, serving(pki.server, client_ca=pki.ca), NAME)
+
+
+@pytest.mark.spec("O1088")
+@pytest.mark.parametrize("damaged", [CORRUPT, CORRUPT.replace("AAAA", "{{ ca }}"), CORRUPT.partition("-----END")[0]])
+def test_unreadable_ca_is_skipped_with_one_warning(pki: Pki, tmp_path: Path, damaged: str, caplog) -> None:
+    ca = tmp_path / "bundle.pem"
+    ca.write_text(f"# bundle\n{damaged}{Path(pki.ca).read_text()}# {Path(pki.other_ca).read_text()}")
+    for _ in range(2):
+        context = TlsFiles(ClientTls(ca=str(ca))).context()
+        shake(context, serving(pki.server), NAME)
+    assert caplog.messages == [f'skipping the unreadable certificate at line 2 of the CA file "{ca}"']
+    with pytest.raises(ssl.SSLCertVerificationError):  # its CA is commented out
+        shake(context, serving(pki.stranger), NAME)
+
+    ca.write_text(damaged)
+    assert "contains no PEM certificate" in str(refusal(TlsFiles(ClientTls(ca=str(ca)))))
+
+
+@pytest.mark.spec("O1088")
+@pytest.mark.parametrize("label", ["TRUSTED CERTIFICATE", "X509 CERTIFICATE"])
+def test_ca_file_may_have_blocks_that_only_openssl_knows(pki: Pki, tmp_path: Path, label: str) -> None:
+    ca = tmp_path / "bundle.pem"
+    ca.write_text(Path(pki.ca).read_text().replace("CERTIFICATE", label))
+    shake(TlsFiles(ClientTls(ca=str(ca))).context(), serving(pki.server), NAME)
