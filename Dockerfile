@@ -89,7 +89,7 @@ WORKDIR /data
 VOLUME /data
 EXPOSE 4222 6222 8222
 HEALTHCHECK --interval=30s --timeout=10s --start-period=60s --retries=3 \
-    CMD ["/opt/nats-streaming-server/bin/python", "-P", "-m", "server.cli.alive_command"]
+    CMD ["/opt/nats-streaming-server/bin/python", "-E", "-P", "-m", "server.cli.alive_command"]
 ENTRYPOINT ["/nats-streaming-server"]
 CMD ["-m", "8222"]
 
@@ -103,6 +103,6 @@ WORKDIR /data
 VOLUME /data
 EXPOSE 4222 6222 8222
 HEALTHCHECK --interval=30s --timeout=10s --start-period=60s --retries=3 \
-    CMD ["/opt/nats-streaming-server/bin/python", "-P", "-m", "server.cli.alive_command"]
+    CMD ["/opt/nats-streaming-server/bin/python", "-E", "-P", "-m", "server.cli.alive_command"]
 ENTRYPOINT ["/nats-streaming-server"]
 CMD ["-m", "8222"]

@@ -13,13 +13,35 @@ import sysconfig
 import tomllib
 from pathlib import Path
 
-COMMAND = """#!{python}
+# Platforms inject tracing agents as a `sitecustomize` module on PYTHONPATH, which loads its own versions of the
+# server's libraries (O1089). -S postpones the search for that module. -E would prevent it too, but would also disable
+# the user's other variables, such as PYTHONUNBUFFERED. With -P, the search path begins with PYTHONPATH's entries.
+COMMAND = """#!{python} -SP
+import os
+import site
 import sys
+
+if sys.flags.no_site:
+    python_path = os.environ.get("PYTHONPATH")
+    count = len(python_path.split(os.pathsep)) if python_path else 0
+    inherited = sys.path[:count]
+    del sys.path[:count]
+    site.main()
+    sys.path += inherited
 
 from {module} import {function}
 
 sys.exit({function}())
 """
+
+
+def command_text(python: str, name: str, entry: str) -> str:
+    """Return the script of the command `name`, whose entry point has the form `module:function`."""
+    module, _, function = entry.partition(":")
+    shebang, _, body = COMMAND.format(python=python, module=module, function=function).partition("\n")
+    # BusyBox's pidof and killall recognise a script with a long name by the last path component of the interpreter's
+    # first argument. That argument holds the options, so it ends with an -X option, which Python ignores.
+    return f"{shebang}Xcommand=/{name}\n{body}"
 
 
 def make_readable(tree: Path) -> None:
@@ -51,9 +73,8 @@ def main() -> int:
     names = runpy.run_path(str(library / "server" / "version.py"))
     (library / "server" / names["COMMIT_FILE"]).write_text(names["checked_out"](Path()), encoding="utf-8")
     for name, entry in project["project"]["scripts"].items():
-        module, _, function = entry.partition(":")
         command = commands / name
-        command.write_text(COMMAND.format(python=sys.executable, module=module, function=function), encoding="utf-8")
+        command.write_text(command_text(sys.executable, name, entry), encoding="utf-8")
         command.chmod(0o755)
     return 0
 

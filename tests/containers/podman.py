@@ -103,7 +103,7 @@ class Container:
 
     def health(self) -> tuple[int, str]:
         """Return the exit status and output of the image's health check."""
-        check = ("python", "-P", "-m", "server.cli.alive_command")
+        check = ("python", "-E", "-P", "-m", "server.cli.alive_command")
         text = run("podman", "exec", self.name, *check, check=False).stdout.strip()
         return run("podman", "healthcheck", "run", self.name, check=False).returncode, text
 

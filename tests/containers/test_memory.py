@@ -37,7 +37,7 @@ def health_checks(server: Container, image: str = IMAGE) -> Iterator[None]:
 
     def check() -> None:
         if image == DROP_IN:
-            podman("exec", server.name, "python", "-P", "-m", "server.cli.alive_command")
+            podman("exec", server.name, "python", "-E", "-P", "-m", "server.cli.alive_command")
         else:
             podman("healthcheck", "run", server.name)
 
