@@ -36,6 +36,10 @@ from store.sql.source import Driver
 
 STANDARD_STREAM: Final = Path("-")
 
+OwnLogPath = Annotated[
+    Path | None, typer.Option(help="A cluster node's -cluster_log_path, if its directories were moved or copied.")
+]
+
 SIGTERM_STATUS: Final = 128 + signal.SIGTERM
 
 UNCERTAIN_TEXT: Final = (
@@ -229,6 +233,7 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
     store_dir: Annotated[
         Path | None, typer.Option(help="Directory of the embedded JetStream, if it is not `jetstream` in --dir.")
     ] = None,
+    log_path: OwnLogPath = None,
     off: Annotated[bool, typer.Option("--off", help="Decrypt all data instead of encrypting it.")] = False,
     yes: IgnoredYes = False,  # noqa: ARG001
     dry_run: DryRun = False,
@@ -239,6 +244,8 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
 
     if (directory is None) != bool(sql_driver or sql_source):
         fail("pass either --dir, or --sql_driver and --sql_source")
+    if directory is None and log_path is not None:
+        fail("--log-path requires --dir")
     with exit_on_error():
         given = operator_key(key, encrypt=not off, cipher=cipher)
         if given is None:
@@ -248,7 +255,7 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
             if store_dir is None and elsewhere != own_directory(directory) / SUBDIRECTORY and streams(elsewhere):
                 text = f'warning: the JetStream streams in "{elsewhere}" are left unchanged: pass --store-dir for them'
                 typer.echo(clean(text), err=True)
-            run = partial(reencrypt, directory, given, store_dir=store_dir)
+            run = partial(reencrypt, directory, given, log_path=log_path, store_dir=store_dir)
         else:
             source = SecretStr(sql_source or os.environ.get(SOURCE_VARIABLE, ""))
             sql = SqlOptions(driver=sql_driver or "", source=source)
@@ -263,12 +270,13 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
     _show(done, as_json=as_json)
 
 
-def compact(
+def compact(  # noqa: PLR0913, PLR0917  options of a command
     directory: Annotated[Path, typer.Option("--dir", help="Data directory of a stopped server.")],
     compress: Annotated[bool, typer.Option("--compress", help="Compress the stored messages.")] = False,
     decompress: Annotated[
         bool, typer.Option("--decompress", help="Decompress them, so that earlier releases can open the store.")
     ] = False,
+    log_path: OwnLogPath = None,
     key: KeyOption = "",
     cipher: CipherOption = "",
     yes: IgnoredYes = False,  # noqa: ARG001
@@ -286,7 +294,9 @@ def compact(
         fail("pass either --compress or --decompress, not both")
     with exit_on_error():
         wanted = compress if compress or decompress else None
-        run = partial(compact_directory, directory, operator_key(key, cipher=cipher), compress=wanted)
+        run = partial(
+            compact_directory, directory, operator_key(key, cipher=cipher), compress=wanted, log_path=log_path
+        )
         if dry_run:
             planned = run(dry_run=True)
             effect = f"The store in {planned.path} is rewritten, and then takes about {planned.store_bytes:,} bytes"

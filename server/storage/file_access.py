@@ -7,6 +7,7 @@ a different user.
 import errno
 import logging
 import os
+import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -17,6 +18,7 @@ from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
 from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY, own_directory
+from store.files.system import is_owned_by_user
 from store.files.volume import fencing_obstacle, mount_of
 
 logger = logging.getLogger(__name__)
@@ -52,7 +54,21 @@ def explain_os_error(error: OSError, file: Path) -> str:
     return (
         f"{text}: {quote(str(blocker))} belongs to user {status.st_uid} (mode {status.st_mode & 0o777:03o}),"
         f" this server runs as user {os.getuid()}: change the owner or run the server as that user"
+        f"{_chown_advice(blocker)}"
     )
+
+
+def _chown_advice(blocker: Path) -> str:
+    """Return the command that repairs a foreign file in a directory of this user, or "" for any other path.
+
+    It names no user ID, because on an ID-mapped mount, root sees other IDs than the server does.
+    """
+    blocker = blocker.resolve()  # systemd's state directory is a symbolic link, which chown -R would not follow
+    if is_owned_by_user(blocker) or not is_owned_by_user(blocker.parent):
+        return ""
+    target = blocker if blocker.is_dir() else blocker.parent  # a file is rarely the only one
+    command = ["chown", "-R", f"--reference={blocker.parent}", str(target)]
+    return f"; as root, run {shlex.join(command)}"
 
 
 def check_files(directory: Path) -> None:

@@ -5,7 +5,7 @@ A standalone node's journal is inside its data directory. A clustered node's jou
 
 The *cluster record* is a file with one line of JSON in the data directory of a clustered node. It shows that the store
 was clustered, and names the log path, because a standalone start has no such option but must still find the journal of
-a former one-node cluster (O257). Nothing but `write_record` modifies any file.
+a former one-node cluster (O257). Nothing but `write_record` modifies any data.
 """
 
 import json
@@ -24,7 +24,8 @@ from server.config.units import quote
 from server.errors import DataError
 from server.storage.release import newer_release_text, read_newer_release
 from store.errors import ForeignDirectoryError, IdentityError
-from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY, DataDirectory, own_directory
+from store.files.directory import FOREIGN_FILE, LOCK_FILE, OWN_DIRECTORY, STORE_DIRECTORY, DataDirectory, own_directory
+from store.files.ownership import Owner, keep_owner, owner_of
 from store.files.system import sync_directory, sync_file
 from store.lmdb.environment import DATA_FILE, StoreIdentity
 
@@ -335,6 +336,15 @@ class DataPaths:
     @property
     def is_diverged(self) -> bool:
         return self.is_clustered and (self.journal / DIVERGED_FILE).exists()
+
+    @property
+    def owner(self) -> Owner:
+        return owner_of(self.store / DATA_FILE)
+
+    def lock(self) -> DataDirectory:
+        """Lock the data directory, which may create the lock file. Raises DirectoryInUseError."""
+        with keep_owner(self.owner, [self.path / LOCK_FILE]):
+            return DataDirectory(self.path)
 
     def warnings(self) -> list[str]:
         """Return the reasons why a tool may miss acknowledged messages here, even if all files are intact."""

@@ -26,6 +26,7 @@ from server.errors import DataError
 from server.storage.location import JOURNAL_DIRECTORY, ClusterRecord, random_node_id, write_record
 from server.storage.release import record_release
 from store.files.directory import LOCK_FILE, STORE_DIRECTORY, DataDirectory, stop_original
+from store.files.ownership import Owner, create_owned, hand_over, keep_owner, owner_of
 from store.files.system import sync_directory
 
 LOST_AND_FOUND: Final = "lost+found"
@@ -83,6 +84,8 @@ class NewDirectory:
     staging: Path
     suffix: str
     is_volume: bool
+    owner: Owner
+    """The owner of the empty directory or of its nearest parent, who gets what root creates."""
 
     @classmethod
     def at(cls, directory: Path, suffix: str) -> "NewDirectory":
@@ -91,13 +94,14 @@ class NewDirectory:
         is_volume = os.path.ismount(directory) or (directory.is_dir() and not os.access(directory.parent, os.W_OK))
         staging = directory / suffix if is_volume else directory.with_name(f".{directory.name}{suffix}")
         _check_empty(directory, "data directory", ignore=(staging.name, LOST_AND_FOUND) if is_volume else ())
-        return cls(directory, staging, suffix, is_volume)
+        return cls(directory, staging, suffix, is_volume, owner_of(directory))
 
     def lock(self) -> DataDirectory:
         """Create the staging directory if necessary, and lock it. Raises StoreError."""
-        if not self.is_volume:
-            self.staging.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        return DataDirectory(self.staging)
+        create_owned(self.staging.parent, self.owner)
+        create_owned(self.staging, self.owner)
+        with keep_owner(self.owner, [self.staging]):
+            return DataDirectory(self.staging)
 
     def clear(self) -> None:
         """Remove what an interrupted attempt left in the staging directory. The caller must hold its lock."""
@@ -113,6 +117,13 @@ class NewDirectory:
             return self.staging / node.journal.relative_to(self.directory)
         return node.journal.with_name(f".{node.journal.name}{self.suffix}")
 
+    def stage_journal(self, node: NewNode, index: int, term: int) -> None:
+        """Create the node's journal, which continues after entry `index` of `term`, for `finish` to move into place."""
+        journal = self.staged_journal(node)
+        create_owned(journal.parent, self.owner)
+        create_journal(journal, node, index, term)
+        hand_over(journal, self.owner)
+
     def finish(self, node: NewNode, remove_on_failure: Callable[[Path], None]) -> None:
         """Move the store and journal into place. An external journal's new path is passed to `remove_on_failure`."""
         journal = self.staged_journal(node)
@@ -120,6 +131,7 @@ class NewDirectory:
             record = ClusterRecord(cluster_id=node.cluster_id, node_id=node.member.node_id, log_path=node.log_path)
             write_record(self.staging, record)
         stop_original(self.staging)
+        hand_over(self.staging, self.owner)
         sync_directory(self.staging)
         if not journal.is_relative_to(self.staging):
             journal.rename(node.journal)

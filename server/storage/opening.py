@@ -44,6 +44,7 @@ from server.storage.location import (
     write_record,
 )
 from server.storage.lock import FileLock, StoreLock
+from server.storage.pairing import record_pairing
 from server.storage.release import record_release
 from server.storage.repair_option import Repair
 from stan_common.memory_budget import MIB
@@ -292,6 +293,8 @@ def _open_files(
         )
         undo.callback(writer.close)
         record_release(location.journal_directory, fence)
+        if tables is None and not location.was_clustered:  # otherwise no option has named this pair
+            record_pairing(directory.path, location.journal_directory)
         if location.record is not None:
             write_record(directory.path, location.record)
         archiving = _open_archiving(options, directory, keyring)

@@ -1,66 +1,163 @@
-"""Keeps the files that root rewrites usable by the server's user."""
+"""Gives what root writes to the owner of the data, so that the server's user can open it (O1077).
+
+Data that is changed in place is written inside `keep_owner`. A directory that is built elsewhere is passed to
+`hand_over` before it is renamed into place. These functions change no owner unless root calls them for another user.
+"""
 
 import logging
 import os
 import shutil
+import stat
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import Final, NamedTuple
 
 logger = logging.getLogger(__name__)
+
+_CAPABILITY_VERSION_3: Final = 0x20080522
+_CAP_DAC_OVERRIDE: Final = 1 << 1
+_CAP_DAC_READ_SEARCH: Final = 1 << 2
+
+
+class Owner(NamedTuple):
+    """The user and group of a file."""
+
+    uid: int
+    gid: int
+
+
+def owner_of(path: Path) -> Owner:
+    """Return the owner of `path`, or of its nearest existing parent."""
+    path = path.absolute()
+    status = next(filter(Path.exists, (path, *path.parents))).stat()
+    return Owner(status.st_uid, status.st_gid)
 
 
 def copy_owner_and_mode(source: Path, target: Path) -> None:
     """Prepare `target` to replace `source`. Only root can change the owner."""
     with _warn_on_failure(target):
-        old = source.stat()
-        new = target.stat()
-        if new.st_mode != old.st_mode:
+        if target.stat().st_mode != source.stat().st_mode:
             shutil.copymode(source, target)
-        is_same_owner = (new.st_uid, new.st_gid) == (old.st_uid, old.st_gid)
-        if sys.platform != "win32" and os.geteuid() == 0 and not is_same_owner:
-            os.chown(target, old.st_uid, old.st_gid, follow_symlinks=False)
+        owner = owner_of(source)
+        if sys.platform != "win32" and os.geteuid() == 0 and owner_of(target) != owner:
+            os.chown(target, *owner, follow_symlinks=False)
 
 
 @contextmanager
-def keep_owner(model: Path, paths: Sequence[Path]) -> Iterator[None]:
-    """When the `with` block ends or fails, give root's files at and below `paths` to the owner of `model`.
+def keep_owner(owner: Owner, paths: Sequence[Path]) -> Iterator[None]:
+    """Make what the `with` block creates at and below `paths` belong to `owner`. It must write nowhere else.
 
-    That includes the files of an earlier command that was killed. Only the entries of the owner's own directories
-    change, because that user may control where `paths` lead.
+    On Linux, the files are created as that user, so that even a kill leaves none of root's. Where that is not possible,
+    they change their owner when the block ends. So do the files that an earlier command has left, before it begins.
     """
-    owner = model.stat()
-    try:
+    if not _is_root_for(owner):
         yield
+        return
+
+    _give_trees(paths, owner)
+    try:
+        with ExitStack() as identity:
+            identity.enter_context(_file_system_user(owner))
+            if not all(_is_writable(path, owner) for path in paths):
+                identity.close()  # the server may have its access through a supplementary group or an ACL
+            yield
     finally:
-        for path in filter(Path.exists, paths):
-            with _warn_on_failure(path):
-                _give_tree(path, owner)
+        _give_trees(paths, owner)
 
 
-def _give_tree(path: Path, owner: os.stat_result) -> None:
-    if sys.platform != "win32" and os.geteuid() == 0 and owner.st_uid != 0:
-        path = path.resolve()
-        parent = os.open(path.parent, os.O_RDONLY)
-        try:
-            _give_entries(parent, [path.name], owner)
-        finally:
-            os.close(parent)
+def hand_over(directory: Path, owner: Owner) -> None:
+    """Give a directory that this command has created, and its contents, to `owner`."""
+    if sys.platform != "win32" and _is_root_for(owner):
+        with _warn_on_failure(directory):
+            os.chown(directory, *owner, follow_symlinks=False)
+            _give_contents(directory, owner)
+
+
+def create_owned(directory: Path, owner: Owner) -> None:
+    """Create `directory` and its missing parents for `owner`. Existing directories keep their owners."""
+    for path in reversed((directory, *directory.parents)):
+        if not path.exists():
+            with keep_owner(owner, [path]):
+                path.mkdir(mode=0o700 if path == directory else 0o777, exist_ok=True)
+            hand_over(path, owner)  # its parent may be root's
+
+
+def _is_root_for(owner: Owner) -> bool:
+    return sys.platform != "win32" and os.geteuid() == 0 and owner.uid != 0
+
+
+@contextmanager
+def _file_system_user(owner: Owner) -> Iterator[None]:
+    """Let this thread write files as `owner`, and still read as root. Does nothing without Linux's CAP_SETUID.
+
+    seteuid(2) would not do, because systemd keeps a dynamic user's state below a directory that only root can enter.
+    """
+    with ExitStack() as undo:
+        if sys.platform == "linux":
+            import ctypes  # noqa: PLC0415  rarely needed, and slow to import
+
+            libc = ctypes.CDLL(None)
+            undo.callback(libc.setfsgid, libc.setfsgid(owner.gid))
+            undo.callback(libc.setfsuid, libc.setfsuid(owner.uid))
+
+            # The kernel has now turned root's file capabilities off, and turns them on when the user changes back.
+            header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
+            sets = (ctypes.c_uint32 * 6)()
+            effective, permitted = range(2)
+            is_known = libc.capget(header, sets) == 0
+            # A container's root usually has only the broader capability.
+            sets[effective] |= sets[permitted] & _CAP_DAC_READ_SEARCH or sets[permitted] & _CAP_DAC_OVERRIDE
+            if not is_known or libc.capset(header, sets) != 0:
+                undo.close()
+        yield
+
+
+def _is_writable(path: Path, owner: Owner) -> bool:
+    """Return whether `owner` may change `path` and its entries, or else create it."""
+    try:
+        needed = [path, *filter(Path.exists, path.glob("*"))] if path.exists() else [path.parent]
+        return all(_allows_writing(one.stat(), owner) for one in needed)
+    except PermissionError:  # a network file system ignores capabilities
+        return False
+
+
+def _allows_writing(status: os.stat_result, owner: Owner) -> bool:
+    # Before Linux 5.8, `os.access` would answer for root.
+    if status.st_uid == owner.uid:
+        return bool(status.st_mode & stat.S_IWUSR)
+    return bool(status.st_mode & (stat.S_IWGRP if status.st_gid == owner.gid else stat.S_IWOTH))
+
+
+def _give_trees(paths: Sequence[Path], owner: Owner) -> None:
+    for path in map(Path.resolve, filter(Path.exists, paths)):
+        with _warn_on_failure(path):
+            parent = os.open(path.parent, os.O_RDONLY)
+            try:
+                _give_entries(parent, [path.name], owner)
+            finally:
+                os.close(parent)
+            _give_contents(path, owner)
+
+
+def _give_contents(path: Path, owner: Owner) -> None:
+    if sys.platform != "win32" and path.is_dir():
         for _, directories, files, directory in os.fwalk(path):
             _give_entries(directory, [*directories, *files], owner)
 
 
-def _give_entries(directory: int, names: Sequence[str], owner: os.stat_result) -> None:
-    if sys.platform != "win32" and os.fstat(directory).st_uid == owner.st_uid:
+def _give_entries(directory: int, names: Sequence[str], owner: Owner) -> None:
+    # Only the entries of the owner's own directories change, because that user may control where a path leads.
+    if sys.platform != "win32" and os.fstat(directory).st_uid == owner.uid:
         for name in names:
             if os.lstat(name, dir_fd=directory).st_uid == 0:
-                os.chown(name, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)
+                os.chown(name, *owner, dir_fd=directory, follow_symlinks=False)
 
 
 @contextmanager
 def _warn_on_failure(path: Path) -> Iterator[None]:
-    """Let the rewrite succeed on a file system or in a container that does not allow these changes."""
+    """Let the command succeed on a file system or in a container that does not allow these changes."""
     try:
         yield
     except OSError as error:

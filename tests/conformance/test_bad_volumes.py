@@ -30,7 +30,7 @@ AS_A_USER = ("setpriv", f"--bounding-set={OVERRIDES}", f"--inh-caps={OVERRIDES}"
 """The command as a root to whom permissions apply, as to everybody else: other users may not read this checkout."""
 
 
-@pytest.mark.spec("O22", "O194", "O255")
+@pytest.mark.spec("O22", "O194", "O255", "O1078")
 def test_permission_error_names_the_owner_and_the_current_user(tmp_path: Path) -> None:
     if os.geteuid() != 0 or subprocess.run([*AS_A_USER[:3], "true"], capture_output=True, check=False).returncode:
         pytest.skip("giving a folder to another user needs root, and setpriv")
@@ -41,6 +41,7 @@ def test_permission_error_names_the_owner_and_the_current_user(tmp_path: Path) -
     assert reason == (
         f'"{volume}/store.lock" cannot be written: Permission denied: "{volume}" belongs to user 4711 (mode 755),'
         " this server runs as user 0: change the owner or run the server as that user"
+        f"; as root, run chown -R --reference={tmp_path} {volume}"
     )
     done = subprocess.run(
         [*AS_A_USER, "-l", f"{volume}/log"], cwd=REPOSITORY, capture_output=True, text=True, timeout=60, check=False

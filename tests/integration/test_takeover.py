@@ -259,7 +259,7 @@ async def test_nodes_with_old_files_join_the_cluster_that_has_their_data(cluster
     assert not any("Imported" in node.log for node in (ahead, covered))
 
 
-@pytest.mark.spec("O808")
+@pytest.mark.spec("O808", "O1075")
 async def test_finish_and_undo_in_a_cluster(cluster, tmp_path):
     first, second = original_node(cluster, "a", 3), original_node(cluster, "b", 3)
     first.spawn()
@@ -269,7 +269,9 @@ async def test_finish_and_undo_in_a_cluster(cluster, tmp_path):
     assert "is in use" in migrate("undo", first, "--to", tmp_path / "ours", "--yes").stderr
     copy = cluster.make("a", name="copy")
     shutil.copytree(first.directory, copy.directory)
-    assert "in use" in migrate("undo", copy, "--to", tmp_path / "ours", "--yes").stderr
+    for verb in ("undo", "finish"):
+        assert "may be a copy" in migrate(verb, copy, "--to", tmp_path / "ours", "--yes").stderr
+    assert "in use" in migrate("undo", copy, "--to", tmp_path / "ours", "--log-path", first.log_path, "--yes").stderr
     other_log = "--log-path", second.log_path
     assert "does not have the Raft log" in migrate("undo", copy, "--to", tmp_path / "ours", *other_log, "--yes").stderr
     assert "pass --yes" in migrate("finish", second).stderr

@@ -29,7 +29,7 @@ from server.extensions.jetstream import consumer_plans, frames, position
 from server.extensions.jetstream.status import Losses
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
-from server.storage import location, scrubbing
+from server.storage import location, pairing, scrubbing
 from server.storage.backup import file as backup
 from server.storage.backup import records as backup_records
 from server.storage.migrate import ahead, importing
@@ -415,6 +415,7 @@ SAMPLES = {
         location.write_record,
         location.read_record,
     ),
+    "data.path": files(Path("/data/store"), pairing.write_data_path, pairing.read_data_path),
     "scrub.state": single(
         (scrubbing.ScrubHistory(1, 2, 3, 4, 5, "repaired"), PLACE, {PLACE: Damage(PLACE, "bad block")}),
         lambda it: scrubbing.encode_state(*it),

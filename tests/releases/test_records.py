@@ -27,6 +27,7 @@ RECORDED = {
 }
 
 UNRELEASED: dict[str, Parts] = {
+    "data.path": {"data.path": b"/data/store"},
     "compressed formats": {"": bytes.fromhex("02000000 d1070000 d2070000")},
     "compressed block": {
         "": bytes.fromhex("5a5354ff 01000000 43740991 43230000 01000000 0a9de7fd 37230000")

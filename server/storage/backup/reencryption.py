@@ -4,7 +4,8 @@ The rules for databases are in `store/sql/conversion.py`. For data directories:
 - Encrypted data gets a new data key. When the command finishes, no older key is needed, and the directory's files
   contain no byte of the previous data.
 - If the command is interrupted at any point, a server can still start on the directory, and running the command again
-  resumes the work. Only a kill of a command that root runs can leave files that the server's user cannot open.
+  resumes the work.
+- Nothing is rewritten unless the journal is unused, and belongs to the given directory.
 - The journal keeps only the entries that the store lacks. Other nodes that need older entries receive a snapshot.
 """
 
@@ -13,22 +14,26 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from raft.errors import JournalInUseError
 from raft.journal.alignment import align_journal
 from raft.journal.files import open_journal
+from raft.journal.identity import LOCK_FILE as JOURNAL_LOCK_FILE
 from raft.journal.identity import SPARE_SUFFIX, read_identity
-from raft.journal.reader import UNSYNCED_FILE, read_journal
+from raft.journal.reader import UNSYNCED_FILE
 from raft.snapshot.files import SnapshotFiles
 from server.config.sql import SqlOptions
 from server.errors import DataError
+from server.storage.backup.verify import verify_journal
 from server.storage.database import open_locked
 from server.storage.location import DataPaths, find_data_paths
+from server.storage.pairing import check_pairing
 from server.storage.release import newer_release_text, read_newer_release, record_release
 from server.storage.streams.encryption import check_streams, reencrypt_streams
 from server.storage.streams.layout import SUBDIRECTORY
 from store.encryption.key_file import read_key_file, write_key_file
 from store.encryption.keyring import Keyring, open_keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
-from store.files.directory import LOCK_FILE, SNAPSHOT_DIRECTORY, DataDirectory
+from store.files.directory import SNAPSHOT_DIRECTORY, hold_shared_lock
 from store.files.ownership import keep_owner
 from store.files.room import device_of, is_served, require_room
 from store.files.system import allocated_bytes
@@ -79,17 +84,19 @@ def reencrypt(
     operator_key: OperatorKey,
     on_progress: Callable[[int, int], None] = lambda _done, _total: None,
     *,
+    log_path: Path | None = None,
     store_dir: Path | None = None,
     dry_run: bool = False,
 ) -> Reencrypted:
     """Encrypt all data in `directory` with a new data key, or decrypt it if `operator_key.must_encrypt` is false.
 
     `on_progress` is called with the bytes processed and the total. `store_dir` is the directory of the embedded
-    JetStream, if it is not in `directory`. A dry run only checks the data, the key and the disk space. Blocks.
+    JetStream, if it is not in `directory`. `log_path` replaces the recorded path of a cluster node's Raft log.
+    A dry run only checks the data, the key and the disk space. Blocks.
 
     Raises EncryptionKeyError before anything is modified. Also raises DataError, StoreError, RaftError, OSError.
     """
-    with _locked(directory) as paths:
+    with _locked(directory, log_path) as paths:
         rewrite = _Rewrite(paths, operator_key, compress=None)
         if store_dir is None and (paths.path / SUBDIRECTORY).is_dir():
             store_dir = paths.path / SUBDIRECTORY
@@ -110,6 +117,7 @@ def compact_directory(
     on_progress: Callable[[int, int], None] = lambda _done, _total: None,
     *,
     compress: bool | None,
+    log_path: Path | None = None,
     dry_run: bool = False,
 ) -> Compacted:
     """Rewrite the journal and the store in `directory`. If `compress` is None, each block keeps its form (O1010).
@@ -119,7 +127,7 @@ def compact_directory(
     if operator_key is not None:
         operator_key.must_encrypt = None  # a key must not encrypt data that was not encrypted
 
-    with _locked(directory) as paths:
+    with _locked(directory, log_path) as paths:
         rewrite = _Rewrite(paths, operator_key, compress=compress)
         data_file = paths.store / DATA_FILE
         result = Compacted(
@@ -176,11 +184,16 @@ def _plan(path: str, operator_key: OperatorKey, store_dir: Path | None, freed_by
 
 
 @contextmanager
-def _locked(directory: Path) -> Iterator[DataPaths]:
-    paths = find_data_paths(directory)
+def _locked(directory: Path, log_path: Path | None) -> Iterator[DataPaths]:
+    paths = find_data_paths(directory, log_path)
+    if log_path is not None and not paths.is_clustered:
+        raise DataError(f'--log-path is only for a cluster node, and "{paths.path}" has the data of a single server')
+    if log_path is None:
+        check_pairing(paths.path, paths.journal)
     if release := read_newer_release(paths.journal):
         raise DataError(newer_release_text(f'"{paths.path}"', release))
-    lock = DataDirectory(paths.path)
+
+    lock = paths.lock()
     try:
         yield paths
     finally:
@@ -210,7 +223,11 @@ class _Rewrite:
         self._identity = identity
 
         keyring = stored_keyring(read_meta(paths.store, layout.KEYS_KEY), operator_key)
-        read_journal(paths.journal, stored_keyring(read_key_file(paths.journal), operator_key))
+        with hold_shared_lock(paths.journal / JOURNAL_LOCK_FILE) as is_free:
+            if not is_free:
+                raise JournalInUseError(paths.journal)
+            journal_keyring = stored_keyring(read_key_file(paths.journal), operator_key)
+            verify_journal(paths.journal, identity.incarnation, self._index, journal_keyring)
         self._changes_key = keyring is not None or bool(operator_key and operator_key.must_encrypt)
 
         self.copy_bytes = copy_bytes(paths.store, self._recompression(keyring))
@@ -221,14 +238,14 @@ class _Rewrite:
     def run(self, on_progress: Callable[[int, int], None]) -> None:
         paths = self._paths
         snapshots = paths.path / SNAPSHOT_DIRECTORY
-        with keep_owner(self._data_file, [paths.path / LOCK_FILE, paths.journal]):
+        with keep_owner(paths.owner, [paths.journal]):
             record_release(paths.journal)
             for file in digest_files(paths.store):  # they reveal something about short messages
                 file.unlink()
             _reencrypt_journal(paths.journal, self._operator_key, self._index, self._term)
 
-        # The journal has its owner again before the long part, during which a kill is most likely.
-        with keep_owner(self._data_file, [paths.store, snapshots]):
+        # Where owners change only afterwards, the journal has its own before the long part, in which a kill is likely.
+        with keep_owner(paths.owner, [paths.store, snapshots]):
             self._rewrite_store(on_progress)
             if snapshots.exists():
                 SnapshotFiles(snapshots)  # deletes snapshots left by a killed server

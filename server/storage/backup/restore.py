@@ -17,11 +17,12 @@ from server.storage.backup.source import (
     extract_records,
     open_backup,
 )
-from server.storage.new_directory import Clustered, NewDirectory, NewNode, create_journal
+from server.storage.new_directory import Clustered, NewDirectory, NewNode
 from server.storage.phases import BeginPhase, no_phases
 from store.encryption.keyring import open_keyring
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import STORE_DIRECTORY
+from store.files.ownership import keep_owner
 from store.files.room import is_served, require_room
 from store.lmdb.environment import DATA_FILE, StoreIdentity
 from store.lmdb.reading.check import without_keys
@@ -92,31 +93,34 @@ def restore(
         lock = target.lock()
         undo.callback(lock.unlock)
         remove(target.staging)
-        target.clear()
-        copy = target.staging / "copy"
-        copy.mkdir(mode=0o700)
+        with keep_owner(target.owner, [target.staging]):
+            target.clear()
+            copy = target.staging / "copy"
+            copy.mkdir(mode=0o700)
 
-        keyring_of = cache(partial(open_keyring, given=operator_key))  # deriving a key is slow
-        if reader.has_records:
-            verified_key_ids = extract_records(reader, copy, keyring_of, require, begin)
-            advance = begin("Preparing the store", None)
-        else:
-            extract_data_file(reader, copy / DATA_FILE, require, begin)
-            verified_key_ids = None
-            advance = begin(VERIFYING, reader.manifest.data_bytes)
+            keyring_of = cache(partial(open_keyring, given=operator_key))  # deriving a key is slow
+            if reader.has_records:
+                verified_key_ids = extract_records(reader, copy, keyring_of, require, begin)
+                advance = begin("Preparing the store", None)
+            else:
+                extract_data_file(reader, copy / DATA_FILE, require, begin)
+                verified_key_ids = None
+                advance = begin(VERIFYING, reader.manifest.data_bytes)
 
         manifest = reader.manifest
         node = NewNode.of(manifest.cluster_id, manifest.node_id, target.directory, clustered)
         remove(target.staged_journal(node))
-        prepared = prepare_copy(
-            copy,
-            StoreIdentity(node.cluster_id, node.member.node_id, node.member.incarnation),
-            is_synced=True,
-            keyring_of=keyring_of,
-            advance=advance,
-            verified_key_ids=verified_key_ids,
-        )
-        _populate(prepared, target, node)
+        with keep_owner(target.owner, [target.staging]):
+            prepared = prepare_copy(
+                copy,
+                StoreIdentity(node.cluster_id, node.member.node_id, node.member.incarnation),
+                is_synced=True,
+                keyring_of=keyring_of,
+                advance=advance,
+                verified_key_ids=verified_key_ids,
+            )
+            _populate(prepared, target, node)
+        target.stage_journal(node, prepared.index, prepared.term)
         target.finish(node, remove)
         undo.pop_all()
         lock.unlock()
@@ -145,11 +149,10 @@ def _result(target: NewDirectory, node: NewNode, manifest: Manifest, state: Stat
 
 
 def _populate(prepared: PreparedCopy, target: NewDirectory, node: NewNode) -> None:
-    """Durably create the store and the journal in their staging directories."""
+    """Durably create the store in the staging directory."""
     try:
         mark_restored(prepared.state)
         prepared.begin_cluster(node.configuration())
-        create_journal(target.staged_journal(node), node, prepared.index, prepared.term)
         prepared.install(target.staging / STORE_DIRECTORY).close()
     except BaseException:
         prepared.discard()

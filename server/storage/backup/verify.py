@@ -18,7 +18,6 @@ from store.encryption.key_file import read_key_file
 from store.encryption.keyring import Keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError
-from store.files.directory import DataDirectory
 from store.lmdb.environment import DATA_FILE
 from store.lmdb.reading.check import CheckedFile, check_file
 
@@ -100,36 +99,36 @@ def _verify_backup(source: Source, operator_key: OperatorKey | None, begin: Begi
 def _verify_directory(path: Path, operator_key: OperatorKey | None, begin: BeginPhase) -> VerifiedContents:
     paths = find_data_paths(path)
     try:
-        lock = DataDirectory(paths.path)
+        lock = paths.lock()
     except DirectoryInUseError as error:
         raise DataError(f"{error}: stop the server, or make a backup and verify that") from error
     try:
         keyring_of = partial(stored_keyring, given=operator_key)
         checked = check_file(paths.store / DATA_FILE, keyring_of, is_strict=True, advance=begin(VERIFYING, None))
         keyring = stored_keyring(read_key_file(paths.journal), operator_key)
-        last_index = _verify_journal(paths.journal, checked, keyring)
+        last_index = verify_journal(paths.journal, checked.identity.incarnation, checked.index, keyring)
     finally:
         lock.unlock()
     warnings = [*paths.warnings(), *([INCOMPLETE] if checked.state.is_incomplete else ())]
     return replace(report(str(path), checked, None, last_index), warnings=warnings)
 
 
-def _verify_journal(directory: Path, checked: CheckedFile, keyring: Keyring | None) -> int:
+def verify_journal(directory: Path, incarnation: str, applied_index: int, keyring: Keyring | None) -> int:
     """Verify the journal in `directory` and return the index of its last entry.
 
     Raises CorruptionError or DataError if it is damaged, belongs to another store, or starts after a gap.
     """
     identity = read_identity(directory)
-    if identity is not None and identity.incarnation != checked.identity.incarnation:
+    if identity is not None and identity.incarnation != incarnation:
         raise DataError(
             f'the journal in "{directory}" does not belong to the store: expected incarnation'
-            f" {checked.identity.incarnation}, found {identity.incarnation}"
+            f" {incarnation}, found {identity.incarnation}"
         )
     log = read_journal(directory, keyring).log
     first = next((index for command, index, _ in log.entries if command != BASE_COMMAND), log.next_index)
-    if first > checked.index + 1:
+    if first > applied_index + 1:
         raise DataError(
-            f'the journal in "{directory}" does not continue the store: expected entry {checked.index + 1}, found'
+            f'the journal in "{directory}" does not continue the store: expected entry {applied_index + 1}, found'
             f" {first} as its first entry; a cluster member fetches the missing data from the others when it starts"
         )
     return log.next_index - 1

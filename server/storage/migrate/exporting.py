@@ -33,6 +33,7 @@ from store.encryption.payloads import PayloadCipher
 from store.entries.message import timestamp_ns
 from store.entries.operations import CloseClient
 from store.files.directory import FOREIGN_FILE
+from store.files.ownership import create_owned, hand_over
 from store.files.room import is_served, require_room, step_check
 from store.files.system import sync_directory, sync_file
 from store.files.temporary import TemporaryDirectory
@@ -101,7 +102,8 @@ def export_data(
     check_room = partial(require_room, target.parent, advice=SPACE_ADVICE, is_serving=is_served(target))
     check_room(sum((paths.store / DATA_FILE).stat().st_size for paths in sources), "copying the stores")
     begin = _checking_room(begin, target.parent)
-    target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    owner = sources[0].owner
+    create_owned(target.parent, owner)
     with ExitStack() as stack:
         copies, unreadable = [], []
         for paths in sources:
@@ -133,6 +135,7 @@ def export_data(
         check_room(size * max(len(options.node_ids), 1), "writing the messages")
         temporary = stack.enter_context(TemporaryDirectory(".stan-export-", target.parent))
         result = _write(store, temporary, options, report, begin)
+        hand_over(result, owner)
         _sync_tree(result, begin)
         result.rename(target)
         sync_directory(target.parent)

@@ -17,9 +17,10 @@ from server.storage.location import random_node_id
 from server.storage.migrate.message_import import Progress, copy_messages
 from server.storage.migrate.report import ImportReport, LogReport, channel_reports, check_limits
 from server.storage.migrate.source import OriginalData
-from server.storage.new_directory import Clustered, NewDirectory, NewNode, create_journal
+from server.storage.new_directory import Clustered, NewDirectory, NewNode
 from store.entries.operations import CleanStop, ConnectClient, InitCluster, Operation
 from store.files.directory import STORE_DIRECTORY
+from store.files.ownership import keep_owner
 from store.files.room import is_served, require_room
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import Origin, State
@@ -71,11 +72,12 @@ def import_data(
         node = NewNode.of(info.cluster_id, info.node_id or random_node_id(), destination.directory, clustered)
         lock = destination.lock()
         try:
-            node = _resume_or_reset(destination, node, source.fingerprint)
-            changes, state, index = _populate_store(
-                source, destination.staging / STORE_DIRECTORY, node, progress, is_compressing=is_compressing
-            )
-            create_journal(destination.staged_journal(node), node, index, TERM)
+            with keep_owner(destination.owner, [destination.staging]):
+                node = _resume_or_reset(destination, node, source.fingerprint)
+                changes, state, index = _populate_store(
+                    source, destination.staging / STORE_DIRECTORY, node, progress, is_compressing=is_compressing
+                )
+            destination.stage_journal(node, index, TERM)
             (destination.staging / PROGRESS_FILE).unlink()
             destination.finish(node, lambda _: None)
         finally:

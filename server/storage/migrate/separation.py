@@ -5,6 +5,7 @@ Data that is to be kept is first complete and durable in its new place, and only
 
 import os
 import shutil
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -21,8 +22,10 @@ from server.storage.migrate.shared_directory import SharedDirectory
 from server.storage.migrate.stages import DirectoryEvent
 from server.storage.new_directory import LOST_AND_FOUND
 from server.storage.original_lock import CLIENTS_FILE, RAFT_FILE, all_original_files, locked, unused
+from server.storage.pairing import check_pairing
 from store.errors import DirectoryInUseError
 from store.files.directory import FOREIGN_FILE, LOCK_FILE, STORE_DIRECTORY, hold_shared_lock
+from store.files.ownership import Owner, create_owned, hand_over, owner_of
 from store.files.room import device_of, is_served, require_room
 from store.files.system import sync_directory, sync_file
 from store.files.temporary import TemporaryDirectory
@@ -59,7 +62,7 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
     shared = SharedDirectory(path, log_path)
     with ExitStack() as stack:
         stack.enter_context(unused(path))
-        _check_log_is_mounted(shared)
+        _check_log(shared, log_path)
         shared.check(DirectoryEvent.FINISHED if target is None else DirectoryEvent.SEPARATED)
         # These go first, so that `undo` refuses what an interrupted command has left.
         files = sorted(all_original_files(path), key=lambda file: file.name not in (FOREIGN_FILE, CLIENTS_FILE))
@@ -72,7 +75,7 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
         if dry_run:
             return result
         if places and target is not None:
-            with _creating(target) as draft:
+            with _creating(target, _owner_of_most(places)) as draft:
                 _copy(places, draft)
         for file in (*places, *digest_files(shared.own / STORE_DIRECTORY)):
             file.unlink(missing_ok=True)
@@ -89,7 +92,7 @@ def undo(path: Path, log_path: Path | None, target: Path, *, dry_run: bool = Fal
     Raises DataError, StoreError, RaftError, OSError.
     """
     shared = SharedDirectory(path, log_path)
-    _check_log_is_mounted(shared)
+    _check_log(shared, log_path)
     shared.check(DirectoryEvent.UNDONE)
     if shared.own == path:
         raise DataError(
@@ -111,7 +114,7 @@ def undo(path: Path, log_path: Path | None, target: Path, *, dry_run: bool = Fal
         if dry_run:
             return result
         if places:
-            with _creating(target) as draft:
+            with _creating(target, _owner_of_most(places)) as draft:
                 _copy(places, draft)
                 if cluster is not None:
                     write_record(draft / STORE, replace(cluster, log_path=(target / LOG).absolute()))
@@ -145,12 +148,20 @@ def _files_in(directory: Path) -> Iterator[Path]:
             yield path
 
 
-def _check_log_is_mounted(shared: SharedDirectory) -> None:
+def _check_log(shared: SharedDirectory, log_path: Path | None) -> None:
+    """Raise DataError if the Raft log is missing, or if `log_path` is None and the log may be another directory's."""
     if shared.raft_directory is not None and not shared.raft_directory.is_dir():
         raise DataError(
             f"the node's Raft log {quote(str(shared.raft_directory))} does not exist: run this command where the server"
             " runs, or pass --log-path"
         )
+    if log_path is None and shared.cluster is not None:
+        check_pairing(shared.own, shared.cluster.journal_directory)
+
+
+def _owner_of_most(files: Iterable[Path]) -> Owner:
+    [(owner, _)] = Counter(map(owner_of, files)).most_common(1)
+    return owner
 
 
 def _describe(shared: SharedDirectory, places: dict[Path, Path], target: Path | None) -> Separated:
@@ -176,13 +187,14 @@ def _describe(shared: SharedDirectory, places: dict[Path, Path], target: Path | 
 
 
 @contextmanager
-def _creating(target: Path) -> Iterator[Path]:
+def _creating(target: Path, owner: Owner) -> Iterator[Path]:
     """Yield a directory that durably becomes `target` if the `with` block succeeds."""
-    target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    create_owned(target.parent, owner)
     with TemporaryDirectory(".stan-migrate-", target.parent) as temporary:
         draft = temporary / "draft"
         draft.mkdir(mode=0o700)
         yield draft
+        hand_over(draft, owner)
         for directory in (*filter(Path.is_dir, draft.rglob("*")), draft):
             sync_directory(directory)
         draft.rename(target)

@@ -12,10 +12,8 @@ that they have copied ahead, as an incomplete store (`server.cluster.catch_up.ve
 """
 
 import logging
-import os
 import secrets
 import shutil
-import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
@@ -60,6 +58,7 @@ from store.files.directory import (
     own_directory,
     stop_original,
 )
+from store.files.ownership import create_owned, keep_owner, owner_of
 from store.files.system import sync_directory
 from store.lmdb import layout
 from store.lmdb.digest_file import digest_files
@@ -256,7 +255,9 @@ def import_ahead(
     """Copy the messages of a running original into the staging store, and return how many that now holds."""
     own, info = own_directory(directory), read_info(directory, reading)
     staging = own / STAGING_DIRECTORY
-    with _own_lock(own), _owned_like(directory / FOREIGN_FILE, own):
+    owner = owner_of(directory / FOREIGN_FILE)  # the original cannot restart unless it can read `own`
+    create_owned(own, owner)
+    with keep_owner(owner, [own]), _own_lock(own):
         shared = SharedDirectory(directory)
         shared.check(DirectoryEvent.COPIED_AHEAD)
         check_room(directory, is_compressing=is_compressing)
@@ -271,23 +272,6 @@ def import_ahead(
             target.finish(())
             write_note(staging, files)
             return sum(channel.count for channel in target.state.channels.values())
-
-
-@contextmanager
-def _owned_like(model: Path, own: Path) -> Iterator[None]:
-    """Give what root creates in `own` to the owner of `model`. The original cannot restart unless it can read `own`."""
-
-    def give() -> None:
-        if sys.platform != "win32" and os.geteuid() == 0 and (owner := model.stat()).st_uid:
-            for _, _, files, directory in os.fwalk(own):
-                for name in (".", *files):
-                    os.chown(name, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)
-
-    give()
-    try:
-        yield
-    finally:
-        give()
 
 
 @contextmanager

@@ -27,7 +27,7 @@ from store.encryption.keyring import Keyring, open_keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError, EncryptionKeyError
 from store.files.directory import DirectoryLock
-from store.files.ownership import keep_owner
+from store.files.ownership import keep_owner, owner_of
 from store.files.room import require_room
 from store.files.system import sync_directory
 
@@ -113,7 +113,7 @@ def reencrypt_streams(directory: Path, operator_key: OperatorKey) -> None:
     """
     keys_path = directory / KEY_DIRECTORY
     streams = directory / SUBDIRECTORY
-    with keep_owner(streams if streams.exists() else directory, [keys_path, streams]), _locked(directory):
+    with keep_owner(owner_of(streams), [keys_path, streams, directory / CONVERSION_DIRECTORY]), _locked(directory):
         keyring = open_keyring(read_key_file(keys_path), operator_key)
         renewed = keyring.renewed() if keyring is not None and keyring.is_sealing else None
         if renewed is not None:

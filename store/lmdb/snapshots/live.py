@@ -20,6 +20,7 @@ from typing import Final, TypeVar
 import lmdb
 
 from store.errors import CorruptionError, StoreError
+from store.files.ownership import keep_owner, owner_of
 from store.files.random_reads import RandomReads
 from store.lmdb import layout, records
 from store.lmdb.environment import (
@@ -148,8 +149,10 @@ def _open_shared(directory: Path) -> lmdb.Environment:
 
     Raises StoreError if a reader in another container has the same process ID, by which LMDB identifies readers.
     """
+    lock_file = directory / "lock.mdb"  # even a reader creates it
     try:
-        return open_handle(directory, is_read_only=True, is_shared=True)
+        with nullcontext() if lock_file.exists() else keep_owner(owner_of(directory / DATA_FILE), [lock_file]):
+            return open_handle(directory, is_read_only=True, is_shared=True)
     except lmdb.Error as error:
         if getattr(error, "code", 0) != errno.EAGAIN:
             raise

@@ -11,7 +11,7 @@ PAGE_BYTES: Final = 4096
 TRIES: Final = 200
 """The number of offsets tried in search of data. Files are preallocated with zeros."""
 
-NOT_CONTENT: Final = ("lock", ".lock", "lock.mdb")
+NOT_CONTENT: Final = ("lock", ".lock", "lock.mdb", "data.path")
 """The name suffixes of files that hold no data."""
 
 
