@@ -39,7 +39,7 @@ def test_server_accepts_the_command_line_of_the_unit(service: configparser.Secti
 @pytest.mark.spec("O225", "O227")
 def test_unit_uses_the_signals_and_exit_statuses_of_the_server(service: configparser.SectionProxy) -> None:
     """SIGHUP reloads and SIGINT stops. Both exit statuses of a graceful stop count as success."""
-    assert service["ExecReload"].split() == ["/bin/kill", "-HUP", "$MAINPID"]
+    assert service["ExecReload"] == "/bin/sh -c 'kill -HUP ${MAINPID}'"
     assert (service["KillSignal"], service["SuccessExitStatus"]) == ("SIGINT", str(EXIT_TERMINATED))
 
 
