@@ -166,6 +166,7 @@ class Options(Frozen):
     allow_data_requests: bool = default("allow_data_requests")
     """Whether the data API is enabled, so that NATS requests can read, change and delete stored data."""
     console_payloads: bool = default("console_payloads")
+    reload_certificates: bool = default("reload_certificates")
     nats_server_binary: str | None = None
     cluster: ClusterOptions | None = None
     """The clustering options, or None for a standalone server. Not allowed with the MEMORY store (O40, O400)."""

@@ -149,6 +149,8 @@ SECTIONS: Final[dict[str, tuple[Option, ...]]] = {
                flag="io_batch_size", default="1024"),
         Option(NO_TARGET, INTEGER, "No effect: the server does not wait for more messages to fill a batch",
                flag="io_sleep_time", default="0"),
+        Option("reload_certificates", BOOL, "Load renewed certificate, key and CA files automatically, without SIGHUP",
+               key="reload_certificates", default="false"),
         Option("discover_prefix", STRING, "Subject prefix of connect requests; the cluster ID is appended",
                key="discover_prefix", default=DEFAULT_DISCOVER_PREFIX),
         Option("credentials", STRING, "Credentials file for authenticating to NATS", key="credentials"),

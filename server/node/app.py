@@ -101,6 +101,7 @@ class Server:
 
         await self._early.nats_started()
         if not self.shutdown.is_requested:
+            self._start_certificate_renewal()
             await self._start_components(self._reloader.options, self._early.nats)
         accepting.set()
 
@@ -121,6 +122,15 @@ class Server:
             await group.join(partial(self._serve, nats, router))  # it calls `_serve` once this server is active
         else:
             await self._serve(nats, router)
+
+    def _start_certificate_renewal(self) -> None:
+        if not self._reloader.options.reload_certificates:
+            return
+        from server.node.certificate_renewal import renewals_for  # noqa: PLC0415  often unused
+
+        for renewal in renewals_for(self._reloader):
+            self._stops.push_async_callback(renewal.checks.stop)
+            renewal.checks.start(0)
 
     def _build_router(self, options: Options, nats: NatsAccess) -> ClientRouter:
         router = ClientRouter(

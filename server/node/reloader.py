@@ -21,6 +21,7 @@ from server.nats.embedded.supervisor import Supervisor
 from server.node.component_options import check_target_for, child_config, log_options, security
 from server.node.nats_access import NatsAccess
 from server.node.stream_storage import StreamStorage, check_reload
+from server.runtime.background import start_in_thread
 from server.runtime.check_target import TargetFile
 from server.runtime.logs import output
 from server.runtime.notifications import Notifications
@@ -118,6 +119,8 @@ class Reloader:
     """The address for the health check. A reload can change whether the NATS port begins with TLS."""
     _task: asyncio.Task[None] | None = None
     _is_queued: bool = False
+    _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Every kind of reload holds this lock, so that a renewal cannot restore settings that SIGHUP has just replaced."""
 
     def request(self) -> None:
         """Start a reload. If one is already running, run one more after it."""
@@ -131,12 +134,30 @@ class Reloader:
             self._task.cancel()
             await asyncio.wait((self._task,))
 
+    async def reload_nats_certificates(self) -> str:
+        """Make the embedded NATS server read its files again, with unchanged settings. Return an error or ""."""
+        assert self.nats.child is not None
+        async with self._lock:
+            return await self.nats.child.reload(child_config(self.options, self.stream_storage))
+
+    async def reload_https_certificate(self) -> str:
+        """Load the files of the HTTPS port again. Return an error or ""."""
+        assert self.monitoring is not None
+        async with self._lock:
+            loading = start_in_thread(lambda: tls_context(self.options.https_cert, self.options.https_key))
+            try:
+                self.monitoring.ssl_context = await asyncio.wrap_future(loading)
+            except MonitorCertificateError as error:
+                return str(error)
+        return ""
+
     async def _run(self, child: Supervisor | None) -> None:
         while True:
             self._is_queued = False
             self.notifications.reloading()
             try:
-                await self._reload(child)
+                async with self._lock:
+                    await self._reload(child)
             except Exception:  # a failed reload must not stop the server
                 logger.exception("Reload: failed")
             self.notifications.reloaded()

@@ -12,6 +12,7 @@ from typing import Final, Self
 from server.config.nats_urls import PORT_RANDOM
 from server.errors import ServerError
 from server.nats.embedded.command import join
+from server.nats.pem_files import PemFile, read_all
 from stan_common.tls import load_certificate
 
 from .limits import BACKLOG
@@ -40,7 +41,14 @@ class MonitorCertificateError(ServerError):
         self.reason = reason
 
 
-def tls_context(cert_file: str, key_file: str) -> ssl.SSLContext:
+class HttpsContext(ssl.SSLContext):
+    """The TLS context of the monitoring port."""
+
+    files: dict[str, PemFile]
+    """The certificate and key files by path, as they were when this context loaded them."""
+
+
+def tls_context(cert_file: str, key_file: str) -> HttpsContext:
     """Return the TLS context of the HTTPS port. Client certificates are not required, even with `--tlsverify` (O302).
 
     Raises MonitorCertificateError, which names the files and the reason.
@@ -50,7 +58,8 @@ def tls_context(cert_file: str, key_file: str) -> ssl.SSLContext:
             Path(path).read_bytes()
         except OSError as error:  # OpenSSL's error would not name the unreadable file
             raise MonitorCertificateError(cert_file, key_file, f"{path}: {_go_error_text(error)}") from error
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = HttpsContext(ssl.PROTOCOL_TLS_SERVER)
+    context.files = read_all((cert_file, key_file))
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
         load_certificate(context, cert_file, key_file, password="")  # otherwise OpenSSL prompts for one
@@ -66,11 +75,11 @@ class MonitoringPort:
 
     host: str
     socket: socket.socket
-    ssl_context: ssl.SSLContext | None
+    ssl_context: HttpsContext | None
     is_listening: bool = False
 
     @classmethod
-    async def bind(cls, host: str, port: int, ssl_context: ssl.SSLContext | None) -> Self:
+    async def bind(cls, host: str, port: int, ssl_context: HttpsContext | None) -> Self:
         """Bind a socket to `host` and `port` without listening yet. Raises MonitorPortError."""
         return cls(host, await bind(host, port), ssl_context)
 
@@ -78,6 +87,10 @@ class MonitoringPort:
     def number(self) -> int:
         """The actual port number, even if a random one was requested."""
         return int(self.socket.getsockname()[1])
+
+    @property
+    def tls_files(self) -> dict[str, PemFile]:
+        return {} if self.ssl_context is None else self.ssl_context.files
 
     @property
     def url(self) -> str:

@@ -15,7 +15,7 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import count
@@ -25,6 +25,8 @@ from typing import Any, Final, Protocol
 from server.clock import monotonic_ns
 from server.config.nats_urls import PORT_RANDOM
 from server.errors import ChildError, ChildStartError
+from server.nats.pem_files import PemFile, named_files, read_all
+from server.runtime.background import start_in_thread
 from store.files.system import is_owned_by_user
 from store.files.temporary import TemporaryDirectory
 
@@ -182,6 +184,8 @@ class Supervisor:
         """This lock is held by a start or a reload until nats-server has read the generated configuration file."""
         self._running = asyncio.Event()
         """This event is set from the completion of a start until the child exits."""
+        self.tls_files: Mapping[str, PemFile] = {}
+        """The certificate, key and CA files by path, as they were when the child last loaded them."""
 
     @property
     def port(self) -> int:
@@ -246,12 +250,14 @@ class Supervisor:
         from starting.
         """
         while True:
+            tls_files = await _read_tls_files(config)
             async with self._config_file_lock:
                 if self._child is not None or self._watcher is None:
                     fixed = replace(config, port=self._config.port, http_port=self._config.http_port)
                     reason = await self._signal_reload(self._child, config) if self._child is not None else ""
                     if not reason:
                         self._config = fixed
+                        self.tls_files = tls_files
                     return reason
             await self._running.wait()
 
@@ -336,6 +342,7 @@ class Supervisor:
     async def _launch_locked(self) -> None:
         assert self._directory is not None
         self._started = self._config
+        self.tls_files = await _read_tls_files(self._config)
         config_path = self._write(self._directory.path, self._config)
         child = self._child = await self._spawn(arguments(str(config_path)))
         self._starts += 1
@@ -458,6 +465,11 @@ class Supervisor:
         self._child = None
         self._running.clear()
         self._note_outcome(EXITED)  # so that the restart does not wait for the reload timeout
+
+
+async def _read_tls_files(config: ChildConfig) -> dict[str, PemFile]:
+    paths = [file.path for file in named_files(config.settings)]
+    return await asyncio.wrap_future(start_in_thread(lambda: read_all(paths))) if paths else {}
 
 
 def keep_private(directory: Path) -> None:

@@ -1,0 +1,80 @@
+"""Tests when changed certificate files are loaded."""
+
+from pathlib import Path
+
+import pytest
+import trustme
+
+from server.nats.pem_files import read_all
+from server.node.certificate_renewal import RETRY_CHECKS, CertificateRenewal
+from tests.support.certificates import write_certificate
+
+
+class Listener:
+    """Counts its loads, which fail with `refusal` if that is set."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self.renew()
+        self.loaded = read_all(self.files)
+        self.loads = 0
+        self.refusal = ""
+        self.renewal = CertificateRenewal("NATS", lambda: self.loaded, self._load)
+
+    def renew(self) -> None:
+        self.files = write_certificate(trustme.CA().create_child_ca(), self._directory, "server", "localhost")
+
+    async def loads_after(self, checks: int) -> int:
+        for _ in range(checks):
+            await self.renewal.check()
+        return self.loads
+
+    async def _load(self) -> str:
+        self.loads += 1
+        if not self.refusal:
+            self.loaded = read_all(self.files)
+        return self.refusal
+
+
+@pytest.mark.spec("O1100")
+@pytest.mark.asyncio
+async def test_changed_files_are_loaded_once_after_they_have_settled(tmp_path):
+    listener = Listener(tmp_path)
+    assert await listener.loads_after(3) == 0
+    for _ in range(2):
+        listener.renew()
+        assert await listener.loads_after(1) == 0
+    assert await listener.loads_after(1) == 1
+    assert await listener.loads_after(3) == 1
+
+
+@pytest.mark.spec("O1101")
+@pytest.mark.parametrize("length", [0, 100, -100])
+@pytest.mark.asyncio
+async def test_truncated_chain_is_reported_until_it_is_restored(tmp_path, length):
+    listener = Listener(tmp_path)
+    path = Path(listener.files.cert)
+    content = path.read_bytes()
+    path.write_bytes(content[:length])
+    assert await listener.loads_after(2) == 0
+    assert "is incomplete" in listener.renewal.error
+
+    path.write_bytes(content)
+    assert await listener.loads_after(1) == 0
+    assert not listener.renewal.error
+
+
+@pytest.mark.spec("O1101")
+@pytest.mark.asyncio
+async def test_rejected_files_are_retried_with_one_warning(tmp_path, caplog):
+    listener = Listener(tmp_path)
+    listener.refusal = "no confirmation"
+    listener.renew()
+    assert await listener.loads_after(2 + RETRY_CHECKS) == 1
+    assert await listener.loads_after(1) == 2
+    assert caplog.text.count("Keeping the old certificates") == 1
+
+    listener.refusal = ""
+    listener.renew()
+    assert await listener.loads_after(2) == 3
+    assert not listener.renewal.error
