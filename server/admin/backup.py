@@ -15,7 +15,6 @@ from pydantic import SecretStr
 from rich.table import Table
 
 from raft.errors import RaftError
-from server.admin.arguments import addresses
 from server.admin.encryption_key import CipherOption, KeyOption, operator_key
 from server.admin.output import AsJson, DryRun, IgnoredYes, Yes, clean, fail, finish_dry_run, progress, show
 from server.admin.progress import shown_phases
@@ -103,6 +102,7 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
     as_json: AsJson = False,
 ) -> None:
     """Write all acknowledged data to a backup file. The server may be running or stopped."""
+    from server.admin.commit_index import committed_index  # noqa: PLC0415  slow to import
     from server.storage.backup.create import make_backup  # noqa: PLC0415  slow to import
 
     if survivor and monitoring:
@@ -125,9 +125,9 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
             _show_notes("lost", made.losses)
             _warn(made)
             return made
-        urls = [url if "://" in url else f"http://{url}" for text in monitoring or () for url in addresses(text)]
+        read_commit_index = partial(committed_index, monitoring) if monitoring else None
         with shown_phases(is_logged=True) as begin:
-            report = make_backup(directory, target, wait_s=wait, monitoring_urls=urls, begin=begin)
+            report = make_backup(directory, target, wait_s=wait, read_commit_index=read_commit_index, begin=begin)
         _warn(report)
         return report
 

@@ -1,13 +1,16 @@
 """Reads the monitoring endpoints of one node over HTTP or HTTPS."""
 
+import base64
+import copy
 import http.client
 import json
+import os
 import re
-from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager
 from http import HTTPStatus
-from typing import Annotated, Any, Final, NamedTuple
-from urllib.parse import urlencode, urlsplit
+from typing import Annotated, Any, Final, NamedTuple, Self
+from urllib.parse import SplitResult, unquote_to_bytes, urlencode, urljoin, urlsplit
 
 import typer
 
@@ -15,7 +18,7 @@ from server.admin.arguments import addresses
 from server.admin.output import fail
 from server.config.nats_urls import redact_url
 from server.errors import ServerError
-from server.monitoring.routes import FALLBACK_HEADER
+from server.monitoring.routes import FALLBACK_HEADER, SERVER_HEADER
 from stan_common.tls import system_context
 
 TIMEOUT_S: Final = 5.0
@@ -23,6 +26,14 @@ TIMEOUT_S: Final = 5.0
 
 FORWARDED_TIMEOUT_S: Final = 15.0
 """The timeout of a request with `leader=1`. A follower waits up to 10 seconds for the leader's answer."""
+
+REDIRECTS: Final = (301, 302, 303, 307, 308)
+REDIRECTS_MAX: Final = 10
+
+BALANCER_TRIES: Final = 64
+"""The number of requests after which a random choice among five nodes has missed one only once in a million runs."""
+
+CREDENTIALS_FORM: Final = "http[s]://user:password@host:port, with special characters percent-encoded"
 
 PAGE_ENTRIES: Final = 1000
 
@@ -67,29 +78,37 @@ class UnknownNameError(MonitorError):
 
 
 class Monitor:
-    """An HTTP client for one node's monitoring port. Raises MonitorError unless `url` is a URL or `host:port`."""
+    """An HTTP client for one node's monitoring port. Raises MonitorError unless `url` is a URL or `host:port`.
+
+    Credentials in the URL are sent with basic authentication, for a proxy. The attribute `url` omits them, so it is
+    safe to print. Proxy variables are ignored, because containers often have them for other purposes.
+    """
 
     def __init__(self, url: str) -> None:
         has_scheme = "://" in url
-        self.url = (url if has_scheme else f"http://{url}").rstrip("/")
         try:
-            parts = urlsplit(self.url)
-            host = parts.hostname
-            self._port = parts.port
+            parts = urlsplit(url if has_scheme else f"http://{url}")
+            port = parts.port
         except ValueError:
-            host = None
-            self._port = None
             parts = urlsplit("")
-        is_web = parts.scheme in ("http", "https") and (has_scheme or self._port is not None)
-        if not is_web or not host or "@" in url or parts.query or parts.fragment:
-            raise MonitorError(
-                f'monitoring URL "{redact_url(url)}" cannot be used,'
-                " allowed: host:port, http://host:port or https://host:port"
-            )
-        self._host = host
-        self._is_secure = parts.scheme == "https"
-        self._prefix = parts.path
+            port = None
+        is_web = parts.scheme in ("http", "https") and (has_scheme or port is not None)
+        # After a slash in a password, the rest of the password would pass for the path.
+        if not is_web or not parts.hostname or "@" in parts.path or parts.query or parts.fragment:
+            allowed = CREDENTIALS_FORM if "@" in url else "host:port, http://host:port or https://host:port"
+            raise MonitorError(f'monitoring URL "{redact_url(url)}" cannot be used, allowed: {allowed}')
+
+        self._origin = parts.scheme, parts.netloc.rpartition("@")[2]
+        self.url = "://".join(self._origin) + parts.path.rstrip("/")
+        self._authorization = _authorization(parts)
+        self._server_id = ""
         self._fallback = ""
+
+    def pinned_to(self, server_id: str) -> Self:
+        """Return a client that repeats a request if the response names another server, as behind a load balancer."""
+        pinned = copy.copy(self)
+        pinned._server_id = server_id  # noqa: SLF001  an instance of this class
+        return pinned
 
     def take_fallback(self) -> str:
         """Return a warning if the node has answered in place of its leader since the last call, or else ""."""
@@ -152,7 +171,7 @@ class Monitor:
             while response.status == HTTPStatus.OK and len(by_name) < len(names) and (line := response.readline()):
                 series, _, value = line.decode().rpartition(" ")
                 name, _, labels = series.partition("{")
-                if name in names:
+                if name in names and value.endswith("\n"):  # a response may break off within a number
                     by_name[name] = MetricSample(float(value), dict(_LABEL.findall(labels)))
         return by_name
 
@@ -177,19 +196,41 @@ class Monitor:
     @contextmanager
     def _response(self, path: str, parameters: Mapping[str, str | int]) -> Iterator[http.client.HTTPResponse]:
         timeout_s = FORWARDED_TIMEOUT_S if parameters.get("leader") else TIMEOUT_S
-        connection = (
-            http.client.HTTPSConnection(self._host, self._port, timeout=timeout_s, context=system_context())
-            if self._is_secure
-            else http.client.HTTPConnection(self._host, self._port, timeout=timeout_s)
-        )
+        query = f"?{urlencode(parameters, errors='surrogateescape')}" if parameters else ""
         try:
-            query = f"?{urlencode(parameters, errors='surrogateescape')}" if parameters else ""
-            connection.request("GET", f"{self._prefix}{path}{query}")
-            yield connection.getresponse()
-        except (OSError, http.client.HTTPException, UnicodeError) as error:  # UnicodeError: invalid host name
+            for _ in range(BALANCER_TRIES):
+                with self._get(f"{self.url}{path}{query}", timeout_s) as response:
+                    if not self._server_id or response.getheader(SERVER_HEADER) in (None, self._server_id):
+                        yield response
+                        return
+        except (OSError, http.client.HTTPException, ValueError) as error:  # ValueError: invalid host name or redirect
             raise MonitorError(f"{self.url}: {_reason(error)}") from error
-        finally:
-            connection.close()
+        raise MonitorError(f"{self.url}: the server has just restarted, or a load balancer lacks session affinity")
+
+    @contextmanager
+    def _get(self, url: str, timeout_s: float) -> Iterator[http.client.HTTPResponse]:
+        """Yield the response after any redirects. The credentials go only to the origin that they were given for."""
+        for _ in range(REDIRECTS_MAX + 1):
+            parts = urlsplit(url)
+            headers = self._authorization if (parts.scheme, parts.netloc) == self._origin else {}
+            with closing(_connection(parts, timeout_s)) as connection:
+                connection.request("GET", f"{parts.path}?{parts.query}".removesuffix("?"), headers=headers)
+                with connection.getresponse() as response:
+                    if response.status == HTTPStatus.UNAUTHORIZED:
+                        raise self._unauthorized(has_sent_credentials=bool(headers))
+                    location = response.getheader("Location")
+                    if response.status not in REDIRECTS or not location:
+                        yield response
+                        return
+            url = urljoin(url, location)
+        raise MonitorError(f"{self.url}: more than {REDIRECTS_MAX} redirects")
+
+    def _unauthorized(self, *, has_sent_credentials: bool) -> MonitorError:
+        if has_sent_credentials:
+            return MonitorError(f"{self.url}: the user name or password was rejected")
+        if self._authorization:
+            return MonitorError(f"{self.url}: redirected to another address that requires credentials, so use that one")
+        return MonitorError(f"{self.url}: authentication is required, use {CREDENTIALS_FORM}")
 
     def _document(self, text: str) -> Entry:
         try:
@@ -204,6 +245,23 @@ class Monitor:
         return MonitorError(f"{self.url} is not the monitoring port of a streaming server")
 
 
+def _connection(url: SplitResult, timeout_s: float) -> http.client.HTTPConnection:
+    address = url.netloc.rpartition("@")[2]
+    if url.scheme == "https" and address:
+        return http.client.HTTPSConnection(address, timeout=timeout_s, context=system_context())
+    if url.scheme == "http" and address:
+        return http.client.HTTPConnection(address, timeout=timeout_s)
+    raise http.client.InvalidURL("redirected to a URL that is neither HTTP nor HTTPS")
+
+
+def _authorization(url: SplitResult) -> dict[str, str]:
+    """Return the request header for the credentials in `url`, if it has any (RFC 7617)."""
+    if url.username is None:
+        return {}
+    credentials = unquote_to_bytes(os.fsencode(f"{url.username}:{url.password or ''}"))
+    return {"Authorization": f"Basic {base64.b64encode(credentials).decode()}"}
+
+
 def _reason(error: Exception) -> str:
     if isinstance(error, http.client.BadStatusLine) and str(error).startswith(NATS_GREETING):
         return "this is a NATS server's client port, monitoring is usually 8222"
@@ -211,10 +269,22 @@ def _reason(error: Exception) -> str:
     return f"{reason[:1].lower()}{reason[1:]}"
 
 
+def split_urls(values: Iterable[str]) -> list[str]:
+    """Return the URLs in the values of `--monitor`. Raises MonitorError if a password may have been split.
+
+    A comma or space would turn the parts of a password into host names, which are looked up and printed.
+    """
+    urls = [url for text in values for url in addresses(text)]
+    for url in urls:
+        if "@" in url and not url.lower().startswith(("http://", "https://")):
+            raise MonitorError(f"the credentials in a monitoring URL cannot be used, allowed: {CREDENTIALS_FORM}")
+    return urls
+
+
 @contextmanager
 def open_monitors(urls: list[str]) -> Iterator[list[Monitor]]:
     """Yield a client for each monitoring URL. A MonitorError within the block exits the command."""
     try:
-        yield [Monitor(url) for text in urls for url in addresses(text)]
+        yield [Monitor(url) for url in split_urls(urls)]
     except MonitorError as error:
         fail(str(error))

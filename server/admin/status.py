@@ -7,7 +7,7 @@ list its problems, so this module gathers the facts from its endpoints, and appl
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
-from typing import Final
+from typing import Annotated, Final
 
 import typer
 from rich.console import Group
@@ -21,6 +21,7 @@ from server.clock import now_ns
 from server.monitoring.node_status import DIVERGED, NO_LEADER, UNREADABLE
 from server.monitoring.status.facts import Facts, LeaderFacts, MemberStatus, NodeFacts
 from server.monitoring.status.problems import (
+    ERROR,
     NO_ACTIVE,
     SERVER,
     SEVERITIES,
@@ -80,16 +81,24 @@ STATUS_PATH: Final = "/streaming/statusz"
 SERVING_ROLES: Final = ("leader", "ft_active", "standalone")
 
 
-def status(urls: Urls = DEFAULT_URLS, as_json: AsJson = False) -> None:
+def status(
+    urls: Urls = DEFAULT_URLS,
+    as_json: AsJson = False,
+    fail_on_error: Annotated[
+        bool, typer.Option("--fail-on-error", help="Also exit with status 1 if any listed problem is an error.")
+    ] = False,
+) -> None:
     """Show the role, health and totals of each node, and list the current problems.
 
-    The exit status is 1 if any node is unreachable, not ready, without a leader or low on disk space, if a channel
-    has no owner, or if a cluster has two leaders.
+    The exit status is 1 if a node given in --monitor is unreachable, not ready, without a leader or low on disk space,
+    if a channel has no owner, or if a cluster has two leaders. Other errors, such as another node being down, count
+    only with --fail-on-error.
     """
     with open_monitors(urls) as monitors:
         nodes = read_nodes(monitors)
     show(nodes, as_json=as_json, render=lambda: nodes_text(nodes))
-    if not all(node.is_ready for node in nodes):
+    has_error = any(problem.severity == ERROR for node in nodes for problem in node.problems)
+    if not all(node.is_ready for node in nodes) or (fail_on_error and has_error):
         raise typer.Exit(1)
 
 
@@ -257,6 +266,7 @@ def _read(monitor: Monitor) -> tuple[NodeRow, int, int | None, dict[str, str]]:
         if original.is_original(serverz):
             node = _from_serverz(monitor.url, serverz, *original.health(serverz))
             return replace(node, problems=original.problems(serverz)), 0, None, {}
+        monitor = monitor.pinned_to(serverz.get("server_id", ""))
         health, error = monitor.health()
         samples = monitor.samples(
             (TERM, COMMITTED, APPLIED, LOAD, BUILD, IS_MEMBER, HAS_LEADER, LEVEL, LEVEL_USED, SCRUBBED, FINDINGS)

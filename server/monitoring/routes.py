@@ -30,6 +30,9 @@ FORWARDED: Final = ("/streaming/channelsz", "/streaming/clientsz", "/streaming/h
 FALLBACK_HEADER: Final = "Stan-Fallback"
 """The response header that says why a node has answered a request with `leader=1` itself (O361)."""
 
+SERVER_HEADER: Final = "Stan-Server-Id"
+"""The response header that tells a client behind a load balancer which server has answered (O1127)."""
+
 _TARGET: Final = re.compile(r"(?is)(?:[a-z][a-z0-9+.-]*:(?://[^/?]*)?|(?=/))(/[^?]*)?(?:\?(.*))?")
 """Captures the path and query of a request target: `/path?query`, or `http://host/path?query` as proxies send it."""
 

@@ -91,3 +91,9 @@ def test_panels_have_unique_ids_and_do_not_overlap() -> None:
         assert place["x"] + place["w"] <= GRID_COLUMNS, panel["title"]
         for cell in ((place["x"] + x, place["y"] + y) for x in range(place["w"]) for y in range(place["h"])):
             assert taken.setdefault(cell, panel["title"]) == panel["title"]
+
+
+def test_no_limit_flattens_a_value_on_a_linear_axis() -> None:
+    for panel in DASHBOARD["panels"]:
+        if re.search("stan_store_map_bytes|process_max_fds", " ".join(values(panel, "expr"))):
+            assert [scale["type"] for scale in values(panel, "scaleDistribution")] == ["log"], panel["title"]

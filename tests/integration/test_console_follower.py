@@ -47,7 +47,7 @@ async def shows_leaders_statistics(page: Page, consumers: int) -> None:
     await page.until("fallback.innerText", "".__eq__)
 
 
-@pytest.mark.spec("O360", "O361")
+@pytest.mark.spec("O360", "O361", "O1130")
 async def test_followers_console_shows_the_statistics_of_each_leader_in_turn(cluster: ThreeNodes) -> None:
     leader = cluster.wait_leader()
     async with Browser() as chromium:
@@ -56,6 +56,8 @@ async def test_followers_console_shows_the_statistics_of_each_leader_in_turn(clu
             watched = cluster.followers()[0]
             page = await chromium.open(watched.monitoring_url + PATH)
             await shows_leaders_statistics(page, 1)
+            for title in (f"Disk use of node {watched.node_id}", f"write on node {watched.node_id}", "Entries behind"):
+                await page.until(f"document.querySelector('main').textContent.includes('{title}')")
 
             listed = await asyncio.to_thread(in_process, "pending", "--json", "--monitor", watched.monitoring_url)
             assert listed.document[0]["acks_per_s"] == 0

@@ -12,12 +12,12 @@ from typing import NamedTuple
 import pytest
 import trustme
 
+from server.admin.commit_index import committed_index
 from server.config.client_tls import ClientTls
 from server.errors import UnavailableError
 from server.nats.address import parse
 from server.nats.dial import DialError, Security, dial
 from server.nats.tls import TlsFiles
-from server.storage.backup.create import committed_index
 from store.errors import DatabaseUnreachableError
 from store.sql.database import Database
 from store.sql.source import parse_source

@@ -100,6 +100,31 @@ def test_alert_keeps_firing_while_a_node_is_down_for_days(tmp_path: Path) -> Non
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.spec("O1125")
+def test_dashboard_marks_an_election_and_hides_other_nats_servers(tmp_path: Path) -> None:
+    """The intervals are those that Grafana uses for one hour of samples that are 15 seconds apart."""
+    elections = json.loads(DASHBOARD.read_text())["annotations"]["list"][1]["expr"]
+    elections = elections.replace("$__interval", "15s").replace("$__rate_interval", "1m")
+    of_nats = [query.replace("$__rate_interval", "1m") for query in expressions() if "gnatsd_" in query]
+
+    series = {'stan_raft_term{instance="node"}': "1 1 1 2 2", 'stan_build_info{instance="node"}': "1x4"}
+    for name in set(re.findall(r"gnatsd_\w+", " ".join(of_nats))):
+        series |= {f'{name}{{instance="{instance}"}}': "1+1x4" for instance in ("node", "exporter")}
+    only_node = [{"labels": '{instance="node"}', "value": 1}]
+    case = {
+        "interval": "15s",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [
+            {"expr": f"count by (instance) ({bound(query)})", "eval_time": "50s", "exp_samples": only_node}
+            for query in (elections, *of_nats)
+        ],
+    }
+    tests = tmp_path / "dashboard.yml"
+    tests.write_text(json.dumps({"evaluation_interval": "5s", "tests": [case]}))
+    done = promtool("test", "rules", str(tests))
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 def test_rules_and_dashboard_use_only_documented_metrics() -> None:
     asked = {name for expression in expressions() for name in names_in(expression)}
     asked |= names_in(re.sub(r"(?m)^\s*(#|summary|description).*$", "", RULES.read_text()))
@@ -122,10 +147,10 @@ def bound(expression: str) -> str:
     return re.sub(r"\$\w+", ".*", expression)
 
 
-@pytest.mark.spec("O341", "O335")
+@pytest.mark.spec("O341", "O335", "O1125")
 @pytest.mark.asyncio
 async def test_queries_and_alerts_work_in_a_real_prometheus(nodes: ThreeNodes, tmp_path: Path) -> None:
-    """Prometheus scrapes a cluster of three nodes.
+    """Prometheus scrapes a cluster of three nodes, and itself in the same job.
 
     The queries of this project and of dashboards for nats-streaming-server return results, and a killed node matches
     the StanNodeDown alert.
@@ -148,8 +173,8 @@ async def test_queries_and_alerts_work_in_a_real_prometheus(nodes: ThreeNodes, t
         )
         done = promtool("check", "metrics", text=ours)
         assert (done.returncode, done.stdout + done.stderr) == (0, "")
-        with prometheus(tmp_path, list(targets.values())) as ask:
-            until(ask, "sum(up)", lambda found: bool(found) and value(found[0]) == 3)
+        with prometheus(tmp_path, list(targets.values()), scrapes_itself=True) as ask:
+            until(ask, "sum(up)", lambda found: bool(found) and value(found[0]) == 4)
             until(
                 ask,
                 "sum(nss_chan_msgs_total) by (channel) / 3",
@@ -172,6 +197,8 @@ async def test_queries_and_alerts_work_in_a_real_prometheus(nodes: ThreeNodes, t
             while unanswered := {query for query in unanswered if not ask(query)}:
                 assert time.monotonic() < deadline, unanswered
                 time.sleep(POLL_S)
+            shown = {one["metric"].get("instance") for query in expressions() for one in ask(bound(query))}
+            assert shown == {None, *targets.values()}
             follower = nodes.followers()[0]
             follower.kill()
             gone = targets[follower.node_id]

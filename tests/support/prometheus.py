@@ -22,8 +22,13 @@ def target(node: ClusterNode) -> str:
 
 
 @contextmanager
-def prometheus(folder: Path, targets: list[str]) -> Iterator[Callable[[str], list[dict]]]:
+def prometheus(
+    folder: Path, targets: list[str], *, scrapes_itself: bool = False
+) -> Iterator[Callable[[str], list[dict]]]:
     """Run a Prometheus that scrapes `targets` every second, and yield a function that queries it."""
+    port = free_port()
+    if scrapes_itself:
+        targets = [*targets, f"{HOST}:{port}"]
     config = folder / "prometheus.yml"
     config.write_text(
         json.dumps(
@@ -33,7 +38,6 @@ def prometheus(folder: Path, targets: list[str]) -> Iterator[Callable[[str], lis
             }
         )
     )
-    port = free_port()
     command = ["prometheus", f"--config.file={config}", f"--web.listen-address={HOST}:{port}"]
     with (folder / "log").open("w") as log:
         process = subprocess.Popen(

@@ -10,7 +10,7 @@ from typing import Final
 
 from server.monitoring.node_status import NodeStatus, degradation, live, ready
 from server.monitoring.response import EndpointResponse, text_response
-from server.monitoring.routes import KIND, parameters
+from server.monitoring.routes import KIND, SERVER_HEADER, parameters
 
 VALUE_SHOWN_MAX: Final = 64
 
@@ -38,4 +38,5 @@ def respond(query: str, status: NodeStatus) -> EndpointResponse:
     elif kind != ProbeKind.LIVE and (faults := degradation(status)):
         document = {"status": "degraded", "error": faults}
     body = json.dumps(document, separators=(",", ":"))
-    return EndpointResponse(503 if reason else 200, "application/json", [body], (("Access-Control-Allow-Origin", "*"),))
+    headers = (("Access-Control-Allow-Origin", "*"), (SERVER_HEADER, status.server_id))
+    return EndpointResponse(503 if reason else 200, "application/json", [body], headers)

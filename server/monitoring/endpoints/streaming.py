@@ -5,7 +5,7 @@ Requests are validated here, before the response starts. The body is then genera
 
 import json
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import tzinfo
 from enum import StrEnum
 from http import HTTPStatus
@@ -14,6 +14,7 @@ from typing import Final, assert_never
 from server.monitoring.console.statistics import RateHistory
 from server.monitoring.node_status import ServerState
 from server.monitoring.response import CHUNK_US, EndpointResponse, Fragment, Fragments, into_chunks, text_response
+from server.monitoring.routes import SERVER_HEADER
 from server.monitoring.source import MonitoringSource
 from server.monitoring.status.activities import UNCHECKED
 from server.monitoring.status.view import StatusView
@@ -123,9 +124,13 @@ class StreamingEndpoints:
         try:
             parsed = read_query(query)
             fragments = self._service(path, parsed) if is_service else self._fragments(JsonEndpoint(name), parsed)
-            return _json_response(fragments, "" if is_service else parsed.callback)
         except QueryError as error:
             return text_response(error.status, str(error))
+
+        response = _json_response(fragments, "" if is_service else parsed.callback)
+        if name in (JsonEndpoint.STATUS, JsonEndpoint.HISTORY):
+            return replace(response, headers=(*response.headers, (SERVER_HEADER, self.source.status().server_id)))
+        return response
 
     def _service(self, path: str, query: Query) -> Fragments:
         channel, _, service = path.removeprefix(SERVICE).removeprefix("/").partition("/")

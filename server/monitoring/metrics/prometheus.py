@@ -16,7 +16,7 @@ from server.monitoring.json_text import rfc3339
 from server.monitoring.metrics import channels
 from server.monitoring.node_status import NodeStatus, ServerState
 from server.monitoring.response import EndpointResponse, Fragment, Fragments, into_chunks
-from server.monitoring.routes import parameters
+from server.monitoring.routes import SERVER_HEADER, parameters
 from server.monitoring.source import ROLES, Internals, MonitoringSource, StorageStatistics
 from server.monitoring.status.facts import LateAcks
 from server.protocol.responses import FULL_CHANNEL
@@ -59,9 +59,8 @@ def metrics(
     has the consumers that acknowledge too late, by ID.
     """
     has_subscriptions = parameters(query).get(SUBSCRIPTIONS) != "0"
-    return EndpointResponse(
-        200, CONTENT_TYPE, into_chunks(_fragments(source, process, varz, late, has_subscriptions=has_subscriptions))
-    )
+    body = into_chunks(_fragments(source, process, varz, late, has_subscriptions=has_subscriptions))
+    return EndpointResponse(200, CONTENT_TYPE, body, ((SERVER_HEADER, source.status().server_id),))
 
 
 def _fragments(

@@ -5,21 +5,16 @@ Rules:
   journal's last index first, and copies the store only when the store has reached that index. Otherwise it fails.
 - Uncommitted entries may be truncated from the journal. The backup then waits only for the new, lower last index.
 - A follower may lack entries that other nodes have acknowledged. The backup waits for entries in transit. A follower
-  that is disconnected from the cluster can only be detected by querying the leader, so the caller may pass the nodes'
-  monitoring URLs.
+  that is disconnected from the cluster can only be detected by querying the leader, so the caller may pass a function
+  that returns the leader's commit index.
 - The store is verified while it is copied, and the trailer is written only afterwards.
 """
 
-import re
-import threading
 import time
-import urllib.request
-from collections.abc import Sequence
-from concurrent.futures import as_completed
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -28,7 +23,6 @@ from raft.journal.reader import read_journal, read_last_index
 from server.clock import now_ns
 from server.config.units import SECOND_NS
 from server.errors import DataError, UnavailableError
-from server.runtime.background import start_in_thread
 from server.storage.backup.file import Manifest
 from server.storage.backup.incomplete import INCOMPLETE
 from server.storage.backup.output import BackupWriter, Target, open_target, require_backup_room
@@ -38,7 +32,6 @@ from server.storage.phases import BeginPhase, no_phases
 from server.storage.release import read_newer_release
 from server.storage.streams.layout import consumers, location_of, streams
 from server.version import VERSION
-from stan_common.tls import system_context
 from store.constants import POSTPONED_MAX_S
 from store.files.directory import is_in_use
 from store.files.room import NoRoomError
@@ -67,21 +60,12 @@ It exceeds the leader's lease, the time for which a leader keeps serving without
 """
 
 
-LEADER_TIMEOUT_S: Final = 5.0
-"""The timeout for finding the leader among the monitoring URLs and reading its commit index, in seconds."""
-
-LEADER_POLLS: Final = 20
-"""The maximum number of times that each node is queried while the backup looks for the leader."""
-
-_SAMPLE: Final = re.compile(r"^(stan_serving|stan_raft_commit_index) ([0-9.e+]+)$", re.MULTILINE)
-
-
 def make_backup(
     directory: Path,
     target: Target,
     *,
     wait_s: float,
-    monitoring_urls: Sequence[str] = (),
+    read_commit_index: Callable[[], int] | None = None,
     begin: BeginPhase = no_phases,
 ) -> VerifiedContents:
     """Write a backup of the data directory to `target`, replacing any existing file, and return a summary. Blocks.
@@ -103,7 +87,7 @@ def make_backup(
         except CorruptionError as error:
             raise DataError(f"{error}; use --survivor to back up the readable data") from error
     begin("Waiting for the server to write its store", None)
-    wanted = committed_index(monitoring_urls) if monitoring_urls else 0
+    wanted = 0 if read_commit_index is None else read_commit_index()
     _await_entries(paths, wanted, wait_s)
     return write_backup(paths.store, paths, target, created, location_of(directory), begin)
 
@@ -195,49 +179,3 @@ def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
             last_index = min(last_index, read_last_index(paths.journal))
             checked_s = time.monotonic()
         time.sleep(POLL_S)
-
-
-def committed_index(urls: Sequence[str]) -> int:
-    """Return the leader's commit index. Raises UnavailableError if no monitoring URL in `urls` is the leader's."""
-    # Like the other commands, this one bypasses the proxy that containers often have in their environment.
-    opener = urllib.request.build_opener(
-        urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=system_context())
-    )
-    finished = threading.Event()
-
-    def poll(url: str) -> int | str:
-        """Return the node's commit index once it is the leader, or a message that explains the failure.
-
-        All nodes are polled concurrently and repeatedly, because the leader may hang or an election may be in progress.
-        """
-        for _ in range(LEADER_POLLS):
-            try:
-                with opener.open(f"{url.rstrip('/')}/metrics?subs=0", timeout=LEADER_TIMEOUT_S) as response:
-                    index = leader_index(response.read().decode())
-            except (OSError, ValueError) as error:
-                return f"{url}: {error}"
-            if index is not None:
-                return index
-            if finished.wait(LEADER_TIMEOUT_S / LEADER_POLLS):
-                break
-        return f"{url}: not the leader"
-
-    futures = [start_in_thread(partial(poll, url)) for url in urls]
-    try:
-        for future in as_completed(futures):
-            if isinstance(result := future.result(), int):
-                return result
-    finally:
-        finished.set()
-    raise UnavailableError(
-        f"none of the given nodes is the cluster's leader: {'; '.join(str(future.result()) for future in futures)}"
-    )
-
-
-def leader_index(metrics: str) -> int | None:
-    """Return the commit index from a /metrics response, or None unless that node is serving clients.
-
-    A leader that is not serving may have been replaced, or may not have learned its predecessor's commit index yet.
-    """
-    samples = {name: float(value) for name, value in _SAMPLE.findall(metrics)}
-    return int(samples["stan_raft_commit_index"]) if samples.get("stan_serving") == 1 else None

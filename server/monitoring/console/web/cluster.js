@@ -12,7 +12,10 @@ const NODE_COLUMNS = [
     title: "State", kind: "phrase", text: nodeState, sortKey: nodeState,
     isAlert: (one) => one.is_up === false || one.problems.includes("publishes_refused"),
   },
-  { title: "Lag", kind: "number", text: (one) => integer(one.lag), sortKey: (one) => one.lag, isWideOnly: true },
+  {
+    title: "Entries behind", kind: "number", text: (one) => integer(one.lag), sortKey: (one) => one.lag,
+    isWideOnly: true,
+  },
   {
     title: "Load", kind: "number", text: (one) => percent(one.load), sortKey: (one) => one.load,
     isAlert: (one) => one.problems.includes("load"),

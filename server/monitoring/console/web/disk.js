@@ -68,6 +68,7 @@ class Disk {
   constructor() {
     this.table = new Table(byId("growth"), GROWTH_COLUMNS, { sort: 2 })
     this.usedBytes = null
+    this.nodeId = "" // behind a load balancer, this may not be the node that sends the events
   }
 
   // Polls only while the section is displayed, because each request makes the node measure its directories.
@@ -90,7 +91,9 @@ class Disk {
     }
   }
 
-  show({ notes, volumes, channels, total_channels: total }) {
+  show({ node_id: nodeId, notes, volumes, channels, total_channels: total }) {
+    this.nodeId = nodeId
+    setText(byId("disk-title"), `Disk use of ${nodeId ? `node ${printable(nodeId)}` : "this node"}`)
     this.usedBytes = volumes.length ? volumes.reduce((sum, one) => sum + one.used_bytes, 0) : null
     setText(byId("disk-notes"), notes.join(" "))
     const elements = volumes.map(createVolume)

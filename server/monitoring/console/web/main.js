@@ -109,7 +109,8 @@ function handleEvent(event) {
   serverId = event.server_id
   lastEventAt = new Date()
   if (!isLive) overview.loadHistory()
-  overview.show({ ...traffic.complete(event), disk_bytes: disk.usedBytes }, sums())
+  const diskBytes = disk.nodeId === event.node_id ? disk.usedBytes : null
+  overview.show({ ...traffic.complete(event), disk_bytes: diskBytes }, sums())
   banner.show(event)
   clusterTables.show(event)
   setLive(true)

@@ -39,6 +39,7 @@ class Overview {
       new Chart(byId("writes"), [{ name: "average", field: "journal_write_ms", text: milliseconds }], 1),
     ]
     this.isServing = false // whether the page has the statistics of the node that serves clients
+    this.serverId = "" // of the node that sends the events
     this.historyAt = -Infinity
   }
 
@@ -48,7 +49,9 @@ class Overview {
     try {
       const response = await fetch("historyz", { signal: AbortSignal.timeout(TIMEOUT_MS), cache: "no-store" })
       const [throughput, writes] = this.charts
-      writes.setHistory(await response.json()) // each node has its own journal
+      const history = await response.json()
+      // Each node has its own journal, and a load balancer may have chosen another node.
+      if ([null, this.serverId].includes(response.headers.get("Stan-Server-Id"))) writes.setHistory(history)
       throughput.setHistory(await (await fetchFromLeader("historyz")).json())
     } catch (error) {
       console.info(`historyz: ${error.message}`)
@@ -63,6 +66,8 @@ class Overview {
     setText(byId("cluster"), `${event.cluster_id}${group}`)
     setText(byId("node"), `${node}, version ${event.version}, up ${event.uptime}`)
     setTitle(document, [event.cluster_id, event.cluster_group, event.node_id].filter(Boolean).join(" "))
+    setText(byId("writes-title"), `Journal write${event.node_id ? ` on node ${printable(event.node_id)}` : ""}, ms`)
+    this.serverId = event.server_id
     this.isServing = event.pending != null
     for (const { box, value, text, isServing, isFault } of this.totals) {
       setText(value, text(event, consumers))

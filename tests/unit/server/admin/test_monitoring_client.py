@@ -5,8 +5,9 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from server.admin.monitoring_client import Monitor, MonitorError
+from server.admin.monitoring_client import Monitor, MonitorError, split_urls
 from tests.support.ports import HOST, free_port
+from tests.unit.server.admin.web_server import web_server
 
 
 @pytest.mark.parametrize(
@@ -21,7 +22,6 @@ from tests.support.ports import HOST, free_port
         "http://",
         "http://a:b",
         "http://a:99999",
-        "http://u:p@a",
         "http://a?b",
     ],
 )
@@ -74,3 +74,49 @@ def test_another_service_on_the_port_is_reported_as_not_a_streaming_server():
         finally:
             server.shutdown()
             thread.join()
+
+
+def require_password(request):
+    """Admit the user of the example in RFC 7617, section 2.1."""
+    return 200 if request.headers["Authorization"] == "Basic dGVzdDoxMjPCow==" else 401, {}, "{}"
+
+
+@pytest.mark.spec("O1128")
+def test_credentials_are_sent_to_a_proxy_and_omitted_from_messages():
+    with web_server(require_password) as address:
+        assert Monitor(f"http://test:123%C2%A3@{address}/stan").get_json("/x") == {}
+        with pytest.raises(MonitorError, match=f"^http://{address}: the user name or password was rejected$"):
+            Monitor(f"http://test:wrong@{address}").samples(("stan_serving",))
+        with pytest.raises(MonitorError, match="authentication is required"):
+            Monitor(address).health()
+
+
+@pytest.mark.spec("O1128")
+@pytest.mark.parametrize("separator", [*",/?#[ ", ",77,", "@77,", "@77/", ",x@77,"])
+def test_password_with_an_unencoded_character_is_refused_without_being_printed(separator):
+    with pytest.raises(MonitorError, match="percent-encoded") as caught:
+        list(map(Monitor, split_urls([f"http://ops:77{separator}77@{HOST}:1"])))
+    assert "77" not in str(caught.value)
+
+
+@pytest.mark.spec("O1128")
+def test_redirects_are_followed_and_credentials_stay_with_their_origin():
+    def redirect(request):
+        location = {"/here": "/x", "/there": f"http://{other}/x", "/loop": "/loop", "/ftp": "ftp:x"}.get(request.path)
+        return (302, {"Location": location}, "") if location else require_password(request)
+
+    with web_server(require_password) as other, web_server(redirect) as address:
+        monitor = Monitor(f"http://test:123%C2%A3@{address}")
+        assert monitor.get_json("/here") == {}
+        for path, reason in {"/there": "another address", "/loop": "10 redirects", "/ftp": "neither HTTP"}.items():
+            with pytest.raises(MonitorError, match=reason):
+                monitor.get_json(path)
+
+
+@pytest.mark.spec("O1127")
+def test_pinned_client_refuses_another_server_but_accepts_a_release_that_names_none():
+    with web_server(lambda request: (200, {"Stan-Server-Id": "b"} if request.path == "/new" else {}, "{}")) as address:
+        monitor = Monitor(address)
+        assert monitor.pinned_to("a").get_json("/old") == monitor.get_json("/new") == {}
+        with pytest.raises(MonitorError, match="session affinity"):
+            monitor.pinned_to("a").get_json("/new")

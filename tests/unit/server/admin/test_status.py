@@ -1,7 +1,10 @@
 """`stan-admin status` with fake nodes. tests/integration/test_admin.py uses real ones."""
 
 import io
+import itertools
+import json
 import threading
+from dataclasses import replace
 
 import pytest
 from rich.console import Console
@@ -10,8 +13,12 @@ from server.admin import listings
 from server.admin.listings import best, read_from_best
 from server.admin.monitoring_client import MetricSample, Monitor, MonitorError, UnknownNameError
 from server.admin.status import NodeRow, nodes_table, nodes_text, read_nodes
+from server.monitoring.endpoints import health
 from server.monitoring.node_status import DIVERGED
 from server.monitoring.status.problems import Problem, cut_off_node
+from tests.support.admin_process import in_process
+from tests.support.monitoring_source import CLUSTERED
+from tests.unit.server.admin.web_server import web_server
 
 PAGE = {
     "cluster_id": "orders", "state": "CLUSTERED", "version": "1", "uptime": "5s", "channels": 1, "clients": 2,
@@ -283,3 +290,35 @@ def test_status_shows_the_last_scrub_and_never_implies_one(monkeypatch):
     table = nodes_table(nodes)
     column = [one.heading for one in table.columns].index("SCRUBBED")
     assert [row[column] for row in table.rows] == list(cases)
+
+
+def respond_as(node_id, path, *, shortage="", problems=()):
+    """Return a node's status, headers and text for one of the requests of `status`."""
+    if path.startswith("/healthz"):
+        response = health.respond("", replace(CLUSTERED, server_id=node_id, space_shortage=shortage))
+        return response.status, dict(response.headers), "".join(response.body)
+    identity = {"node_id": node_id, "server_id": node_id, "role": "Follower"}
+    return 200, {}, json.dumps(PAGE | identity | {"problems": list(map(vars, problems)), "problems_omitted": 0})
+
+
+@pytest.mark.spec("O1126")
+@pytest.mark.parametrize(("severity", "expected"), [("error", 1), ("warning", 0), ("unknown", 0)])
+def test_error_on_another_node_changes_the_exit_status_only_on_request(severity, expected):
+    problems = [Problem("node_down", severity, 'node "c"', "text", "advice")]
+    with web_server(lambda request: respond_as("a", request.path, problems=problems)) as address:
+        assert in_process("status", "-m", address).status == 0
+        assert in_process("status", "-m", address, "--fail-on-error").status == expected
+
+
+@pytest.mark.spec("O1127")
+@pytest.mark.parametrize(("order", "expected"), [("abc", "ready"), ("bca", "ready"), ("cab", "degraded")])
+def test_row_describes_one_node_behind_a_load_balancer(order, expected):
+    node_ids = itertools.cycle(order)
+
+    def balance(request):
+        node_id = next(node_ids)
+        return respond_as(node_id, request.path, shortage="full" if node_id == "c" else "")
+
+    with web_server(balance) as address:
+        (row,) = read_nodes([Monitor(address)])
+    assert (row.node_id, row.health) == (order[0], expected)

@@ -36,7 +36,7 @@ def test_healthy_node_returns_the_same_body_as_the_nats_server(query: str) -> No
 def test_health_is_json_with_a_cors_header() -> None:
     answer = respond("", STANDALONE)
     assert answer.content_type == "application/json"
-    assert answer.headers == (("Access-Control-Allow-Origin", "*"),)
+    assert answer.headers == (("Access-Control-Allow-Origin", "*"), ("Stan-Server-Id", STANDALONE.server_id))
 
 
 @pytest.mark.spec("O304")

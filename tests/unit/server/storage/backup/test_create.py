@@ -1,9 +1,6 @@
 """Creating a backup: it contains everything that was acknowledged, or it fails with a reason."""
 
 import os
-import socket
-import threading
-from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
@@ -12,7 +9,7 @@ from raft.journal.identity import read_identity
 from raft.journal.reader import read_last_index
 from server.errors import DataError, UnavailableError
 from server.storage.backup import create
-from server.storage.backup.create import committed_index, leader_index, make_backup
+from server.storage.backup.create import make_backup
 from server.storage.backup.restore import restore
 from server.storage.backup.verify import verify
 from store.errors import CorruptionError, ForeignDirectoryError
@@ -114,55 +111,3 @@ def test_truncated_or_corrupt_store_is_refused(folder, tmp_path):
             act(folder)
         assert str(folder) in str(caught.value)
     assert not (tmp_path / "new").exists()
-
-
-def test_commit_index_is_taken_only_from_a_serving_leader():
-    page = 'stan_serving 1\nstan_raft_role{role="leader"} 1\nstan_raft_held 0\nstan_raft_commit_index 1234567\n'
-    assert leader_index(page) == 1234567
-    assert leader_index(page.replace("serving 1", "serving 0")) is None
-    assert leader_index("") is None
-    with pytest.raises(UnavailableError, match="none of the given nodes is the cluster's leader"):
-        committed_index(["http://127.0.0.1:9"])
-
-
-class LeaderPage(BaseHTTPRequestHandler):
-    """Serves the metrics of a leader."""
-
-    def do_GET(self):
-        self.send_response(200)
-        self.end_headers()
-        self.wfile.write(b"stan_serving %d\nstan_raft_commit_index 7\n" % self.is_serving())
-
-    def is_serving(self):
-        return True
-
-
-@pytest.mark.spec("O643")
-def test_followers_are_queried_again_while_the_old_leader_hangs():
-    states = [False, False, True]
-
-    class Successor(LeaderPage):
-        def is_serving(self):
-            return states.pop(0)
-
-    with socket.create_server(("127.0.0.1", 0)) as hung, HTTPServer(("127.0.0.1", 0), Successor) as server:
-        server.timeout = 60
-        answering = threading.Thread(target=lambda: [server.handle_request() for _ in range(3)])
-        answering.start()
-        assert (
-            committed_index([f"http://127.0.0.1:{port}" for port in (hung.getsockname()[1], server.server_port)]) == 7
-        )
-        answering.join()
-
-
-def test_leader_is_queried_without_the_environments_proxy(monkeypatch):
-    for name in ("http_proxy", "HTTP_PROXY"):
-        monkeypatch.setenv(name, "http://127.0.0.1:9")
-    for name in ("no_proxy", "NO_PROXY"):
-        monkeypatch.delenv(name, raising=False)
-    with HTTPServer(("127.0.0.1", 0), LeaderPage) as server:
-        answering = threading.Thread(target=server.handle_request)
-        server.timeout = 60
-        answering.start()
-        assert committed_index([f"http://127.0.0.1:{server.server_port}/"]) == 7
-        answering.join()

@@ -1,0 +1,63 @@
+"""Finds the leader among the nodes' monitoring ports, and reads the commit index that a backup must reach (O643)."""
+
+import threading
+from collections.abc import Sequence
+from concurrent.futures import as_completed
+from functools import partial
+from typing import Final
+
+from server.admin.monitoring_client import Monitor, MonitorError, split_urls
+from server.errors import UnavailableError
+from server.runtime.background import start_in_thread
+
+SERVING: Final = "stan_serving"
+COMMITTED: Final = "stan_raft_commit_index"
+
+LEADER_TIMEOUT_S: Final = 5.0
+"""The timeout for finding the leader among the monitoring URLs and reading its commit index, in seconds."""
+
+LEADER_POLLS: Final = 20
+"""The maximum number of times that each node is queried while the backup looks for the leader."""
+
+
+def committed_index(urls: Sequence[str]) -> int:
+    """Return the leader's commit index. Raises UnavailableError if no monitoring URL in `urls` is the leader's."""
+    finished = threading.Event()
+
+    def poll(url: str) -> int | str:
+        """Return the node's commit index once it is the leader, or a message that explains the failure.
+
+        All nodes are polled concurrently and repeatedly, because the leader may hang or an election may be in progress.
+        """
+        try:
+            monitor = Monitor(url if "://" in url else f"http://{url}")
+            for _ in range(LEADER_POLLS):
+                if (index := _leader_index(monitor)) is not None:
+                    return index
+                if finished.wait(LEADER_TIMEOUT_S / LEADER_POLLS):
+                    break
+        except MonitorError as error:
+            return str(error)
+        return f"{monitor.url}: not the leader"
+
+    futures = [start_in_thread(partial(poll, url)) for url in split_urls(urls)]
+    try:
+        for future in as_completed(futures):
+            if isinstance(result := future.result(), int):
+                return result
+    finally:
+        finished.set()
+    raise UnavailableError(
+        f"none of the given nodes is the cluster's leader: {'; '.join(str(future.result()) for future in futures)}"
+    )
+
+
+def _leader_index(monitor: Monitor) -> int | None:
+    """Return the node's commit index, or None unless it is serving clients. Raises MonitorError.
+
+    A leader that is not serving may have been replaced, or may not have learned its predecessor's commit index yet.
+    """
+    samples = monitor.samples((SERVING, COMMITTED))
+    if SERVING not in samples:
+        raise MonitorError(f"{monitor.url}/metrics did not return the metrics of a streaming server")
+    return int(samples[COMMITTED].value) if samples[SERVING].value == 1 and COMMITTED in samples else None

@@ -1,0 +1,75 @@
+"""A backup's search for the leader's commit index."""
+
+import socket
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+
+from server.admin import commit_index
+from server.admin.commit_index import committed_index
+from server.errors import UnavailableError
+from tests.unit.server.admin.web_server import web_server
+
+
+@pytest.mark.parametrize(
+    ("metrics", "reason"),
+    [
+        ("stan_serving 0\nstan_raft_commit_index 1234\n", "not the leader"),
+        ("stan_serving 1\nstan_raft_commit_index 12", "not the leader"),
+        ("", "did not return the metrics"),
+    ],
+)
+def test_commit_index_is_taken_only_from_a_complete_line_of_a_serving_leader(metrics, reason, monkeypatch):
+    monkeypatch.setattr(commit_index, "LEADER_TIMEOUT_S", 0)
+    with web_server(lambda _: (200, {}, metrics)) as address, pytest.raises(UnavailableError, match=reason) as caught:
+        committed_index([f"http://ops:secret@{address}"])
+    assert "secret" not in str(caught.value)
+
+
+def test_invalid_url_beside_the_leaders_is_tolerated():
+    with web_server(lambda _: (200, {}, "stan_serving 1\nstan_raft_commit_index 7\n")) as address:
+        assert committed_index(["", f"http://,{address}"]) == 7
+
+
+class LeaderPage(BaseHTTPRequestHandler):
+    """Serves the metrics of a leader."""
+
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(b"stan_serving %d\nstan_raft_commit_index 7\n" % self.is_serving())
+
+    def is_serving(self):
+        return True
+
+
+@pytest.mark.spec("O643")
+def test_followers_are_queried_again_while_the_old_leader_hangs():
+    states = [False, False, True]
+
+    class Successor(LeaderPage):
+        def is_serving(self):
+            return states.pop(0)
+
+    with socket.create_server(("127.0.0.1", 0)) as hung, HTTPServer(("127.0.0.1", 0), Successor) as server:
+        server.timeout = 60
+        answering = threading.Thread(target=lambda: [server.handle_request() for _ in range(3)])
+        answering.start()
+        assert (
+            committed_index([f"http://127.0.0.1:{port}" for port in (hung.getsockname()[1], server.server_port)]) == 7
+        )
+        answering.join()
+
+
+def test_leader_is_queried_without_the_environments_proxy(monkeypatch):
+    for name in ("http_proxy", "HTTP_PROXY"):
+        monkeypatch.setenv(name, "http://127.0.0.1:9")
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    with HTTPServer(("127.0.0.1", 0), LeaderPage) as server:
+        answering = threading.Thread(target=server.handle_request)
+        server.timeout = 60
+        answering.start()
+        assert committed_index([f"http://127.0.0.1:{server.server_port}/"]) == 7
+        answering.join()
