@@ -27,8 +27,13 @@ LEVEL_ANY: Final = 0
 _WEAK: Final = ("TOO_SMALL", "TOO_WEAK")
 """The suffixes of the error reasons with which OpenSSL rejects a weak certificate."""
 
-_CERTIFICATE: Final = re.compile(rb"^(?:\xef\xbb\xbf)?-----BEGIN (\w+ )?CERTIFICATE-----([^-]*)", re.MULTILINE)
-"""Matches a certificate that is not commented out. The groups are its special kind, such as TRUSTED, and its body."""
+_CERTIFICATE: Final = re.compile(
+    rb"^(?:\xef\xbb\xbf|-----END CERTIFICATE-----)?-----BEGIN (\w+ )?CERTIFICATE-----([^-]*)", re.MULTILINE
+)
+"""Matches a certificate that is not commented out. The groups are its special kind, such as TRUSTED, and its body.
+
+In a file that was made by joining others, it may follow a byte order mark or the end of another certificate.
+"""
 
 
 def client_context(*, verifies: bool = True, kind: type[ssl.SSLContext] = ssl.SSLContext) -> ssl.SSLContext:

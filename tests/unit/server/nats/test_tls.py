@@ -337,6 +337,14 @@ def test_ca_file_may_have_blank_lines(pki: Pki, tmp_path: Path, newline: str, is
     assert caplog.messages == []
 
 
+@pytest.mark.spec("O1088")
+def test_ca_files_may_be_joined_without_a_newline(pki: Pki, tmp_path: Path, caplog) -> None:
+    ca = tmp_path / "bundle.pem"
+    ca.write_text(Path(pki.other_ca).read_text().rstrip() + Path(pki.ca).read_text())
+    shake(TlsFiles(ClientTls(ca=str(ca))).context(), serving(pki.server), NAME)
+    assert caplog.messages == []
+
+
 @pytest.mark.linux
 @pytest.mark.spec("O1088")
 def test_certificate_and_key_may_have_blank_lines(pki: Pki, tmp_path: Path) -> None:
