@@ -817,3 +817,56 @@ tests:
       - alertname: StanClientsLockedOut
         eval_time: 7m
         exp_alerts: []
+
+  - name: a certificate raises alerts until a renewed one is loaded
+    interval: 1m
+    input_series:
+      - series: stan_certificate_expiry_timestamp_seconds{job="stan", instance="a"}
+        values: "600x11 9000x3"
+      - series: stan_certificate_expiring{job="stan", instance="a"}
+        values: "0x4 1x6 0x3"
+      - series: stan_certificate_reload_failed{job="stan", instance="a"}
+        values: "0x4 1x6 0x3"
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname=~"StanCertificate.*", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertname=~"StanCertificate.*", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="StanCertificateExpiring"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertname=~"StanCertificate.*", alertstate="firing"})
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="StanCertificateExpired"}', value: 1}
+          - {labels: '{alertname="StanCertificateNotLoaded"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertname=~"StanCertificate.*", alertstate="firing"})
+        eval_time: 13m
+        exp_samples: []
+
+  - name: only an embedded NATS server raises alerts for max_connections
+    interval: 1m
+    input_series:
+      - series: stan_build_info{job="stan", instance="a"}
+        values: "1x17"
+      - series: gnatsd_varz_connections{job="stan", instance="a"}
+        values: "90x6 99x6 100x3"
+      - series: gnatsd_varz_max_connections{job="stan", instance="a"}
+        values: "100x17"
+      - series: gnatsd_varz_connections{job="nats", instance="b"}
+        values: "100x17"
+      - series: gnatsd_varz_max_connections{job="nats", instance="b"}
+        values: "100x17"
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname=~"StanNatsConnections.*", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertname=~"StanNatsConnections.*", alertstate="firing"})
+        eval_time: 13m
+        exp_samples:
+          - {labels: '{alertname="StanNatsConnectionsLow"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertname=~"StanNatsConnections.*", alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="StanNatsConnectionsLow"}', value: 1}
+          - {labels: '{alertname="StanNatsConnectionsFull"}', value: 1}

@@ -355,6 +355,69 @@ groups:
           summary: "{{ $labels.instance }} has nearly used up its file descriptors"
           description: "{{ $value | humanizePercentage }} of the file descriptors that {{ $labels.instance }} may open are in use. Raise the limit."
 
+      - alert: StanNatsConnectionsLow
+        expr: gnatsd_varz_connections / gnatsd_varz_max_connections > 0.9 and on (job, instance) stan_build_info
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The NATS server of {{ $labels.instance }} is close to max_connections"
+          description: "{{ $value | humanizePercentage }} of its connections are in use. Look for leaked connections in /connz, or raise max_connections and reload the server."
+
+      - alert: StanNatsConnectionsFull
+        expr: gnatsd_varz_connections >= gnatsd_varz_max_connections and on (job, instance) stan_build_info
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The NATS server of {{ $labels.instance }} refuses new clients"
+          description: "It has reached its limit of {{ $value }} connections. Look for leaked connections in /connz, or raise max_connections and reload the server."
+
+      - alert: StanCertificateExpiring
+        expr: stan_certificate_expiry_timestamp_seconds - time() > 0 and stan_certificate_expiring == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.kind }} of {{ $labels.instance }} for {{ $labels.use }} is about to expire"
+          description: "It was read from {{ $labels.file }}, and expires in {{ $value | humanizeDuration }}. See `stan-admin manual secure renew-certificates`."
+
+      - alert: StanCertificateExpired
+        expr: stan_certificate_expiry_timestamp_seconds <= time()
+        labels:
+          severity: critical
+        annotations:
+          summary: "The {{ $labels.kind }} of {{ $labels.instance }} for {{ $labels.use }} has expired"
+          description: "It was read from {{ $labels.file }}. New connections that verify it fail. See `stan-admin manual secure renew-certificates`."
+
+      - alert: StanCertificateNotLoaded
+        expr: stan_certificate_reload_failed == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot load its changed certificate files"
+          description: "The old certificates stay in use, but a restart may fail. Run `stan-admin status` to see the reason."
+
+      - alert: StanBackupFailing
+        # Needs kube-state-metrics, and works with any schedule. The pods NAME-0, NAME-1, … have the CronJob NAME-backup.
+        # A recent success resets the alert, even if the next Job has begun. Raise `for` if a backup takes longer.
+        expr: >-
+          (
+            max by (namespace, cronjob) (kube_cronjob_status_last_schedule_time)
+            unless on (namespace, cronjob) kube_cronjob_status_last_successful_time >= kube_cronjob_status_last_schedule_time
+            or max by (namespace, cronjob) (kube_cronjob_spec_suspend == 1 or kube_cronjob_next_schedule_time < time())
+          )
+          unless on (namespace, cronjob) time() - kube_cronjob_status_last_successful_time < 600
+          and on (namespace, cronjob)
+          label_replace(last_over_time(stan_build_info[1d]), "cronjob", "$1-backup", "pod", "(.{1,45}).*-[0-9]+")
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The CronJob {{ $labels.namespace }}/{{ $labels.cronjob }} has stopped making backups"
+          description: "For 6 hours, it has been suspended or a due backup has not succeeded. See its events, and the log of its last Job."
+
   - name: nats-streaming-watchdog
     rules:
       - alert: StanWatchdog

@@ -30,6 +30,11 @@ _ADVERTISE_KEYS: Final = ("advertise", "cluster_advertise", "leafnode_advertise"
 _HOST_PORT: Final = re.compile(r"(\[[^\[\]]*\]|[^:\[\]]*)(:\s*[+-]?[0-9]+\s*)?")
 
 
+def limits_connections(settings: Mapping[str, object]) -> bool:
+    """Return whether the NATS settings include `max_connections`, under either of its names."""
+    return any(key.lower() in ("max_connections", "max_conn") for key in settings)
+
+
 def lower_keys(section: object) -> dict[str, object]:
     """Return a section of the NATS settings with lower-case keys, as NATS reads it. Anything but a map gives {}."""
     return {str(key).lower(): value for key, value in section.items()} if isinstance(section, Mapping) else {}

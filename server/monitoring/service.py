@@ -8,9 +8,11 @@ import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from http import HTTPStatus
+from typing import Final
 
 from server.clock import monotonic_ns
 from server.config.model import Options
+from server.config.nats_checks import limits_connections
 from server.nats.embedded.command import LOOPBACK
 from server.nats.embedded.supervisor import Supervisor
 from server.runtime import descriptors
@@ -34,6 +36,8 @@ from .routes import TRAFFIC, normalize_base_path
 from .source import MonitoringSource
 from .status.view import StatusView
 
+CONNECTIONS_INTERVAL_S: Final = 5.0
+
 
 class Monitoring:
     """The monitoring endpoints of one node."""
@@ -50,6 +54,7 @@ class Monitoring:
         self._history = RateHistory(source, monotonic_ns)
         self._usage = OwnUsage(monotonic_ns())
         self._sampler = Periodic("sampling of rates", self._sample)
+        self._counter = Periodic("count of NATS connections", self._count_connections)
         self._streaming = StreamingEndpoints(source, self._descriptors, status=status, history=self._history)
         self._overview = Overview(source, status, monotonic_ns)
         self._traffic = ClientTraffic(source, monotonic_ns)
@@ -64,11 +69,13 @@ class Monitoring:
         )
         self._status.monitoring_url = "" if port.host in WILDCARDS else port.url
         self._sampler.start(0)
+        self._counter.start(CONNECTIONS_INTERVAL_S)
         self._disk.start()
 
     async def stop(self) -> None:
         """Close the port and its connections. This takes at most about a second."""
         await self._sampler.stop()
+        await self._counter.stop()
         if self._server is not None:
             await self._server.stop()
         await self._disk.stop()
@@ -85,10 +92,7 @@ class Monitoring:
         return self.leader_responses.response(path, query)
 
     async def metrics(self, query: str) -> EndpointResponse:
-        varz: Mapping[str, object] | None = None
-        if self._child is not None:
-            base_path = normalize_base_path(self._options.http_base_path)
-            varz = await fetch_varz(LOOPBACK, self._child.http_port, base_path, **self.usage())
+        varz = await self._varz()
         return metrics(
             self._source, query, read_process(child_pid=self._child_pid()), varz, self._status.late_consumers()
         )
@@ -112,6 +116,22 @@ class Monitoring:
         self._usage.sample(monotonic_ns())
         await run_in_slices(self._history.sample())
         return HISTORY_INTERVAL_S
+
+    async def _count_connections(self) -> float:
+        """Query the embedded NATS server only while it has a configured limit, which a reload can add (O1104)."""
+        varz = await self._varz() if limits_connections(self._source.options().nats_settings) else None
+        match varz:
+            case {"connections": int(count), "max_connections": int(limit)}:
+                self._status.nats_connections = (count, limit)
+            case _:
+                self._status.nats_connections = None
+        return CONNECTIONS_INTERVAL_S
+
+    async def _varz(self) -> Mapping[str, object] | None:
+        if self._child is None:
+            return None
+        base_path = normalize_base_path(self._options.http_base_path)
+        return await fetch_varz(LOOPBACK, self._child.http_port, base_path, **self.usage())
 
     def _child_pid(self) -> int:
         return 0 if self._child is None else self._child.statistics().pid

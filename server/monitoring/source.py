@@ -27,6 +27,7 @@ from server.storage.streams.usage import StreamSize
 from store.machine.state import State
 from store.store import Store
 
+from .certificates import FileInUse
 from .node_status import NodeStatus, SnapshotSpace
 
 if TYPE_CHECKING:
@@ -148,6 +149,9 @@ class Internals:
     """
     reachable: Collection[str] = ()
     quorum_loss: QuorumLoss | None = None
+    certificates: Sequence[FileInUse] = ()
+    renewal_error: str = ""
+    """Why changed certificate files could not be loaded, or "" (O1101)."""
 
 
 class MonitoringSource(Protocol):

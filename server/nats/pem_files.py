@@ -14,9 +14,10 @@ from typing import Final, NamedTuple
 from server.errors import OptionError
 
 from . import files
+from .validity import Validity, of_certificate
 
 _FILE_KEYS: Final = ("cert_file", "key_file", "ca_file")
-_CERTIFICATE: Final = rb"(?m)^(?:\xef\xbb\xbf)?-----BEGIN CERTIFICATE-----([^-]*)-----END"
+_CERTIFICATE: Final = rb"(?m)^(?:\xef\xbb\xbf)?-----BEGIN (?:\w+ )?CERTIFICATE-----([^-]*)-----END"
 
 
 class NamedFile(NamedTuple):
@@ -34,8 +35,8 @@ class PemFile:
     """The content of a file at one time, without any private key."""
 
     digest: bytes = b""
-    certificates: tuple[bytes, ...] = ()
-    """The certificates in base64."""
+    periods: tuple[Validity, ...] = ()
+    """The validity of each readable certificate."""
     error: str = ""
     """A message that names the file, if it is unreadable or incomplete."""
 
@@ -73,4 +74,5 @@ def _read(path: str) -> PemFile:
     # nats-server would accept a chain that is cut off after its first certificate, which clients cannot verify.
     is_complete = content.rfind(b"-----END ") > content.rfind(b"-----BEGIN ")
     reason = "" if is_complete else str(files.file_error(path, "TLS", "tls", "is incomplete"))
-    return PemFile(hashlib.sha256(content).digest(), tuple(re.findall(_CERTIFICATE, content)), reason)
+    periods = tuple(filter(None, map(of_certificate, re.findall(_CERTIFICATE, content))))
+    return PemFile(hashlib.sha256(content).digest(), periods, reason)

@@ -128,7 +128,8 @@ class Server:
             return
         from server.node.certificate_renewal import renewals_for  # noqa: PLC0415  often unused
 
-        for renewal in renewals_for(self._reloader):
+        self._stages.renewals = renewals_for(self._reloader)
+        for renewal in self._stages.renewals:
             self._stops.push_async_callback(renewal.checks.stop)
             renewal.checks.start(0)
 
@@ -178,6 +179,11 @@ class Server:
         """Return the task that gathers the node's status for monitoring and for other nodes. Start it on first use."""
         if self._watch is None:
             from server.monitoring.status.watch import StatusWatch  # noqa: PLC0415  often unused
+            from server.node.certificate_inventory import CertificateInventory  # noqa: PLC0415
+
+            self._stages.certificates = CertificateInventory(self._reloader)
+            self._stops.push_async_callback(self._stages.certificates.stop)
+            self._stages.certificates.start()
 
             self._watch = StatusWatch(self._source)
             self._stops.push_async_callback(self._watch.stop)

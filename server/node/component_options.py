@@ -5,6 +5,7 @@ from typing import Final, cast
 
 from server.config.grammar import PlainValue
 from server.config.model import Options
+from server.config.nats_checks import limits_connections
 from server.config.nats_jetstream import NatsJetStream, default_server_name
 from server.config.nats_urls import PORT_RANDOM, QueueGroupMode
 from server.nats.address import Login
@@ -18,13 +19,6 @@ from server.runtime.logs.output import LogOptions
 
 _ROUTE_SETTINGS: Final = frozenset(("cluster", "gateway", "leaf", "leafnodes"))
 """NATS settings that link to other NATS servers, where another streaming server may get the same publishes (O613)."""
-
-_CONNECTION_LIMITS: Final = frozenset(("max_connections", "max_conn"))
-"""NATS settings that limit the number of connections.
-
-With one of them, the embedded NATS server is not started ahead of the streaming server, because clients could use up
-all connections before the streaming server connects.
-"""
 
 
 def child_config(options: Options, storage: StreamStorage | None = None) -> ChildConfig:
@@ -108,7 +102,9 @@ def opens_early(options: Options) -> bool:
     """
     if options.nats_urls or options.cluster is not None or options.ft_group or options.partitioning:
         return False
-    return (_ROUTE_SETTINGS | _CONNECTION_LIMITS).isdisjoint(map(str.lower, options.nats_settings))
+    if limits_connections(options.nats_settings):
+        return False  # clients could use up all connections before the streaming server connects
+    return _ROUTE_SETTINGS.isdisjoint(map(str.lower, options.nats_settings))
 
 
 def lobby(options: Options) -> Lobby | None:

@@ -160,6 +160,8 @@ class NodeMonitoringSource:
             is_caught_up=self._has_caught_up(),
             reachable=() if self._raft is None else {member.node_id for member in self._raft.peer_infos()},
             quorum_loss=self._quorum_loss(),
+            certificates=() if self.stages.certificates is None else self.stages.certificates.files(),
+            renewal_error=next((renewal.error for renewal in self.stages.renewals if renewal.error), ""),
         )
 
     def _quorum_loss(self) -> QuorumLoss | None:

@@ -11,6 +11,8 @@ from server.storage.opening import NodeStorage
 
 if TYPE_CHECKING:
     from server.cluster.ft.group import FtGroup
+    from server.node.certificate_inventory import CertificateInventory
+    from server.node.certificate_renewal import CertificateRenewal
     from server.node.rebuild import Rebuild
 
 
@@ -35,6 +37,9 @@ class Stages:
     """
 
     takeover: TakeoverStatus = field(default_factory=TakeoverStatus)
+    certificates: "CertificateInventory | None" = None
+    """The certificates in use, if a monitoring port or another node can ask for this node's status."""
+    renewals: "list[CertificateRenewal]" = field(default_factory=list)
     router: ClientRouter | None = None
     ft_group: "FtGroup | None" = None
     """The FT group, if one is configured. A standby runs the later stages only when it becomes active."""

@@ -66,6 +66,7 @@ def test_promtool_accepts_the_alert_rules_and_the_example_configuration() -> Non
         ("check", "rules", str(RULES)),
         ("check", "config", str(FOLDER / "prometheus.yml")),
         ("test", "rules", str(FOLDER / "prometheus-rules-test.yml")),
+        ("test", "rules", str(FOLDER / "prometheus-rules-backup-test.yml")),
     ):
         done = promtool(*words)
         assert done.returncode == 0, done.stdout + done.stderr

@@ -8,6 +8,7 @@ import socket
 import ssl
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -19,7 +20,7 @@ from server.protocol import stan_pb2 as pb
 from tests.support.certificates import write_certificate
 from tests.support.nats_jwt import user_key
 from tests.support.nats_process import NatsProcess
-from tests.support.pages import page, wait_page
+from tests.support.pages import fetch, page, wait_page
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
@@ -416,3 +417,50 @@ def test_reload_is_refused_if_a_misspelled_key_would_unprotect_a_work_queue(tmp_
         assert 'unknown key "refuse_wen_full"' in line
         assert made.reload(text % ("refuse_when_full", "refuse_wen_full")).endswith("Reloaded: limits")
         assert made.reload(text % ("remove_acked", "remove_acked")).endswith("Reloaded: limits")
+
+
+def wait_problems(server: ServerProcess, *kinds: str) -> None:
+    """Wait until these are the server's only problems with certificates and connections."""
+
+    def matches(status: dict) -> bool:
+        listed = {problem["kind"] for problem in status["problems"]}
+        return {kind for kind in listed if kind.startswith(("certificate_", "connections_"))} == set(kinds)
+
+    wait_page(f"{server.monitoring_url}/streaming/statusz", matches, timeout_s=60)
+
+
+@pytest.mark.slow
+@pytest.mark.spec("O1100", "O1101", "O1102")
+def test_expiring_certificate_is_reported_until_a_complete_pair_is_loaded_automatically(tmp_path: Path) -> None:
+    authority = trustme.CA()
+    files = write_certificate(authority, tmp_path, "server", HOST, not_after=datetime.now(UTC) + timedelta(days=1))
+    renewed = write_certificate(authority, tmp_path, "renewed", HOST)
+    made = Configured(tmp_path / "stan.conf")
+    tls = f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 30 }}\n'
+    made.write(tls + "streaming { reload_certificates: true }")
+    with made.server as server:
+        old = presented(server.port, has_greeting=True)
+        made.write(tls + "max_payload: 5000")
+
+        Path(renewed.cert).replace(files.cert)
+        wait_problems(server, "certificate_expiring", "certificate_not_loaded")
+        assert presented(server.port, has_greeting=True) == old
+        metrics = fetch(f"{server.monitoring_url}/metrics").text
+        assert f'stan_certificate_expiring{{use="clients",kind="certificate",file="{files.cert}"}} 1\n' in metrics
+        assert "\nstan_certificate_reload_failed 1\n" in metrics
+
+        Path(renewed.key).replace(files.key)
+        wait_problems(server)
+        assert presented(server.port, has_greeting=True) == ssl.PEM_cert_to_DER_cert(Path(files.cert).read_text())
+        assert page(f"{server.monitoring_url}/varz")["max_payload"] != 5000
+        assert "\nstan_nats_reconnects_total 0\n" in fetch(f"{server.monitoring_url}/metrics").text
+
+
+@pytest.mark.slow
+@pytest.mark.spec("O1104")
+def test_reaching_a_reloaded_max_connections_is_reported(configured: Configured) -> None:
+    server = configured.server
+    wait_page(f"{server.monitoring_url}/varz", lambda varz: varz["connections"] == 1)  # the lobby has closed
+    configured.reload("max_connections: 1")
+    wait_problems(server, "connections_low")
+    assert re.search(r"gnatsd_varz_max_connections\{.*\} 1\n", fetch(f"{server.monitoring_url}/metrics").text)

@@ -17,10 +17,12 @@ class Key:
         self._pair = nkeys.from_seed(self.seed.encode())
         self.public: str = self._pair.public_key.decode().rstrip("=")
 
-    def sign(self, subject: str, name: str, claims: dict[str, object]) -> str:
+    def sign(self, subject: str, name: str, claims: dict[str, object], expires_s: int = 0) -> str:
         """Return a JWT about the public key `subject`, signed with this key."""
         head = {"typ": "JWT", "alg": "ed25519-nkey"}
         body = {"jti": os.urandom(16).hex(), "iat": 1, "iss": self.public, "name": name, "sub": subject, "nats": claims}
+        if expires_s:
+            body["exp"] = expires_s
         text = f"{_encode(json.dumps(head).encode())}.{_encode(json.dumps(body).encode())}"
         return f"{text}.{_encode(self._pair.sign(text.encode()))}"
 
@@ -41,12 +43,12 @@ class Operator:
         preload = f"resolver_preload {{ {self._account.public}: {account} }}"
         return f"operator: {own}\nresolver: MEMORY\n{preload}\n"
 
-    def credentials(self, name: str, *, subjects: list[str] | None = None) -> str:
+    def credentials(self, name: str, *, subjects: list[str] | None = None, expires_s: int = 0) -> str:
         """Return the credentials file of a new user, who may use only `subjects`, or all subjects if that is None."""
         user = Key(nkeys.PREFIX_BYTE_USER)
         allowed: dict[str, object] = {} if subjects is None else {"allow": subjects}
         claims = {"type": "user", "version": 2, "subs": -1, "data": -1, "payload": -1, "pub": allowed, "sub": allowed}
-        jwt = self._account.sign(user.public, name, claims)
+        jwt = self._account.sign(user.public, name, claims, expires_s)
         return (
             f"-----BEGIN NATS USER JWT-----\n{jwt}\n------END NATS USER JWT------\n\n"
             "************************* IMPORTANT *************************\n"

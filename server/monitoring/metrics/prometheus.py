@@ -24,6 +24,7 @@ from server.storage.streams.usage import NAMED_MAX
 from server.version import COMMIT, VERSION
 
 from . import node as definitions
+from .certificates import CERTIFICATE_METRICS, certificate_lines
 from .channels import channel_metric_fragments
 from .exposition import CONTENT_TYPE, Metric, format_metrics, sample
 from .process import ProcessStatistics
@@ -32,6 +33,7 @@ from .varz import VARZ, varz_lines
 
 METRICS: Final[tuple[Metric, ...]] = (
     *definitions.node_metrics(),
+    *CERTIFICATE_METRICS,
     *channels.COPY_METRICS,
     *channels.METRICS,
     UNFINISHED,
@@ -116,6 +118,7 @@ def _node(source: MonitoringSource, server: NodeStatus, internals: Internals, pr
         format_metrics(definitions.WATCHDOG, internals),
         _single(definitions.NATS_CONNECTED, server.is_nats_connected),
         format_metrics(definitions.NODE, internals),
+        certificate_lines(internals, source.now_ns() / SECOND_NS),
         _single(definitions.PROCESS_START, server.started_ns / SECOND_NS),
         format_metrics([reader for reader in definitions.PROCESS if reader.read(process)], process),
     ]

@@ -30,6 +30,7 @@ VARZ: Final = {
         ("out_bytes", "Bytes that the NATS server has sent.", "bytes"),
         ("out_msgs", "Messages that the NATS server has sent.", "messages"),
         ("connections", "Open connections of the NATS server.", "connections"),
+        ("max_connections", "Number of connections at which the NATS server refuses new ones.", "connections"),
         ("subscriptions", "Subscriptions on the NATS server.", "subscriptions"),
         ("slow_consumers", "Connections that the NATS server has closed as slow consumers.", "connections"),
     )

@@ -14,6 +14,7 @@ from pydantic import BeforeValidator
 
 from server.cluster.catch_up.progress import CatchUpProgress
 from server.cluster.quorum_loss import QuorumLoss
+from server.monitoring.certificates import Expiring
 from server.monitoring.node_status import SnapshotSpace
 from server.protocol import local_socket
 from server.protocol.bridge_status import BridgeStatus
@@ -80,6 +81,13 @@ class NodeFacts:
     """True if the node answers forwarded monitoring requests while it is the leader (O360)."""
     monitoring_url: str = ""
     """The URL of the node's monitoring port. Empty if it has none, or listens on all addresses."""
+    expiring: tuple[Expiring, ...] = ()
+    undated: tuple[str, ...] = ()
+    """The certificate and credentials files in use whose expiry cannot be read."""
+    renewal_error: str = ""
+    """Why changed certificate files could not be loaded, or ""."""
+    nats_connections: tuple[int, int] | None = None
+    """The embedded NATS server's connections and its `max_connections`. None if that is not set, or is unknown."""
 
 
 @dataclass(frozen=True)

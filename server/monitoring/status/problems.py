@@ -13,6 +13,7 @@ from typing import Final
 from server.cluster.catch_up.progress import NO_SPACE
 from server.config.units import SECOND_NS, format_duration, quote
 from server.extensions.jetstream.status import STARTING
+from server.monitoring.certificates import JWT
 from server.monitoring.commands import command, skip_command
 from server.monitoring.json_text import rfc3339
 from server.monitoring.node_status import NO_LEADER
@@ -37,6 +38,9 @@ LOAD_MAX: Final = 0.7
 
 DESCRIPTOR_SHARE_MAX: Final = 0.8
 """The share of the file descriptor limit above which there is a warning. The alert StanDescriptorsLow uses it too."""
+
+CONNECTION_SHARE_MAX: Final = 0.9
+"""The share of `max_connections` above which there is a warning. The alert StanNatsConnectionsLow uses it too."""
 
 SNAPSHOT_SHARE_MAX: Final = 0.8
 """The share of the available disk space above which the size of a snapshot causes a warning."""
@@ -331,6 +335,8 @@ def _rebuild_advice(node: NodeFacts) -> str:
 
 def _of_node(node: NodeFacts, connection: Sequence[str], *, needs_snapshots: bool) -> Iterator[Problem]:
     yield from _of_readiness(node)
+    yield from _of_certificates(node)
+    yield from _of_connections(node)
     space = node.snapshot_space if needs_snapshots else None
     if (
         space is not None
@@ -376,6 +382,34 @@ def _of_node(node: NodeFacts, connection: Sequence[str], *, needs_snapshots: boo
         text = f"its event loop was busy for {node.load:.0%} of the last minute"
         advice = "If this persists, partition the channels across servers or clusters: `stan-admin manual partitioning`"
         yield _at_node(node.id, "load", WARNING, text, advice)
+
+
+def _of_certificates(node: NodeFacts) -> Iterator[Problem]:
+    manual = "`stan-admin manual secure renew-certificates`"
+    for file in node.expiring:
+        severity, verb = (ERROR, "expired") if file.has_expired else (WARNING, "expires")
+        text = f"the {file.kind} in use for {file.uses}, from {quote(file.path)}, {verb} at {file.date}"
+        if file.kind == JWT:
+            yield _at_node(node.id, "credentials_expiring", severity, text, f"Replace the file: {manual}")
+        else:
+            advice = f"Renew the file, and reload the server unless `reload_certificates` is set: {manual}"
+            yield _at_node(node.id, "certificate_expiring", severity, text, advice)
+
+    if node.renewal_error:
+        text = f"it keeps its old certificates: {node.renewal_error}"
+        advice = f"Complete or restore the certificate and its key: {manual}"
+        yield _at_node(node.id, "certificate_not_loaded", WARNING, text, advice)
+    for path in node.undated:
+        text = f"no expiry date can be read from {quote(path)}"
+        yield _at_node(node.id, "expiry_unknown", UNKNOWN, text, "Check that the file is complete and readable")
+
+
+def _of_connections(node: NodeFacts) -> Iterator[Problem]:
+    count, limit = node.nats_connections or (0, 0)
+    if 0 < CONNECTION_SHARE_MAX * limit < count:
+        text = f"its NATS server has {count} of {limit} connections, and at max_connections no client can connect"
+        advice = "Look for leaked connections in `/connz`, or raise `max_connections` and reload the server"
+        yield _at_node(node.id, "connections_low", WARNING if count < limit else ERROR, text, advice)
 
 
 def _space_advice(node: NodeFacts, text: str, connection: Sequence[str]) -> str:

@@ -23,7 +23,17 @@ SENDERS_MAX: Final = 64
 """The maximum number of nodes whose reports are kept. Without a cluster secret, any NATS client could invent nodes."""
 
 _MAC_BYTES: Final = 32
-_OMITTED_IF_UNSET: Final = ("follows", "quorum_loss", "slow_write_ms", "compresses", "is_queryable")
+_OMITTED_IF_UNSET: Final = (
+    "follows",
+    "quorum_loss",
+    "slow_write_ms",
+    "compresses",
+    "is_queryable",
+    "expiring",
+    "undated",
+    "renewal_error",
+    "nats_connections",
+)
 
 
 class NodeReports:

@@ -9,6 +9,7 @@ from raft.node.statistics import NodeStatistics
 from server.cluster.limits import digest_of
 from server.cluster.quorum_loss import QuorumLoss
 from server.config.units import SECOND_NS
+from server.monitoring.certificates import expiring, undated
 from server.monitoring.commands import connection_options
 from server.monitoring.node_status import NodeStatus, damage, ready
 from server.monitoring.response import Fragment, Fragments
@@ -47,6 +48,7 @@ class StatusView:
         """The reports of the other nodes; None until this node is connected to a cluster."""
         self.monitoring_url = ""
         self.is_queryable = False
+        self.nats_connections: tuple[int, int] | None = None
 
     def survey(self) -> Fragments:
         if (survey := self._current_survey(self._source.internals(), self._source.status())) is not None:
@@ -171,6 +173,10 @@ class StatusView:
             limits_digest=digest_of(options.limits) if has_peers else 0,
             monitoring_url=self.monitoring_url,
             is_queryable=self.is_queryable,
+            expiring=expiring(internals.certificates, self._source.now_ns() / SECOND_NS),
+            undated=undated(internals.certificates),
+            renewal_error=internals.renewal_error,
+            nats_connections=self.nats_connections,
         )
         survey = self._current_survey(internals, status)
         leader = None if survey is None else survey.latest

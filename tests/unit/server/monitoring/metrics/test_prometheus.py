@@ -12,6 +12,7 @@ from raft.node.statistics import NodeStatistics, PeerStatistics
 from server.broker.recent_counts import RECENT_NS, RecentRefusals, RefusedWrite
 from server.clock import monotonic_ns
 from server.cluster.feature_level import FeatureLevel
+from server.monitoring.certificates import CERTIFICATE, FileInUse
 from server.monitoring.endpoints.serverz import RUNTIME
 from server.monitoring.metrics.exposition import CONTENT_TYPE
 from server.monitoring.metrics.node import HEALTH, SCRUB
@@ -21,6 +22,7 @@ from server.monitoring.node_status import ServerState
 from server.monitoring.source import DeliveryStatistics, Internals, StorageStatistics
 from server.monitoring.status.facts import LateAcks
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
+from server.nats.validity import Validity
 from server.protocol.bridge_status import BridgeStatus
 from server.protocol.responses import FULL_CHANNEL, TOO_MANY_CHANNELS, TOO_MANY_SUBSCRIPTIONS
 from server.storage.streams.usage import StreamSize
@@ -35,7 +37,7 @@ PROCESS = ProcessStatistics(cpu_s=12.5, resident_bytes=90_000_000, open_fds=41, 
 
 VARZ = {
     "server_id": "NCHILD", "cpu": 2.5, "mem": 11, "in_bytes": 12, "in_msgs": 13, "out_bytes": 14, "out_msgs": 15,
-    "connections": 16, "subscriptions": 17, "slow_consumers": 18,
+    "max_connections": 100, "connections": 16, "subscriptions": 17, "slow_consumers": 18,
 }  # fmt: skip
 
 RAFT = NodeStatistics(
@@ -76,6 +78,7 @@ INTERNALS = Internals(
     storage=STORAGE,
     child=ChildStatistics(is_running=True, pid=77, starts=3, last_exit=""),
     nats_reconnects=4,
+    certificates=[FileInUse("clients", CERTIFICATE, "tls.crt", [Validity(0, 60)])],
     silent_subscriptions=5,
     last_loop_lag_ns=1_500_000,
     longest_iteration_s=0.012,
@@ -391,6 +394,7 @@ def test_unlabelled_metrics_have_the_expected_values(source):
         "stan_event_loop_longest_turn_seconds": 0.012,
         "stan_event_loop_busy_ratio": 0.83,
         "stan_nats_server_up": 1,
+        "stan_certificate_reload_failed": 0,
         "stan_nats_server_starts_total": 3,
         "process_start_time_seconds": 1_932_362_420.0,
         "process_cpu_seconds_total": 12.5,

@@ -12,7 +12,18 @@ from server.monitoring.metrics.varz import RESPONSE_MAX_BYTES, VARZ, fetch_varz,
 from tests.support.ports import HOST, free_port
 from tests.unit.server.monitoring.metrics_harness import read
 
-KEYS = ("cpu", "mem", "in_bytes", "in_msgs", "out_bytes", "out_msgs", "connections", "subscriptions", "slow_consumers")
+KEYS = (
+    "cpu",
+    "mem",
+    "in_bytes",
+    "in_msgs",
+    "out_bytes",
+    "out_msgs",
+    "connections",
+    "max_connections",
+    "subscriptions",
+    "slow_consumers",
+)
 PAGE = {
     "server_id": "NCHILD",
     "server_name": "n",

@@ -1,0 +1,68 @@
+"""Describes when the certificates and NATS credentials that a node uses expire (O1102, O1103). Pure."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC
+from typing import Final
+
+from server.config.units import SECOND_NS
+from server.nats.validity import Validity
+
+from .json_text import rfc3339
+
+CERTIFICATE: Final = "certificate"
+CA: Final = "CA certificate"
+JWT: Final = "user JWT"
+
+REPORTED_MAX: Final = 3
+"""The maximum number of files of each list in a node's report, which must fit into one NATS message."""
+
+
+@dataclass(frozen=True)
+class FileInUse:
+    """A file that a listener has loaded, or that the next outgoing connection will read."""
+
+    use: str
+    """The listener or connection, such as `clients` or `sql`."""
+    kind: str
+    """`CERTIFICATE`, `CA` or `JWT`."""
+    path: str
+    periods: Sequence[Validity] = ()
+    """The validity of each item in the file. It is empty if none could be read."""
+
+    def decisive_period(self, now_s: float) -> Validity:
+        """Return the period whose end makes the file useless. The file must have one."""
+        if self.kind == CA:  # a bundle keeps expired CAs beside their successors
+            return max(self.periods, key=lambda period: period.end_s)
+
+        # A short-lived certificate must not hide the end of its intermediate CA.
+        ending = [period for period in self.periods if period.is_ending(now_s)]
+        return min(ending or self.periods, key=lambda period: period.end_s)
+
+
+@dataclass(frozen=True)
+class Expiring:
+    """A file that is about to expire, or has. Nodes exchange it as part of `NodeFacts`."""
+
+    kind: str
+    path: str
+    uses: str
+    date: str
+    has_expired: bool
+
+
+def expiring(files: Sequence[FileInUse], now_s: float) -> tuple[Expiring, ...]:
+    """Return the most urgent files. One that several listeners share appears once."""
+    uses: dict[tuple[int, str, str], list[str]] = {}
+    for file in files:
+        if file.periods and (period := file.decisive_period(now_s)).is_ending(now_s):
+            uses.setdefault((period.end_s, file.kind, file.path), []).append(file.use)
+    return tuple(
+        Expiring(kind, path, ", ".join(names), rfc3339(max(end_s, 0) * SECOND_NS, UTC), has_expired=end_s < now_s)
+        for (end_s, kind, path), names in sorted(uses.items())[:REPORTED_MAX]
+    )
+
+
+def undated(files: Sequence[FileInUse]) -> tuple[str, ...]:
+    """Return the paths of the files whose expiry is unknown."""
+    return tuple(sorted({file.path for file in files if not file.periods})[:REPORTED_MAX])

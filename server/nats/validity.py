@@ -1,0 +1,79 @@
+"""Reads the validity period of a certificate or a JWT, and decides when its end deserves a warning (O1102). Pure.
+
+Nothing is verified here. The `cryptography` package would load a second OpenSSL into the process for two dates.
+"""
+
+import binascii
+import json
+from datetime import datetime
+from typing import Final, NamedTuple
+
+WARNING_MAX_S: Final = 14 * 24 * 3600
+
+WARNING_SHARE: Final = 1 / 6
+"""The share of a short life with a warning. Issuers renew with a third left, and the file takes time to arrive."""
+
+_VERSION_TAG: Final = 0xA0
+_UTC_TIME_TAG: Final = 0x17
+_LONG_LENGTH: Final = 0x80
+_LAST_DATE_S: Final = 253_402_300_799
+"""The end of the year 9999."""
+
+
+class Validity(NamedTuple):
+    """A validity period, in seconds since the Unix epoch."""
+
+    start_s: int
+    end_s: int
+
+    def is_ending(self, now_s: float) -> bool:
+        """Return whether the period is nearly over, or has ended."""
+        life_s = max(self.end_s - self.start_s, 0)
+        return self.end_s - now_s <= min(life_s * WARNING_SHARE, WARNING_MAX_S)
+
+
+def of_certificate(base64: bytes) -> Validity | None:
+    """Return the period of an X.509 certificate (RFC 5280, section 4.1), or None if it is malformed."""
+    try:
+        _, certificate = _elements(binascii.a2b_base64(base64))[0]
+        _, signed_part = _elements(certificate)[0]
+        _serial, _algorithm, _issuer, period, *_ = (body for tag, body in _elements(signed_part) if tag != _VERSION_TAG)
+        start, end = _elements(period)
+        return Validity(_seconds(*start), _seconds(*end))
+    except (ValueError, IndexError):
+        return None
+
+
+def of_jwt(jwt: str) -> Validity | None:
+    """Return the period of a JWT, or None if it never expires. Raises ValueError if it is malformed."""
+    _, payload, _ = jwt.split(".")
+    claims = json.loads(binascii.a2b_base64(payload.replace("-", "+").replace("_", "/") + "=="))
+    if isinstance(claims, dict):
+        start_s = claims.get("nbf") or claims.get("iat") or 0
+        end_s = claims.get("exp") or 0
+        if isinstance(start_s, int) and isinstance(end_s, int):
+            return Validity(start_s, end_s) if 0 < end_s <= _LAST_DATE_S else None
+    raise ValueError
+
+
+def _elements(der: bytes) -> list[tuple[int, bytes]]:
+    """Split consecutive DER elements into their tags and contents."""
+    elements = []
+    offset = 0
+    while offset < len(der):
+        tag, length = der[offset : offset + 2]
+        offset += 2
+        if length >= _LONG_LENGTH:
+            width = length - _LONG_LENGTH
+            length = int.from_bytes(der[offset : offset + width])
+            offset += width
+        elements.append((tag, der[offset : offset + length]))
+        offset += length
+    return elements
+
+
+def _seconds(tag: int, content: bytes) -> int:
+    text = content.decode("ascii")
+    if tag == _UTC_TIME_TAG:  # its year has two digits
+        text = ("19" if text >= "50" else "20") + text
+    return int(datetime.fromisoformat(f"{text[:8]}T{text[8:]}").timestamp())
