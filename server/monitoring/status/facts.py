@@ -101,6 +101,15 @@ class MemberStatus:
 
 
 @dataclass(frozen=True)
+class MemberOutage:
+    """The time since which the leader has had no contact with a cluster member, in RFC 3339 format."""
+
+    since: str
+    is_since_start: bool = False
+    """Whether `since` is the start of the leader's process, so that the member may have been down for longer."""
+
+
+@dataclass(frozen=True)
 class RecentLoss:
     """A count of messages that a consumer, mirror or source recently missed, or that the leader refused to store."""
 
@@ -205,6 +214,8 @@ class LeaderFacts:
     """The facts that only the leader knows. The lists are truncated, and their worst entries come first."""
 
     members: Sequence[MemberStatus] = ()
+    outages: Mapping[str, MemberOutage] = field(default_factory=dict)
+    """The outage of each unreachable member, by node ID. Releases up to 0.11.0 report none."""
     awaited: Sequence[str] = ()
     """The IDs of the nodes that must be upgraded before the next feature level can come into effect."""
     missing: Sequence[str] = ()

@@ -437,7 +437,7 @@ def _of_members(facts: Facts, leader: LeaderFacts) -> Iterator[Problem]:
             continue
         if member.is_up is False:
             advice = "Start it, or check its NATS routes. See `stan-admin cluster peers`"
-            yield _at_node(member.id, "node_down", ERROR, "the leader cannot reach it", advice)
+            yield _at_node(member.id, "node_down", ERROR, _down_text(member.id, facts, leader), advice)
         elif member.id in leader.awaited:
             text = f'the next feature level is waiting for "{member.id}" to be upgraded'
             yield _at_node(member.id, "version", WARNING, text, _UPGRADE)
@@ -447,6 +447,32 @@ def _of_members(facts: Facts, leader: LeaderFacts) -> Iterator[Problem]:
             text = "it has sent no report, so its version and disk space are not checked"
             advice = "If it has just started, wait a few seconds. If it runs a release before 0.5.0, upgrade it"
             yield _at_node(member.id, "version", UNKNOWN, text, advice)
+
+
+def _down_text(node_id: str, facts: Facts, leader: LeaderFacts) -> str:
+    sentences = ["the leader cannot reach it"]
+    if (outage := leader.outages.get(node_id)) is not None:
+        if outage.is_since_start:
+            sentences.append(f"They have had no contact since the leader's process started at {outage.since}")
+        else:
+            sentences.append(f"Their last contact was at about {outage.since}")
+    if not facts.is_partial:  # such facts omit the leader from the members
+        sentences.append(_fault_tolerance(facts, leader))
+    return ". ".join(sentences)
+
+
+def _fault_tolerance(facts: Facts, leader: LeaderFacts) -> str:
+    """Say how many more members may fail. One that is not ready or lacks space may be unable to store entries."""
+    known = (facts.own, *facts.peers.values())
+    able = {node.id for node in known if not (node.unready or node.shortage or node.damage)}
+    healthy = sum(1 for member in leader.members if member.is_up and member.id in able)
+    quorum = len(leader.members) // 2 + 1
+    spare = healthy - quorum
+
+    count = f"With {healthy} of {len(leader.members)} members healthy"
+    if spare <= 0:
+        return f"{count}, one more failure can stop the service"
+    return f"{count}, the cluster tolerates {spare} more {'failure' if spare == 1 else 'failures'}"
 
 
 def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:

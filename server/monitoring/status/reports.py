@@ -33,6 +33,7 @@ _OMITTED_IF_UNSET: Final = (
     "undated",
     "renewal_error",
     "nats_connections",
+    "outages",
 )
 
 
@@ -77,7 +78,7 @@ class NodeReports:
 
 
 def _document(facts: object) -> dict[str, object]:
-    if isinstance(facts, NodeFacts):  # leaves room for findings in a small max_payload
+    if isinstance(facts, NodeFacts | LeaderFacts):  # leaves room for findings in a small max_payload
         return {name: value for name, value in vars(facts).items() if value or name not in _OMITTED_IF_UNSET}
     return copy_document(facts) if isinstance(facts, BridgeStatus) else vars(facts)
 
@@ -89,8 +90,8 @@ def _adapter() -> TypeAdapter[NodeReport]:
 
 
 def _halved(facts: LeaderFacts) -> LeaderFacts:
-    """Return `facts` with each list of findings cut in half. The totals are kept, so omissions can be detected."""
+    """Return `facts` without outages, and with each list of findings cut in half. The totals reveal omissions."""
     lists = {
         name: getattr(facts, name) for name in ("unowned", "stale", "future", "losses", "backlogs", "copies", "moves")
     }
-    return replace(facts, **{name: items[: len(items) // 2] for name, items in lists.items()})
+    return replace(facts, outages={}, **{name: items[: len(items) // 2] for name, items in lists.items()})

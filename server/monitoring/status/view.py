@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable, Generator, Iterator, Mapping
 from dataclasses import replace
+from datetime import UTC
 from typing import Final
 
 from raft.node.statistics import NodeStatistics
@@ -11,6 +12,7 @@ from server.cluster.quorum_loss import QuorumLoss
 from server.config.units import SECOND_NS
 from server.monitoring.certificates import expiring, undated
 from server.monitoring.commands import connection_options
+from server.monitoring.json_text import rfc3339
 from server.monitoring.node_status import NodeStatus, damage, ready
 from server.monitoring.response import Fragment, Fragments
 from server.monitoring.source import ROLES, Internals, MonitoringSource
@@ -21,7 +23,7 @@ from store.errors import MessageLoad
 
 from .activities import UNCHECKED, Activities, reported
 from .backlogs import work_queue_settings
-from .facts import Facts, LateAcks, LeaderFacts, MemberStatus, NodeFacts, NodeReport, copy_document
+from .facts import Facts, LateAcks, LeaderFacts, MemberOutage, MemberStatus, NodeFacts, NodeReport, copy_document
 from .meters import Meters
 from .problems import find_problems
 from .reports import NodeReports
@@ -44,6 +46,8 @@ class StatusView:
         """The Raft term in which this node last served clients, and the object that runs that term's surveys."""
         self._meters = Meters(source, monotonic_ns)
         """All terms share the meters, so that a new term's first survey releases the previous term's dispatchers."""
+        self._contact_ns: dict[str, int] = {}
+        """The Unix time at which each member was last reachable. Followers keep it too, in case they are elected."""
         self.reports: NodeReports | None = None
         """The reports of the other nodes; None until this node is connected to a cluster."""
         self.monitoring_url = ""
@@ -67,7 +71,9 @@ class StatusView:
 
     def report(self) -> NodeReport:
         """Return the report that this node sends to the others. A leader's includes the result of its last survey."""
-        return self._report(self._source.internals(), self._source.status())
+        internals = self._source.internals()
+        self._note_contacts(internals)
+        return self._report(internals, self._source.status())
 
     def activities(self) -> Activities:
         """Return what this node's surveys, or else the leader's report, say about the consumers."""
@@ -133,6 +139,15 @@ class StatusView:
             self._survey = term, Survey(self._source, self._monotonic_ns, self._meters)
         return self._survey[1]
 
+    def _note_contacts(self, internals: Internals) -> None:
+        if internals.raft is not None:
+            contacts = self._contact_ns | dict.fromkeys(internals.reachable, self._source.now_ns())
+            self._contact_ns = {name: contacts[name] for name in internals.raft.members if name in contacts}
+
+    def _outage(self, node_id: str, started_ns: int) -> MemberOutage:
+        since_s = self._contact_ns.get(node_id, started_ns) // SECOND_NS
+        return MemberOutage(rfc3339(since_s * SECOND_NS, UTC), is_since_start=node_id not in self._contact_ns)
+
     def _report(self, internals: Internals, status: NodeStatus) -> NodeReport:
         free_bytes = -1 if internals.storage is None else internals.storage.disk_free_bytes
         options = self._source.options()
@@ -185,7 +200,9 @@ class StatusView:
             configured = {own.id, *peers}
             is_short = len(internals.raft.members) < len(configured)  # a peer may have been replaced under another ID
             missing = sorted(configured.difference(internals.raft.members)) if is_short else []
-            leader = replace(leader, members=members(internals.raft, own.id), awaited=awaited, missing=missing)
+            statuses = members(internals.raft, own.id)
+            outages = {one.id: self._outage(one.id, status.started_ns) for one in statuses if one.is_up is False}
+            leader = replace(leader, members=statuses, outages=outages, awaited=awaited, missing=missing)
         return NodeReport(own, leader)
 
     def _facts(self, internals: Internals, status: NodeStatus) -> Facts:

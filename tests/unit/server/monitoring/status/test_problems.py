@@ -210,3 +210,31 @@ def test_stalled_rebuild_is_never_advised_to_purge():
     problems, _ = find_problems(Facts(own=stalled, leader=LeaderFacts()))
     assert len(problems) == 2
     assert all("data/damaged.1" in problem.advice and "purge" not in problem.advice for problem in problems)
+
+
+@pytest.mark.spec("O1129")
+@pytest.mark.parametrize(
+    ("others", "expected"),
+    [
+        ("up down", "2 of 3 members healthy, one more failure can stop the service"),
+        ("up up down", "3 of 4 members healthy, one more failure can stop the service"),
+        ("up up up down", "4 of 5 members healthy, the cluster tolerates 1 more failure"),
+        ("up up up up up down", "6 of 7 members healthy, the cluster tolerates 2 more failures"),
+        *(
+            (f"up up {state} down", "3 of 5 members healthy, one more failure can stop the service")
+            for state in ("down", "unready", "shortage", "damage", "unreported")
+        ),
+    ],
+)
+def test_dead_member_is_listed_with_the_remaining_fault_tolerance(others, expected):
+    members = [MemberStatus("a", is_up=True)]
+    peers = {}
+    for name, state in zip("bcdefg", others.split(), strict=False):
+        members.append(MemberStatus(name, is_up=state != "down"))
+        if state in ("up", "down"):  # a dead node's last report is kept for a while
+            peers[name] = replace(B, id=name)
+        elif state != "unreported":
+            peers[name] = replace(B, id=name, **{state: "reason"})
+
+    problems, _ = find_problems(Facts(own=A, leader_id="a", leader=LeaderFacts(members=members), peers=peers))
+    assert {one.text for one in problems if one.kind == "node_down"} == {f"the leader cannot reach it. With {expected}"}

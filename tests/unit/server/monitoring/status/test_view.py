@@ -28,3 +28,32 @@ def test_a_reported_monitoring_url_may_only_have_a_host_and_a_port(url):
     node = Node()
     node.status.reports = reports
     assert [one["monitoring_url"] for one in node.event()["nodes"]] == [url if url in VALID else "", "", ""]
+
+
+@pytest.mark.spec("O1129")
+def test_dead_member_is_listed_with_its_last_contact_even_from_before_the_election(monkeypatch):
+    def text():
+        return next(one["text"] for one in node.event()["problems"] if one["kind"] == "node_down")
+
+    node = Node()
+    source = node.source
+    as_leader = source.rest, source.process
+    assert "no contact since the leader's process started at " in text()
+
+    source.rest = replace(source.rest, raft=replace(LEADER, peers=()), reachable={"a", "c"})
+    source.process = replace(source.process, is_serving=False)
+    monkeypatch.setattr(type(source), "now_ns", lambda _: 60_500_000_000)
+    assert node.status.report().leader is None
+
+    source.rest, source.process = as_leader
+    monkeypatch.setattr(type(source), "now_ns", lambda _: 900_000_000_000)
+    assert "Their last contact was at about 1970-01-01T00:01:00Z. " in text()
+
+    reports = NodeReports(b"", "subject")
+    sent = node.status.report()
+    reports.receive(reports.encode(sent, 10_000), 0)
+    assert reports.current(0)["b"].leader.outages == sent.leader.outages
+
+    # With a small max_payload, the time is omitted rather than the whole report.
+    shorter = reports.encode(replace(sent, leader=replace(sent.leader, outages={})), 10_000)
+    assert reports.encode(sent, len(shorter)) is not None
