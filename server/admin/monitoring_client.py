@@ -101,13 +101,13 @@ class Monitor:
         self._origin = parts.scheme, parts.netloc.rpartition("@")[2]
         self.url = "://".join(self._origin) + parts.path.rstrip("/")
         self._authorization = _authorization(parts)
-        self._server_id = ""
+        self.required_server_id = ""
         self._fallback = ""
 
     def pinned_to(self, server_id: str) -> Self:
         """Return a client that repeats a request if the response names another server, as behind a load balancer."""
         pinned = copy.copy(self)
-        pinned._server_id = server_id  # noqa: SLF001  an instance of this class
+        pinned.required_server_id = server_id
         return pinned
 
     def take_fallback(self) -> str:
@@ -200,7 +200,8 @@ class Monitor:
         try:
             for _ in range(BALANCER_TRIES):
                 with self._get(f"{self.url}{path}{query}", timeout_s) as response:
-                    if not self._server_id or response.getheader(SERVER_HEADER) in (None, self._server_id):
+                    server_id = response.getheader(SERVER_HEADER)
+                    if server_id is None or self.required_server_id in ("", server_id):
                         yield response
                         return
         except (OSError, http.client.HTTPException, ValueError) as error:  # ValueError: invalid host name or redirect
