@@ -121,16 +121,20 @@ class NewDirectory:
         """Create the node's journal, which continues after entry `index` of `term`, for `finish` to move into place."""
         journal = self.staged_journal(node)
         create_owned(journal.parent, self.owner)
-        create_journal(journal, node, index, term)
+        if journal.exists():  # its parent may be root's, so the owner could not remove it
+            shutil.rmtree(journal)
+        with keep_owner(self.owner, [journal]):
+            create_journal(journal, node, index, term)
         hand_over(journal, self.owner)
 
     def finish(self, node: NewNode, remove_on_failure: Callable[[Path], None]) -> None:
         """Move the store and journal into place. An external journal's new path is passed to `remove_on_failure`."""
         journal = self.staged_journal(node)
-        if node.log_path is not None:
-            record = ClusterRecord(cluster_id=node.cluster_id, node_id=node.member.node_id, log_path=node.log_path)
-            write_record(self.staging, record)
-        stop_original(self.staging)
+        with keep_owner(self.owner, [self.staging]):
+            if node.log_path is not None:
+                record = ClusterRecord(cluster_id=node.cluster_id, node_id=node.member.node_id, log_path=node.log_path)
+                write_record(self.staging, record)
+            stop_original(self.staging)
         hand_over(self.staging, self.owner)
         sync_directory(self.staging)
         if not journal.is_relative_to(self.staging):

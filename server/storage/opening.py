@@ -44,7 +44,7 @@ from server.storage.location import (
     write_record,
 )
 from server.storage.lock import FileLock, StoreLock
-from server.storage.pairing import record_pairing
+from server.storage.pairing import check_linked_store, check_pairing, record_pairing
 from server.storage.release import record_release
 from server.storage.repair_option import Repair
 from stan_common.memory_budget import MIB
@@ -293,8 +293,6 @@ def _open_files(
         )
         undo.callback(writer.close)
         record_release(location.journal_directory, fence)
-        if tables is None and not location.was_clustered:  # otherwise no option has named this pair
-            record_pairing(directory.path, location.journal_directory)
         if location.record is not None:
             write_record(directory.path, location.record)
         archiving = _open_archiving(options, directory, keyring)
@@ -333,6 +331,8 @@ def _open_files(
     except BaseException:
         data.close()
         raise
+    if tables is None:
+        record_pairing(directory.path, location.journal_directory)
     if archiving is not None:
         archiving.scripts.start()
     _log_empty_directory(data, is_new=journal.is_new, had_store=location.has_store)
@@ -372,8 +372,11 @@ def _claim(path: Path, lock: DirectoryLock | None, undo: ExitStack, *, is_cluste
     create_directory(path)
     directory = DataDirectory(path, lock)
     undo.callback(directory.unlock)
-    if not is_clustered:  # only the servers of an FT group, or a restarted one, share a directory
-        directory.fence_off(_journal_directory(path))
+    check_linked_store(path, is_start=True)
+    if not is_clustered:
+        journal = _journal_directory(path)
+        check_pairing(path, journal, is_start=True)  # no option has named this journal
+        directory.fence_off(journal)  # only the servers of an FT group, or a restarted one, share a directory
     return directory
 
 

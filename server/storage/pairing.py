@@ -1,8 +1,9 @@
-"""Keeps a command that was given a copied or moved data directory from changing another directory's journal (O1075).
+"""Keeps a command or server on a copied or moved data directory from changing another directory's files (O1075).
 
-A copy has the same cluster record and incarnation as its source, so it names the source's journal as its own. A server
-therefore writes the path of its data directory into a journal that is outside it. If an earlier release wrote the data,
-or that path leads nowhere, the neighbouring directories and the files' change times are the only evidence.
+A copy has the same cluster record, symbolic links and incarnation as its source, so it names the source's journal or
+store as its own. A server therefore writes the path of its data directory into each of them that is outside it.
+Earlier releases do not update that path, so a store that has applied more of the journal overrules it. If there is no
+path, or it leads nowhere, the neighbouring directories and the files' change times are the only evidence.
 """
 
 import logging
@@ -16,10 +17,13 @@ from raft.errors import RaftError
 from raft.journal.identity import read_identity
 from server.config.units import quote
 from server.errors import DataError
-from server.storage.location import RECORD_FILE, find_data_paths, read_record
+from server.storage.location import RECORD_FILE, DataPaths, find_data_paths, read_record
 from store.errors import StoreError
-from store.files.directory import OWN_DIRECTORY, STORE_DIRECTORY
-from store.lmdb.environment import DATA_FILE
+from store.files.directory import OWN_DIRECTORY, STORE_DIRECTORY, is_in_use
+from store.lmdb import layout
+from store.lmdb.environment import DATA_FILE, checked_identity, open_handle, read_meta, translate_errors
+from store.lmdb.reading.structure import check_structure
+from store.lmdb.records import decode_applied
 
 logger = logging.getLogger(__name__)
 
@@ -39,62 +43,142 @@ def read_data_path(journal: Path) -> Path | None:
 
 
 def record_pairing(directory: Path, journal: Path) -> None:
-    """Record that the server has opened `journal` for the data in `directory`."""
+    """Record that the server has opened `journal` and the store for the data in `directory`."""
     directory = directory.resolve()
-    if journal.resolve().is_relative_to(directory) or read_data_path(journal) == directory:
+    for part in (journal, directory / STORE_DIRECTORY):
+        if part.resolve().is_relative_to(directory) or read_data_path(part) == directory:
+            continue
+        try:
+            write_data_path(part, directory)
+        except OSError as error:  # a node must be able to start on a full disk
+            logger.debug("cannot record the path of the data directory: %s", error)
+
+
+def check_pairing(directory: Path, journal: Path, *, is_start: bool) -> None:
+    """Raise DataError if `journal`, which `directory` names as its own, may be that of another data directory.
+
+    A server's start is refused only if that directory or a second journal was found.
+    """
+    doubt = _find_doubt(directory.resolve(), journal.resolve(), is_start=is_start)
+    if doubt is None:
         return
-    try:
-        write_data_path(journal, directory)
-    except OSError as error:  # a node must be able to start on a full disk
-        logger.debug("cannot record the path of the data directory: %s", error)
-
-
-def check_pairing(directory: Path, journal: Path) -> None:
-    """Raise DataError if `journal`, which `directory` names as its own, may be that of another data directory."""
-    if doubt := _find_doubt(directory.resolve(), journal.resolve()):
+    if read_record(directory) is None:
+        advice = "remove the symbolic link from the directory that does not own the journal"
+    elif is_start:
+        advice = "start once with --clustered, and this directory's own Raft log in --cluster_log_path"
+    else:
         advice = "pass this directory's own Raft log in --log-path"
-        if read_record(directory) is None:
-            advice = "replace the symbolic link with this directory's own journal"
-        raise DataError(
-            f"{quote(str(directory))} may be a copy, or have moved: it names the journal {quote(str(journal))}, but"
-            f" {doubt}. Nothing was changed: {advice}"
-        )
+    raise DataError(
+        f"{quote(str(directory))} may be a copy, or have moved: it names the journal {quote(str(journal))}, but"
+        f" {doubt}. Nothing was changed: {advice}"
+    )
 
 
-def _find_doubt(directory: Path, journal: Path) -> str | None:
+def check_linked_store(directory: Path, *, is_start: bool) -> None:
+    """Raise DataError if the store is a symbolic link to that of another data directory, which has another lock."""
+    directory = directory.resolve()
+    store = (directory / STORE_DIRECTORY).resolve()
+    if store.is_relative_to(directory):
+        return
+
+    places = [store.parent]
+    if (last_user := read_data_path(store)) is not None:
+        places = [last_user]
+    elif not is_start:
+        parent = _parent_of(directory)
+        for place in _neighbours(parent, parent):
+            places += place, place / directory.relative_to(parent)
+
+    for paths in filter(None, map(_data_at, places)):
+        if paths.store.resolve() == store and not paths.path.samefile(directory):
+            raise DataError(
+                f"{quote(str(directory))} may be a copy: it shares the store {quote(str(store))} with"
+                f" {quote(str(paths.path))}. Nothing was changed: remove the symbolic link from the directory that does"
+                " not own the store"
+            )
+
+
+def _find_doubt(directory: Path, journal: Path, *, is_start: bool) -> str | None:
     if journal.is_relative_to(directory):
         return None
+    if is_start and _data_at(directory) is None:  # the start has its own errors for missing files
+        return None
 
-    last_user = read_data_path(journal)
-    if last_user is not None and (user := _user_of(journal, last_user)) is not None:
-        return None if user.samefile(directory) else f"that belongs to {quote(str(user))}"
+    last_path = read_data_path(journal)
+    last_user = None if last_path is None else _user_of(journal, last_path)
+    if last_user is not None and last_user.samefile(directory):
+        return None if is_start else _find_successor(directory, journal)
+    if last_user is not None and _lead(directory, last_user, journal) <= 0:
+        return f"that belongs to {quote(str(last_user))}"
 
-    record = read_record(directory)
-    return None if record is None else _find_sign_of_copy(directory, journal, record.log_path.resolve())
+    if read_record(directory) is None:
+        return None
+    return _find_sign_of_copy(directory, journal, is_start=is_start)
 
 
-def _find_sign_of_copy(directory: Path, journal: Path, log_path: Path) -> str | None:
-    parent = directory.parent.parent if directory.name == OWN_DIRECTORY else directory.parent
+def _find_successor(directory: Path, journal: Path) -> str | None:
+    for user in _other_users(directory, journal):
+        if _store_time_ns(user) > _store_time_ns(directory) and _lead(directory, user, journal) < 0:
+            return f"that belongs to {quote(str(user))}"
+    return None
+
+
+def _find_sign_of_copy(directory: Path, journal: Path, *, is_start: bool) -> str | None:
     # Unlike the modification time, the change time cannot be copied.
     changed_ns = _changed_ns(directory / RECORD_FILE)
     written_ns = max(map(_changed_ns, (journal, *journal.glob("*"))))
     is_newer = changed_ns > written_ns
 
-    for place in _neighbours(parent, log_path):
-        user = _user_of(journal, place)
-        if user is None or user.samefile(directory):
-            continue
+    for user in _other_users(directory, journal):
         # A safety copy beside the node's directory must not stop the command: it is younger, and has never run.
         copied_ns = _changed_ns(user / RECORD_FILE)
         may_have_run = copied_ns <= written_ns and _store_time_ns(user) > _store_time_ns(directory)
-        if is_newer or copied_ns <= changed_ns or may_have_run:
+        may_be_source = is_newer or copied_ns <= changed_ns or may_have_run
+        if may_be_source and _lead(directory, user, journal) <= 0:
             return f"so does {quote(str(user))}"
 
-    if journal.is_relative_to(parent):
+    if journal.is_relative_to(_parent_of(directory)):
         return None
     if (copy := _find_copied_journal(directory, journal)) is not None:
         return f"there is another one in {quote(str(copy))}"
-    return f"its {RECORD_FILE} was copied or changed after that was last written" if is_newer else None
+    if is_newer and not is_start:  # a change of owner has the same effect, and must not keep a server down
+        return f"its {RECORD_FILE} was copied or changed after that was last written"
+    return None
+
+
+def _lead(directory: Path, other: Path, journal: Path) -> int:
+    """Return how many more entries of `journal` the store of `directory` has than that of `other`, or 0 if unknown."""
+    with suppress(OSError, RaftError, StoreError):
+        if (identity := read_identity(journal)) is not None and not is_in_use(other):
+            return _applied_index(directory, identity.incarnation) - _applied_index(other, identity.incarnation)
+    return 0
+
+
+def _applied_index(directory: Path, incarnation: str) -> int:
+    store = directory / STORE_DIRECTORY
+    file = store / DATA_FILE
+    check_structure(file, is_required=True)  # LMDB may crash on an incomplete copy
+    # `read_store_identity` may extend the file, which is not ours to change.
+    with translate_errors(str(file)), open_handle(store, is_read_only=True) as handle, handle.begin() as transaction:
+        meta = handle.open_db(layout.META, txn=transaction, create=False)
+        if checked_identity(transaction, meta, str(file)).incarnation != incarnation:
+            return 0
+    applied = read_meta(store, layout.APPLIED_KEY)
+    return 0 if applied is None else decode_applied(applied)[0]
+
+
+def _parent_of(directory: Path) -> Path:
+    return directory.parent.parent if directory.name == OWN_DIRECTORY else directory.parent
+
+
+def _other_users(directory: Path, journal: Path) -> Iterator[Path]:
+    """Yield the neighbouring data directories that also name `journal`."""
+    record = read_record(directory)
+    log_path = journal if record is None else record.log_path.resolve()
+    for place in dict.fromkeys(_neighbours(_parent_of(directory), log_path)):
+        user = _user_of(journal, place)
+        if user is not None and not user.samefile(directory):
+            yield user
 
 
 def _neighbours(parent: Path, log_path: Path) -> Iterator[Path]:
@@ -105,11 +189,16 @@ def _neighbours(parent: Path, log_path: Path) -> Iterator[Path]:
             yield from place.iterdir()
 
 
+def _data_at(place: Path) -> DataPaths | None:
+    with suppress(OSError, DataError, StoreError):
+        return find_data_paths(place)
+    return None
+
+
 def _user_of(journal: Path, place: Path) -> Path | None:
     """Return the data directory at `place`, if there is one and it names `journal`."""
-    with suppress(OSError, DataError, StoreError):
-        paths = find_data_paths(place)
-        if paths.journal.samefile(journal):
+    with suppress(OSError):
+        if (paths := _data_at(place)) is not None and paths.journal.samefile(journal):
             return paths.path
     return None
 

@@ -26,7 +26,7 @@ from server.errors import DataError
 from server.storage.backup.verify import verify_journal
 from server.storage.database import open_locked
 from server.storage.location import DataPaths, find_data_paths
-from server.storage.pairing import check_pairing
+from server.storage.pairing import check_linked_store, check_pairing
 from server.storage.release import newer_release_text, read_newer_release, record_release
 from server.storage.streams.encryption import check_streams, reencrypt_streams
 from server.storage.streams.layout import SUBDIRECTORY
@@ -189,7 +189,8 @@ def _locked(directory: Path, log_path: Path | None) -> Iterator[DataPaths]:
     if log_path is not None and not paths.is_clustered:
         raise DataError(f'--log-path is only for a cluster node, and "{paths.path}" has the data of a single server')
     if log_path is None:
-        check_pairing(paths.path, paths.journal)
+        check_pairing(paths.path, paths.journal, is_start=False)
+    check_linked_store(paths.path, is_start=False)
     if release := read_newer_release(paths.journal):
         raise DataError(newer_release_text(f'"{paths.path}"', release))
 
@@ -209,6 +210,7 @@ class _Rewrite:
         self._operator_key = operator_key
         self._compress = compress
         self._data_file = paths.store / DATA_FILE
+        self._is_linked = self._data_file.is_symlink() or self._data_file.stat().st_nlink > 1
         self._is_serving = is_served(paths.store)
 
         check_structure(self._data_file)
@@ -259,8 +261,11 @@ class _Rewrite:
         deleted = sum(allocated_bytes(file) for file in (*journal, paths.store / COMPACT_FILE) if file.is_file())
 
         growth = 0
+        if self._is_linked:  # the old file keeps its space, and a key change needs a copy of its own
+            free_pages = 0
         if self._changes_key:
             growth = max(min(live, 2 * STEP_BYTES) - free_pages, 0)  # a step's old pages are reused two commits later
+            growth += live if self._is_linked else 0
         return max(self.copy_bytes + growth - deleted, 0), free_pages + deleted
 
     def _rewrite_store(self, on_progress: Callable[[int, int], None]) -> None:
@@ -274,6 +279,9 @@ class _Rewrite:
             done += size
             on_progress(min(done, total), total)
 
+        if self._changes_key and self._is_linked:
+            # The key changes in place, which would also change the directory that shares the file (O1080).
+            compact(self._paths.store, is_synced=True, check_room=self._check_room)
         keyring = self._change_key(report) if self._changes_key else None
         compact(
             self._paths.store,

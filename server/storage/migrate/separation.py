@@ -156,7 +156,7 @@ def _check_log(shared: SharedDirectory, log_path: Path | None) -> None:
             " runs, or pass --log-path"
         )
     if log_path is None and shared.cluster is not None:
-        check_pairing(shared.own, shared.cluster.journal_directory)
+        check_pairing(shared.own, shared.cluster.journal_directory, is_start=False)
 
 
 def _owner_of_most(files: Iterable[Path]) -> Owner:

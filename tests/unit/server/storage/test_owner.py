@@ -90,3 +90,12 @@ def test_files_that_an_earlier_command_left_to_root_are_repaired_first(state, tm
         assert owners(state) == {SERVICE}
     (tmp_path / "afterwards").touch()
     assert owner_of(tmp_path / "afterwards").uid == 0
+
+
+@pytest.mark.parametrize("log", ["", "log"])
+@pytest.mark.spec("O1077")
+def test_kill_during_a_restore_would_leave_no_file_of_root(backup, state, monkeypatch, log):
+    seen = set()
+    monkeypatch.setattr(os, "fsync", lambda _: seen.update(owners(state)))
+    restore(backup, state / "data", Clustered(log_path=str(state / log)) if log else None)
+    assert seen == {SERVICE}

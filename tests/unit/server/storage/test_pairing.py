@@ -1,6 +1,7 @@
 """A command that rewrites a copied or moved data directory leaves the node that it came from unchanged."""
 
 import asyncio
+import os
 import shutil
 from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
@@ -9,11 +10,13 @@ import pytest
 
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
+from server.errors import DataError
 from server.storage.backup.restore import restore
 from server.storage.new_directory import Clustered
 from server.storage.opening import open_data
 from server.storage.pairing import DATA_PATH_FILE
 from tests.support.admin_process import in_process
+from tests.support.server_process import ServerProcess
 from tests.unit.server.storage.backup.backups import make_backup
 
 COMMANDS = ["compact", "encrypt --encryption_key k"]
@@ -30,13 +33,10 @@ def running(request, backup, tmp_path, monkeypatch):
 
     @contextmanager
     def opened():
-        options = Options(store="FILE", dir="node/store", cluster=ClusterOptions(log_path="node/log"))
-        with (
-            closing(asyncio.new_event_loop()) as loop,
-            closing(open_data(options, loop=loop, on_durable=lambda _: None, on_fatal=lambda _: None)),
-        ):
+        with started("node/store", ClusterOptions(log_path="node/log")):
             if request.param == "earlier release":
                 Path("node/log/test-cluster", DATA_PATH_FILE).unlink()
+                Path("node/store/store", DATA_PATH_FILE).unlink(missing_ok=True)
             yield
 
     monkeypatch.chdir(tmp_path)
@@ -44,6 +44,16 @@ def running(request, backup, tmp_path, monkeypatch):
     with opened():
         pass
     return opened
+
+
+@contextmanager
+def started(directory, cluster=None):
+    options = Options(store="FILE", dir=directory, cluster=cluster)
+    with (
+        closing(asyncio.new_event_loop()) as loop,
+        closing(open_data(options, loop=loop, on_durable=lambda _: None, on_fatal=lambda _: None)) as data,
+    ):
+        yield data
 
 
 def admin(line):
@@ -106,3 +116,86 @@ def test_safety_copies_do_not_stop_the_rewrite_of_the_node(running):
     while copied.stat().st_ctime_ns == record.stat().st_ctime_ns:  # file times are coarse
         copied.touch()
     assert admin("compact --dir node/store").status == 0
+
+
+@pytest.mark.spec("O1079")
+def test_standalone_server_refuses_a_copy_and_starts_on_its_source(running):
+    shutil.copytree("node", "copy")
+    before = files("node")
+    with pytest.raises(DataError, match="may be a copy"), started("copy/store"):
+        pass
+    assert files("node") == before
+
+    with started("copy/store", ClusterOptions(log_path="copy/log")):  # as the error advises
+        pass
+    for name in ("copy", "node"):
+        with started(f"{name}/store") as data:
+            assert data.journal_directory.samefile(f"{name}/log/test-cluster")
+
+
+@pytest.mark.spec("O1079")
+def test_standalone_server_starts_on_a_store_that_was_moved_to_another_disk(running):
+    shutil.copytree("node/store", "other/disk/store")
+    shutil.rmtree("node/store")
+    with started("other/disk/store") as data:
+        assert data.journal_directory.samefile("node/log/test-cluster")
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+@pytest.mark.parametrize("link", [os.link, os.symlink])
+@pytest.mark.spec("O1080")
+def test_rewrite_of_linked_files_leaves_their_source_unchanged(running, command, link):
+    shutil.copytree(Path("node").absolute(), "copy", copy_function=link)
+    before = files("node")
+    assert admin(f"{command} --dir copy/store --log-path copy/log").status == 0
+    changed = {file.name for file, _ in before.items() ^ files("node").items()}
+    assert changed <= {"store.lock", "lock.mdb"}
+
+
+@pytest.mark.spec("O1081")
+def test_copy_that_links_to_the_store_of_a_running_node_is_refused(running):
+    Path("node/store/store").rename("disk")
+    Path("node/store/store").symlink_to(Path("disk").absolute())
+    with running():
+        shutil.copytree("node", "copy", symlinks=True)
+        assert "may be a copy" in admin("compact --dir copy/store --log-path copy/log").err
+    shutil.rmtree("copy")
+    assert admin("compact --dir node/store").status == 0
+
+
+@pytest.mark.parametrize("part", ["store", "journal"])
+@pytest.mark.spec("O1079", "O1081")
+def test_copy_of_a_single_server_with_a_linked_directory_is_refused(backup, tmp_path, monkeypatch, part):
+    monkeypatch.chdir(tmp_path)
+    restore(backup, Path("data"))
+    Path("data", part).rename("disk")
+    Path("data", part).symlink_to(tmp_path / "disk")
+    with started("data"):
+        pass
+    shutil.copytree("data", "far/copy", symlinks=True)
+    with pytest.raises(DataError, match="may be a copy"), started("far/copy"):
+        pass
+    assert "may be a copy" in admin("compact --dir far/copy").err
+    assert admin("compact --dir data").status == 0
+
+
+@pytest.mark.spec("O1082")
+def test_store_of_a_predecessor_does_not_stop_the_rewrite_of_the_node(running, backup):
+    Path("node/store").rename("node/store.old")
+    shutil.rmtree("node/log")
+    restore(backup, Path("node/store"), Clustered(log_path="node/log"))
+    assert admin("compact --dir node/store").status == 0
+
+
+@pytest.mark.slow
+@pytest.mark.spec("O1082")
+def test_journal_belongs_to_the_store_that_has_run_since_its_path_was_recorded(running, tmp_path):
+    shutil.copytree("node/store", "node/new")
+    Path("node/store/cluster.json").rename("hidden")
+    with ServerProcess(directory=tmp_path / "node/new") as server:
+        server.stop()
+    Path("hidden").rename("node/store/cluster.json")
+    Path("node/log/test-cluster", DATA_PATH_FILE).write_text(str(tmp_path / "node/store"))  # 0.11.0 does not update it
+
+    assert "may be a copy" in admin("compact --dir node/store").err
+    assert admin("compact --dir node/new").status == 0
