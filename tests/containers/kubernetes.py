@@ -94,7 +94,8 @@ class Kubernetes:
         self.apply(_storage_class())
         for number, machine in enumerate(self.network.places, start=1):
             self._start_machine(machine, number)
-        self.kubectl("wait", "--for=create", *(f"node/{one}" for one in self.network.places), "--timeout=110s")
+        for machine in self.network.places:  # kubectl fails at once if several objects are missing
+            self.kubectl("wait", "--for=create", f"node/{machine}", "--timeout=110s")
         self.kubectl("wait", "--for=condition=Ready", "node", "--all", f"--timeout={TIMEOUT_S:.0f}s")
 
     def close(self) -> None:
