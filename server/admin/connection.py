@@ -5,7 +5,7 @@ import inspect
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Annotated, Any, Concatenate, ParamSpec, TypeVar
 
 import typer
@@ -14,6 +14,7 @@ from server.admin import original
 from server.admin.arguments import addresses
 from server.admin.output import fail
 from server.admin.retries import REQUEST_TIMEOUT_S
+from server.admin.server_config import ServerConfig, read_server_config
 from server.config.client_tls import ClientTls
 from server.errors import NatsUnavailableError, ServerError
 from server.nats import control
@@ -103,6 +104,21 @@ class ClusterAddress:
             variable="STAN_ACTOR",
         ),
     ] = ""
+    server_config: ServerConfig | None = field(default=None, repr=False)
+    """The server whose credentials and TLS settings the command uses. This field is not an option."""
+
+    def with_defaults_of(self, config: ServerConfig) -> "ClusterAddress":
+        """Fill in what the options leave open, unless they select another cluster or another NATS server."""
+        default = ClusterAddress()
+        if self.server not in (default.server, config.printed_urls):
+            return self
+        if self.cluster_id not in (default.cluster_id, config.cluster_id):
+            return self
+
+        address = replace(self, cluster_id=config.cluster_id, cluster_group=self.cluster_group or config.cluster_group)
+        if any((self.user, self.token, self.credentials, self.nkey_seed_file, self.ca, self.cert, self.key)):
+            return address
+        return replace(address, server=config.urls, server_config=config)
 
     @property
     def urls(self) -> tuple[str, ...]:
@@ -121,6 +137,8 @@ class ClusterAddress:
 
     def security(self) -> Security:
         """Return the credentials and TLS settings. Raises ConfigError if a file cannot be used."""
+        if self.server_config is not None:
+            return self.server_config.security()
         return build_security(
             login=Login(user=self.user or None, password=self.password, token=self.token or None),
             client_tls=ClientTls(ca=self.ca, cert=self.cert, key=self.key),
@@ -134,11 +152,13 @@ def with_connection_options(
     command: Callable[Concatenate[ClusterAddress, CommandParameters], None],
 ) -> Callable[..., None]:
     """Append the options of `ClusterAddress` to a command, and pass them to it as its first argument."""
-    common = list(inspect.signature(ClusterAddress).parameters.values())
+    common = [one for one in inspect.signature(ClusterAddress).parameters.values() if one.name != "server_config"]
     own = list(inspect.signature(command).parameters.values())[1:]
 
     def run(**values: Any) -> None:
         address = ClusterAddress(**{parameter.name: values.pop(parameter.name) for parameter in common})
+        if not address.server.startswith(local_socket.URL) and (config := read_server_config()):
+            address = address.with_defaults_of(config)
         command(address, **values)  # type: ignore[call-arg]  # the remaining values are its own options
 
     parameters = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in (*own, *common)]

@@ -8,6 +8,7 @@ import socket
 import sys
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from itertools import cycle
 from typing import Any, Final
 
@@ -189,6 +190,10 @@ def run_requests(
     address: ClusterAddress, requests: Callable[[DataLink], Awaitable[Result]], *, needs_nats: bool = False
 ) -> Result:
     """Run the coroutine function `requests` on one connection and return its result. A ServerError exits."""
+    config = address.server_config
+    if config is not None and not config.allows_data_requests and not needs_nats:
+        address = replace(address, server=local_socket.URL)
+
     if not address.server.startswith(local_socket.URL):
         return run_connected(
             address,

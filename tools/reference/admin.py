@@ -14,6 +14,7 @@ import typer
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 from typer.models import ParameterInfo
 
+from server.admin import server_config
 from server.admin.main import app
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
 from server.config.sql import SOURCE_VARIABLE
@@ -40,6 +41,9 @@ _COMMON_USES_MIN: Final = 3
 
 _DIRECT_VARIABLES: Final = {
     KEY_VARIABLE: "The encryption key. It takes precedence over `--encryption_key`.",
+    server_config.VARIABLE: (
+        "The configuration file of the server in this container. It supplies the connection options that are not given."
+    ),
     OLD_KEYS_VARIABLE: "Previous encryption keys, one per line.",
     SOURCE_VARIABLE: "Used if `--sql_source` is not given.",
 }
