@@ -1,10 +1,10 @@
-"""Detects that so many members have returned without their data that no leader can be elected (O654). Pure.
+"""Detects that no leader can be elected, because members lost their data (O654) or were scaled away (O1120). Pure.
 
 An empty node has a new incarnation, and cannot vote until a leader admits it. The remaining members do not continue
 alone, because they may lack acknowledged messages, and the missing volumes may still exist.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from raft.membership import Configuration, Member
@@ -46,6 +46,35 @@ def find_quorum_loss(
     if len(members) - len(empty) >= configuration.majority:
         return None
     return QuorumLoss(empty, [member.node_id for member in members if member == me or member in peer_infos])
+
+
+@dataclass(frozen=True)
+class ScaleDown:
+    """The IDs of the members that the quorum lacks, and that the configured peers do not include."""
+
+    dropped: Sequence[str]
+
+    @property
+    def text(self) -> str:
+        return (
+            f"there is no quorum without {_nodes(self.dropped)}, which the cluster has as members but the configured"
+            " peers do not include. Scaling down, or a rollback to fewer replicas, does not remove members"
+        )
+
+    @property
+    def advice(self) -> str:
+        return (
+            f"Start {_nodes(self.dropped)} again with the same volumes. To shrink the cluster, remove the members"
+            " first: `stan-admin manual kubernetes operate`"
+        )
+
+
+def find_scale_down(members: Sequence[str], configured: Collection[str], running: Collection[str]) -> ScaleDown | None:
+    """Return None unless peers are configured, and even starting all of them would give no quorum."""
+    dropped = [member for member in members if member not in configured and member not in running]
+    if not configured or not dropped or 2 * len(dropped) < len(members):
+        return None
+    return ScaleDown(dropped)
 
 
 def _nodes(node_ids: Sequence[str]) -> str:

@@ -13,7 +13,7 @@ from typing import Annotated, Final
 from pydantic import BeforeValidator
 
 from server.cluster.catch_up.progress import CatchUpProgress
-from server.cluster.quorum_loss import QuorumLoss
+from server.cluster.quorum_loss import QuorumLoss, ScaleDown
 from server.monitoring.certificates import Expiring
 from server.monitoring.node_status import SnapshotSpace
 from server.protocol import local_socket
@@ -251,6 +251,7 @@ class Facts:
     """False if the node is in a cluster or an FT group, and is not in contact with a server that serves clients."""
     quorum_loss: QuorumLoss | None = None
     """The loss of the quorum that this node has detected, or that a member has reported to it."""
+    scale_down: ScaleDown | None = None
     awaits_takeover: bool = False
     """Whether this cluster node is waiting for more nodes of the original to be replaced."""
     is_standby: bool = False

@@ -229,8 +229,8 @@ def _no_leader(facts: Facts) -> Problem:
     if facts.own.damage:
         text = f"node {quote(facts.own.id)} is damaged and knows no leader"
         return Problem("no_quorum", ERROR, CLUSTER, text, "See `stan-admin manual repair if-it-does-not-heal`")
-    if facts.quorum_loss is not None:
-        return Problem("no_quorum", ERROR, CLUSTER, facts.quorum_loss.text, facts.quorum_loss.advice)
+    if cause := facts.quorum_loss or facts.scale_down:
+        return Problem("no_quorum", ERROR, CLUSTER, cause.text, cause.advice)
     for peer in facts.peers.values():  # an unreachable node's report may be 10 seconds old
         if peer.follows not in ("", facts.own.id) and peer.id not in facts.unreachable and facts.own.is_member:
             return cut_off_node(facts.own.id, peer.follows)

@@ -8,7 +8,7 @@ from typing import Final
 
 from raft.node.statistics import NodeStatistics
 from server.cluster.limits import digest_of
-from server.cluster.quorum_loss import QuorumLoss
+from server.cluster.quorum_loss import QuorumLoss, ScaleDown, find_scale_down
 from server.config.units import SECOND_NS
 from server.monitoring.certificates import expiring, undated
 from server.monitoring.commands import connection_options
@@ -93,6 +93,17 @@ class StatusView:
         """Return what this node and the others have recently reported about themselves, by node ID."""
         received = {} if self.reports is None else self.reports.current(self._monotonic_ns())
         return {report.node.id: report.node for report in (*received.values(), self.report())}
+
+    def scale_down(self) -> ScaleDown | None:
+        """Return the members that are no longer configured, if that is why this node has no leader (O1120)."""
+        status = self._source.status()
+        cluster = self._source.options().cluster
+        if status.is_leader_known or not status.is_member or cluster is None:
+            return None
+        internals = self._source.internals()
+        if internals.raft is None:
+            return None
+        return find_scale_down(internals.raft.members, cluster.peers, {status.node_id, *internals.reachable})
 
     def quorum_loss(self) -> QuorumLoss | None:
         """Return which members have lost their data, if that is why this node has no leader (O654)."""
@@ -221,6 +232,7 @@ class StatusView:
             connection=connection_options(self._source.options(), self._source.cluster_tag()),
             has_leader=status.is_leader_known or not (status.is_clustered or status.is_standby),
             quorum_loss=self.quorum_loss(),
+            scale_down=self.scale_down(),
             awaits_takeover=status.is_standby and status.is_clustered,
             is_standby=status.is_standby,
             leader_id=leader_id,

@@ -25,6 +25,9 @@ UNREADY_INTERVAL_S: Final = 0.25
 SURVEY_SHARE: Final = 0.005
 """The share of the event loop's time that surveys may take. With 100,000 consumers, they are a minute apart."""
 
+SCALE_DOWN_REPORTS: Final = 40
+"""The number of reports before a scale-down is logged. A starting node has yet to hear from the other members."""
+
 
 class StatusWatch:
     """Runs the periodic surveys and reports of a cluster node, or of any other server that has a monitoring port."""
@@ -33,6 +36,7 @@ class StatusWatch:
         self.view = StatusView(source, monotonic_ns)
         self._connection: RaftConnection | None = None
         self._logged_loss: QuorumLoss | None = None
+        self._scaled_down_reports = 0
         self._surveys = Periodic("status survey", self._survey)
         self._reads = Periodic("read of backlog ages", self._read_timestamps)
         self._reports = Periodic("status report", self._send_report)
@@ -87,6 +91,7 @@ class StatusWatch:
         if (message := reports.encode(report, connection.max_bytes)) is not None:
             connection.publish(connection.subjects.reports, message)
         self._log_quorum_loss()
+        self._log_scale_down()
         return UNREADY_INTERVAL_S if report.node.unready else INTERVAL_S
 
     def _log_quorum_loss(self) -> None:
@@ -94,3 +99,12 @@ class StatusWatch:
         if loss is not None and loss != self._logged_loss:
             logger.error("%s. %s", loss.text, loss.advice)
         self._logged_loss = loss
+
+    def _log_scale_down(self) -> None:
+        scale_down = self.view.scale_down()
+        if scale_down is None:
+            self._scaled_down_reports = 0
+            return
+        self._scaled_down_reports += 1
+        if self._scaled_down_reports == SCALE_DOWN_REPORTS:
+            logger.error("%s. %s", scale_down.text, scale_down.advice)

@@ -4,7 +4,7 @@ import pytest
 
 from raft.membership import Configuration, Member
 from raft.peers.frame import NodeInfo
-from server.cluster.quorum_loss import QuorumLoss, find_quorum_loss
+from server.cluster.quorum_loss import QuorumLoss, ScaleDown, find_quorum_loss, find_scale_down
 
 ME = Member("a", "old")
 
@@ -33,3 +33,21 @@ def test_quorum_is_lost_only_if_the_members_that_may_have_data_are_too_few(other
             peer = Member(name, "old" if state in ("intact", "forming") else "new")
             infos[peer] = NodeInfo(is_fresh=state not in ("intact", "restored"))
     assert find_quorum_loss(ME, Configuration.of(b"genesis", [ME, *members]), infos) == expected
+
+
+@pytest.mark.spec("O1120")
+@pytest.mark.parametrize(
+    ("members", "configured", "running", "expected"),
+    [
+        ("abc", "a", "a", ScaleDown(["b", "c"])),
+        ("ab", "a", "a", ScaleDown(["b"])),
+        ("abc", "a", "ab", None),
+        ("abc", "abc", "a", None),
+        ("abc", "", "a", None),
+        ("abcde", "abc", "a", None),
+    ],
+)
+def test_scale_down_is_the_cause_only_if_the_configured_peers_cannot_form_a_quorum(
+    members: str, configured: str, running: str, expected: ScaleDown | None
+) -> None:
+    assert find_scale_down(list(members), set(configured), set(running)) == expected
