@@ -6,6 +6,7 @@ The commands are those of docs/operate/kubernetes.md.
 import json
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -13,7 +14,8 @@ import pytest
 import trustme
 
 from tests.containers.kubernetes import PROGRAMS, Kubernetes
-from tests.containers.podman import ROOT, retry
+from tests.containers.podman import ROOT, retry, run
+from tests.containers.renewals import LONG_LIFE, SECRET, Renewals
 from tests.support.certificates import write_authority, write_certificate
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.steady_load import CHANNEL, SteadyLoad
@@ -107,6 +109,33 @@ class Installation:
         assert check(self._load.history, {CHANNEL: found}) == []
         self._checked = found
 
+    def admin(self, node: str, line: str) -> str:
+        """Run `stan-admin` in the node's pod. Raises AssertionError if it fails."""
+        return self.kubectl("exec", node, "--", "stan-admin", *line.split())
+
+    def upgrade(self, *options: str) -> None:
+        """Upgrade the Helm release to the checkout's chart, and wait until the new pods serve the application."""
+        self.cluster.helm("upgrade", "stan", "deploy/helm/stan", "--namespace", NAMESPACE, "--reuse-values", *options)
+        revision = retry(self._latest_revision)
+        for node in reversed(NODES):  # each pod gets its own timeout
+            retry(partial(self._check_revision, node, revision))
+        self.wait_rollout()
+        self.wait_served()
+
+    def _latest_revision(self) -> str:
+        found = json.loads(self.kubectl("get", "statefulset/stan", "--output=json"))
+        assert found["status"]["observedGeneration"] == found["metadata"]["generation"]
+        return str(found["status"]["updateRevision"])
+
+    def _check_revision(self, node: str, revision: str) -> None:
+        condition = f"--for=jsonpath={{.metadata.labels.controller-revision-hash}}={revision}"
+        self.kubectl("wait", f"pod/{node}", condition, "--timeout=10s")
+
+    def check_renewals(self, renewals: Renewals) -> None:
+        """Renew the certificates while clients publish through every pod."""
+        hosts = self.kubectl("get", "pods", "--output=jsonpath={.items[*].status.podIP}").split()
+        assert self._clients.call(renewals.check(hosts), timeout_s=5 * TIMEOUT_S) > 0
+
     def back_up(self, job: str) -> str:
         """Run the backup CronJob now, and return its log."""
         spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
@@ -126,6 +155,10 @@ class Installation:
         self.kubectl("scale", "statefulset/stan", "--replicas=3")
         self.wait_rollout()
         self.wait_members()
+        self.check_earlier_messages()
+
+    def check_earlier_messages(self) -> None:
+        """Check that the cluster accepts messages, and still has those that `check_messages` read."""
         self.publish()
         assert self._load is not None
         found = self._clients.call(self._load.finish(), timeout_s=TIMEOUT_S)
@@ -233,6 +266,58 @@ def test_tls_overlay_forms_a_cluster_with_certificates_from_a_kubernetes_secret(
     installation.wait_rollout()
     installation.leader()
     installation.wait_members()
+    assert NODES[2] in installation.admin(NODES[0], "cluster peers")
+
+
+@pytest.mark.spec("O1117", "O1118", "O1119", "O1120")
+@pytest.mark.timeout(1100)
+def test_life_cycle_of_a_helm_release(installation: Installation, tmp_path: Path) -> None:
+    """The chart of 0.11.0 installs the release. The image is the checkout's throughout."""
+    kubectl = installation.kubectl
+    helm = partial(installation.cluster.helm, "--namespace", NAMESPACE)
+    earlier_chart = str(tmp_path / "stan.tgz")
+    run("git", "-C", str(ROOT), "archive", "--prefix=stan/", f"--output={earlier_chart}", "37aae694:deploy/helm/stan")
+    renewals = Renewals(installation.cluster, NAMESPACE)
+    renewals.issue(LONG_LIFE)
+    tls = f"--set=nats.tls.secret.name={SECRET},cluster.tls.secret.name={SECRET},cluster.tls.ca=ca.crt"
+    plain_clients = "--set=nats.config.allow_non_tls=true"  # for SteadyLoad
+    helm("install", "stan", earlier_chart, tls, plain_clients, "--set=stan.replicas=3,store.file.compress=true")
+    installation.wait_rollout()
+    installation.publish()
+
+    installation.upgrade()
+    installation.check_renewals(renewals)
+    for node in NODES:
+        assert NODES[2] in installation.admin(node, "cluster peers")
+        assert CHANNEL in installation.admin(node, "channels ls")
+        installation.admin(node, f"channels purge {CHANNEL} --dry-run")
+
+    # The new pods' routes also need the old pods' renewed certificates.
+    kubectl("create", "secret", "generic", "keys", "--from-literal=routes=4f9e1c", "--from-literal=store=k3y")
+    variable = {"name": "ROUTE_PASSWORD", "valueFrom": {"secretKeyRef": {"name": "keys", "key": "routes"}}}
+    installation.upgrade(
+        f"--set-json=env={json.dumps([variable])}",
+        '--set-json=nats.config.cluster.authorization={"user": "route", "password": "$ROUTE_PASSWORD"}',
+        "--set=store.file.compress=false,maintenance={compact,--decompress}",
+    )
+    print(kubectl("logs", NODES[0], "--container=maintenance"))
+    encryption = {"enabled": True, "secret": {"name": "keys", "key": "store"}}
+    installation.upgrade(f"--set-json=store.encryption={json.dumps(encryption)}", "--set=maintenance={encrypt}")
+    print(kubectl("logs", NODES[0], "--container=maintenance"))
+    installation.check_messages()
+
+    # Kubernetes receives the same objects as from a rollback to a revision with one replica.
+    helm("upgrade", "stan", "deploy/helm/stan", "--reuse-values", "--set=stan.replicas=1", "--set-json=maintenance=[]")
+
+    def names_the_cause() -> None:
+        assert "rollback to fewer replicas" in kubectl("logs", NODES[0])
+        assert "rollback to fewer replicas" in installation.page(NODES[0], "/streaming/statusz")
+
+    retry(names_the_cause)
+    helm("rollback", "stan")
+    installation.wait_rollout()
+    installation.check_earlier_messages()
+    assert "<html" in installation.page(NODES[0], "/streaming/console")
 
 
 @pytest.mark.spec("O474")

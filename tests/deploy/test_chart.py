@@ -145,6 +145,9 @@ def test_chart_passes_helm_lint(values: dict[str, Any]) -> None:
         ({"backup": {"restore": "a", "claimName": "b"}, "store": {"type": "memory"}}, "require store.type=file"),
         ({"updateStrategy": {"type": "Recreate"}}, "value must be one of 'RollingUpdate', 'OnDelete'"),
         ({"updateStrategy": {"type": "OnDelete", "rollingUpdate": {"partition": 1}}}, "set it to null"),
+        ({"maintenance": ["restore"]}, "value must be one of 'compact', 'encrypt'"),
+        ({"maintenance": ["compact"], "store": {"type": "memory"}}, "maintenance: requires store.type=file"),
+        ({"maintenance": ["compact", "--decompress"], "store": {"file": {"compress": True}}}, "would compress again"),
         ({"nats": {"externalAccess": True}}, "set service.type=LoadBalancer"),
     ],
 )

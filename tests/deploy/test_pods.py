@@ -3,6 +3,8 @@
 tests/containers/test_kubernetes.py runs the clusters with a file store on real Kubernetes.
 """
 
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -11,7 +13,7 @@ import psycopg
 import pytest
 
 from tests.deploy.chart import render
-from tests.deploy.pods import Manifest, pod_names
+from tests.deploy.pods import Manifest, certificate, pod_names, prepare
 from tests.deploy.running_pods import RunningPods
 from tests.support import databases
 from tests.support.cluster import capabilities
@@ -95,3 +97,23 @@ def test_archive_script_receives_encrypted_files_if_the_chart_enables_encryption
         call(load.finish(), timeout_s=TIMEOUT_S)
     archived = (tmp_path / NAMES[0] / "data/msgs.1.dat.bak").read_bytes()
     assert (archived.count(CHANNEL.encode()), archived.count(b"publisher-")) == (10, 0)
+
+
+@pytest.mark.spec("O1118")
+def test_advised_commands_need_no_options_in_a_pod_with_tls_and_a_password(tmp_path: Path) -> None:
+    nats = {
+        "tls": {"secret": {"name": "tls"}, "ca": "ca.crt"},
+        "config": {"authorization": {"users": [{"user": "stan", "password": "pa55"}]}},
+    }
+    objects = render({"nats": nats, "stan": {"auth": {"username": "stan", "password": "pa55"}}})
+    (pod,) = prepare(objects, tmp_path, hosts={}, secrets={"tls": certificate("stan-client")})
+    with RunningPods([pod.name], tmp_path) as pods:
+        pods.start(pod)
+        pods.wait_ready(pod)
+
+        def admin(line: str) -> subprocess.CompletedProcess[str]:
+            command = [*pods.network.places[pod.name].prefix, sys.executable, "-m", "server.admin", *line.split()]
+            return subprocess.run(command, env=pod.environment, capture_output=True, text=True, check=False)
+
+        assert pod.name in admin("cluster peers").stdout
+        assert admin("scrub").returncode == 0

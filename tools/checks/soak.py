@@ -75,6 +75,7 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
     "releases": lambda _: "python -m pytest -q -m older_release tests/deploy",
     "docker": lambda _: "tools/checks/docker -k node_faults",
     "podman": lambda _: "tools/checks/containers -k rolling_upgrade_of_the_manual",
+    "kubernetes": lambda _: "tools/checks/containers -k life_cycle_of_a_helm_release",
     "arm64": lambda _: "tools/checks/arm64",
     "cold": lambda _: CAMPAIGNS["cold"],
     "large": lambda _: CAMPAIGNS["large"],
@@ -85,7 +86,19 @@ KINDS: Final[dict[str, Callable[[int], str]]] = {
 }
 """The command for a round's seed. The first nine kinds need nothing but Python."""
 
-ON_REQUEST: Final = ("releases", "docker", "podman", "arm64", "cold", "large", "memory", "rejoin", "upgrade", "volume")
+ON_REQUEST: Final = (
+    "releases",
+    "docker",
+    "podman",
+    "kubernetes",
+    "arm64",
+    "cold",
+    "large",
+    "memory",
+    "rejoin",
+    "upgrade",
+    "volume",
+)
 """The kinds that run only if --only names them. They use no seed, so they have a single round."""
 
 ENDURANCE: Final = "endurance"

@@ -1,14 +1,24 @@
 # docs/reference/configuration.md describes the server settings that these values map to.
 # In `config` and `limits`, a string of the form $NAME refers to an environment variable. See `env`.
+# A parent chart can use `condition: stan.enabled`.
 
 image:
+  # Include the registry here, because global.imageRegistry has no effect.
   repository: nats-streaming-server
   tag: "0.11.0"
+  # A digest, sha256:..., takes precedence over the tag.
+  digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
 # The name of all objects. Defaults to the Helm release name.
 nameOverride: ""
+# The same, and it takes precedence. Do not change either after installing: the servers would start with new, empty volumes.
+fullnameOverride: ""
+# Labels for the objects and the pods. Selectors and the StatefulSet's claims do not get them, so they can change later.
+commonLabels: {}
+# Other objects to install, such as a Certificate. A map gets commonLabels, and a string is rendered as a template.
+extraObjects: []
 # Whether the original's chart installed this Helm release. Set it with ../former-chart.yaml, which has that chart's defaults.
 formerChart: false
 
@@ -119,7 +129,8 @@ nats:
   # TLS for clients: {secret: {name: stan-tls}, cert: tls.crt, key: tls.key, ca: ca.crt}. Setting `ca` requires client certificates.
   # The optional keys are verify, verifyAndMap, insecure, timeout and curvePreferences.
   tls: {}
-  # Any other NATS configuration key, such as authorization or leafnodes.
+  # Any other NATS configuration key, such as authorization or leafnodes. Of `cluster`, only the user, password and timeout in
+  # `authorization` apply: see docs/operate/kubernetes.md.
   config: {}
 cluster:
   # Routes to the NATS servers of other Helm releases, such as nats://stan-us-0.stan-us:6222
@@ -141,6 +152,10 @@ backup:
   # The file name or pattern that the restore Job reads. Set it only for `helm template`.
   restore: ""
 
+# A `stan-admin compact` or `encrypt` command that each pod runs before its server starts, such as [compact, --decompress].
+# Remove it afterwards. See docs/operate/kubernetes.md.
+maintenance: []
+
 service:
   type: ClusterIP
   annotations: {}
@@ -158,6 +173,7 @@ exporter:
 networkPolicy:
   enabled: true
   # The NetworkPolicy peers that may connect. An empty `clients` list allows all. The monitoring port has no authentication.
+  # `clients` also covers the leafnodes, websocket and mqtt ports of nats.config. A gateway needs its own policy in extraObjects.
   clients: []
   monitoring:
     - podSelector: {}

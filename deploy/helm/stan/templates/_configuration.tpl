@@ -11,6 +11,10 @@ streaming {
   {{- end }}
   sd: {{ .Values.stan.logging.debug | default false }}
   sv: {{ .Values.stan.logging.trace | default false }}
+  {{- /* Images up to 0.11.0 ignore this key with a warning. */}}
+  {{- if not (hasKey (.Values.stan.config | default dict) "reload_certificates") }}
+  reload_certificates: true
+  {{- end }}
   store: {{ .Values.store.type }}
   {{- if eq .Values.store.type "file" }}
   dir: {{ toRawJson .Values.store.file.path }}
@@ -90,7 +94,6 @@ streaming {
 
 {{/* The part of the configuration file that configures the embedded NATS server. */}}
 {{- define "stan.nats" -}}
-{{- $name := include "stan.name" . -}}
 server_name: $POD_NAME
 client_advertise: $POD_HOST
 {{- with .Values.nats }}
@@ -114,10 +117,11 @@ client_advertise: $POD_HOST
 {{- if .tls }}
 {{ include "stan.certificate" (dict "tls" .tls "path" "/etc/nats-certs/clients" "caVerifies" (not $.Values.formerChart)) }}
 {{- end }}
-{{- include "stan.entries" .config }}
+{{- $config := .config | default dict }}
+{{- if include "stan.routed" $ }}{{ $config = omit $config "cluster" }}{{ end }}
+{{- include "stan.entries" $config }}
 {{- end }}
-{{- /* A single server of the former chart has no route port, and no network policy that would protect one. */}}
-{{- if or (not .Values.formerChart) (gt (int .Values.stan.replicas) 1) .Values.cluster.extraRoutes }}
+{{- if include "stan.routed" . }}
 cluster {
   {{- with .Values.cluster.name }}
   name: {{ toRawJson . }}
@@ -126,18 +130,21 @@ cluster {
   advertise: $POD_HOST
   no_advertise: {{ or (not .Values.nats.advertise) (.Values.cluster.noAdvertise | default false) }}
   connect_retries: {{ int .Values.nats.connectRetries }}
-  {{- $routes := list }}
-  {{- if gt (int .Values.stan.replicas) 1 }}
-  {{- range $number := until (int .Values.stan.replicas) }}
-  {{- $routes = append $routes (printf "nats://%s-%d.%s:6222" $name $number $name) }}
+  {{- $routes := include "stan.routes" . | fromJson }}
+  {{- if $routes.usesEnv }}
+  authorization: $STAN_ROUTE_AUTHORIZATION
+  routes: $STAN_ROUTE_URLS
+  {{- else }}
+  {{- with $routes.authorization }}
+  authorization: {{ toRawJson . }}
   {{- end }}
-  {{- end }}
-  {{- with concat $routes (.Values.cluster.extraRoutes | default list) | uniq }}
+  {{- with $routes.urls }}
   routes: [
     {{- range . }}
     {{ toRawJson . }}
     {{- end }}
   ]
+  {{- end }}
   {{- end }}
   {{- if .Values.cluster.tls }}
   {{- include "stan.certificate" (dict "tls" .Values.cluster.tls "path" "/etc/nats-certs/routes" "caVerifies" true) | nindent 2 }}

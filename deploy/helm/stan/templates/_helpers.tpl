@@ -1,5 +1,5 @@
 {{- define "stan.name" -}}
-{{- .Values.nameOverride | default .Release.Name | trunc 52 | trimSuffix "-" -}}
+{{- .Values.fullnameOverride | default .Values.nameOverride | default .Release.Name | trunc 52 | trimSuffix "-" -}}
 {{- end -}}
 
 {{- define "stan.identity" -}}
@@ -20,10 +20,16 @@ app: {{ include "stan.name" . }}
 {{- merge (include "stan.selector" . | fromYaml) (include "stan.identity" . | fromYaml) | toYaml -}}
 {{- end -}}
 
+{{/* commonLabels without the keys of the servers' selector, which must not match the pods of jobs. */}}
+{{- define "stan.commonLabels" -}}
+{{- $labels := deepCopy (.Values.commonLabels | default dict) -}}
+{{- range $key, $_ := include "stan.selector" . | fromYaml -}}{{- $labels = omit $labels $key -}}{{- end -}}
+{{- toYaml $labels -}}
+{{- end -}}
+
 {{- define "stan.labels" -}}
-{{ include "stan.podLabels" . }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- $release := dict "app.kubernetes.io/version" .Chart.AppVersion "app.kubernetes.io/managed-by" .Release.Service -}}
+{{- merge (include "stan.podLabels" . | fromYaml) $release (include "stan.commonLabels" . | fromYaml) | toYaml -}}
 {{- end -}}
 
 {{/* "yes" if Kubernetes leaves the replacement of outdated pods to the operator, otherwise an empty string. */}}
@@ -104,7 +110,24 @@ resources:
 {{- end -}}
 
 {{- define "stan.image" -}}
-{{- .Values.stan.image | default (printf "%s:%s" .Values.image.repository .Values.image.tag) -}}
+{{- $image := .Values.stan.image | default (printf "%s:%s" .Values.image.repository .Values.image.tag) -}}
+{{- with .Values.image.digest -}}
+{{- $image = printf "%s@%s" (splitList "@" $image | first | trimSuffix ":") . -}}
+{{- end -}}
+{{- $image -}}
+{{- end -}}
+
+{{/*
+The ports that nats.config opens for other kinds of clients, separated by spaces. A gateway is not among them: like a route, it
+bypasses the clients' authentication.
+*/}}
+{{- define "stan.otherClientPorts" -}}
+{{- range $key, $section := .Values.nats.config -}}
+{{- if and (has (lower $key) (list "leafnodes" "leaf" "websocket" "ws" "mqtt")) (kindIs "map" $section) -}}
+{{- $port := $section.port | default $section.listen | toString | splitList ":" | last | atoi -}}
+{{- if gt $port 0 }} {{ $port }}{{ end -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 
 {{/* Renders a map as configuration entries. NATS accepts JSON, but variables ($NAME) and sizes (10GB) must be unquoted. */}}

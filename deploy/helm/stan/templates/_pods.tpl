@@ -36,9 +36,49 @@ securityContext:
 {{- end }}
 {{- end -}}
 
+{{/*
+The variables with which stan-admin finds the pod's server, unless `env` sets them. Images up to 0.11.0 know only STAN_CLUSTER, which is
+left out if stan.config overrides the cluster ID.
+*/}}
+{{- define "stan.adminEnv" -}}
+{{- $variables := dict "STAN_SERVER_CONFIG" "/etc/stan-config/stan.conf" -}}
+{{- if not (pick (.Values.stan.config | default dict) "id" "cid" "cluster_id") -}}
+{{- $_ := set $variables "STAN_CLUSTER" (.Values.stan.clusterID | default (include "stan.name" .)) -}}
+{{- end -}}
+{{- range .Values.env -}}{{- $variables = omit $variables .name -}}{{- end -}}
+{{- range $name, $value := $variables }}
+- name: {{ $name }}
+  value: {{ quote $value }}
+{{- end }}
+{{- end -}}
+
+{{/* The init container that rewrites the store while the pod's server is stopped. */}}
+{{- define "stan.maintenance" -}}
+- name: maintenance
+  {{- include "stan.container" . | nindent 2 }}
+  command: ["stan-admin"]
+  args: {{ append .Values.maintenance (printf "--dir=%s" .Values.store.file.path) | toJson }}
+  {{- with include "stan.env" . | trim }}
+  env:
+    {{- . | nindent 4 }}
+  {{- end }}
+  volumeMounts:
+    - name: {{ include "stan.volume" . }}
+      mountPath: {{ .Values.store.volume.mount }}
+    - name: tmp
+      mountPath: /tmp
+    {{- with .Values.extraVolumeMounts }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+{{- end -}}
+
 {{/* The labels of the backup and restore jobs. The servers' selector must not match them. */}}
-{{- define "stan.jobLabels" -}}
+{{- define "stan.jobSelector" -}}
 app.kubernetes.io/name: {{ include "stan.name" . }}-backup
+{{- end -}}
+
+{{- define "stan.jobLabels" -}}
+{{- merge (include "stan.jobSelector" . | fromYaml) (include "stan.commonLabels" . | fromYaml) | toYaml -}}
 {{- end -}}
 
 {{/* A job's pod spec, with the first server's data and the backups. It ends inside the container, so that a command can follow. */}}

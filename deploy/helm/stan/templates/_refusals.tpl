@@ -16,6 +16,17 @@
 {{- fail "backup.schedule: not supported for an FT group: run `stan-admin backup` in the active server's pod" -}}
 {{- end -}}
 {{- end -}}
+{{- with .Values.maintenance -}}
+{{- if not (and (eq $store.type "file") $store.volume.enabled) -}}
+{{- fail "maintenance: requires store.type=file and store.volume.enabled=true" -}}
+{{- end -}}
+{{- if and $group (gt $replicas 1) -}}
+{{- fail "maintenance: the servers of an FT group share the store: set stan.replicas=1 first" -}}
+{{- end -}}
+{{- if and (has "--decompress" .) (or $store.file.compress ($store.file.options).compress) -}}
+{{- fail "maintenance: after --decompress, the server would compress again: set store.file.compress=false" -}}
+{{- end -}}
+{{- end -}}
 {{- if and $group (eq $store.type "memory") -}}
 {{- fail "store.ft.group: an FT group requires a shared store: set store.type to file or sql" -}}
 {{- end -}}
@@ -127,7 +138,7 @@
 {{- end -}}
 {{- end -}}
 
-{{/* A comma-separated list of the former chart's values that are set but have no effect. */}}
+{{/* A comma-separated list of the values that are set but have no effect. Most are the former chart's. */}}
 {{- define "stan.ignored" -}}
 {{- $found := list -}}
 {{- range $path := list "exporter.enabled" "exporter.image" "exporter.args" "exporter.serviceMonitor.path" "exporter.pullPolicy" "exporter.resources" "exporter.securityContext" "reloader" "bootconfig" "clusterReadinessProbe" "nats.image" "nats.pullPolicy" "store.sql.initdb.enabled" "store.sql.dbName" "store.sql.dbUser" "store.sql.dbPassword" "store.sql.dbHost" "store.sql.dbPort" "stan.tls.settings.timeout" -}}
@@ -136,6 +147,12 @@
 {{- $value = get ($value | default dict) $key -}}
 {{- end -}}
 {{- if $value -}}{{- $found = append $found $path -}}{{- end -}}
+{{- end -}}
+{{- if include "stan.routed" . -}}
+{{- $applied := pick (include "stan.routes" . | fromJson) "authorization" -}}
+{{- range $key, $_ := (.Values.nats.config).cluster -}}
+{{- if not (hasKey $applied $key) -}}{{- $found = append $found (printf "nats.config.cluster.%s" $key) -}}{{- end -}}
+{{- end -}}
 {{- end -}}
 {{- join ", " $found -}}
 {{- end -}}

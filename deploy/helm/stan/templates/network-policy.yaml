@@ -14,6 +14,9 @@ spec:
     {{- if not .Values.stan.nats.url }}
     - ports:
         - port: client
+        {{- range include "stan.otherClientPorts" . | splitList " " | compact }}
+        - port: {{ . }}
+        {{- end }}
       {{- with .Values.networkPolicy.clients }}
       from:
         {{- toYaml . | nindent 8 }}
@@ -35,7 +38,7 @@ spec:
       from:
         - podSelector:
             matchLabels:
-              {{- include "stan.jobLabels" . | nindent 14 }}
+              {{- include "stan.jobSelector" . | nindent 14 }}
     {{- end }}
     {{- with .Values.networkPolicy.monitoring }}
     - ports:

@@ -8,10 +8,7 @@ metadata:
   namespace: {{ . }}
   {{- end }}
   labels:
-    {{- include "stan.labels" $ | nindent 4 }}
-    {{- with .labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+    {{- mergeOverwrite (include "stan.labels" $ | fromYaml) (.labels | default dict) | toYaml | nindent 4 }}
   {{- with .annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}

@@ -4,21 +4,23 @@ kind: Service
 metadata:
   name: {{ include "stan.name" . }}
   labels:
-    {{- include "stan.labels" . | nindent 4 }}
-    app.kubernetes.io/component: nodes
+    {{- set (include "stan.labels" . | fromYaml) "app.kubernetes.io/component" "nodes" | toYaml | nindent 4 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
     {{- include "stan.selector" . | nindent 4 }}
+  # Without appProtocol, a service mesh waits for the client's first bytes, while a NATS client waits for the server's.
   ports:
     {{- if not .Values.stan.nats.url }}
     - name: client
       port: 4222
       targetPort: client
+      appProtocol: tcp
     - name: routes
       port: 6222
       targetPort: routes
+      appProtocol: tcp
     {{- end }}
     - name: monitor
       port: 8222
@@ -30,8 +32,7 @@ kind: Service
 metadata:
   name: {{ include "stan.name" . }}-client
   labels:
-    {{- include "stan.labels" . | nindent 4 }}
-    app.kubernetes.io/component: client
+    {{- set (include "stan.labels" . | fromYaml) "app.kubernetes.io/component" "client" | toYaml | nindent 4 }}
   {{- with .Values.service.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
@@ -44,4 +45,5 @@ spec:
     - name: client
       port: 4222
       targetPort: client
+      appProtocol: tcp
 {{- end }}

@@ -30,7 +30,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- merge (include "stan.podLabels" . | fromYaml) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
+        {{- merge (include "stan.podLabels" . | fromYaml) (.Values.podLabels | default dict) (include "stan.commonLabels" . | fromYaml) | toYaml | nindent 8 }}
       annotations:
         # A configuration change alters this checksum, which triggers a rolling restart.
         checksum/config: {{ cat (include "stan.configuration" .) .Values.store.sql.source (include "stan.login" .) | sha256sum }}
@@ -60,9 +60,14 @@ spec:
           {{- toYaml (merge (omit . "labelSelector") (dict "whenUnsatisfiable" "DoNotSchedule")) | nindent 10 }}
         {{- end }}
       {{- end }}
-      {{- with .Values.initContainers }}
+      {{- if or .Values.initContainers .Values.maintenance }}
       initContainers:
+        {{- with .Values.initContainers }}
         {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if .Values.maintenance }}
+        {{- include "stan.maintenance" . | nindent 8 }}
+        {{- end }}
       {{- end }}
       containers:
         - name: stan
@@ -80,6 +85,8 @@ spec:
             - name: POD_HOST
               value: $(POD_NAME).{{ $name }}.$(POD_NAMESPACE).svc
             {{- with include "stan.env" . | trim }}{{ nindent 12 . }}{{ end }}
+            {{- with include "stan.adminEnv" . | trim }}{{ nindent 12 . }}{{ end }}
+            {{- with include "stan.routeEnv" . | trim }}{{ nindent 12 . }}{{ end }}
             {{- if eq .Values.store.type "sql" }}
             {{- include "stan.database" . | trim | nindent 12 }}
             {{- end }}

@@ -11,13 +11,16 @@ spec:
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: stan
+  # Without appProtocol, a service mesh waits for the client's first bytes, while a NATS client waits for the server's.
   ports:
     - name: client
       port: 4222
       targetPort: client
+      appProtocol: tcp
     - name: routes
       port: 6222
       targetPort: routes
+      appProtocol: tcp
     - name: monitor
       port: 8222
       targetPort: monitor
@@ -37,3 +40,4 @@ spec:
     - name: client
       port: 4222
       targetPort: client
+      appProtocol: tcp

@@ -56,6 +56,9 @@ spec:
                   fieldPath: metadata.namespace
             - name: POD_HOST
               value: $(POD_NAME).stan.$(POD_NAMESPACE).svc
+            # With this, stan-admin needs no connection options in the pod.
+            - name: STAN_SERVER_CONFIG
+              value: /etc/stan-config/stan.conf
           ports:
             - name: client
               containerPort: 4222
