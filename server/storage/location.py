@@ -376,7 +376,8 @@ def find_data_paths(path: Path, log_path: Path | None = None) -> DataPaths:
         record = replace(record, log_path=log_path)
     journal = path / JOURNAL_DIRECTORY if record is None else record.journal_directory
     if not journal.is_dir():
-        raise DataError(
-            f'"{path}" has its journal in "{journal}", which does not exist: run this command where the server runs'
-        )
+        advice = "run this command where the server runs"
+        if record is not None:
+            advice += ", or pass --log-path if the command has that option"
+        raise DataError(f'"{path}" has its journal in "{journal}", which does not exist: {advice}')
     return DataPaths(path=path, store=store, journal=journal, is_clustered=record is not None)

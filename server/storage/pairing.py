@@ -74,6 +74,21 @@ def check_pairing(directory: Path, journal: Path, *, is_start: bool) -> None:
     )
 
 
+def check_named_journal(directory: Path, journal: Path) -> None:
+    """Raise DataError if `journal`, which the operator has named, is recorded for another copy of the same node."""
+    user = _last_user(journal)
+    if user is None:
+        return
+    ours = read_record(directory)
+    theirs = read_record(user)
+    is_same_node = ours is not None and theirs is not None and ours.node_id == theirs.node_id
+    if is_same_node and not user.samefile(directory) and _lead(directory, user, journal) <= 0:
+        raise DataError(
+            f"the journal {quote(str(journal))} is in use by the data in {quote(str(user))}. Nothing was changed: pass"
+            f" the Raft log of {quote(str(directory))} in --log-path, or rename the other directory if it is obsolete"
+        )
+
+
 def check_linked_store(directory: Path, *, is_start: bool) -> None:
     """Raise DataError if the store is a symbolic link to that of another data directory, which has another lock."""
     directory = directory.resolve()
@@ -104,8 +119,7 @@ def _find_doubt(directory: Path, journal: Path, *, is_start: bool) -> str | None
     if is_start and _data_at(directory) is None:  # the start has its own errors for missing files
         return None
 
-    last_path = read_data_path(journal)
-    last_user = None if last_path is None else _user_of(journal, last_path)
+    last_user = _last_user(journal)
     if last_user is not None and last_user.samefile(directory):
         return None if is_start else _find_successor(directory, journal)
     if last_user is not None and _lead(directory, last_user, journal) <= 0:
@@ -193,6 +207,11 @@ def _data_at(place: Path) -> DataPaths | None:
     with suppress(OSError, DataError, StoreError):
         return find_data_paths(place)
     return None
+
+
+def _last_user(journal: Path) -> Path | None:
+    path = read_data_path(journal)
+    return None if path is None else _user_of(journal, path)
 
 
 def _user_of(journal: Path, place: Path) -> Path | None:

@@ -26,7 +26,7 @@ from server.errors import DataError
 from server.storage.backup.verify import verify_journal
 from server.storage.database import open_locked
 from server.storage.location import DataPaths, find_data_paths
-from server.storage.pairing import check_linked_store, check_pairing
+from server.storage.pairing import check_linked_store, check_named_journal, check_pairing
 from server.storage.release import newer_release_text, read_newer_release, record_release
 from server.storage.streams.encryption import check_streams, reencrypt_streams
 from server.storage.streams.layout import SUBDIRECTORY
@@ -190,6 +190,8 @@ def _locked(directory: Path, log_path: Path | None) -> Iterator[DataPaths]:
         raise DataError(f'--log-path is only for a cluster node, and "{paths.path}" has the data of a single server')
     if log_path is None:
         check_pairing(paths.path, paths.journal, is_start=False)
+    else:
+        check_named_journal(paths.path, paths.journal)
     check_linked_store(paths.path, is_start=False)
     if release := read_newer_release(paths.journal):
         raise DataError(newer_release_text(f'"{paths.path}"', release))

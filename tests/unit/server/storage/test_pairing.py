@@ -199,3 +199,19 @@ def test_journal_belongs_to_the_store_that_has_run_since_its_path_was_recorded(r
 
     assert "may be a copy" in admin("compact --dir node/store").err
     assert admin("compact --dir node/new").status == 0
+
+
+@pytest.mark.parametrize("running", ["this release"], indirect=True)
+@pytest.mark.spec("O1076")
+def test_named_journal_is_refused_while_its_recorded_directory_exists(running):
+    shutil.copytree("node", "copy")
+    command = "encrypt --encryption_key k --dir copy/store --log-path node/log"
+    assert "in use by the data in" in admin(command).err
+    Path("node/store").rename("obsolete")
+    assert admin(command).status == 0
+
+
+@pytest.mark.spec("O1075")
+def test_error_for_a_moved_log_names_the_option(running):
+    Path("node").rename("moved")
+    assert "--log-path" in admin("compact --dir moved/store").err
