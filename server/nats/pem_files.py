@@ -4,17 +4,18 @@ A listener keeps what it has loaded when its files change. Its owner therefore r
 loaded: a renewal in between then causes a needless reload, but is never missed.
 """
 
-import hashlib
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from server.errors import OptionError
 
 from . import files
-from .validity import Validity, of_certificate
+
+if TYPE_CHECKING:
+    from .validity import Validity
 
 _FILE_KEYS: Final = ("cert_file", "key_file", "ca_file")
 _CERTIFICATE: Final = rb"(?m)^(?:\xef\xbb\xbf)?-----BEGIN (?:\w+ )?CERTIFICATE-----([^-]*)-----END"
@@ -35,7 +36,7 @@ class PemFile:
     """The content of a file at one time, without any private key."""
 
     digest: bytes = b""
-    periods: tuple[Validity, ...] = ()
+    periods: "tuple[Validity, ...]" = ()
     """The validity of each readable certificate."""
     error: str = ""
     """A message that names the file, if it is unreadable or incomplete."""
@@ -64,6 +65,10 @@ def read_all(paths: Iterable[str]) -> dict[str, PemFile]:
 
 
 def _read(path: str) -> PemFile:
+    import hashlib  # noqa: PLC0415  without TLS, these imports would needlessly delay the client port
+
+    from .validity import of_certificate  # noqa: PLC0415
+
     if os.path.exists(path) and not os.path.isfile(path):  # noqa: PTH110, PTH113  these ignore all errors
         return PemFile()  # reading a pipe would take its content away from the listener
     try:
