@@ -54,6 +54,7 @@ def child_config(options: Options, storage: StreamStorage | None = None) -> Chil
         settings=cast("Mapping[str, PlainValue]", settings),  # `evaluate` produces only plain values
         has_temporary_streams=storage.is_temporary and not nats.store_dir,
         jetstream_key=storage.key,
+        reloads_unattended=options.reload_certificates,
     )
 
 

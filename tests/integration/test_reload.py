@@ -430,13 +430,14 @@ def wait_problems(server: ServerProcess, *kinds: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.spec("O1100", "O1101", "O1102")
+@pytest.mark.spec("O1100", "O1101", "O1102", "O1105")
 def test_expiring_certificate_is_reported_until_a_complete_pair_is_loaded_automatically(tmp_path: Path) -> None:
     authority = trustme.CA()
     files = write_certificate(authority, tmp_path, "server", HOST, not_after=datetime.now(UTC) + timedelta(days=1))
     renewed = write_certificate(authority, tmp_path, "renewed", HOST)
     made = Configured(tmp_path / "stan.conf")
     tls = f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 30 }}\n'
+    tls += "authorization { user: alice, password: secret, timeout: 30 }\n"
     made.write(tls + "streaming { reload_certificates: true }")
     with made.server as server:
         old = presented(server.port, has_greeting=True)
@@ -453,6 +454,8 @@ def test_expiring_certificate_is_reported_until_a_complete_pair_is_loaded_automa
         wait_problems(server)
         assert presented(server.port, has_greeting=True) == ssl.PEM_cert_to_DER_cert(Path(files.cert).read_text())
         assert page(f"{server.monitoring_url}/varz")["max_payload"] != 5000
+        assert page(f"{server.monitoring_url}/varz")["auth_required"]
+        assert "has been disconnected" not in server.log
         assert "\nstan_nats_reconnects_total 0\n" in fetch(f"{server.monitoring_url}/metrics").text
 
 

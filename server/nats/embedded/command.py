@@ -78,6 +78,8 @@ class ChildConfig:
     """Whether JetStream stores its streams in this server's temporary directory, which is removed at exit."""
     jetstream_key: str = field(default="", repr=False)
     """The key with which JetStream encrypts its files. If it is set, `settings` must enable JetStream."""
+    reloads_unattended: bool = False
+    """Whether renewed certificates cause reloads, which should then disconnect nobody."""
 
     @property
     def address(self) -> str:
@@ -143,6 +145,8 @@ def config_text(config: ChildConfig, ports_file_dir: str) -> str:
         settings["trace"] = True
     if config.token or config.user:
         settings["authorization"] = _authorization(config)
+    if config.reloads_unattended and (listed := _as_user_list(settings)):
+        settings["authorization"] = listed
     if config.has_temporary_streams:
         settings["store_dir"] = str(Path(ports_file_dir, "streams"))
     if config.jetstream_key:
@@ -162,6 +166,34 @@ def _authorization(config: ChildConfig) -> dict[str, PlainValue]:
         {"token": config.token} if config.token else {"user": config.user, "password": config.password}
     )
     return (without(section, CREDENTIAL_KEYS) if isinstance(section, dict) else {}) | login
+
+
+def _as_user_list(settings: Mapping[str, PlainValue]) -> dict[str, PlainValue] | None:
+    """Return `authorization` with its single user in a `users` list, or None unless that admits the same clients.
+
+    At every reload, nats-server disconnects the clients whose user name is not in such a list (O1105).
+    """
+    section = settings.get("authorization")
+    if not isinstance(section, dict):
+        return None
+    login = without(section, ("timeout",))
+    has_user = any(value for key, value in login.items() if key.lower() in ("user", "username"))
+    if not has_user or without(login, ("user", "username", "pass", "password")):
+        return None
+
+    # These settings have another effect, or are rejected, if there is a list.
+    listeners = [value for key, value in settings.items() if key.lower() in ("websocket", "ws", "mqtt")]
+    has_other_login = any(_has_key(listener, ("authorization", "authentication")) for listener in listeners)
+    if has_other_login or "accounts" in settings or _has_key(settings, ("verify_and_map", "no_auth_user")):
+        return None
+    return without(section, CREDENTIAL_KEYS) | {"users": [login]}
+
+
+def _has_key(section: object, names: Sequence[str]) -> bool:
+    """Return whether one of `names` is set, at any depth, to something other than false."""
+    if not isinstance(section, Mapping):
+        return False
+    return any((key.lower() in names and value) or _has_key(value, names) for key, value in section.items())
 
 
 def _cluster(config: ChildConfig, section: dict[str, PlainValue]) -> dict[str, PlainValue]:

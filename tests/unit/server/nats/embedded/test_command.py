@@ -218,3 +218,22 @@ def test_nats_server_shares_a_small_memory_budget():
     assert collector_environment({}, 968 << 20) == collector_environment({"GOMEMLIMIT": "20MiB"}, 44 << 20) == {}
     assert collector_environment({}, 968 << 20, 5 << 30) == {"GOMEMLIMIT": str(4 << 30)}
     assert collector_environment({"GOGC": "50"}, 968 << 20, 5 << 30) == {}
+
+
+@pytest.mark.spec("O1105")
+@pytest.mark.parametrize(
+    ("settings", "is_listed"),
+    [
+        ({}, True),
+        ({"authorization": {"timeout": 5}, "cluster": {"authorization": {"user": "route"}}}, True),
+        ({"tls": {"verify_and_map": False}}, True),
+        ({"tls": {"verify_and_map": True}}, False),
+        ({"authorization": {"default_permissions": {"publish": "a"}}}, False),
+        ({"websocket": {"authorization": {"token": "other"}}}, False),
+        ({"accounts": {"SYS": {}}}, False),
+    ],
+)
+def test_single_user_becomes_a_list_only_if_that_means_the_same(settings, is_listed):
+    for reloads in (False, True):
+        config = ChildConfig("localhost", 1, user="a", password="b", settings=settings, reloads_unattended=reloads)
+        assert ("users" in config_text(config, "ports")) == (reloads and is_listed)
