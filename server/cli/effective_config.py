@@ -9,10 +9,12 @@ from rich.console import Console
 
 from server.admin.columns import Column, Columns
 from server.config.channel_limits import EffectiveLimits
+from server.config.channel_settings import CHANNEL_SETTINGS, ORIGINAL_SETTINGS, ChannelSetting
 from server.config.model import Options
 from server.config.nats_checks import lower_keys
 from server.config.nats_urls import ANY_HOST, PORT_RANDOM
-from server.config.units import format_duration, friendly_bytes
+from server.config.option import FlagKind
+from server.config.units import format_duration
 from server.nats import address
 from server.nats.embedded.command import join
 
@@ -28,12 +30,6 @@ _SECTIONS: Final = {
     "mqtt": "mqtt",
 }
 """Maps each section of the NATS configuration that opens a port to the label under which its address is shown."""
-
-_POLICIES: Final = (
-    *("max_deliveries", "dead_letters", "redelivery_backoff"),
-    *("remove_acked", "min_age", "refuse_when_full", "single_active", "keep_for"),
-)
-"""The redelivery and work queue settings. The limits table has a column for one only if some channel uses it."""
 
 _LINE_MAX: Final = 10_000
 """Output width in characters. It is large so that names are never wrapped and can be searched for and copied."""
@@ -89,27 +85,21 @@ def text(config: Document) -> str:
         "publishes to channels with a source": "refused" if config["jetstream"]["refuse_publishes"] else "",
         "NATS server": ", ".join(config["nats_servers"]) or "embedded",
         **{f"address for {purpose}": _format_address(url) for purpose, url in config["listens"].items()},
-        "max_channels": _format_limit("max_channels", limits["max_channels"]),
+        "max_channels": str(limits["max_channels"] or "unlimited"),
     }
     others_label = "all others" if limits["channels"] else "all"
     others = {} if config["partitioning"] else {others_label: limits}
     channels = others | limits["channels"]
-    names = [
-        name
-        for name in _limits(EffectiveLimits(0, 0, 0, 0, 0))
-        if name not in _POLICIES or any(_is_used(name, entry) for entry in channels.values())
+    shown = [
+        setting
+        for setting in CHANNEL_SETTINGS
+        if setting in ORIGINAL_SETTINGS or any(_is_used(setting.key, entry) for entry in channels.values())
     ]
     tables = (
         Columns((Column("setting"), Column("value")), [(name, value) for name, value in rows.items() if value]),
         Columns(
-            (Column("channels"), *(Column(name, is_number=True) for name in names)),
-            [
-                (
-                    channel,
-                    *("(dropped)" if _is_dropping(name, entry) else _format_limit(name, entry[name]) for name in names),
-                )
-                for channel, entry in channels.items()
-            ],
+            (Column("channels"), *(Column(setting.key, is_number=True) for setting in shown)),
+            [(channel, *(_cell(setting, entry) for setting in shown)) for channel, entry in channels.items()],
         ),
     )
     output = StringIO()
@@ -120,21 +110,19 @@ def text(config: Document) -> str:
 
 
 def _limits(limits: EffectiveLimits) -> Document:
-    return {
-        "max_subs": limits.max_subs,
-        "max_msgs": limits.max_msgs,
-        "max_bytes": limits.max_bytes,
-        "max_age": format_duration(limits.max_age_ns),
-        "max_inactivity": format_duration(limits.max_inactivity_ns),
-        "max_deliveries": limits.max_deliveries,
-        "dead_letters": limits.dead_letters,
-        "redelivery_backoff": [format_duration(wait_ns) for wait_ns in limits.redelivery_backoff_ns],
-        "remove_acked": limits.remove_acked,
-        "min_age": format_duration(limits.min_age_ns),
-        "refuse_when_full": limits.refuse_when_full,
-        "single_active": limits.single_active,
-        "keep_for": list(limits.keep_for),
-    }
+    return {setting.key: _as_in_file(setting.kind, getattr(limits, setting.field)) for setting in CHANNEL_SETTINGS}
+
+
+def _as_in_file(kind: FlagKind, value: Any) -> object:
+    match kind:
+        case FlagKind.DURATION:
+            return format_duration(value)
+        case FlagKind.DURATIONS:
+            return [format_duration(wait_ns) for wait_ns in value]
+        case FlagKind.LIST:
+            return list(value)
+        case _:
+            return value
 
 
 def _is_used(name: str, limits: Document) -> bool:
@@ -151,16 +139,18 @@ def _format_address(url: str) -> str:
     return url if host == url else f"{host}, any free port"
 
 
-def _format_limit(name: str, value: int | str | list[str]) -> str:
+def _cell(setting: ChannelSetting, limits: Document) -> str:
+    if _is_dropping(setting.key, limits):
+        return "(dropped)"
+
+    value = limits[setting.key]
     if isinstance(value, list):
         return " ".join(value) or "-"
-    if name == "dead_letters":
-        return str(value) or "-"
-    if isinstance(value, bool):
-        return str(value).lower()
-    if value in (0, "0s"):
-        return "-" if name == "min_age" else "unlimited"
-    return friendly_bytes(value) if name == "max_bytes" and isinstance(value, int) else str(value)
+    if setting.kind is FlagKind.DURATION and value == "0s":
+        return "unlimited" if setting.is_maximum else "-"
+    if isinstance(value, str):
+        return value or "-"
+    return setting.text(value)
 
 
 def _listen_addresses(options: Options) -> Iterator[tuple[str, str]]:

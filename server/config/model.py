@@ -21,6 +21,7 @@ from .channel_limits import (
     is_literal,
     is_pattern,
 )
+from .channel_settings import CHANNEL_SETTINGS
 from .checks import Frozen, check_subject
 from .client_tls import ClientTls
 from .cluster import ClusterOptions, check_cluster_id
@@ -59,12 +60,8 @@ class StoreLimits(Frozen):
     """Per-channel overrides of the limits, keyed by channel name or wildcard pattern (O176)."""
 
     def rules(self) -> LimitRules:
-        everywhere = EffectiveLimits(
-            self.max_subs, self.max_msgs, self.max_bytes, self.max_age_ns, self.max_inactivity_ns,
-            self.max_deliveries, self.dead_letters, self.redelivery_backoff_ns,
-            self.remove_acked, self.min_age_ns, self.refuse_when_full, self.single_active, self.keep_for,
-        )  # fmt: skip
-        return LimitRules(everywhere, self.channels)
+        values = {setting.field: getattr(self, setting.field) for setting in CHANNEL_SETTINGS}
+        return LimitRules(EffectiveLimits(**values), self.channels)
 
     @field_validator("channels", mode="after")
     @classmethod

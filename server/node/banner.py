@@ -6,10 +6,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from server.config.channel_limits import EffectiveLimits, LimitRules
+from server.config.channel_settings import CHANNEL_SETTINGS, ORIGINAL_SETTINGS, ChannelSetting
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
 from server.config.nats_checks import max_payload
-from server.config.units import format_duration, friendly_bytes, quote
+from server.config.units import friendly_bytes, quote
 from server.monitoring.routes import CONSOLE
 from server.version import VERSION
 from stan_common.memory_budget import BUDGET_BYTES, BUDGET_MAX_BYTES, IDLE_BYTES, LIMIT_BYTES, MIB
@@ -32,6 +33,14 @@ _STORE_TITLE: Final = "---------- Store Limits ----------"
 _CHANNELS_TITLE: Final = "--------- Channels Limits --------"
 _LIST_TITLE: Final = " List of Channels "
 _CHANNELS_LABEL: Final = "Channels:" + " " * 8
+_LABELS: Final = {
+    "max_subs": "Subscriptions",
+    "max_msgs": "Messages",
+    "redelivery_backoff": "Backoff",
+    "min_age": "Minimum age",
+    "refuse_when_full": "Refuse full",
+}
+"""The labels that do not follow from a setting's key. The column has room for 13 characters."""
 
 
 def opening_lines(cluster_id: str, server_id: str, commit: str) -> list[str]:
@@ -133,17 +142,11 @@ def limits_lines(limits: StoreLimits) -> list[str]:
         _CHANNELS_TITLE,
     ]
 
-    are_default = (  # in the order of `_formatted`
-        limits.max_subs == default.max_subs,
-        limits.max_msgs == default.max_msgs,
-        limits.max_bytes == default.max_bytes,
-        limits.max_age_ns == default.max_age_ns,
-        limits.max_inactivity_ns == default.max_inactivity_ns,
-    )
-    for (label, value), is_default in zip(_formatted(rules.global_limits), are_default, strict=True):
-        lines.append(_row(f"  {label:<13}: ", value, is_default=is_default))
-    for label, value in _work_queue_rows(rules.global_limits, default.rules().global_limits):
-        lines.append(_row(f"  {label:<13}: ", value, is_default=False))
+    for setting in CHANNEL_SETTINGS:
+        value = getattr(limits, setting.field)
+        is_default = value == getattr(default, setting.field)
+        if setting in ORIGINAL_SETTINGS or not is_default:
+            lines.append(_row(f"  {_label(setting):<13}: ", setting.text(value), is_default=is_default))
 
     channels = _channel_lines(rules)
     width = max([len(_STORE_TITLE), *map(len, channels)])
@@ -166,36 +169,26 @@ def _channel_lines(rules: LimitRules) -> list[str]:
     for name, (depth, inherited) in inheritance.items():
         lines.append(" " * depth + name)
         own = rules.limits_of_entry(name)
-        rows = [row for row, wider in zip(_formatted(own), _formatted(inherited), strict=True) if row != wider]
         lines += [
             f"{' ' * depth} |-> {label:<14}{' ' * (deepest - depth)}{value:>{_VALUE_WIDTH}}"
-            for label, value in rows + _work_queue_rows(own, inherited)
+            for label, value in _differing_rows(own, inherited)
         ]
     return lines
 
 
-def _formatted(limits: EffectiveLimits) -> list[tuple[str, str]]:
-    return [
-        ("Subscriptions", _count(limits.max_subs)),
-        ("Messages", _count(limits.max_msgs)),
-        ("Bytes", friendly_bytes(limits.max_bytes) if limits.max_bytes else "unlimited"),
-        ("Age", _age(limits.max_age_ns)),
-        ("Inactivity", _age(limits.max_inactivity_ns)),
-    ]
+def _differing_rows(limits: EffectiveLimits, wider: EffectiveLimits) -> list[tuple[str, str]]:
+    """Return the label and value of each setting that differs from `wider`, unless rounding hides the difference."""
+    rows: list[tuple[str, str]] = []
+    for setting in CHANNEL_SETTINGS:
+        value = getattr(limits, setting.field)
+        inherited = getattr(wider, setting.field)
+        if value != inherited and (text := setting.text(value)) != setting.text(inherited):
+            rows.append((_label(setting), text))
+    return rows
 
 
-def _work_queue_rows(limits: EffectiveLimits, wider: EffectiveLimits) -> list[tuple[str, str]]:
-    """Return the work queue settings that differ from `wider`. The original's table has no such rows (O892)."""
-    rows = (
-        ("Remove acked", limits.remove_acked, wider.remove_acked),
-        ("Minimum age", format_duration(limits.min_age_ns), format_duration(wider.min_age_ns)),
-        ("Refuse full", limits.refuse_when_full, wider.refuse_when_full),
-        ("Single active", limits.single_active, wider.single_active),
-    )
-    differing = [(label, str(value).lower()) for label, value, inherited in rows if value != inherited]
-    if limits.keep_for != wider.keep_for:
-        differing.append(("Keep for", ", ".join(map(quote, limits.keep_for)) or "none"))
-    return differing
+def _label(setting: ChannelSetting) -> str:
+    return _LABELS.get(setting.key) or setting.key.removeprefix("max_").replace("_", " ").capitalize()
 
 
 def _row(label: str, value: str, *, is_default: bool) -> str:
@@ -204,7 +197,3 @@ def _row(label: str, value: str, *, is_default: bool) -> str:
 
 def _count(value: int) -> str:
     return str(value) if value else "unlimited"
-
-
-def _age(value_ns: int) -> str:
-    return format_duration(value_ns) if value_ns else "unlimited"

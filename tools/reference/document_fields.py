@@ -15,7 +15,9 @@ from unittest.mock import Mock
 
 from raft.engine import Role
 from server.config.channel_limits import ChannelLimits
+from server.config.channel_settings import ADDED_SETTINGS, ChannelSetting
 from server.config.model import StoreLimits
+from server.config.option import FlagKind
 from server.config.units import SECOND_NS
 from server.extensions.moves.service import RunningMove
 from server.monitoring.console.statistics import SERIES, RateHistory
@@ -33,6 +35,7 @@ from server.protocol.bridge_status import BridgeStatus
 from store.machine.state import State
 from tests.support.measured_clients import MeasuredClients
 from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource, stalled_dispatcher
+from tests.support.setting_samples import SAMPLES
 from tests.unit.server.monitoring.overview_harness import LEADER, STORAGE, Node
 from tests.unit.server.monitoring.page_harness import busy
 
@@ -146,17 +149,16 @@ def _of_both(page: str, *queries: str) -> Iterator[Document]:
             yield _document(source, page, query)
 
 
+def _describe_setting(setting: ChannelSetting) -> str:
+    unit = ", in nanoseconds" if setting.kind in (FlagKind.DURATION, FlagKind.DURATIONS) else ""
+    return f"the [setting](configuration.md) of this name{unit}; absent if it is off"
+
+
 def _stores() -> Iterator[Document]:
-    """Yield responses of `/streaming/storez`, one of them with the fields that only work queue settings add."""
+    """Yield responses of `/streaming/storez`, one of them with the fields that the original lacks."""
     yield from _of_both("storez")
-    limits = StoreLimits(
-        remove_acked=True,
-        min_age_ns=1,
-        refuse_when_full=True,
-        single_active=True,
-        keep_for=("d",),
-        channels={"a": ChannelLimits()},
-    )
+    values = {setting.field: SAMPLES[setting.kind].value for setting in ADDED_SETTINGS}
+    limits = StoreLimits(**values, channels={"a": ChannelLimits()})
     source = MonitoringSource(State())
     source.current = source.current.model_copy(update={"limits": limits})
     yield _document(source, "storez", "")
@@ -293,11 +295,7 @@ _CHANNEL_LIMITS: Final[Mapping[str, str]] = {
     "max_age": "maximum age of a message in nanoseconds",
     "max_subscriptions": "maximum number of subscriptions per channel",
     "max_inactivity": "time in nanoseconds after which an unused channel is deleted",
-    "remove_acked": "true if acknowledged messages are removed; absent otherwise",
-    "min_age": "time in nanoseconds for which `remove_acked` keeps a message; absent if 0",
-    "refuse_when_full": "true if a full channel refuses publishes; absent otherwise",
-    "single_active": "true if each queue group has one active member; absent otherwise",
-    "keep_for": "names of the durables for which a work queue keeps every message; absent if there are none",
+    **{setting.key: _describe_setting(setting) for setting in ADDED_SETTINGS},
 }
 
 DOCUMENTS: Final = (

@@ -6,6 +6,7 @@ from server import version
 from server.cli.flag_table import FLAGS
 from server.cli.flags import Flag
 from server.config import isolation
+from server.config.channel_settings import ADDED_SETTINGS
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
 from server.config.option_table import SECTIONS
 from server.nats.embedded import binary
@@ -45,19 +46,12 @@ NEW_NAMES: Final = frozenset(
         "cluster_group",
         "cluster_secret_file",
         "console_payloads",
-        "dead_letters",
         "file_compress",
         "file_scrub_interval",
         "json",
         "log_json",
-        "max_deliveries",
-        "min_age",
         "pacing",
-        "redelivery_backoff",
-        "keep_for",
-        "refuse_when_full",
-        "remove_acked",
-        "single_active",
+        *(setting.key for setting in ADDED_SETTINGS),
     }
 )
 

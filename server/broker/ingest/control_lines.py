@@ -139,7 +139,7 @@ class LineParser:
             publishers.pop(_publisher_field(client_id, conn_id), None)
 
     def channel_changed(self, name: str) -> None:
-        """Drop the cached decisions about a channel, because it became unavailable or its owner may have changed."""
+        """Drop the cached decisions about a channel, because its availability, owner or settings may have changed."""
         self._invalidations += 1
         self._diverted_publishers.pop(name, None)
         for key in self._channel_keys.pop(name, ()):

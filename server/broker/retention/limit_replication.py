@@ -55,6 +55,9 @@ class LimitReplication:
         proposed = self.limits.for_log(name)  # the stored limits, once all proposed entries are applied
         old_settings = self.limits.of(name)
         self.channels.choose_limits(live)
+        if self.limits.of(name) != old_settings:
+            # The fast path would otherwise keep accepting publishes on the basis of the old settings (O1136).
+            self.channels.parser.channel_changed(name)
 
         record = self.state.channels_by_id.get(live.channel_id)
         if record is not None:

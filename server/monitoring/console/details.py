@@ -16,6 +16,7 @@ from typing import Final
 from server.broker.delivery.promises import PromiseReason
 from server.broker.recent_counts import ConsumerNames
 from server.broker.retention.holds import Hold, full_name, oldest_hold
+from server.config.channel_settings import ADDED_SETTINGS
 from server.monitoring import consumers, routes, unfinished
 from server.monitoring.commands import command, connection_options, skip_command
 from server.monitoring.consumers import Record
@@ -97,6 +98,7 @@ def _details(
         "first_seq": channel.first_seq,
         "last_seq": channel.last_seq,
         "limits": asdict(limits),
+        "settings": {one.key: one.text(value) for one in ADDED_SETTINGS if (value := getattr(limits, one.field))},
         "dead_letters": target if target in state.channels and target != channel.name else "",
     }
     if limits.is_work_queue:

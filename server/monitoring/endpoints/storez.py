@@ -5,6 +5,7 @@ from datetime import tzinfo
 from typing import Final
 
 from server.config.channel_limits import EffectiveLimits, LimitRules
+from server.config.channel_settings import ADDED_SETTINGS
 from server.config.model import Options, StoreLimits
 from server.monitoring.counts import totals
 from server.monitoring.json_text import (
@@ -71,13 +72,14 @@ def _limit_fields(limits: EffectiveLimits) -> Iterator[Field]:
     yield "max_subscriptions", str(limits.max_subs)
     yield "max_inactivity", str(limits.max_inactivity_ns)
     # The original lacks these fields, so they are omitted where they are off (O892).
-    if limits.remove_acked:
-        yield "remove_acked", "true"
-    if limits.min_age_ns:
-        yield "min_age", str(limits.min_age_ns)
-    if limits.refuse_when_full:
-        yield "refuse_when_full", "true"
-    if limits.single_active:
-        yield "single_active", "true"
-    if limits.keep_for:
-        yield "keep_for", f"[{', '.join(map(string, limits.keep_for))}]"
+    for setting in ADDED_SETTINGS:
+        if value := getattr(limits, setting.field):
+            yield setting.key, _json(value)
+
+
+def _json(value: int | str | tuple[int | str, ...]) -> str:
+    if isinstance(value, tuple):
+        return f"[{', '.join(map(_json, value))}]"
+    if isinstance(value, str):
+        return string(value)
+    return str(value).lower()  # a number or a boolean

@@ -27,10 +27,10 @@ function openView(query) {
   location.hash = new URLSearchParams(query)
 }
 
-function channelFacts({ msgs, bytes: size, first_seq: first, last_seq: last, limits, holder }) {
+function channelFacts({ msgs, bytes: size, first_seq: first, last_seq: last, limits, settings = {}, holder }) {
   const limit = (value, format) => (value ? format(value) : "unlimited")
   const state = (isOn) => (isOn ? "on" : "off")
-  return {
+  const facts = {
     Sequences: msgs ? `${first} to ${last}` : "none",
     Messages: `${integer(msgs)} of ${limit(limits.max_msgs, integer)}`,
     Size: `${bytes(size)} of ${limit(limits.max_bytes, bytes)}`,
@@ -43,8 +43,10 @@ function channelFacts({ msgs, bytes: size, first_seq: first, last_seq: last, lim
     refuse_when_full: state(limits.refuse_when_full),
     single_active: state(limits.single_active),
     ...(limits.keep_for?.length && { keep_for: limits.keep_for.join(", ") }),
-    ...(holder && { "Held back by": holder }),
   }
+  // Any other setting that is on appears as the server has formatted it. `min_age` has no effect on its own.
+  const others = Object.entries(settings).filter(([key]) => !(key in facts) && key !== "min_age")
+  return { ...facts, ...Object.fromEntries(others), ...(holder && { "Held back by": holder }) }
 }
 
 class Details {
