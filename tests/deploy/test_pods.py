@@ -117,3 +117,14 @@ def test_advised_commands_need_no_options_in_a_pod_with_tls_and_a_password(tmp_p
 
         assert pod.name in admin("cluster peers").stdout
         assert admin("scrub").returncode == 0
+
+
+@pytest.mark.spec("O1117")
+def test_rolling_updates_add_and_remove_a_route_password(tmp_path: Path) -> None:
+    """A restarted pod becomes ready only if it has a route to the pods with the previous configuration."""
+    plain = {"stan": {"replicas": 3}}
+    protected = plain | {"nats": {"config": {"cluster": {"authorization": {"user": "route", "password": "a/b @c"}}}}}
+    with RunningPods(NAMES, tmp_path) as pods:
+        pods.apply(render(plain))
+        for values in (protected, plain):
+            assert pods.apply(render(values)) == [SIGTERM_STATUS] * len(NAMES)
