@@ -1,21 +1,23 @@
 """Sends operator requests with arbitrary content. Each must get one response, and the server must keep serving."""
 
+from importlib import import_module
+from pkgutil import iter_modules
 from typing import Any
 
 from hypothesis import strategies as st
 
-from server.protocol import data_requests, durable_requests, group_requests, republishing_requests
+from server import protocol
 from server.protocol.data_api import Number, Request, subject
 from server.protocol.dead_letter import DeadLetter
 from tests.support.data_requests import answers, send
 from tests.support.leader_harness import CLUSTER_ID, Leader, leading
 
+MODULES = [import_module(one.name) for one in iter_modules(protocol.__path__, "server.protocol.")]
 KINDS = [
     one
-    for one in (
-        vars(data_requests) | vars(durable_requests) | vars(group_requests) | vars(republishing_requests)
-    ).values()
-    if isinstance(one, type) and hasattr(one, "verb")
+    for module in MODULES
+    for one in vars(module).values()
+    if isinstance(one, type) and issubclass(one, Request) and hasattr(one, "verb")
 ]
 NAMES = sorted({name for kind in KINDS for name in kind.model_fields})
 

@@ -11,6 +11,7 @@ from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
 from server.cli.main import main
+from server.config.channel_settings import CHANNEL_SETTINGS
 from server.config.model import Options
 
 FILE = """
@@ -66,7 +67,7 @@ def test_cluster_configuration_shows_inherited_limits_and_resolved_directories(
             "websockets": "[::1]:9222",
         },
     }
-    assert limits == {
+    released = {
         "max_subs": 1000,
         "max_msgs": 1_000_000,
         "max_bytes": 1_024_000_000,
@@ -81,6 +82,8 @@ def test_cluster_configuration_shows_inherited_limits_and_resolved_directories(
         "single_active": False,
         "keep_for": [],
     }
+    assert {key: limits[key] for key in released} == released
+    assert list(limits) == [setting.key for setting in CHANNEL_SETTINGS]
     assert list(channels) == [">", "a.>", "a.b"]
     inherited = {"max_subs": 50, "max_age": "720h0m0s", "dead_letters": "dead.{channel}"}
     assert channels["a.b"] == limits | inherited | {"max_msgs": 7}
