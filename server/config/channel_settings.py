@@ -4,8 +4,7 @@ Every row of the option table whose target begins with `limits.` is one, except 
 shows all settings iterates over this list. Stored records must not, because their fields outlive a release.
 """
 
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from .option import FlagKind
 from .option_table import OPTIONS
@@ -15,8 +14,7 @@ _PREFIX: Final = "limits."
 _ORIGINAL_KEYS: Final = ("max_subs", "max_msgs", "max_bytes", "max_age", "max_inactivity")
 
 
-@dataclass(frozen=True, slots=True)
-class ChannelSetting:
+class ChannelSetting(NamedTuple):
     """A setting that has a global value, which an entry of `store_limits.channels` can override."""
 
     field: str
