@@ -1,11 +1,13 @@
 """Covers raft/journal/files.py: creating, preallocating, reusing and rejecting segments."""
 
+import errno
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from raft.errors import CorruptionError, IdentityError, JournalInUseError
+from raft.errors import CorruptionError, IdentityError, JournalInUseError, SyncFailedError
 from raft.journal.files import open_journal
 from store.files.system import next_data
 from tests.unit.raft.journal.journals import (
@@ -304,7 +306,7 @@ class TestOpening:
         journal.files.close()
         assert reopened(tmp_path) == before
 
-    def test_torn_last_frame_is_overwritten(self, tmp_path):
+    def test_torn_last_frame_is_overwritten(self, tmp_path, caplog):
         journal = open_small(tmp_path)
         append(journal, 1, 2)
         append(journal, 3, 3, size=1500)
@@ -314,6 +316,7 @@ class TestOpening:
         file.write_bytes(data[: 2 * 512 + 600] + b"?" + data[2 * 512 + 601 :])
         journal = open_small(tmp_path)
         assert journal.torn_bytes == 4 * 512
+        assert "incomplete write at the end of the journal bytes=2048 last_index=2" in caplog.text
         append(journal, 3, 4, term=2)
         before = state(journal)
         journal.files.close()
@@ -375,7 +378,7 @@ class TestPowerFailure:
     """
 
     @pytest.mark.parametrize("lost", [1, 5, 17, 39])
-    def test_journal_is_truncated_at_a_missing_frame(self, tmp_path, lost):
+    def test_journal_is_truncated_at_a_missing_frame(self, tmp_path, caplog, lost):
         journal = open_small(tmp_path, is_synced=False)
         places = {}
         for index in range(1, 41):
@@ -391,6 +394,8 @@ class TestPowerFailure:
             journal = open_small(tmp_path, is_synced=is_synced)
             assert [index for _, index, _ in journal.log] == list(range(1, lost))
             journal.files.close()
+        assert caplog.text.count("truncated the journal") == 1
+        assert segments(tmp_path)[-1] <= file
         journal = open_small(tmp_path)
         append(journal, lost, lost + 3)
         before = state(journal)
@@ -407,7 +412,7 @@ class TestPowerFailure:
         journal = open_small(tmp_path, is_synced=False)
         append(journal, 1, 40)
         unsynced = {file.name for file in segments(tmp_path)}
-        fdatasync, rename = os.fdatasync, Path.rename
+        fdatasync, rename = os.fdatasync, Path.replace
 
         def synced(descriptor):
             unsynced.discard(Path(f"/proc/self/fd/{descriptor}").readlink().name)
@@ -419,9 +424,10 @@ class TestPowerFailure:
             return rename(file, target)
 
         monkeypatch.setattr(os, "fdatasync", synced)
-        monkeypatch.setattr(Path, "rename", renamed)
+        monkeypatch.setattr(Path, "replace", renamed)
         journal.log.trim(38)
         append(journal, 41, 41)
+        assert not unsynced
         assert names(tmp_path, "*.spare")
         journal.files.close()
 
@@ -454,4 +460,24 @@ def test_size_on_disk_includes_spares(tmp_path):
     while journal.files.can_prepare:
         journal.files.prepare()
     assert journal.files.disk_bytes() == sum(file.stat().st_size for file in tmp_path.iterdir())
+    journal.files.close()
+
+
+@pytest.mark.parametrize(
+    ("method", "failing", "code"),
+    [
+        ("prepare", "write_at", errno.EIO),
+        ("sync", "record_extent", errno.EIO),
+        ("recycle", "JournalFiles._remove", errno.ENOENT),
+    ],
+)
+def test_unexpected_error_during_maintenance_is_fatal(tmp_path, monkeypatch, method, failing, code):
+    journal = open_small(tmp_path, is_synced=False)
+    append(journal, 1, 20)
+    journal.log.trim(19)
+    journal.log.add(b"entry", 21, 1)
+    journal.files.write(journal.log.take())
+    monkeypatch.setattr(f"raft.journal.files.{failing}", Mock(side_effect=OSError(code, os.strerror(code))))
+    with pytest.raises(SyncFailedError):
+        getattr(journal.files, method)()
     journal.files.close()

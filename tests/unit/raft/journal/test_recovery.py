@@ -5,7 +5,15 @@ from pathlib import Path
 import pytest
 
 from raft.errors import CorruptionError
-from raft.journal.frame import FRAME_ALIGNMENT, HEADER_BYTES, decode_header, encode_frame, find_newer_header, frame_size
+from raft.journal.frame import (
+    FRAME_ALIGNMENT,
+    HEADER_BYTES,
+    decode_header,
+    encode_frame,
+    find_newer_header,
+    frame_size,
+    read_frame,
+)
 from raft.journal.record import (
     StateRecord,
     encode_entry_header,
@@ -182,7 +190,8 @@ class TestFlippedBit:
         before, file, data, _ = reused
         (head, head_data), *rest = [*before, (file, data)]
         damaged = changed(head_data, 8, bytes([head_data[8] ^ 2]))
-        assert last_index(recover([(head, damaged), *rest])) == 26
+        recovery = recover([(head, damaged), *rest])
+        assert (last_index(recovery), recovery.corrected) == (26, [(head, 0)])
 
 
 class TestDamage:
@@ -359,3 +368,21 @@ def test_state_at_the_start_of_a_segment_must_match_the_earlier_records():
         recover([(FIRST, b"".join(first.buffers)), (Path("0000000000000002.segment"), b"".join(second.buffers))])
     assert raised.value.expected == str(StateRecord(0, None, 1, 2))
     assert raised.value.found == str(StateRecord(0, None, 1, 3))
+
+
+def test_error_about_an_entry_does_not_show_its_content():
+    with pytest.raises(CorruptionError) as raised:
+        recover([(FIRST, one_segment([HEAD, entry(2)]))])
+    assert raised.value.found.startswith("entry 2 of term 1, ")
+
+
+def test_empty_first_segment_of_a_trimmed_journal_is_refused():
+    with pytest.raises(CorruptionError, match="the end of the file"):
+        recover([(Path("0000000000000002.segment"), b"")])
+
+
+def test_replay_of_a_single_segment_stops_at_a_frame_that_does_not_continue_it(five_frames):
+    file, data = five_frames
+    recovery = JournalRecovery(SEED, keeps_commands=False)
+    recovery.feed_alone(1, file, [read_frame(data, number * SECTOR, SEED) for number in (0, 1, 3)])
+    assert recovery.log.entries == [(b"", 1, 1), (b"", 2, 1)]

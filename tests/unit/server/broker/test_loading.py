@@ -1,5 +1,7 @@
 """O565: work that needs old messages waits for the store's background read, and nothing else does."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from server.config.model import StoreLimits
@@ -232,3 +234,13 @@ def test_purge_that_waits_for_its_sizes_is_refused_when_the_leadership_ends():
         leader.lose()
         sizes.finish()
         assert ([one.text for one in results], leader.channel("foo").count) == ([responses.NOT_LEADER], 5)
+
+
+def test_search_for_dead_letters_reads_on_after_a_load_without_waiting_for_a_sweep():
+    with leading(limits=StoreLimits(max_inactivity_ns=SECOND_NS)) as leader:
+        leader.client().publish("foo", 1200)
+        reads = SlowReads(leader)
+        leader.loop.move(5)
+        read = leader.store.reads.read_messages = Mock(wraps=leader.store.reads.read_messages)
+        reads.finish()
+        assert [call.args[1] for call in read.call_args_list] == [1, 501, 1001]

@@ -58,6 +58,13 @@ def test_size_limit_keeps_unreadable_messages_until_they_are_repaired(pair):
     check_file(pair.file)
 
 
+def test_count_limit_removes_unreadable_messages_at_once(pair):
+    pair.damage(21, SIZES)
+    pair.apply(SetLimits(1, Limits(pair.expected.count - 44, 0, 0)))
+    assert pair.channel.first_seq == 45
+    pair.assert_converges()
+
+
 def test_full_work_queue_can_measure_past_damaged_messages(pair):
     """They free no room, so the queue displaces them together with the next finished jobs."""
     pair.damage(21, SIZES)

@@ -16,6 +16,7 @@ from store.entries.operations import (
     SetExtensionState,
 )
 from store.machine import channel_moves
+from store.machine import subscribers_pb2 as pb
 from store.machine.state import Refusal, State
 from tests.unit.store.builders import SETUP, UNLIMITED, Machine, connect, messages, subscribe
 
@@ -157,3 +158,11 @@ def test_subscription_ids_taken_by_a_move_are_not_reused() -> None:
     machine.apply(moved_from(source().state))
     assert isinstance(machine.one(subscribe(105)), Refusal)
     assert machine.one(subscribe(106)) is None
+
+
+def test_redelivery_counts_move_with_subscriptions_and_queue_groups_but_not_with_members() -> None:
+    state = source().state
+    _, data = channel_moves.encode(state, state.channels["foo"], {1: {4: 2}, 3: {5: 7}})
+    moved = pb.Handover.FromString(data)
+    assert [dict(one.redelivery_counts) for one in moved.subscriptions if one.redelivery_counts] == [{4: 2}]
+    assert [dict(one.redelivery_counts) for one in moved.groups if one.redelivery_counts] == [{5: 7}]

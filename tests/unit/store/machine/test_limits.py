@@ -8,7 +8,7 @@ from store.entries import block, entry
 from store.entries.operations import CreateChannel, Expire, Limits, SetLimits
 from store.machine.apply import apply_entry
 from store.machine.refusals import UNKNOWN_CHANNEL
-from store.machine.state import Refusal, State
+from store.machine.state import Recount, Refusal, State
 from tests.unit.store.builders import UNLIMITED, Machine, append, log_entry, message, messages
 
 
@@ -199,6 +199,12 @@ def test_removing_messages_one_by_one_reads_each_block_once():
     assert reader.reads == [1, 21, 41]
 
 
+def test_sizes_of_removed_messages_do_not_stay_in_memory():
+    machine = Machine(CreateChannel(1, "foo", Limits(10, 0, 0)))
+    machine.publish(1, messages(1, 100))
+    assert len(machine.state.channels["foo"].head.ends) == 11
+
+
 @pytest.mark.parametrize("operation", [Expire(1, 996), SetLimits(1, Limits(5, 0, 0)), SetLimits(1, Limits(0, 340, 40))])
 def test_bulk_removal_reads_the_sizes_of_each_block_once(operation):
     state, reader = State(), DiskReader()
@@ -214,3 +220,11 @@ def test_bulk_removal_reads_the_sizes_of_each_block_once(operation):
     apply_entry(state, entry.decode(log_entry(2, [operation]).data), 2, reader)
     assert (channel.first_seq, channel.total_bytes) == (996, sum(map(len, messages(996, 5))))
     assert reader.reads == list(range(1, 1001, 10))
+
+
+def test_messages_that_are_removed_during_a_recount_no_longer_count():
+    machine = Machine(CreateChannel(1, "foo", UNLIMITED))
+    machine.publish(1, messages(1, 10))
+    recount = machine.state.recounts[1] = Recount(11, measured_bytes=sum(map(len, messages(1, 10))))
+    machine.apply(Expire(1, 5))
+    assert recount.measured_bytes == sum(map(len, messages(5, 6)))

@@ -37,3 +37,11 @@ def test_a_restored_copy_is_redundant_only_if_it_was_moved_and_has_received_noth
     channel.last_timestamp_ns = last_timestamp_ns
     assert owners.record(state, RecordOwner("orders", "us", epoch, "eu")) is None
     assert state.stale == {"orders": may_have_unique_messages}
+
+
+def test_a_copy_is_no_longer_stale_once_its_cluster_group_becomes_the_owner():
+    state = State()
+    state.channels["orders"] = SimpleNamespace(last_timestamp_ns=100)
+    state.stale["orders"] = True
+    assert owners.record(state, RecordOwner("orders", "eu", owners.ASSIGNMENT_STEP, "eu")) is None
+    assert state.stale == {}

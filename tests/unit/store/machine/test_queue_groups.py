@@ -18,7 +18,7 @@ from store.entries.operations import (
     Progress,
     Unsubscribe,
 )
-from store.machine import queue_groups, refusals
+from store.machine import queue_groups, refusals, subscribers, subscribers_pb2
 from store.machine.state import FormerMember, Refusal
 from tests.support.store_digest import digest_state
 from tests.unit.store.builders import SETUP, START_NS, UNLIMITED, Machine, connect, messages, subscribe
@@ -265,3 +265,11 @@ def test_offline_group_remembers_the_sum_of_its_members_max_inflight(machine, en
     assert (group.peak_in_flight, group.max_in_flight) == (30, 0)
     machine.apply(member(4, durable="d", client_id="you"), CloseSubscription(4))
     assert group.peak_in_flight == 0
+
+
+def test_last_member_is_stored_only_while_the_queue_group_is_empty():
+    machine = Machine(*SETUP, subscribe(1, queue_group="g", durable="d"))
+    group = machine.state.groups[1]
+    assert not subscribers_pb2.Group.FromString(subscribers.encode_group(group)).HasField("last_member")
+    machine.apply(CloseSubscription(1))
+    assert subscribers_pb2.Group.FromString(subscribers.encode_group(group)).HasField("last_member")

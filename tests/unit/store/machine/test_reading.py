@@ -1,5 +1,7 @@
 """Finding messages by sequence and time, in memory and on disk."""
 
+from unittest.mock import Mock
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -238,3 +240,28 @@ def test_deleting_an_unreadable_message_turns_it_into_a_gap():
         77,
         {},
     )
+
+
+@pytest.mark.parametrize(("max_bytes", "count"), [(1, 1), (2 * SIZE, 2), (5 * SIZE - 1, 4), (99 * SIZE, 6)])
+def test_read_stops_at_its_size_limit_but_returns_at_least_one_message(max_bytes, count):
+    channel, _, reader = make([3, 3])
+    assert len(reader.read_messages(channel, 1, 99, max_bytes)[1]) == count
+
+
+def test_read_that_ends_early_releases_the_load_that_its_caller_does_not_know():
+    channel, disk, reader = make([3, 3])
+    reader.read_messages(channel, 1, 1, 999)
+    disk.block_at = Mock(side_effect=CorruptionError("block", "messages", "other data"))
+    ticket = Mock(is_done=False)
+    assert len(reader.read_messages(channel, 1, 6, 999, ReadCursor([ticket]))[1]) == 3
+    ticket.release.assert_called_once()
+
+
+def test_search_for_a_time_after_the_last_message_reads_nothing():
+    channel, disk, reader = make([3, 3])
+    assert (reader.first_at_or_after(channel, START_NS + 7), disk.reads) == (7, 0)
+
+
+def test_recent_blocks_are_not_split_again():
+    channel, _, reader = make([3, 3], in_memory=2, primed=True)
+    assert reader.read_messages(channel, 1, 6, 999)[1][0] is channel.tail.oldest().messages[0]

@@ -28,6 +28,7 @@ def test_block_of_a_sequence_is_found_until_it_is_removed():
             is_there = (first - 1) // 2 * 2 < seq <= last
             assert (found is not None and found.first_seq <= seq <= found.last_seq) == is_there
         assert [block.first_seq for block in channel] == list(range((first - 1) // 2 * 2 + 1, last, 2))
+    assert len(channel.blocks) <= COMPACT_MIN, "the placeholders of removed blocks must not accumulate"
 
 
 def test_oldest_durable_blocks_of_any_channel_are_evicted_above_the_limit():
@@ -73,3 +74,17 @@ def test_only_the_most_recent_blocks_cache_their_individual_messages():
     for block in blocks:
         tail.add(channel, block)
     assert [block.messages is not None for block in blocks] == [False, True, True]
+
+
+def test_placeholders_of_evicted_blocks_do_not_accumulate():
+    tail, channel = Tail(max_bytes=COST), ChannelTail()
+    filled(tail, channel, 4 * COMPACT_MIN)
+    tail.evict(4 * COMPACT_MIN)
+    assert len(channel.blocks) <= COMPACT_MIN + 1
+
+
+def test_block_without_individual_messages_does_not_displace_those_of_others():
+    tail, channel = Tail(), ChannelTail()
+    tail.add(channel, new(1))
+    tail.add(channel, Block(1, 2, 1, 9 * 1024 * 1024, b"", None, 0))
+    assert channel.oldest().messages is not None

@@ -87,3 +87,12 @@ def test_clock_that_is_set_back_dates_only_channels_without_later_messages(step_
 def test_timestamp_field_equals_that_of_protobuf() -> None:
     for time_ns in (2**bits + offset for bits in range(1, 63) for offset in (-1, 0, 1)):
         assert timestamp_field(time_ns) == MsgProto(timestamp=time_ns).SerializeToString()
+
+
+@pytest.mark.parametrize("reply", ["", "answers"])
+@pytest.mark.parametrize("data", [b"", b"mine"])
+def test_empty_fields_are_omitted_as_protobuf_omits_them(reply: str, data: bytes) -> None:
+    """The encoded size counts towards max_bytes."""
+    with leading() as leader:
+        fields = leader.leadership.components.channels.find_or_create("foo").fields(reply, data)
+        assert b"".join(fields) == MsgProto(subject="foo", reply=reply, data=data).SerializeToString()

@@ -5,6 +5,7 @@ import pytest
 from server.broker.channels import ChannelBridge, Uncopied
 from server.broker.removal_steps import STEP_MESSAGES
 from server.broker.requests.administration import Administration
+from server.broker.retention.holds import holds
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import Requester
@@ -179,3 +180,28 @@ def test_an_observer_leaves_no_position_that_would_remove_the_jobs_of_keep_for()
         leader.leadership.adopt_limits(StoreLimits(remove_acked=True))
         leader.loop.move(3)
         assert leader.channel("foo").count == 3
+
+
+def test_removal_waits_while_the_channel_is_frozen(queue):
+    finish(queue)
+    frozen = queue.leadership.components.channels.frozen
+    frozen.add("foo")
+    queue.loop.move(2)
+    assert queue.channel("foo").count == 3
+    frozen.remove("foo")
+    queue.loop.move(2)
+    assert queue.channel("foo").count == 0
+
+
+def test_a_queue_that_becomes_a_plain_channel_is_no_longer_checked(queue):
+    finish(queue)
+    queue.leadership.adopt_limits(StoreLimits())
+    queue.loop.move(3)
+    assert queue.channel("foo").count == 3
+    assert 1 not in queue.leadership.components.sweeper.acked_removal.checks
+
+
+def test_a_follower_knows_the_holds_of_durables(queue):
+    finish(queue)
+    limits = queue.options.limits.rules().limits_of("foo")
+    assert [hold.seq for hold in holds(queue.store.state, queue.channel("foo"), limits, None)] == [4]

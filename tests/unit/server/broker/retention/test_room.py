@@ -102,3 +102,29 @@ def test_a_publish_is_refused_while_the_sizes_of_the_oldest_messages_cannot_be_r
             me.publish("foo", data=JOB)
         me.publish("foo", data=JOB)
         assert errors(leader) == [FULL_CHANNEL, ""]
+
+
+def test_a_full_channel_is_forgotten_when_it_is_deleted():
+    with history(0, max_msgs=1) as (leader, me):
+        me.publish("foo", 2)
+        assert errors(leader) == ["", FULL_CHANNEL]
+        me.close()
+        components = leader.leadership.components
+        components.channels.delete("foo", lambda _: None)
+        leader.loop.move(3 * room.QUIET_S)
+        assert not components.sweeper.capacity._full
+
+
+def test_a_lowered_size_limit_waits_for_the_sizes_to_be_loaded(monkeypatch):
+    with history(3, max_bytes=10_000) as (leader, _), monkeypatch.context() as cold:
+        load = Mock()
+        cold.setattr(leader.store.reads, "measure", lambda _channel, _count, size: load if size > 0 else None)
+        leader.leadership.adopt_limits(StoreLimits(refuse_when_full=True, max_bytes=1500))
+        leader.loop.move(2)
+        assert leader.channel("foo").count == 3
+
+        cold.undo()
+        (resume,) = load.when_done.call_args.args
+        resume()
+        leader.loop.move(2)
+        assert leader.channel("foo").count == 1

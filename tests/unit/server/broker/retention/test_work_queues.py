@@ -355,3 +355,34 @@ def test_members_that_create_a_queue_group_together_cause_one_search_of_the_dura
             leader.feed(b"".join(me.subscribe_bytes("foo", f"in.{n}", group="g", **SERVICE) for n in range(5)))
         assert search.call_count == 1
         assert sorted(seq for n in range(5) for seq in leader.seqs(f"in.{n}")) == [1, 2]
+
+
+@pytest.mark.spec("B477")
+def test_an_unlisted_durable_is_deleted_by_an_unsubscribe_despite_unacknowledged_messages():
+    with leading(limits=limits("listed")) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", **SERVICE)
+        me.publish("foo", 2)
+        me.end("unsub", "foo", "in")
+        assert owners(leader) == []
+
+
+@pytest.mark.spec("B473")
+def test_a_queue_group_that_is_not_durable_finishes_no_job():
+    with leading(limits=limits()) as leader:
+        me = leader.client()
+        observer = me.subscribe("foo", "observer", group="g")
+        me.publish("foo", 2)
+        me.ack(observer, 1, 2)
+        me.subscribe("foo", "in", **SERVICE)
+        assert leader.seqs("in") == [1, 2]
+
+
+@pytest.mark.spec("B473")
+def test_the_start_of_an_unapplied_namesake_does_not_flag_earlier_messages_as_redelivered():
+    with leading(limits=limits()) as leader:
+        me, other = leader.client(), leader.client("other")
+        me.subscribe("foo", "worker", durable="worker")
+        me.publish("foo", 2)
+        leader.feed(me.subscribe_bytes("foo", "new", **SERVICE) + other.subscribe_bytes("foo", "all", durable="d"))
+        assert leader.seqs("all") == [1, 2]

@@ -1,6 +1,7 @@
 """When the open batch becomes an entry, its contents and their order, and which callbacks are notified."""
 
 import asyncio
+import logging
 
 import pytest
 
@@ -603,3 +604,13 @@ def test_leader_stops_rather_than_propose_an_entry_that_an_older_node_cannot_app
     leader.loop.move(1)
     assert leader.log.applied == []
     assert [str(error) for error in leader.fatal] == ["an entry would have stopped a cluster member: waiting"]
+
+
+def test_a_channel_is_logged_as_created_once_its_entry_is_applied(caplog):
+    with leading() as leader, caplog.at_level(logging.INFO):
+        me = leader.client()
+        leader.log.is_applying_at_once = False
+        me.publish("foo")
+        assert "has been created" not in caplog.text
+        leader.log.apply_next()
+        assert 'Channel "foo" has been created' in caplog.text

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
@@ -18,19 +19,20 @@ from store.lmdb import layout
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.reading.check import check_file
+from store.lmdb.reading.tree import Tree
 from store.lmdb.writing import compaction
 from store.lmdb.writing.compaction import TRUNCATE_STEP_BYTES, close_gradually
 from store.lmdb.writing.transaction import write
 from tests.support.store_digest import digest
 from tests.support.tiers import slow
-from tests.unit.store.builders import IDENTITY, SETUP, UNLIMITED, Machine, messages, opened
+from tests.unit.store.builders import IDENTITY, SETUP, UNLIMITED, Machine, fill, messages, opened
 from tests.unit.store.crash_child import FATAL_STATUS, log
 from tests.unit.store.lmdb.archived_store import Archived, content
 from tests.unit.store.lmdb.compaction_steps import MB, apply, file_names, finish, mostly_deleted
 from tests.unit.store.lmdb.live_readers import answer, child
 from tests.unit.store.random_log import RandomLog
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.linux
 
 REPOSITORY = Path(__file__).resolve().parents[5]
 OWNER = StoreIdentity(**IDENTITY)
@@ -81,7 +83,7 @@ def test_compacted_store_equals_an_uncompacted_one_after_each_transaction(tmp_pa
 
 
 @pytest.mark.spec("O540")
-@pytest.mark.parametrize("kind", ["FILE", "encrypted", "MEMORY"])
+@pytest.mark.parametrize("kind", ["MEMORY", *slow(["FILE", "encrypted"])])
 def test_idle_store_shrinks_to_its_live_data(tmp_path, kind):
 
     def options():
@@ -105,6 +107,7 @@ def test_idle_store_shrinks_to_its_live_data(tmp_path, kind):
             assert digest(store) == expected
 
 
+@pytest.mark.slow
 def test_compacted_memory_store_stays_on_its_file_system(tmp_path, monkeypatch):
     """The server monitors free space only where the store was created, so compaction must not move the file."""
     with opened(None) as (store, host):
@@ -118,6 +121,7 @@ def test_compacted_memory_store_stays_on_its_file_system(tmp_path, monkeypatch):
         assert Path(os.fsdecode(store._backend._environment.handle.path())).parents[1] == parent
 
 
+@pytest.mark.slow
 def test_compaction_finishes_despite_heavy_writes(tmp_path):
     backend = LmdbBackend(open_environment(tmp_path, OWNER, is_synced=False), tmp_path)
     machine = Machine(*SETUP)
@@ -164,7 +168,7 @@ def test_change_that_the_copy_missed_is_detected(tmp_path, monkeypatch, caplog):
     assert file_names(tmp_path) == ["data.mdb", "lock.mdb"]
 
 
-@pytest.mark.parametrize("ending", ["close", "install"])
+@pytest.mark.parametrize("ending", ["close", *slow(["install"])])
 def test_unfinished_copy_is_removed_on_close_or_snapshot_installation(tmp_path, ending):
     snapshot = tmp_path / "snapshot"
     snapshot.mkdir()
@@ -184,6 +188,7 @@ def test_unfinished_copy_is_removed_on_close_or_snapshot_installation(tmp_path, 
         assert digest(store) == expected
 
 
+@pytest.mark.slow
 def test_backup_works_during_and_after_compaction(tmp_path):
     (tmp_path / "copy").mkdir()
     with opened(tmp_path) as (store, host), child(tmp_path / "store", "hold") as reader:
@@ -235,6 +240,7 @@ def check_recovery(directory, output):
 
 
 @pytest.mark.spec("R8")
+@pytest.mark.slow
 def test_copy_is_fsynced_before_the_rename_and_the_rename_before_any_write(traced, tmp_path):
     status, output, calls = traced()
     assert status == 0
@@ -263,6 +269,7 @@ def test_copy_is_fsynced_before_the_rename_and_the_rename_before_any_write(trace
         ("", "fsync", 1),
     ],
 )
+@pytest.mark.slow
 def test_store_recovers_from_a_kill_at_any_step_of_compaction(traced, tmp_path, name, calls, number):
     status, output, _ = traced("-P", str(tmp_path / "store" / name), "-e", f"inject={calls}:signal=KILL:when={number}")
     assert status != 0
@@ -272,6 +279,7 @@ def test_store_recovers_from_a_kill_at_any_step_of_compaction(traced, tmp_path, 
 
 
 @pytest.mark.parametrize(("calls", "error"), [("pwrite64", "ENOSPC"), ("fdatasync", "EIO")])
+@pytest.mark.slow
 def test_failure_to_write_the_copy_loses_nothing(traced, tmp_path, calls, error):
     status, output, _ = traced("-P", f"{tmp_path}/store/compact.mdb", "-e", f"inject={calls}:error={error}:when=3+")
     assert status == 0
@@ -280,6 +288,7 @@ def test_failure_to_write_the_copy_loses_nothing(traced, tmp_path, calls, error)
     check_recovery(tmp_path, output)
 
 
+@pytest.mark.slow
 def test_failed_rename_of_the_compacted_file_stops_the_server(traced, tmp_path):
     """The server must not continue with a file that a restart might not find."""
     status, output, _ = traced("-e", f"inject={RENAMES}:error=EIO")
@@ -314,3 +323,16 @@ def test_file_replaced_by_compaction_is_truncated_only_if_it_has_no_other_users(
     assert sizes == ([2 * TRUNCATE_STEP_BYTES + 1, TRUNCATE_STEP_BYTES + 1, 1] if user == "none" else [])
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.fstat(descriptor)
+
+
+@pytest.mark.parametrize("method", ["prefetch", "prefetch_pages"])
+def test_compaction_reads_blocks_and_other_records_ahead(tmp_path, method):
+    """Otherwise a cold file is read with one page fault at a time."""
+    with opened(tmp_path) as (store, host):
+        apply(store, *SETUP)
+        fill(store, 10)
+        store.flush()
+        with patch.object(Tree, method, autospec=True, side_effect=getattr(Tree, method)) as read_ahead:
+            store.maintenance.compact(0)
+            finish(store, host)
+        assert read_ahead.called

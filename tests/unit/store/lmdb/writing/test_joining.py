@@ -18,6 +18,7 @@ from store.lmdb.maintenance import FileMaintenance
 from store.lmdb.reading.check import check_file
 from store.lmdb.reading.scrub import ScrubPosition
 from store.lmdb.writing import allocation, joining
+from store.lmdb.writing.joining import SmallEnd
 from store.lmdb.writing.transaction import Patch
 from store.original.messages import Run
 from store.original.target import TargetStore
@@ -266,3 +267,31 @@ def test_blocks_stay_small_while_the_search_for_large_ones_is_slow(store, monkey
     store.compact()
     store.trickle(1, 60)
     assert (store.backend.space().search_s, store.counts()[-1]) == (0, 60)
+
+
+def test_compaction_does_not_encrypt_a_block_again_that_has_nothing_to_join(tmp_path):
+    channels = SlowChannels(tmp_path, is_encrypted=True)
+    channels.trickle(1)
+    before = channels.blocks()
+    channels.compact()
+    assert channels.blocks() == before
+    channels.backend.close()
+
+
+def test_small_end_begins_after_the_last_large_block():
+    end = SmallEnd(1)
+    for seq, size in enumerate([100, BLOCK_LARGE_BYTES, 100, 100], 1):
+        end.add(seq, size)
+    assert (end.first_seq, end.size) == (3, 200)
+
+
+def test_stored_block_that_no_new_one_fits_into_is_not_written_again(tmp_path, monkeypatch):
+    """Each encryption has a new nonce, so a block that is written again differs."""
+    channels = SlowChannels(tmp_path, is_encrypted=True)
+    channels.trickle(1, size=100)
+    before = channels.blocks()[1]
+    runs = block.runs
+    monkeypatch.setattr(block, "runs", lambda blocks, _max_bytes: runs(blocks, 150))
+    channels.trickle(1, size=100)
+    assert channels.blocks()[1] == before
+    channels.backend.close()

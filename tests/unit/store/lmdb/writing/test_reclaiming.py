@@ -17,7 +17,7 @@ from tests.support.tiers import slow
 from tests.unit.store.builders import opened
 from tests.unit.store.lmdb.compaction_steps import MB, apply, file_names, finish, mostly_deleted
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.linux
 
 
 @pytest.fixture
@@ -145,6 +145,7 @@ def test_holes_are_punched_if_a_compacted_copy_does_not_fit(tmp_path, monkeypatc
 
 
 @pytest.mark.spec("O977")
+@pytest.mark.slow
 def test_free_pages_are_returned_without_a_compaction(tmp_path):
     """That includes pages which a read still used during the first transaction."""
     file = tmp_path / "store" / "data.mdb"
@@ -208,6 +209,7 @@ def test_file_is_rewritten_if_holes_free_no_space(tmp_path, monkeypatch):
 
 
 @pytest.mark.spec("O604")
+@pytest.mark.slow
 def test_holes_do_not_count_towards_the_size_of_a_snapshot(tmp_path):
     """An overestimate would make the leader refuse to create a snapshot that fits on the disk."""
     (tmp_path / "copy").mkdir()

@@ -1,5 +1,8 @@
 """After a transaction, blocks are merged, and no dead blocks or records of deleted channels remain."""
 
+from unittest.mock import Mock
+
+import lmdb
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -8,11 +11,15 @@ from store.constants import BLOCK_MAX_BYTES, BLOCK_SMALL_BYTES
 from store.entries import block
 from store.entries.operations import CreateChannel, DeleteChannel, Expire, Limits
 from store.lmdb import layout
-from store.lmdb.environment import StoreIdentity, open_environment
+from store.lmdb.environment import Environment, StoreIdentity, open_environment
 from store.lmdb.reading.load import load
 from store.lmdb.reading.reader import CommitReader
+from store.lmdb.reading.tree import Tree
 from store.lmdb.writing.batch import collect
+from store.lmdb.writing.deletion import Deletions
+from store.lmdb.writing.splicing import write_splices
 from store.lmdb.writing.transaction import write
+from store.machine.state import Splice
 from tests.unit.store.builders import SETUP, UNLIMITED, Machine, messages
 
 IDENTITY = StoreIdentity("c", "n", "i")
@@ -174,3 +181,73 @@ def test_every_live_message_is_found_after_any_merges_and_deletions(tmp_path_fac
         assert block.split(data)[seq - first_seq] == sent[seq]
     assert all(first + count > channel.first_seq for first, count, _ in written.blocks(3))
     written.environment.close()
+
+
+@pytest.mark.parametrize(
+    ("splice", "expected"),
+    [
+        (Splice(1, range(11, 14), block.encode(messages(11, 3))), [(1, 10), (11, 3)]),
+        (Splice(1, range(1, 11)), []),
+        (Splice(1, range(1, 4)), [(4, 7)]),
+        (Splice(1, range(4, 7)), [(1, 3), (7, 4)]),
+        (Splice(1, range(11, 20)), [(1, 10)]),
+        (Splice(2, range(1, 11)), [(1, 10)]),
+    ],
+)
+def test_splice_inserts_or_deletes_only_its_own_messages(written, splice, expected):
+    written.publish(1, messages(1, 10))
+    written.write()
+    environment = written.environment
+    with environment.handle.begin(environment.databases[layout.MESSAGES], write=True) as transaction:
+        write_splices(transaction.cursor(), [splice], environment)
+        contents = [block.split(value) for _, value in transaction.cursor()]
+    assert [found[:2] for found in written.blocks()] == expected
+    assert contents == [messages(first, count) for first, count in expected]
+
+
+@pytest.mark.parametrize(("budget", "left", "finished"), [(2, (2, 4), []), (5, (1, 3), [1]), (9, (1, 1), [1, 2])])
+def test_deletion_of_dead_blocks_has_one_budget_for_all_channels(written, budget, left, finished):
+    for seq in range(1, 5):
+        for channel_id in (1, 2):
+            written.publish(channel_id, messages(seq, 1, size=BLOCK_MAX_BYTES))
+    written.write()
+    deletions = Deletions()
+    deletions.add([(1, 4), (2, 4)])
+    environment = written.environment
+    with environment.view() as view, environment.handle.begin(write=True) as transaction:
+        cursor = transaction.cursor(environment.databases[layout.MESSAGES])
+        assert deletions.step(Tree(environment, view), cursor, budget)[1] == finished
+    assert (len(written.blocks(1)), len(written.blocks(2))) == left
+
+
+def test_dead_block_that_the_transaction_has_already_deleted_costs_no_live_one(written):
+    for seq in range(1, 4):
+        written.publish(1, messages(seq, 1, size=BLOCK_MAX_BYTES))
+    written.write()
+    deletions = Deletions()
+    deletions.add([(1, 3)])
+    environment = written.environment
+    table = environment.databases[layout.MESSAGES]
+    with environment.view() as view, environment.handle.begin(table, write=True) as transaction:
+        transaction.delete(layout.MESSAGE_KEY.pack(1, 2))
+        deleted, _ = deletions.step(Tree(environment, view), transaction.cursor(), 9)
+    assert deleted == [layout.MESSAGE_KEY.pack(1, 1)]
+    assert [found[:2] for found in written.blocks()] == [(3, 1)]
+
+
+@pytest.mark.parametrize(
+    ("free_bytes", "kind", "text"), [(0, OSError, "No space left"), (1 << 40, lmdb.Error, "Input/output")]
+)
+def test_io_error_is_reported_as_a_full_disk_only_if_the_disk_is_full(written, monkeypatch, free_bytes, kind, text):
+    monkeypatch.setattr("store.lmdb.writing.transaction._write", Mock(side_effect=lmdb.Error("Input/output error")))
+    monkeypatch.setattr(Environment, "disk_free_bytes", lambda _: free_bytes)
+    with pytest.raises(kind, match=text):
+        written.write()
+
+
+def test_cursor_error_that_the_binding_wraps_is_raised_as_an_lmdb_error(written, monkeypatch):
+    wrapped = SystemError()
+    wrapped.__cause__ = lmdb.CorruptedError("bad page")
+    monkeypatch.setattr("store.lmdb.writing.transaction._write", Mock(side_effect=wrapped))
+    with pytest.raises(lmdb.CorruptedError):
+        written.write()

@@ -1,0 +1,87 @@
+"""The proposals that keep stored limits and the records of work queues equal to the settings in effect."""
+
+import pytest
+
+from server.broker.limits.protection import SETTINGS_KEY
+from server.broker.retention.limit_replication import RECORD_RETRY_S
+from server.config.model import StoreLimits
+from store.entries.operations import SetExtensionState
+from store.machine.extension_state import KEYS_MAX
+from tests.support.leader_harness import leading
+from tests.support.leader_steps import apply_all
+
+QUEUES = StoreLimits(refuse_when_full=True)
+
+
+@pytest.fixture
+def leader():
+    with leading(hb_interval_ns=10**15) as leader:
+        yield leader
+
+
+def reload(leader, limits):
+    leader.leadership.adopt_limits(limits)
+    leader.loop.run()
+
+
+def allow_records(leader, *, is_allowed):
+    feature_level = leader.leadership.components.batches.feature_level
+    feature_level.claim = lambda level: is_allowed or level < SetExtensionState.level
+
+
+def recorded_ids(leader):
+    """Return the channel ID of each record of settings in the log."""
+    operations = [one for entry in leader.log.applied for one in entry]
+    return [one.channel_id for one in operations if isinstance(one, SetExtensionState) and one.key == SETTINGS_KEY]
+
+
+def test_a_cluster_uses_the_feature_level_of_records_before_its_first_queue_exists(leader):
+    leader.stop()
+    leader.is_clustered = True
+    leader.restart()
+    allow_records(leader, is_allowed=False)
+    reload(leader, QUEUES)
+    leader.loop.move(2 * RECORD_RETRY_S)
+    assert leader.store.state.used_level < SetExtensionState.level
+
+    allow_records(leader, is_allowed=True)
+    leader.loop.move(2 * RECORD_RETRY_S)
+    assert leader.store.state.used_level == SetExtensionState.level
+    reload(leader, QUEUES)
+    assert recorded_ids(leader) == [0]
+
+
+def test_records_are_proposed_once_their_feature_level_is_available(leader):
+    me = leader.client()
+    me.publish("foo")
+    me.publish("bar")
+    allow_records(leader, is_allowed=False)
+    reload(leader, QUEUES)
+    leader.loop.move(2 * RECORD_RETRY_S)
+    assert recorded_ids(leader) == []
+
+    allow_records(leader, is_allowed=True)
+    leader.loop.move(2 * RECORD_RETRY_S)
+    assert sorted(recorded_ids(leader)) == [1, 2]
+
+
+def test_a_refused_record_is_not_proposed_again_at_once(leader):
+    leader.client().publish("foo")
+    leader.channel("foo").extension_state.update({f"key{number}": b"x" for number in range(KEYS_MAX)})
+    leader.log.is_applying_at_once = False
+    reload(leader, QUEUES)
+    for _ in range(5):  # `apply_all` would never return if each refusal caused another proposal
+        if leader.log.proposed:
+            leader.log.apply_next()
+        leader.loop.run()
+    assert recorded_ids(leader) == [1]
+
+
+def test_raising_a_limit_again_stops_the_gradual_removal(leader, monkeypatch):
+    monkeypatch.setattr("server.broker.removal_steps.STEP_MESSAGES", 2)
+    leader.client().publish("foo", 10)
+    leader.log.is_applying_at_once = False
+    reload(leader, StoreLimits(max_msgs=1))
+    reload(leader, StoreLimits(max_msgs=100))
+    apply_all(leader)
+    assert (leader.channel("foo").count, leader.channel("foo").limits.max_msgs) == (8, 100)
