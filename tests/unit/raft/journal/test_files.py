@@ -394,8 +394,8 @@ class TestPowerFailure:
             journal = open_small(tmp_path, is_synced=is_synced)
             assert [index for _, index, _ in journal.log] == list(range(1, lost))
             journal.files.close()
+            assert not names(tmp_path, "*.spare"), "reusing a discarded segment would bring back its newer frames"
         assert caplog.text.count("truncated the journal") == 1
-        assert segments(tmp_path)[-1] <= file
         journal = open_small(tmp_path)
         append(journal, lost, lost + 3)
         before = state(journal)

@@ -244,3 +244,16 @@ def test_search_for_dead_letters_reads_on_after_a_load_without_waiting_for_a_swe
         read = leader.store.reads.read_messages = Mock(wraps=leader.store.reads.read_messages)
         reads.finish()
         assert [call.args[1] for call in read.call_args_list] == [1, 501, 1001]
+
+
+def test_removal_of_acknowledged_messages_waits_for_their_sizes():
+    with leading(limits=StoreLimits(remove_acked=True)) as leader:
+        me = leader.client()
+        durable = me.subscribe("foo", "in", durable="d")
+        me.publish("foo", 3)
+        sizes = SlowSizes(leader)
+        me.ack(durable, 1, 2)
+        leader.loop.move(2)
+        assert leader.channel("foo").count == 3
+        sizes.finish()
+        assert leader.channel("foo").count == 1

@@ -16,6 +16,7 @@ from store.entries.operations import (
     DeleteChannel,
     GroupProgress,
     Progress,
+    SetDelays,
     Unsubscribe,
 )
 from store.machine import queue_groups, refusals, subscribers, subscribers_pb2
@@ -273,3 +274,27 @@ def test_last_member_is_stored_only_while_the_queue_group_is_empty():
     assert not subscribers_pb2.Group.FromString(subscribers.encode_group(group)).HasField("last_member")
     machine.apply(CloseSubscription(1))
     assert subscribers_pb2.Group.FromString(subscribers.encode_group(group)).HasField("last_member")
+
+
+def two_members_with_one_message_each():
+    machine = Machine(*SETUP, *(subscribe(number, queue_group="g", durable="d") for number in (1, 2)))
+    machine.publish(1, messages(1, 2))
+    machine.apply(GroupProgress(1, 2, 0, (), (), 1, b"\1\0\2\0"))
+    return machine
+
+
+@pytest.mark.parametrize("leaving", [CloseSubscription(1), CloseClient("me")])
+def test_inherited_messages_are_marked_for_storage(leaving):
+    machine = two_members_with_one_message_each()
+    machine.state.changes.group_progress.clear()
+    machine.apply(leaving)
+    assert machine.state.groups[1].holders.counts() == {2: 2}
+    assert machine.state.changes.group_progress == {1}
+
+
+def test_delay_that_an_ack_removes_is_marked_for_storage():
+    machine = two_members_with_one_message_each()
+    machine.apply(SetDelays(1, ((1, 99),)))
+    machine.state.changes.counts.clear()
+    machine.apply(GroupProgress(1, 2, 1, (), (), 3, b""))
+    assert (machine.state.groups[1].delays.at(1), machine.state.changes.counts) == (0, {1})

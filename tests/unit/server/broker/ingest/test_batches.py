@@ -2,6 +2,7 @@
 
 import pytest
 
+from server.broker.ingest.batches import BATCH_MAX_BYTES
 from server.protocol import responses
 from store.entries.operations import CreateChannel, Expire
 from store.machine.state import Refusal
@@ -56,3 +57,12 @@ def test_nothing_is_accepted_or_awaited_after_the_stop(batches):
     batches.add(Expire(1, 1), results.append)
     batches.add_sequentially(iter([load]), results.append)
     assert (results, batches.is_due) == ([Refusal(responses.NOT_LEADER)] * 2, False)
+
+
+def test_unapplied_messages_include_those_of_full_batches(leader, batches):
+    foo, bar = map(leader.leadership.components.channels.find_or_create, ("foo", "bar"))
+    batches.publish(bar, "", b"other")
+    batches.publish(foo, "", bytes(BATCH_MAX_BYTES))
+    assert batches.close_if_full()
+    batches.publish(foo, "", b"newer")
+    assert [first_seq for first_seq, _ in batches.unapplied(foo)] == [2, 1]

@@ -205,3 +205,14 @@ def test_a_follower_knows_the_holds_of_durables(queue):
     finish(queue)
     limits = queue.options.limits.rules().limits_of("foo")
     assert [hold.seq for hold in holds(queue.store.state, queue.channel("foo"), limits, None)] == [4]
+
+
+def test_an_ack_causes_a_removal_before_the_next_poll_and_an_empty_queue_is_not_polled(queue):
+    me = queue.client()
+    durable = me.subscribe("foo", "in", durable="d")
+    me.publish("foo")
+    queue.loop.move(0.3)
+    me.ack(durable, 1)
+    queue.loop.move(0.5)
+    assert queue.channel("foo").count == 0
+    assert 1 not in queue.leadership.components.sweeper.acked_removal.checks

@@ -1,5 +1,7 @@
 """Deletion of inactive channels: what keeps a channel active, and what happens if the deletion fails."""
 
+from unittest.mock import patch
+
 import pytest
 
 from server.broker.retention.inactivity import SEARCH_MAX_COUNT
@@ -384,3 +386,18 @@ def test_no_channel_is_deleted_during_a_reload_that_removes_max_inactivity(idlin
     idling.loop.now_ns += 2 * S
     idling.loop.move(1)
     assert sorted(idling.store.state.channels) == ["bar", "foo"]
+
+
+def test_a_channel_that_is_deleted_while_its_mirror_drains_is_not_deleted_again():
+    with leading(limits=StoreLimits(max_inactivity_ns=10**9)) as leader:
+        leader.client().publish("foo")
+        channels = leader.leadership.components.channels
+        with patch.object(type(channels.bridge), "drain") as drain:
+            leader.loop.move(2)
+        channels.delete("foo", lambda _: None)
+        leader.loop.run()
+        leader.log.applied.clear()
+        *_, on_drained = drain.call_args.args
+        on_drained()
+        leader.loop.move(2)
+        assert leader.log.applied == []

@@ -52,9 +52,10 @@ def test_a_cluster_uses_the_feature_level_of_records_before_its_first_queue_exis
 
 
 def test_records_are_proposed_once_their_feature_level_is_available(leader):
+    """The channels are empty, so no sweep proposes the records instead."""
     me = leader.client()
-    me.publish("foo")
-    me.publish("bar")
+    me.subscribe("foo", "one")
+    me.subscribe("bar", "two")
     allow_records(leader, is_allowed=False)
     reload(leader, QUEUES)
     leader.loop.move(2 * RECORD_RETRY_S)

@@ -298,3 +298,68 @@ def test_a_plain_subscription_reads_the_jobs_of_a_position():
         share(leader)[0].end("unsub", "foo", "billing")
         wait(leader)
         assert receives(leader, leader.client("viewer"), durable="", start=pb.First) == [2, 3]
+
+
+def mark(leader):
+    return leader.leadership.components.channels.get("foo").mark
+
+
+def test_durables_that_have_finished_their_jobs_leave_no_position_or_floor():
+    with leading(limits=limits()) as leader:
+        billing, mail, _ = share(leader)
+        mail.end("unsub", "foo", "mail")
+        (slow,) = leader.store.state.subscriptions.values()
+        billing.ack(slow, 2, 3)
+        billing.end("unsub", "foo", "billing")
+        assert mark(leader).departures == Departures()
+
+
+def test_a_returning_client_keeps_its_position_although_the_table_is_full(monkeypatch):
+    monkeypatch.setattr("server.broker.retention.work_queues.POSITIONS_MAX", 2)
+    with leading(limits=limits()) as leader:
+        billing, mail, _ = share(leader)
+        billing.end("unsub", "foo", "billing")
+        mail.publish("foo")
+        other = leader.client("other")
+        other.subscribe("foo", "other", **SERVICE)
+        other.end("unsub", "foo", "other")
+        mail.end("unsub", "foo", "mail")
+        assert receives(leader, billing) == ["2r1", "3r1", "4r1"]
+
+
+def test_resumed_durables_do_not_accumulate_in_the_mark(monkeypatch):
+    monkeypatch.setattr("server.broker.retention.work_queues.UNSUBSCRIBED_MAX", 2)
+    with leading(limits=limits("d")) as leader:
+        me = leader.client()
+        for _ in range(6):
+            me.subscribe("foo", "in", **SERVICE)
+            me.end("unsub", "foo", "in")
+        assert len(mark(leader).unsubscribed) <= 2
+
+
+def test_a_queue_group_leaves_no_position_while_it_has_members():
+    with leading(limits=limits("listed")) as leader:
+        me = leader.client()
+        for inbox in ("one", "two"):
+            me.subscribe("foo", inbox, group="g", **SERVICE)
+        me.publish("foo", 2)
+        me.end("unsub", "foo", "one")
+        assert mark(leader).departures == Departures()
+
+
+def test_removing_a_durable_of_a_plain_channel_stores_no_mark():
+    with leading() as leader:
+        _, mail, durable = share(leader)
+        mail.close()
+        administration(leader).remove_durable(durable, Requester(), lambda _: None)
+        wait(leader)
+        assert (len(leader.store.state.subscriptions), leader.channel("foo").extension_state) == (1, {})
+
+
+def test_jobs_of_a_namesake_whose_close_is_not_applied_are_flagged_as_redelivered():
+    with leading(limits=limits()) as leader:
+        old, new = leader.client("old"), leader.client("new")
+        old.subscribe("foo", "old", **SERVICE)
+        old.publish("foo", 2)
+        leader.feed(old.end_bytes("subclose", "foo", "old") + new.subscribe_bytes("foo", "new", **SERVICE))
+        assert leader.seqs("new") == ["1r1", "2r1"]

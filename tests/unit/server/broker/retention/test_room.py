@@ -104,10 +104,11 @@ def test_a_publish_is_refused_while_the_sizes_of_the_oldest_messages_cannot_be_r
         assert errors(leader) == [FULL_CHANNEL, ""]
 
 
-def test_a_full_channel_is_forgotten_when_it_is_deleted():
+def test_a_full_channel_is_forgotten_when_it_is_deleted(caplog):
     with history(0, max_msgs=1) as (leader, me):
         me.publish("foo", 2)
         assert errors(leader) == ["", FULL_CHANNEL]
+        assert 'Channel "foo" is full' in caplog.text
         me.close()
         components = leader.leadership.components
         components.channels.delete("foo", lambda _: None)
@@ -128,3 +129,11 @@ def test_a_lowered_size_limit_waits_for_the_sizes_to_be_loaded(monkeypatch):
         resume()
         leader.loop.move(2)
         assert leader.channel("foo").count == 1
+
+
+@pytest.mark.parametrize(("max_msgs", "is_read"), [(3, True), (100, False)])
+def test_sizes_are_read_ahead_only_for_a_nearly_full_channel(max_msgs, is_read):
+    with history(3, max_msgs=max_msgs) as (leader, _):
+        measure = leader.store.reads.measure = Mock(return_value=None)
+        leader.loop.move(2)
+        assert any(call.args[1] for call in measure.call_args_list) is is_read

@@ -2,11 +2,12 @@
 
 import errno
 import os
+from unittest.mock import Mock
 
 import pytest
 
 from server.protocol.stan_pb2 import MsgProto
-from store.archive.files import INDEX, LENGTH, unfinished_slices
+from store.archive.files import INDEX, LENGTH, SliceWriter, unfinished_slices
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.encryption.payloads import PayloadCipher
@@ -283,3 +284,32 @@ def test_damaged_block_is_skipped_and_the_rest_is_archived(tmp_path, caplog):
         archived.fill(300, per_block=100, size=100)
         assert [seq for unit in archived.units for seq in content(unit)] == [*range(1, 101), *range(201, 301)]
     assert "damaged messages are not archived: store, channel 1, sequence 101 is damaged" in caplog.text
+
+
+def test_deleted_channel_leaves_no_archive_position(archived):
+    def position():
+        environment = archived.store._backend._environment
+        with environment.handle.begin(environment.databases[layout.META]) as transaction:
+            return transaction.get(layout.archived_key(1))
+
+    archived.fill(49)
+    assert position() is not None
+    archived.apply(DeleteChannel(1))
+    archived.store.flush()
+    assert position() is None
+
+
+def test_failed_slice_waits_for_its_retry_or_a_restart(tmp_path, monkeypatch):
+    monkeypatch.setattr("store.lmdb.writing.archiver.ARCHIVE_RETRY_S", 10**9)
+    with monkeypatch.context() as broken, Archived(tmp_path) as archived:
+        add = Mock(side_effect=OSError(errno.EIO, "Input/output error"))
+        broken.setattr(SliceWriter, "add", add)
+        archived.apply(InitCluster("test-cluster", "t"), CreateChannel(1, "foo", Limits(MAX_MSGS, 0, 0)))
+        archived.fill(40)
+        archived.fill(1)
+        assert add.call_count == 1
+
+    with Archived(tmp_path) as again:
+        again.apply()
+        again.store.flush()
+    assert [content(unit) for unit in again.units] == [list(range(1, 11))]

@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from unittest.mock import patch
@@ -14,7 +15,7 @@ import pytest
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.entries import block
-from store.entries.operations import CreateChannel, DeleteChannel, InitCluster, Limits
+from store.entries.operations import CreateChannel, DeleteChannel, Expire, InitCluster, Limits
 from store.lmdb import layout
 from store.lmdb.backend import LmdbBackend
 from store.lmdb.environment import StoreIdentity, open_environment
@@ -27,6 +28,7 @@ from tests.support.store_digest import digest
 from tests.support.tiers import slow
 from tests.unit.store.builders import IDENTITY, SETUP, UNLIMITED, Machine, fill, messages, opened
 from tests.unit.store.crash_child import FATAL_STATUS, log
+from tests.unit.store.damaged_pair import Pair
 from tests.unit.store.lmdb.archived_store import Archived, content
 from tests.unit.store.lmdb.compaction_steps import MB, apply, file_names, finish, mostly_deleted
 from tests.unit.store.lmdb.live_readers import answer, child
@@ -336,3 +338,14 @@ def test_compaction_reads_blocks_and_other_records_ahead(tmp_path, method):
             store.maintenance.compact(0)
             finish(store, host)
         assert read_ahead.called
+
+
+def test_compaction_copies_the_blocks_after_a_damaged_page(tmp_path):
+    pair = Pair(tmp_path)
+    pair.damage(21, None)
+    with closing(pair.store) as store:
+        pair.apply(Expire(1, 25))
+        store.maintenance.compact(0, 20_000)
+        finish(store, pair.host)
+        assert not store.maintenance.space().has_failed
+        assert store.reads.read_messages(pair.channel, 55, 1, 1) == (55, messages(55, 1, size=1005))

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -252,3 +253,23 @@ def test_compaction_completes_only_if_its_copy_fits_outside_the_reserved_disk_sp
         assert store.maintenance.space().has_failed is not is_copied
         assert bool(free_after_steps) is is_copied
         assert min([*free_after_steps, disk_free_bytes(None)]) >= reserve
+
+
+def test_copy_may_use_the_reserve_if_holes_cannot_be_punched(tmp_path, monkeypatch):
+    monkeypatch.setattr(reclaiming, "punch_hole", lambda *_: False)
+    with opened(tmp_path) as (store, host):
+        mostly_deleted(store)
+        monkeypatch.setattr(Environment, "disk_free_bytes", lambda _: 6 * MB)
+        store.maintenance.compact(10 * MB)
+        finish(store, host)
+        assert store.maintenance.space().file_bytes < 3 * MB
+
+
+def test_no_hole_is_punched_in_a_file_with_an_unknown_layout(environment, monkeypatch):
+    punch_hole = Mock()
+    monkeypatch.setattr(reclaiming, "punch_hole", punch_hole)
+    monkeypatch.setattr(reclaiming, "has_known_layout", lambda _: False)
+    change(environment, {}, {b"key": bytes(60_000)})
+    change(environment, {}, {b"key": None})
+    release_all(environment, {})
+    punch_hole.assert_not_called()
