@@ -58,7 +58,7 @@ def expiring(files: Sequence[FileInUse], now_s: float) -> tuple[Expiring, ...]:
         if file.periods and (period := file.decisive_period(now_s)).is_ending(now_s):
             uses.setdefault((period.end_s, file.kind, file.path), []).append(file.use)
     return tuple(
-        Expiring(kind, path, ", ".join(names), rfc3339(max(end_s, 0) * SECOND_NS, UTC), has_expired=end_s < now_s)
+        Expiring(kind, path, ", ".join(names), _date(end_s), has_expired=end_s < now_s)
         for (end_s, kind, path), names in sorted(uses.items())[:REPORTED_MAX]
     )
 
@@ -66,3 +66,22 @@ def expiring(files: Sequence[FileInUse], now_s: float) -> tuple[Expiring, ...]:
 def undated(files: Sequence[FileInUse]) -> tuple[str, ...]:
     """Return the paths of the files whose expiry is unknown."""
     return tuple(sorted({file.path for file in files if not file.periods})[:REPORTED_MAX])
+
+
+def premature(files: Sequence[FileInUse], now_s: float) -> tuple[str, ...]:
+    """Return the paths of the certificates that are not valid yet."""
+    chains = (file for file in files if file.kind == CERTIFICATE and file.periods)
+    return tuple(sorted({file.path for file in chains if now_s < file.periods[0].start_s})[:REPORTED_MAX])
+
+
+def why_invalid(period: Validity, now_s: float) -> str:
+    """Return why peers would reject a certificate with this period now, or "" if they would not."""
+    if now_s < period.start_s:
+        return f"is not valid before {_date(period.start_s)}"
+    if now_s > period.end_s:
+        return f"expired at {_date(period.end_s)}"
+    return ""
+
+
+def _date(seconds: int) -> str:
+    return rfc3339(max(seconds, 0) * SECOND_NS, UTC)

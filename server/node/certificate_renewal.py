@@ -5,12 +5,15 @@ The configuration file is not read. Outgoing connections need no reload: they re
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 from typing import Final
 
+from server import clock
+from server.config.units import SECOND_NS, quote
+from server.monitoring.certificates import why_invalid
 from server.monitoring.periodic import Periodic
-from server.nats.pem_files import PemFile, read_all
+from server.nats.pem_files import PemFile, named_files, read_all
 from server.node.reloader import Reloader
 from server.runtime.background import start_in_thread
 
@@ -29,14 +32,20 @@ class CertificateRenewal:
     """Watches the files of the embedded NATS server, or those of the HTTPS port.
 
     `loaded` returns the files as they were when last loaded. `load` loads them again, and returns an error or "".
+    `chains` returns the paths of those that hold a listener's own certificate, as opposed to a key or CAs.
     """
 
     def __init__(
-        self, name: str, loaded: Callable[[], Mapping[str, PemFile]], load: Callable[[], Awaitable[str]]
+        self,
+        name: str,
+        loaded: Callable[[], Mapping[str, PemFile]],
+        load: Callable[[], Awaitable[str]],
+        chains: Callable[[], Collection[str]],
     ) -> None:
         self._name = name
         self._loaded = loaded
         self._load = load
+        self._chains = chains
         self._seen: Mapping[str, PemFile] = {}
         self._checks_until_retry = 0
         self.error = ""
@@ -63,26 +72,46 @@ class CertificateRenewal:
         return INTERVAL_S
 
     async def _replace(self, changed: Mapping[str, PemFile]) -> None:
-        error = next((file.error for file in changed.values() if file.error), "") or await self._load()
+        defect = self._find_defect(changed)
+        error = defect or await self._load()
         names = ", ".join(changed)
         if not error:
             logger.info("Loaded renewed certificates for %s: %s", self._name, names)
             self.error = ""
             return
 
-        self._checks_until_retry = RETRY_CHECKS
+        if not defect:
+            self._checks_until_retry = RETRY_CHECKS
         error = f"{error} (changed: {names})"
         if error != self.error:
             logger.warning("Keeping the old certificates for %s: %s", self._name, error)
         self.error = error
 
+    def _find_defect(self, changed: Mapping[str, PemFile]) -> str:
+        """Return why clients could not connect with these files, although the listener may accept them, or ""."""
+        now_s = clock.now_ns() / SECOND_NS
+        for path, file in changed.items():
+            if file.error:
+                return file.error
+            # Only a chain's first certificate decides, because clients may have other intermediate CAs.
+            if file.periods and path in self._chains() and (reason := why_invalid(file.periods[0], now_s)):
+                return f"the certificate in {quote(path)} {reason}"
+        return ""
+
 
 def renewals_for(reloader: Reloader) -> list[CertificateRenewal]:
     child = reloader.nats.child
     port = reloader.monitoring
+
+    def chains() -> list[str]:
+        of_nats = [file.path for file in named_files(reloader.options.nats_settings) if file.key == "cert_file"]
+        return [*of_nats, reloader.options.https_cert]
+
     renewals = []
     if child is not None:
-        renewals.append(CertificateRenewal("NATS", lambda: child.tls_files, reloader.reload_nats_certificates))
+        renewals.append(CertificateRenewal("NATS", lambda: child.tls_files, reloader.reload_nats_certificates, chains))
     if port is not None and port.tls_files:
-        renewals.append(CertificateRenewal("monitoring", lambda: port.tls_files, reloader.reload_https_certificate))
+        renewals.append(
+            CertificateRenewal("monitoring", lambda: port.tls_files, reloader.reload_https_certificate, chains)
+        )
     return renewals

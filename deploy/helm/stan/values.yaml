@@ -16,6 +16,7 @@ nameOverride: ""
 # The same, and it takes precedence. Do not change either after installing: the servers would start with new, empty volumes.
 fullnameOverride: ""
 # Labels for the objects and the pods. Selectors and the StatefulSet's claims do not get them, so they can change later.
+# A label that the chart sets itself, such as app.kubernetes.io/name, keeps the chart's value.
 commonLabels: {}
 # Other objects to install, such as a Certificate. A map gets commonLabels, and a string is rendered as a template.
 extraObjects: []

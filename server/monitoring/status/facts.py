@@ -84,6 +84,8 @@ class NodeFacts:
     expiring: tuple[Expiring, ...] = ()
     undated: tuple[str, ...] = ()
     """The certificate and credentials files in use whose expiry cannot be read."""
+    premature: tuple[str, ...] = ()
+    """The files in use whose certificate is not valid yet."""
     renewal_error: str = ""
     """Why changed certificate files could not be loaded, or ""."""
     nats_connections: tuple[int, int] | None = None

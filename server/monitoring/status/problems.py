@@ -174,7 +174,9 @@ def find_problems(facts: Facts) -> tuple[list[Problem], int]:
 
 
 def unreachable(url: str, reason: str) -> Problem:
-    return Problem("node_down", ERROR, url, reason, "Check that the server is running, and that it has `-m`")
+    return Problem(
+        "node_down", ERROR, url, reason, "Check the URL and any credentials, and that the server runs with `-m`"
+    )
 
 
 def other_version(node_id: str, version: str, leader_version: str) -> Problem:
@@ -395,8 +397,13 @@ def _of_certificates(node: NodeFacts) -> Iterator[Problem]:
             advice = f"Renew the file, and reload the server unless `reload_certificates` is set: {manual}"
             yield _at_node(node.id, "certificate_expiring", severity, text, advice)
 
+    for path in node.premature:
+        text = f"the certificate in use, from {quote(path)}, is not valid yet"
+        advice = f"Check this machine's clock, or restore the previous certificate: {manual}"
+        yield _at_node(node.id, "certificate_not_yet_valid", ERROR, text, advice)
+
     if node.renewal_error:
-        text = f"it keeps its old certificates: {node.renewal_error}"
+        text = f"a listener keeps its old certificates: {node.renewal_error}"
         advice = f"Complete or restore the certificate and its key: {manual}"
         yield _at_node(node.id, "certificate_not_loaded", WARNING, text, advice)
     for path in node.undated:

@@ -31,6 +31,7 @@ _OMITTED_IF_UNSET: Final = (
     "is_queryable",
     "expiring",
     "undated",
+    "premature",
     "renewal_error",
     "nats_connections",
     "outages",

@@ -10,7 +10,7 @@ from raft.node.statistics import NodeStatistics
 from server.cluster.limits import digest_of
 from server.cluster.quorum_loss import QuorumLoss, ScaleDown, find_scale_down
 from server.config.units import SECOND_NS
-from server.monitoring.certificates import expiring, undated
+from server.monitoring.certificates import expiring, premature, undated
 from server.monitoring.commands import connection_options
 from server.monitoring.json_text import rfc3339
 from server.monitoring.node_status import NodeStatus, damage, ready
@@ -201,6 +201,7 @@ class StatusView:
             is_queryable=self.is_queryable,
             expiring=expiring(internals.certificates, self._source.now_ns() / SECOND_NS),
             undated=undated(internals.certificates),
+            premature=premature(internals.certificates, self._source.now_ns() / SECOND_NS),
             renewal_error=internals.renewal_error,
             nats_connections=self.nats_connections,
         )

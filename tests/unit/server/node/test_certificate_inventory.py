@@ -10,7 +10,7 @@ import trustme
 from server.config.client_tls import ClientTls
 from server.config.model import Options
 from server.config.sql import SqlOptions
-from server.monitoring.certificates import CA, CERTIFICATE, JWT, FileInUse, expiring, undated
+from server.monitoring.certificates import CA, CERTIFICATE, JWT, FileInUse, expiring, premature, undated
 from server.monitoring.status.facts import Facts, LeaderFacts, NodeFacts, NodeReport
 from server.monitoring.status.problems import find_problems
 from server.monitoring.status.reports import NodeReports
@@ -31,7 +31,7 @@ def seen_by_a_peer(**facts: object) -> list[tuple[str, str]]:
 
 
 def problems_at(now_s: float, *files: FileInUse) -> list[tuple[str, str]]:
-    return seen_by_a_peer(expiring=expiring(files, now_s), undated=undated(files))
+    return seen_by_a_peer(expiring=expiring(files, now_s), undated=undated(files), premature=premature(files, now_s))
 
 
 @pytest.mark.parametrize("year", [1999, 2049, 2050, 9999])
@@ -111,3 +111,12 @@ def test_default_options_have_no_file_to_check():
 @pytest.mark.parametrize(("count", "severities"), [(90, []), (91, ["warning"]), (99, ["warning"]), (100, ["error"])])
 def test_connections_near_the_limit_are_a_problem(count, severities):
     assert seen_by_a_peer(nats_connections=(count, 100)) == [("connections_low", one) for one in severities]
+
+
+@pytest.mark.spec("O1102")
+@pytest.mark.parametrize(
+    ("kind", "now_s", "problems"),
+    [(CERTIFICATE, 99, [("certificate_not_yet_valid", "error")]), (CERTIFICATE, 100, []), (CA, 99, [])],
+)
+def test_certificate_that_is_not_valid_yet_is_an_error_but_a_ca_may_be_installed_early(kind, now_s, problems):
+    assert problems_at(now_s, FileInUse("clients", kind, "tls.crt", [Validity(100, 90 * DAY_S)])) == problems

@@ -1,5 +1,6 @@
 """Tests when changed certificate files are loaded."""
 
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -19,7 +20,7 @@ class Listener:
         self.loaded = read_all(self.files)
         self.loads = 0
         self.refusal = ""
-        self.renewal = CertificateRenewal("NATS", lambda: self.loaded, self._load)
+        self.renewal = CertificateRenewal("NATS", lambda: self.loaded, self._load, lambda: [self.files.cert])
 
     def renew(self) -> None:
         self.files = write_certificate(trustme.CA().create_child_ca(), self._directory, "server", "localhost")
@@ -78,3 +79,21 @@ async def test_rejected_files_are_retried_with_one_warning(tmp_path, caplog):
     listener.renew()
     assert await listener.loads_after(2) == 3
     assert not listener.renewal.error
+
+
+@pytest.mark.spec("O1101")
+@pytest.mark.parametrize(("year", "reason"), [(2019, "is not valid before 2020-"), (2023, "expired at 2022-")])
+@pytest.mark.asyncio
+async def test_certificate_is_loaded_only_while_it_is_valid(tmp_path, monkeypatch, year, reason):
+    def start_of(year):
+        return datetime(year, 1, 1, tzinfo=UTC)
+
+    listener = Listener(tmp_path)
+    issued = trustme.CA().issue_cert("localhost", not_before=start_of(2020), not_after=start_of(2022))
+    issued.cert_chain_pems[0].write_to_path(listener.files.cert)
+    monkeypatch.setattr("server.clock.now_ns", lambda: int(start_of(year).timestamp()) * 10**9)
+    assert await listener.loads_after(2) == 0
+    assert reason in listener.renewal.error
+
+    year = 2021
+    assert await listener.loads_after(1) == 1
