@@ -62,6 +62,7 @@ def loss_of(store: Fate, segments: DeletedSegments, stored_index: int) -> FileLo
     if segments.has_active or segments.last_index > stored_index:
         return FileLoss.JOURNAL
     if store.is_gone:
+        # Without the store, the entries of old segments have no other copy on this node.
         return FileLoss.JOURNAL if segments.files else FileLoss.STORE
     return FileLoss.NONE
 
@@ -83,6 +84,7 @@ class SmallFiles:
         self._directory = directory
         self._journal = journal
         self._contents: dict[Path, bytes] = {}
+        """The last contents of each file that a check has read. Only these files can be written back."""
         self._modified_ns: dict[Path, int | None] = {}
         """The modification time of each file when it was read, or None if it has not been seen."""
 
@@ -117,6 +119,7 @@ class SmallFiles:
         return list(self._modified_ns)
 
     def _is_deleted(self, file: Path) -> bool:
+        """Return whether a file that was seen before is missing. If it has changed, remember its new contents."""
         try:
             modified_ns = file.stat().st_mtime_ns
             if self._modified_ns[file] != modified_ns:
@@ -139,6 +142,7 @@ class FileWatch:
         self._raft = raft
         self._listener = listener
         self._store_fate = Fate.PRESENT
+        """The last known fate of the store's file. A check that fails leaves it unchanged."""
         self._loss = FileLoss.NONE
         self._rewritten: dict[Path, None] = {}
         """The files that were rewritten since the start, as an ordered set."""
