@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from raft.errors import CorruptionError, IdentityError, JournalInUseError, SyncFailedError
+from raft.journal import appender
 from raft.journal.files import open_journal
 from store.files.system import next_data
 from tests.unit.raft.journal.journals import (
@@ -481,3 +482,25 @@ def test_unexpected_error_during_maintenance_is_fatal(tmp_path, monkeypatch, met
     with pytest.raises(SyncFailedError):
         getattr(journal.files, method)()
     journal.files.close()
+
+
+def test_partial_writes_are_continued_where_they_ended(tmp_path, monkeypatch):
+    write_at = appender.write_at
+
+    def write_a_little(descriptor, buffers, offset):
+        return write_at(descriptor, [b"".join(buffers)[:100]], offset)
+
+    monkeypatch.setattr(appender, "write_at", write_a_little)
+    journal = open_small(tmp_path, is_synced=False)
+    append(journal, 1, 3, size=300)
+    journal.files.close()
+    assert reopened(tmp_path) == state(journal)
+
+
+def test_substitute_replaces_the_command_of_only_the_next_entry(tmp_path):
+    journal = open_small(tmp_path)
+    journal.log.substitute_next(b"\0substitute")
+    append(journal, 1, 2)
+    journal.files.close()
+    entries, *_ = reopened(tmp_path)
+    assert [entry[0] == b"\0substitute" for entry in entries] == [True, False]

@@ -8,6 +8,7 @@ import pytest
 from raft.errors import JournalInUseError, SyncFailedError
 from raft.journal.appender import PAGE_BYTES
 from raft.journal.extent import read_extent
+from raft.journal.reader import UNSYNCED_FILE
 from store.files.system import open_file
 from tests.unit.raft.journal.journals import append, open_small, segments, state
 
@@ -136,3 +137,10 @@ def test_file_that_has_taken_a_segments_place_is_never_overwritten(tmp_path, mon
     assert journal.files.deleted_segments().has_active
     journal.files.close()
     assert file.read_bytes() == b"restored"
+
+
+def test_deleted_marker_of_a_journal_without_fsync_is_rewritten(tmp_path):
+    journal = watched(tmp_path, is_synced=False)
+    (tmp_path / UNSYNCED_FILE).unlink()
+    assert journal.files.rewrite_small_files() == [tmp_path / UNSYNCED_FILE]
+    assert_recovers(journal, tmp_path)

@@ -2,7 +2,7 @@
 
 from raft.journal.log import BASE_COMMAND
 from raft.journal.record import EntryRecord, ResetRecord, StateRecord, TrimRecord, TruncateRecord, VoteRecord
-from raft.journal.replay import ReplayedLog
+from raft.journal.replay import ReplayedLog, Salvage
 
 
 def replayed(*records, begin: StateRecord | None = None) -> ReplayedLog:
@@ -82,3 +82,11 @@ def test_refused_record_changes_nothing():
         assert log == before
     assert log.apply(StateRecord(4, "n1", 1, 3)) is None
     assert log.begin(StateRecord(1, None, 3, 2))
+
+
+def test_salvage_drops_stranded_entries_that_a_later_record_supersedes():
+    salvage = Salvage(incarnation="", applied_index=0, applied_term=0)
+    log = ReplayedLog()
+    for record in (EntryRecord(5, 1, b"kept"), EntryRecord(6, 1, b"truncated"), TruncateRecord(6)):
+        salvage.apply(log, record)
+    assert [entry.index for entry in salvage.stranded] == [5]

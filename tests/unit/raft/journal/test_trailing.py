@@ -68,3 +68,8 @@ def test_trim_index_never_decreases_or_passes_the_durable_index(entries_max, byt
         assert fits(kept) or min(kept) > durable
         gone = max((batch for batch in sizes if batch <= index), default=None)
         assert gone is None or not fits(kept | {gone: sizes[gone]})
+
+
+def test_entries_that_were_applied_before_a_restart_can_be_trimmed():
+    trailing = TrailingEntries([(b"command", index, 1) for index in range(1, 6)], applied_index=3)
+    assert trailing.trim_index(5, NOTHING) == 3

@@ -286,6 +286,7 @@ def test_a_call_returns_its_result_or_its_error_without_stopping_the_writer(tmp_
         later = writer.call(lambda files: files.deleted_segments())
         assert isinstance(failed.exception(DEADLINE_S), FileNotFoundError)
         assert not later.result(DEADLINE_S).files
+        assert not writer.call(lambda files: files.can_shrink).result(DEADLINE_S)
     finally:
         writer.close()
     assert failures == []

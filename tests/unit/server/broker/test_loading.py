@@ -257,3 +257,15 @@ def test_removal_of_acknowledged_messages_waits_for_their_sizes():
         assert leader.channel("foo").count == 3
         sizes.finish()
         assert leader.channel("foo").count == 1
+
+
+def test_nothing_expires_if_max_age_is_removed_during_the_load():
+    with leading(limits=StoreLimits(max_age_ns=SECOND_NS)) as leader:
+        leader.client().publish("foo", 3)
+        reads = SlowReads(leader)
+        leader.loop.move(2)
+        leader.leadership.adopt_limits(StoreLimits())
+        leader.loop.run()
+        reads.finish()
+        leader.loop.move(2)
+        assert leader.channel("foo").count == 3

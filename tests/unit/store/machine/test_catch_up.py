@@ -5,8 +5,9 @@ from itertools import combinations_with_replacement, product
 import pytest
 
 from store.entries import block
-from store.entries.operations import CreateChannel, Expire
-from store.errors import CorruptionError
+from store.entries.operations import CreateChannel, DeleteChannel, Expire
+from store.errors import CorruptionError, InvariantError
+from store.lmdb.writing.completion import PreparedRecords
 from store.machine import catch_up
 from store.machine.catch_up import FetchedPart, MissingRange, PartKind
 from store.machine.state import Changes, Splice, State
@@ -114,3 +115,17 @@ def test_unverified_messages_that_the_leader_has_removed_are_deleted_at_once():
     state, own = holding(range(1, 8))
     catch_up.replace(state, MissingRange(1, range(3, 5)), FetchedPart(PartKind.REMOVED, 2))
     assert (own.first_seq, state.changes.splices) == (5, [Splice(1, range(1, 5))])
+
+
+def test_channel_that_the_catalog_lacks_is_ahead_unless_the_leader_has_deleted_it():
+    _, own = holding(range(1, 3))
+    assert catch_up.is_ahead(own, State())
+    assert not catch_up.is_ahead(own, Machine(*SETUP, DeleteChannel(1)).state)
+
+
+@pytest.mark.parametrize("seqs", [range(1, 4), range(2, 5)])
+def test_store_that_lacks_messages_cannot_be_completed(seqs):
+    own, _ = holding(seqs)
+    leader, _ = holding(range(1, 5))
+    with pytest.raises(InvariantError, match="its messages differ"):
+        PreparedRecords({}, leader, 9, 1).match(own)

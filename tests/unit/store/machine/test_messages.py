@@ -90,3 +90,10 @@ def test_cached_blocks_are_copied_out_of_their_log_entry_once_most_of_it_has_exp
     machine.apply(Expire(1, number - 1))
     assert [type(one.data) for one in tail] == [bytes] * 2 + [memoryview] * number
     assert [one.data for one in tail] == [data for _, data in pairs[number - 2 :]]
+
+
+def test_message_counts_as_newer_than_a_restore_although_the_clock_is_behind():
+    machine = Machine(*SETUP)
+    machine.state.restored_ns = START_NS + 100
+    machine.publish(1, messages(1, 1))
+    assert machine.state.restored_ns < machine.state.channels["foo"].last_timestamp_ns

@@ -265,3 +265,8 @@ def test_search_for_a_time_after_the_last_message_reads_nothing():
 def test_recent_blocks_are_not_split_again():
     channel, _, reader = make([3, 3], in_memory=2, primed=True)
     assert reader.read_messages(channel, 1, 6, 999)[1][0] is channel.tail.oldest().messages[0]
+
+
+def test_gap_of_unreadable_messages_ends_at_the_first_block_in_memory():
+    channel, _, _ = make([3, 3], in_memory=1)
+    assert channel.gap_at(2, 0) == range(2, 4)

@@ -1,5 +1,7 @@
 """Messages that reach max_deliveries are dead-lettered or dropped. The tests use simulated time."""
 
+import json
+
 import pytest
 
 from server.broker.delivery.dead_lettering import GIVE_UP_MAX, DeadLettering
@@ -303,3 +305,32 @@ def test_detaching_a_channel_for_a_move_replicates_the_delivery_attempts_of_all_
         delivery.detach_channel(leader.channel("foo"))
         leader.loop.run()
         assert [dispatcher.record.tallies.at(seq) for seq in range(1, 6)] == [4] * 5
+
+
+@pytest.mark.spec("B463")
+def test_terminating_a_message_fails_if_its_dead_letter_is_refused():
+    with leading(limits=limits(max_channels=1), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in")
+        me.publish("foo")
+        request = json.dumps({"action": "term", "client": "me", "channel": "foo", "sequence": 1})
+        leader.feed(leader.message("_STAN.discover.test-cluster.pings", request.encode(), "reply"))
+        leader.loop.move(1)
+        (reply,) = leader.take("reply")
+        assert b"its dead letter cannot be stored" in reply.payload
+        assert leader.delivery().pending == 1
+
+
+@pytest.mark.spec("B277")
+def test_a_slow_log_does_not_duplicate_a_dead_letter():
+    with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", ack_wait_s=1)
+        me.publish("foo")
+        leader.loop.move(0.5)
+        leader.log.is_applying_at_once = False
+        leader.loop.move(4)
+        leader.log.is_applying_at_once = True
+        leader.log.apply_next()
+        leader.loop.move(1)
+        assert len(letters(leader)) == 1

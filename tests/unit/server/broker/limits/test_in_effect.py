@@ -7,6 +7,7 @@ import pytest
 from server.broker.limits import protection
 from server.broker.limits.in_effect import TRANSITIONS, LimitEvent, LimitsInEffect, LimitState
 from server.config.model import StoreLimits
+from server.protocol.subjects import OUTBOX_PREFIX
 from store.entries.operations import LeaderLimits, Limits
 
 LOWERED = StoreLimits(max_msgs=5)
@@ -162,3 +163,10 @@ def test_a_channel_can_be_created_under_a_name_that_is_not_cleared_yet():
     limits.created("foo")
 
     assert limits.state_of("foo") is LimitState.AWAITING_QUORUM
+
+
+@pytest.mark.parametrize(("is_cluster_group", "max_msgs"), [(True, 0), (False, 5)])
+def test_the_outbox_of_a_cluster_group_has_no_limits(is_cluster_group, max_msgs):
+    limits = leader(LOWERED, Evidence(), is_cluster_group=is_cluster_group)
+    assert limits.review(f"{OUTBOX_PREFIX}eu").max_msgs == max_msgs
+    assert limits.waiting_limit(f"{OUTBOX_PREFIX}eu") == ""

@@ -1,5 +1,8 @@
 """A new leader whose configuration protects a work queue less than the previous leader's did."""
 
+from dataclasses import replace
+from types import SimpleNamespace
+
 import pytest
 
 from server.broker.channels import Channels
@@ -250,3 +253,31 @@ def test_an_unlisted_service_of_combined_settings_holds_the_mark():
         me.ack(audit, 1, 2)
         me.end("unsub", "foo", "in.audit")
         assert leader.leadership.components.channels.by_name["foo"].mark.seq == 0
+
+
+def settings(**values):
+    return replace(StoreLimits(max_msgs=0, max_bytes=0).rules().global_limits, **values)
+
+
+@pytest.mark.spec("B478")
+def test_a_combination_gives_up_the_jobs_that_the_refusing_side_would():
+    earlier = settings(refuse_when_full=True, max_deliveries=3, dead_letters="dead")
+    assert protection.combine(settings(), earlier).max_deliveries == 3
+
+
+@pytest.mark.spec("B478")
+def test_limits_of_different_kinds_combine_into_a_queue_that_refuses():
+    combined = protection.combine(settings(max_age_ns=10**9), settings(remove_acked=True, max_msgs=7))
+    assert (combined.refuse_when_full, combined.max_msgs, combined.max_age_ns) == (True, 7, 0)
+
+
+@pytest.mark.spec("B478")
+def test_an_outdated_leader_passes_on_the_settings_that_lose_no_job():
+    earlier = settings(remove_acked=True, max_deliveries=3, dead_letters="dead")
+    record = protection.encode(protection.combine(settings(), earlier), earlier)
+    found = protection.earlier_settings(SimpleNamespace(extension_state={protection.SETTINGS_KEY: record}))
+    assert (found.remove_acked, found.max_deliveries) == (True, 3)
+
+
+def test_a_dispute_does_not_lift_the_limits_of_a_queue_that_refuses():
+    assert protection.without_removing_limits(settings(refuse_when_full=True, max_msgs=7)).max_msgs == 7

@@ -4,6 +4,7 @@ import pytest
 
 from server.broker.retention.limit_warnings import LimitWarnings, limits_exceeded, limits_replaced
 from server.config.model import StoreLimits
+from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from store.entries.operations import NO_LIMITS, LeaderLimits, Limits
 from store.machine.state import Channel
 from tests.support.leader_harness import leading
@@ -90,3 +91,7 @@ def test_warning_about_changed_limits_includes_max_age_and_max_inactivity():
 def test_new_limits_cause_a_warning_only_if_they_remove_messages(count, limits, shown):
     warning = limits_exceeded(channel(1, count), limits)
     assert (warning and warning[warning.index("(") :]) == shown
+
+
+def test_an_internal_channel_drops_messages_without_a_warning():
+    assert LimitWarnings().appended(Channel(1, f"{INTERNAL_CHANNEL_PREFIX}foo", Limits(10, 0, 0))) is None

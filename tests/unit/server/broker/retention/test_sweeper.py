@@ -454,3 +454,16 @@ def test_no_sweep_timer_remains_after_the_leadership_ends(limit, is_waiting, end
         leader.loop.run()
         assert "bar" in leader.store.state.channels
         assert leader.loop.timers() == []
+
+
+def test_a_channel_that_is_deleted_during_a_reload_gets_no_checks(aging):
+    me = aging.client()
+    me.publish("foo")
+    me.publish("bar")
+    components = aging.leadership.components
+    steps = components.sweeper.adopt_limits()
+    next(steps)
+    components.channels.delete("bar", lambda _: None)
+    aging.loop.run()
+    components.sweeper.note_messages(2)
+    assert list(steps) == []

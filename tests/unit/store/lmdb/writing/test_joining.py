@@ -295,3 +295,12 @@ def test_stored_block_that_no_new_one_fits_into_is_not_written_again(tmp_path, m
     channels.trickle(1, size=100)
     assert channels.blocks()[1] == before
     channels.backend.close()
+
+
+def test_large_block_is_not_joined_with_a_small_one(tmp_path):
+    channels = SlowChannels(tmp_path, is_encrypted=False)
+    channels.trickle(1, size=BLOCK_LARGE_BYTES)
+    channels.trickle(1, size=10)
+    channels.compact()
+    assert channels.counts() == [1, 1]
+    channels.backend.close()
