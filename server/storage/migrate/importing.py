@@ -101,7 +101,7 @@ def _resume_or_reset(destination: NewDirectory, node: NewNode, fingerprint: str)
     Returns the node identity to use: that of the interrupted import, or else `node`.
     """
     file = destination.staging / PROGRESS_FILE
-    with suppress(FileNotFoundError, KeyError):
+    with suppress(FileNotFoundError, KeyError, ValueError):  # the file is not fsynced, so a power failure can tear it
         source, log_path, member = decode_progress(file.read_bytes())
         if (source, log_path) == (fingerprint, str(node.log_path)):
             return replace(node, member=member)

@@ -195,11 +195,12 @@ def test_killed_import_resumes(tmp_path):
     assert messages["foo"] == {seq: message(seq, "foo", bytes(8000)) for seq in range(1, 12_001)}
 
 
-def test_leftovers_of_an_import_from_another_source_are_discarded(original, tmp_path):
+@pytest.mark.parametrize("progress", ['{"source": "other"}', "", "\0" * 9], ids=["other", "empty", "zeros"])
+def test_leftovers_of_an_import_from_another_source_are_discarded(original, tmp_path, progress):
     staging = tmp_path / ".new.importing"
     (staging / "store").mkdir(parents=True)
     (staging / "store" / "data.mdb").write_bytes(b"of another one")
-    (staging / PROGRESS_FILE).write_text('{"source": "other"}')
+    (staging / PROGRESS_FILE).write_text(progress)
     assert import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, QUIET).messages == 2009
 
 
