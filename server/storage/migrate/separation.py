@@ -64,8 +64,7 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
         stack.enter_context(unused(path))
         _check_log(shared, log_path)
         shared.check(DirectoryEvent.FINISHED if target is None else DirectoryEvent.SEPARATED)
-        # These go first, so that `undo` refuses what an interrupted command has left.
-        files = sorted(all_original_files(path), key=lambda file: file.name not in (FOREIGN_FILE, CLIENTS_FILE))
+        files = all_original_files(path)
         places = {file: _store_place(shared) / file.relative_to(path) for file in files}
         if (raft := shared.raft_directory) is not None:
             stack.enter_context(locked(raft / RAFT_FILE, raft))
@@ -77,6 +76,13 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
         if places and target is not None:
             with _creating(target, _owner_of_most(places)) as draft:
                 _copy(places, draft)
+
+        # These go first, so that `undo` refuses what an interrupted command has left. Without the fsync, they could
+        # return after a power failure while the Raft log, on another volume, stays deleted.
+        for file in sorted(places.keys() & {path / CLIENTS_FILE, path / FOREIGN_FILE}):
+            file.unlink(missing_ok=True)
+        sync_directory(path)
+
         for file in (*places, *digest_files(shared.own / STORE_DIRECTORY)):
             file.unlink(missing_ok=True)
         if shared.own != path:  # in a directory that was not taken over, the subdirectories may be this server's
@@ -193,7 +199,11 @@ def _describe(shared: SharedDirectory, places: dict[Path, Path], target: Path | 
 @contextmanager
 def _creating(target: Path, owner: Owner) -> Iterator[Path]:
     """Yield a directory that durably becomes `target` if the `with` block succeeds."""
+    new_parents = [parent for parent in target.parents if not parent.exists()]
     create_owned(target.parent, owner)
+    for parent in new_parents:
+        sync_directory(parent.parent)
+
     with TemporaryDirectory(".stan-migrate-", target.parent) as temporary:
         draft = temporary / "draft"
         draft.mkdir(mode=0o700)

@@ -2,23 +2,22 @@
 
 import os
 import shutil
-from contextlib import closing, suppress
+from contextlib import suppress
 from itertools import count
 
 import pytest
 
-from server.config.model import Options
 from server.errors import DataError
-from server.storage.location import find_data_paths
 from server.storage.migrate import shared_directory
 from server.storage.migrate.ahead import check_room
 from server.storage.migrate.source import ReadOptions
-from server.storage.migrate.takeover import Takeover, import_ahead
+from server.storage.migrate.takeover import import_ahead
 from store.errors import StoreError
 from store.files import room
 from store.files.volume import Volume
 from tests.support.imported_data import QUIET, imported
 from tests.support.original_store import OriginalStore, message
+from tests.unit.server.storage.migrate.starting import start
 
 
 @pytest.fixture
@@ -26,15 +25,6 @@ def old(tmp_path):
     store = OriginalStore(tmp_path / "old").client("me")
     store.channel("store").slice(1, seqs=range(1, 4)).subscription(1, "me", "in", durable="d").sent(1, 1)
     return store
-
-
-def start(directory, **options):
-    """Return the sequences that a server would serve, by channel."""
-    with closing(Takeover(Options(store="FILE", dir=str(directory), **options))) as files:
-        if files.begin():
-            files.read()
-            files.import_data(QUIET, others=tuple)
-    return {name: list(found) for name, found in imported(find_data_paths(directory).path)[1].items()}
 
 
 def contents(directory):
