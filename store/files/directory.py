@@ -117,10 +117,12 @@ class DirectoryLock:
         if not _lock(self._descriptor):
             os.close(self._descriptor)
             raise DirectoryInUseError(str(directory))
+
         self.is_kept = False
         """Whether the owner calls `rewrite`. Otherwise a deletion of the lock file counts as the loss of the lock."""
         self._is_direct = False
         self._confirming = threading.RLock()
+        """Held during each check, because `rewrite` can replace `_descriptor` on another thread."""
         self._confirmed_ns = math.inf
         """The uptime when the last successful lock check began. Initially infinite, so that no check is overdue."""
         self._token = os.urandom(TOKEN_BYTES)
@@ -180,6 +182,7 @@ class DirectoryLock:
         """
         if self._is_overdue or not self._is_held():
             return False
+
         file = self.directory / LOCK_FILE
         try:
             descriptor = open_file(file, os.O_RDWR | os.O_CREAT | os.O_EXCL)
@@ -194,7 +197,7 @@ class DirectoryLock:
             except OSError:
                 file.unlink()  # a file without the token would look like another server's
                 raise
-            self._descriptor, descriptor = descriptor, self._descriptor
+            self._descriptor, descriptor = descriptor, self._descriptor  # so that the old one is closed below
         finally:
             os.close(descriptor)
         if self._is_direct:

@@ -81,6 +81,7 @@ class SqlBackend:
         self._purge = Purge(database)
         self.reader = TableReader(database, keeper, is_clustered=is_clustered)
         self._tables: Tables | None = None
+        """The contents of the tables once the last collected batch has been committed. None before `load`."""
         self._sizes: MessageSizes | None = None
         self.message_max_bytes = self.cluster_record_max_bytes = 0
         self._takes_unicode = False
@@ -123,6 +124,7 @@ class SqlBackend:
             if stored.identity is None:
                 opening.refuse_original(connection, self._database)
             stored = self._open_encryption(connection, stored)
+
         with self._database.transaction(is_snapshot=True) as connection:
             driver = self._database.driver
             row_max_bytes = opening.value_max_bytes(connection, driver, "messages", "data")
@@ -136,6 +138,7 @@ class SqlBackend:
         if stored.identity is None:
             with self._database.transaction() as connection:
                 rows = opening.fill_gaps(connection, rows)
+
         state, self._tables = load_tables(rows, is_caching=self._is_caching)
         self._claim(stored.info)
         self._purge.recover()
@@ -284,7 +287,19 @@ class SqlBackend:
         return prepare_copy(directory, self._identity, is_synced=False, keyring_of=lambda _: keyring)
 
     def install(self, prepared: VerifiedSnapshot) -> "SqlBackend":
-        """Replace all rows with the contents of the prepared snapshot, in one transaction. Raises WriteError."""
+        """Replace all rows with the contents of the prepared snapshot, in one transaction. Raises WriteError.
+
+        The node holds the database's lock, and the caller has stopped the writer. The last statement confirms the lock,
+        so a node that has lost it cannot commit. The COMMIT stores the rows together with the snapshot's log index, and
+        is as durable as the database's settings make it.
+
+        - After a crash before the COMMIT, the database rolls back, and the next start loads the old state.
+        - After a later crash, the next start loads the snapshot's state. If the journal does not continue from there
+          yet, `raft.journal.alignment` resets it.
+        - If the reply to the COMMIT is lost, the installation is repeated, with the same result.
+
+        No start needs the received file, so it is not fsynced.
+        """
         assert isinstance(prepared, PreparedCopy)
         assert self._tables is not None
         first_seqs = dict(self._tables.removals.first_seqs)
@@ -293,6 +308,9 @@ class SqlBackend:
             with self._database.transaction() as connection:
                 stored = opening.read_info(connection, self.place)
                 assert stored is not None
+
+                # The bounds describe the old rows. Each attempt needs a new `Tables`, because that counts rows as
+                # written even if their transaction fails.
                 stored.info.position.bounds.clear()
                 tables = Tables(
                     stored.info, stored.info_bytes, is_caching=self._is_caching, takes_unicode=self._takes_unicode

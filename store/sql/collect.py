@@ -53,6 +53,7 @@ class RowBatch:
     index: int
     block_bytes: int
     info_before: bytes
+    """The ServerInfo record that the previous batch wrote. This batch is written only if the row still has it."""
     info: bytes
     deleted_channels: dict[int, int] = field(default_factory=dict)
     """The lowest sequence that can have a row, by the ID of each deleted channel."""
@@ -129,10 +130,14 @@ class Tables:
         self._collect_clients(batch, changes)
         self._collect_subscriptions(batch, state, changes)
         batch.pending = self.pending.take()
+
+        # Deleting rows changes a channel's leftover, which is stored with its bounds. The bounds are collected before
+        # ServerInfo is encoded, because the recent ones are part of it.
         changes.channels.update(number for number, _, _ in batch.trimmed)
         changed = {number: self.removals.leftovers.get(number) for number in changes.channels}
         bounds.collect(self._info.position, state, changed, index, batch.pending)
         batch.info = self._info_bytes = encode_info(self._info, state, index, term)
+
         self.counts.collect(state, changes.counts | changes.subscriptions | changes.groups, batch.pending)
         for number in changes.extension_state:
             batch.pending.removed.add(EXTENSION_SUBID + number)
@@ -142,6 +147,7 @@ class Tables:
             batch.pending.removed.add(CLOSED_SUBID + number)
             if page := state.closed.pages.get(number):
                 batch.pending.rows.append((CLOSED_SUBID + number, 1, 0, 0, page, None))
+
         batch.last_sent = [
             (self.subscriptions[number].channel_id, number, last_sent)
             for number, last_sent in batch.pending.last_sent.items()

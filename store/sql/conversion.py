@@ -37,6 +37,7 @@ def convert(
     Raises EncryptionKeyError before anything is changed. Also raises CorruptionError, LockLostError and DatabaseError,
     in which case the chunks already converted stay converted.
     """
+    # The new key is stored before any row uses it.
     encryption = _update_info(database, lock, lambda info: open_encryption(info, operator_key, ()))
     if encryption is None:
         return
@@ -50,6 +51,8 @@ def convert(
                 position, chunk_bytes = _convert_chunk(connection, lock, encryption.rows, channel_id, position)
             done += chunk_bytes
             report(done, total)
+
+    # Decrypting the original's rows takes a second pass (see `drop_old_keys`).
     if not _update_info(database, lock, lambda info: drop_old_keys(info, operator_key)):
         convert(database, lock, operator_key, report)
 

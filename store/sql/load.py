@@ -103,12 +103,15 @@ def load(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
     subscriptions = list(rows.subscriptions)
     _load_channels(state, tables, rows, {row[0]: row[3] for row in subscriptions if row[1] == REST_ID})
     _load_clients(state, tables, rows, is_ours=is_ours)
+
     pending_rows: dict[int, list[PendingRow]] = defaultdict(list)
     for row in rows.pending:
         pending_rows[row[0]].append(row)
     stored = _stored_subscriptions(
         state, tables, rows.place, pending_rows, [row for row in subscriptions if row[1] != REST_ID]
     )
+
+    # A sequence that a subscription may have received must not be used again, even if its row is missing.
     seen: dict[int, int] = defaultdict(int)
     for loaded in stored:
         number = loaded.channel.channel_id
@@ -117,6 +120,7 @@ def load(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
     for number, channel in state.channels_by_id.items():
         _load_messages(state, channel, rows, recorded.get(number, pb.Bounds()), seen[number])
         tables.removals.track(channel, rows.leftovers.get(number))
+
     if is_ours:
         _load_groups(state, stored, rows.place)
         for loaded in stored:
@@ -126,6 +130,7 @@ def load(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
         state.next_channel_id = rows.max_channel_id + 1
         state.next_subscription_id = max((row[1] for row in subscriptions), default=0) + 1
         _take_over(state, rows, stored)
+
     tables.counts.recover(state, pending_rows)
     _load_extension_state(state, pending_rows)
     for subid in sorted(subid for subid in pending_rows if CLOSED_SUBID <= subid < 2 * CLOSED_SUBID):
@@ -155,6 +160,7 @@ def _load_messages(state: State, channel: Channel, rows: StoredRows, recorded: p
     stats = rows.message_stats.get(channel.channel_id, MessageFigures(0, 0, 0, 0, 0))
     if stats.last_seq > recorded.last_seq or stats.last_timestamp_ns > recorded.last_timestamp_ns:
         recorded = pb.Bounds()  # the original has published, so it may also have removed rows or recreated the channel
+
     leftover = rows.leftovers.get(channel.channel_id)
     kept_seq = 1 if leftover is None else leftover.end_seq
     first_seq = max(recorded.first_seq or stats.first_seq or channel.first_seq, kept_seq)
@@ -162,6 +168,7 @@ def _load_messages(state: State, channel: Channel, rows: StoredRows, recorded: p
     channel.first_seq = stats.first_seq or channel.last_seq + 1
     channel.total_bytes = stats.total_bytes
     channel.last_timestamp_ns = max(channel.last_timestamp_ns, stats.last_timestamp_ns, recorded.last_timestamp_ns)
+
     missing = channel.last_seq + 1 - min(first_seq, channel.first_seq) - stats.count
     if missing and rows.info.position.is_clustered:
         expected = f"all messages from {first_seq} to {channel.last_seq}"

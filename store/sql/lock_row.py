@@ -76,6 +76,7 @@ class LockRow:
             before, seen = seen, self._read_rows()
             if seen != before and not self._is_free(seen):
                 return False
+
         if not self._is_free(seen) and self._database.driver == "mysql":
             self._kill_stalled_sessions()
         try:

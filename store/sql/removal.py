@@ -2,6 +2,13 @@
 
 A removal takes effect in the transaction that records it. The rows that this transaction leaves are the channel's
 *leftover*, which is stored with its bounds. Later transactions delete it from the oldest row up.
+
+The writer deletes the leftover itself, so the store lock fences every step and the recorded position is exact. A start
+needs that position: deleted rows stay in the index until a vacuum, and a query without a lower bound would read them.
+
+The original and releases without leftovers take these rows for messages. A leftover therefore adjoins the channel's
+other rows without a gap, and those servers see a valid channel from which fewer messages were removed. If they keep the
+record, this server hides the leftover again when it returns.
 """
 
 from collections.abc import Iterable, Mapping
@@ -28,6 +35,7 @@ class Removals:
         self.first_seqs: dict[int, int] = {}
         """The lowest sequence that can still have a row in Messages."""
         self.leftovers: dict[int, pb.Leftover] = {}
+        """The rows that remain to be deleted. Each leftover begins at its channel's entry in `first_seqs`."""
         self._average_bytes: dict[int, int] = {}
         """The average message size as of the last transaction, because an emptied channel no longer shows it."""
 
@@ -48,6 +56,7 @@ class Removals:
             else:
                 for mapping in (self.first_seqs, self.leftovers, self._average_bytes):
                     mapping.pop(number, None)
+
         budget, ranges = STEP_ROWS, []
         # Channels with new rows come first, because they need no budget. The newest removals follow.
         for number in dict.fromkeys(chain(changes.blocks.keys() & self.leftovers.keys(), reversed(self.leftovers))):
@@ -57,9 +66,12 @@ class Removals:
             left = min(leftover.end_seq, unwritten_seq) - leftover.first_seq
             if budget <= 0 and not added:
                 break
+
+            # One deletion for each added row is free, so that removal keeps pace with the publishers.
             count = min(left, added + (max(budget // weight, 1) if budget > 0 else 0))
             if count > added:
                 budget -= (count - added) * weight + STATEMENT_ROWS
+
             end_seq = leftover.end_seq if count == left else leftover.first_seq + count
             ranges.append((number, leftover.first_seq, end_seq))
             leftover.first_seq = self.first_seqs[number] = end_seq

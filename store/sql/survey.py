@@ -1,8 +1,13 @@
 """Finds each channel's messages and their total size, usually with two index lookups (O861, O862).
 
 The original, an earlier release or an operator may have changed the rows without updating a channel's record, and the
-original can reuse a channel's ID. So each part of the record is used only if the rows confirm it. All mappings are by
-channel ID.
+original can reuse a channel's ID. So each part of the record is used only if the rows confirm it:
+
+- If the first and last message are the recorded ones, no rows are counted.
+- If new messages follow the recorded ones, only the new rows are counted.
+- Otherwise the whole channel is counted, because the sizes of deleted rows are unknown.
+
+All mappings are by channel ID.
 """
 
 from collections.abc import Container, Iterable, Mapping
@@ -55,6 +60,8 @@ class RowSurvey:
         starts = {number: max(each.first_seq - 1, 0) for number, each in self._records.items()}
         starts |= {number: each.end_seq for number, each in self.leftovers.items()}
         stamps = _look_up(self._connection, starts)
+
+        # A search from sequence 0 also reads deleted index entries, so it runs only where the record is in doubt.
         doubtful = [
             number
             for number, record in self._records.items()

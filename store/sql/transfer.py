@@ -1,6 +1,7 @@
 """Copies a whole store between a database and an LMDB file, the format in which nodes exchange snapshots.
 
-In both directions, only the state and a few blocks are held in memory.
+In both directions, only the state and a few blocks are held in memory. `store.sql.backend.SqlBackend.install`
+describes what a crash leaves of an installation.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -80,6 +81,7 @@ def _export(
         opening.read_rows(connection, place, stored, must_count=opening.always_count), is_caching=True
     )
     position = stored.info.position
+
     live_rows = _without_gaps(_live_rows(connection, state), state)
     blocks: dict[int, list[lmdb_batch.Stored]] = {}
     size = 0
@@ -90,6 +92,8 @@ def _export(
             _write_blocks(environment, blocks)
             blocks, size = {}, 0
     _write_blocks(environment, blocks)
+
+    # The state comes last, because placeholders for missing rows have added to the sizes of their channels.
     note_all_changed(state)
     write_lmdb(environment, lmdb_batch.collect(state, position.applied_index, position.applied_term))
     return position.applied_index, position.applied_term
@@ -169,10 +173,14 @@ def replace_all(
     batch = tables.collect(state, copy.index, copy.term)
     if not advance_info(connection, batch, place):
         return
+
+    # Messages go first, because their spans are found through Channels. One DELETE for all of them could exceed the
+    # data source's timeout at every attempt.
     for span in survey.spans(connection, first_seqs):
         chunked.remove(connection, *span)
     for table in TABLES:
         connection.execute(f"DELETE FROM {table}")  # noqa: S608  schema names only
+
     add(connection, batch)
     lasts = {channel.channel_id: (channel.last_seq, channel.last_timestamp_ns) for channel in state.channels.values()}
     for chunk in _chunks(copy.environment, state):

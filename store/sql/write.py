@@ -79,9 +79,12 @@ def advance_info(connection: Connection, batch: RowBatch, place: str) -> bool:
     """
     if connection.execute(REPLACE_INFO, (batch.info, batch.info_before)):
         return True
+
     rows = connection.rows("SELECT proto FROM ServerInfo WHERE uniquerow=1")
     if rows and rows[0][0] == batch.info:
         return False
+
+    # An older position of this same node means that the database has lost commits, as after a failover.
     known = pb.ServerInfo.FromString(batch.info_before).position
     stored = _position(cast("bytes", rows[0][0])) if rows else pb.Position(incarnation=known.incarnation)
     is_older = (stored.applied_index, stored.background_steps) < (known.applied_index, known.background_steps)

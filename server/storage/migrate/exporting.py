@@ -97,6 +97,7 @@ def export_data(
         # Release 0.6.0 had operators rename server.dat to choose its data, so a start checks nothing without it either.
         if (directory / FOREIGN_FILE).exists():
             SharedDirectory(directory, log_path).check(DirectoryEvent.EXPORTED)
+
     sources = [find_data_paths(*node) for node in nodes]
     _check_target(target, sources)
     check_room = partial(require_room, target.parent, advice=SPACE_ADVICE, is_serving=is_served(target))
@@ -104,6 +105,7 @@ def export_data(
     begin = _checking_room(begin, target.parent)
     owner = sources[0].owner
     create_owned(target.parent, owner)
+
     with ExitStack() as stack:
         copies, unreadable = [], []
         for paths in sources:
@@ -116,12 +118,14 @@ def export_data(
         if any(copy.members for copy in copies):  # a node that has lost its cluster record cannot be compared
             unreadable += [f'"{copy.source}": {loss}' for copy in copies if not copy.members for loss in copy.losses]
             copies = [copy for copy in copies if copy.members or not copy.losses]
+
         newest, losses, damaged = choose_node(copies, unreadable)
         store = stack.enter_context(open_copy(newest.directory, newest.identity, options.operator_key))
         losses += _stale_copies(store.state)
         if losses and not options.is_salvaging:
             more = f" (and {len(losses) - 1} more)" if losses[1:] else ""
             raise DataError(f"{losses[0]}{more}; to export anyway, pass --drop-damaged")
+
         report = ExportReport(
             source=str(newest.source),
             cluster_id=store.state.cluster_id,
@@ -131,12 +135,14 @@ def export_data(
         )
         if streams(jetstream := location_of(newest.source)):
             report.changes.append(Change(str(jetstream), "left out: the streams of the embedded JetStream"))
+
         size = sum(one.total_bytes + FILE_MESSAGE_OVERHEAD * one.count for one in _served(store.state))
         check_room(size * max(len(options.node_ids), 1), "writing the messages")
         temporary = stack.enter_context(TemporaryDirectory(".stan-export-", target.parent))
         result = _write(store, temporary, options, report, begin)
         hand_over(result, owner)
         _sync_tree(result, begin)
+
         result.rename(target)
         sync_directory(target.parent)
         begin("Removing the temporary copies", None)
@@ -182,6 +188,7 @@ def _write(store: Store, temporary: Path, options: ExportOptions, report: Export
     served = _served(state)
     for name, channel in state.channels.items():
         report.changes += (Change(f"channel {quote(name)}", text) for text in _differences(state, channel))
+
     info = _server_info(state, options)
     for client, reason in list(_unserved_clients(state, info)):
         clients.close(state, CloseClient(client.client_id))
@@ -190,6 +197,7 @@ def _write(store: Store, temporary: Path, options: ExportOptions, report: Export
     snapshot = export.snapshot_of(state, served)
     report.channels = len(served)
     report.clients = len(snapshot.clients)
+
     files.mkdir(mode=0o700)
     advance = begin("Writing the messages", sum(channel.total_bytes for channel in served))
     for channel, stored in zip(served, snapshot.channels, strict=True):
@@ -203,10 +211,12 @@ def _write(store: Store, temporary: Path, options: ExportOptions, report: Export
             report.changes.append(Change(f"channel {quote(channel.name)}", text))
         records = () if options.node_ids else export.subscription_records(stored)
         (files / channel.name / SUBSCRIPTIONS_FILE).write_bytes(export.record_file(records))
+
     (files / CLIENTS_FILE).write_bytes(export.record_file(export.client_records(snapshot)))
     if not options.node_ids:
         (files / FOREIGN_FILE).write_bytes(export.record_file([(0, info)]))
         return files
+
     nodes = temporary / "nodes"
     _distribute(files, nodes, options.node_ids, begin)
     _write_nodes(nodes, snapshot, info, options.node_ids, export.log_position(state.origin, now_ns()))

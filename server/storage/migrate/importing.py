@@ -147,7 +147,7 @@ def finish_store(source: OriginalData, target: TargetStore, configuration: bytes
     """Add the clients, subscriptions and Raft configuration to the copied messages. Return what had to be altered."""
     state = target.state
     operations, changes = _remaining_operations(source, state)
-    if not state.cluster_id:
+    if not state.cluster_id:  # otherwise an interrupted import has already written its last transaction
         state.former_subjects = subjects(source.info)
         state.imported_clients = state.next_client_number + sum(isinstance(one, ConnectClient) for one in operations)
         skipped_ids = state.next_channel_id - 1 - len(state.channels) if target.records_digests else 0

@@ -55,6 +55,8 @@ def choose_node(copies: Sequence[RecoveredCopy], unreadable: Sequence[str]) -> C
     damage = [*unreadable, *(f'"{other.source}": {loss}' for other in others for loss in other.losses)]
     if electable:
         return Choice(chosen, losses, damage)
+
+    # No node is known to have every acknowledged entry, so damage in any directory may hide a loss.
     given = {copy.identity.incarnation for copy in copies}
     missing = [node_id for incarnation, node_id in members.items() if incarnation not in given]
     if len(missing) > len(unreadable):

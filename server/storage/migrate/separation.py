@@ -1,6 +1,8 @@
 """Removes the data of one server from a directory that has been taken over: `migrate finish` and `undo` (O808).
 
-Data that is to be kept is first complete and durable in its new place, and only then removed from the old one.
+Data that is to be kept is first linked or copied into a temporary directory, which is fsynced and renamed to the
+target. Only then is it removed from its old place. After a crash, the target is therefore absent or complete. No start
+of the server completes either command: the operator must repeat it, and cannot name an existing target again.
 """
 
 import os
@@ -57,6 +59,10 @@ class Separated:
 def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: bool = False) -> Separated:
     """Delete the original's files, or move them to `target`. This server may be running. Blocks.
 
+    Holds the original's locks on its store and Raft log. The deletion of clients.dat and server.dat commits it. After a
+    crash before that, the original's data is whole. After a later one, `undo` is refused unless the directory is forked
+    or restored, and `finish` deletes the remaining files, but may leave empty directories. This server starts as usual.
+
     Raises DataError, OSError.
     """
     shared = SharedDirectory(path, log_path)
@@ -64,6 +70,7 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
         stack.enter_context(unused(path))
         _check_log(shared, log_path)
         shared.check(DirectoryEvent.FINISHED if target is None else DirectoryEvent.SEPARATED)
+
         files = all_original_files(path)
         places = {file: _store_place(shared) / file.relative_to(path) for file in files}
         if (raft := shared.raft_directory) is not None:
@@ -73,6 +80,7 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
         result = _describe(shared, places, target)
         if dry_run:
             return result
+
         if places and target is not None:
             with _creating(target, _owner_of_most(places)) as draft:
                 _copy(places, draft)
@@ -95,6 +103,11 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
 def undo(path: Path, log_path: Path | None, target: Path, *, dry_run: bool = False) -> Separated:
     """Move the data of this server, which must be stopped, to `target`. The original can then start. Blocks.
 
+    Holds the locks of this server's directory and journal until `target` is complete. The rename of that directory to a
+    name with REMOVING_SUFFIX commits it. After a crash before that, this server's data is still in place. After a later
+    one, the data is in `target`, and another `undo` deletes the renamed directory. It does not find a cluster node's
+    journal, whose location was recorded in that directory.
+
     Raises DataError, StoreError, RaftError, OSError.
     """
     shared = SharedDirectory(path, log_path)
@@ -105,6 +118,7 @@ def undo(path: Path, log_path: Path | None, target: Path, *, dry_run: bool = Fal
             f"this server did not take over {quote(str(path))}: move the original's files out of it with stan-admin"
             " migrate finish --to PATH, and start the original on those"
         )
+
     cluster, sources = shared.cluster, {shared.own: _store_place(shared)}
     with ExitStack() as stack:
         if not stack.enter_context(hold_shared_lock(shared.own / LOCK_FILE)):
@@ -115,10 +129,12 @@ def undo(path: Path, log_path: Path | None, target: Path, *, dry_run: bool = Fal
             if not stack.enter_context(hold_shared_lock(journal / JOURNAL_LOCK_FILE)):
                 raise JournalInUseError(journal)
             sources[journal] = Path(LOG, cluster.cluster_id)
+
         places = {file: place / file.relative_to(one) for one, place in sources.items() for file in _files_in(one)}
         result = _describe(shared, places, target)
         if dry_run:
             return result
+
         if places:
             with _creating(target, _owner_of_most(places)) as draft:
                 _copy(places, draft)
@@ -185,6 +201,7 @@ def _describe(shared: SharedDirectory, places: dict[Path, Path], target: Path | 
         device = device_of(target)
         if size := sum(file.stat().st_size for file in places if device_of(file.parent) != device):
             require_room(target, size, "moving the files", SPACE_ADVICE, is_serving=is_served(target))
+
     store = _store_place(shared)
     has_log = store != Path() and any(place.parts[0] == LOG for place in places.values())
     return Separated(
@@ -208,6 +225,7 @@ def _creating(target: Path, owner: Owner) -> Iterator[Path]:
         draft = temporary / "draft"
         draft.mkdir(mode=0o700)
         yield draft
+
         hand_over(draft, owner)
         for directory in (*filter(Path.is_dir, draft.rglob("*")), draft):
             sync_directory(directory)
@@ -226,6 +244,8 @@ def _copy(places: dict[Path, Path], target: Path) -> None:
         except OSError:  # another file system, or one without links
             require_room(target, file.stat().st_size, f"moving {quote(str(file))}", SPACE_ADVICE, is_serving=is_serving)
             shutil.copy2(file, copy)
+
+        # A link needs the fsync too, because the file's writer may not have flushed it.
         with copy.open("ab") as output:
             sync_file(output.fileno())
 
@@ -241,6 +261,7 @@ def _remove_trees(directories: Iterable[Path]) -> None:
     renamed = {directory: directory.with_name(directory.name + REMOVING_SUFFIX) for directory in directories}
     for leftover in filter(Path.exists, renamed.values()):
         shutil.rmtree(leftover)
+
     existing = list(filter(Path.exists, renamed))
     for directory in existing:
         directory.rename(renamed[directory])

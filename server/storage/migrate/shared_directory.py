@@ -56,6 +56,7 @@ class TakeoverRecord(BaseModel):
     vote: tuple[str, str] | None = None
     """The node ID and token of the candidate whose data this cluster node has voted to import."""
     is_committed: bool = False
+    """Whether the takeover is decided. It is stored only once the staging store is durable, and is never reset."""
     index: int = 0
     """The log index of the imported store, or 0 if this node gets its data from another."""
     is_restored: bool = False
@@ -90,6 +91,7 @@ class SharedDirectory:
         has_store = (self.own / STORE_DIRECTORY / DATA_FILE).exists()
         if not has_store and record is None:
             return stages.stage_of(DirectoryFacts(has_original=(self.path / FOREIGN_FILE).exists()))
+
         # A failed start of the original rewrites server.dat and creates empty files, so neither proves anything.
         files = {name: path for name, path in self._files().items() if path.name != FOREIGN_FILE and _has_records(path)}
         if record is None:  # the original leaves this file in every subdirectory that it has opened as a channel
@@ -97,6 +99,8 @@ class SharedDirectory:
             return stages.stage_of(
                 DirectoryFacts(bool(files), has_data=True, original_has_written=(channel / SUBSCRIPTIONS_FILE).exists())
             )
+
+        # `migrate finish` deletes these two files first, so the lack of one shows that it has begun.
         needed = (
             name for name in (FOREIGN_FILE, CLIENTS_FILE) if record.stamps.get(ascii(name), (0,))[0] > EMPTY_BYTES
         )
@@ -138,6 +142,7 @@ class SharedDirectory:
             raise DataError(text) from error
 
     def write_record(self, record: TakeoverRecord) -> None:
+        """Replace the takeover record atomically and durably."""
         temporary = self.own / f"{TAKEOVER_FILE}.tmp"
         with temporary.open("w", encoding="utf-8") as file:
             file.write(record.model_dump_json())
@@ -145,7 +150,7 @@ class SharedDirectory:
             sync_file(file.fileno())
         temporary.replace(self.own / TAKEOVER_FILE)
         sync_directory(self.own)
-        sync_directory(self.path)
+        sync_directory(self.path)  # this server's directory may be new itself
 
     def _files(self) -> dict[str, Path]:
         files = {file_key(self.path, path): path for path in original_files(self.path)}
@@ -165,8 +170,12 @@ class SharedDirectory:
         stamp, known = _stamp(path), record.stamps.get(name, (0, 0))
         if stamp[0] >= known[0]:
             return stamp != known
+
+        # A shorter file was only truncated if it still begins with the same record.
         if name in record.heads:
             return _head(path) != record.heads[name]
+
+        # A record of release 0.6.0 has no `heads`. Only a stop file then shows that the original has not served.
         return not (self.own / FORMER_STOP_FILE).exists()
 
 

@@ -266,6 +266,7 @@ def read_cluster(source: OriginalData) -> None:
     raft_files = find_raft_files(source.place, source.info, source.reading.log_path)
     with locked(raft_files.log, raft_files.log.parent):
         pass  # only checks that no node is using the log
+
     source.raft_log = LogReader(str(raft_files.log), raft_files.snapshot_end)
     source.compared = {source.info.node_id: source.place}
     snapshot = raft_files.snapshot
@@ -274,6 +275,7 @@ def read_cluster(source: OriginalData) -> None:
     with _salvaging(source):
         replay.run(source.log)
         source.log_end = source.raft_log.end
+
     source.clients = replay.clients
     source.deletions = replay.deletions
     source.changes += replay.changes
@@ -283,6 +285,7 @@ def read_cluster(source: OriginalData) -> None:
         if name not in source.deletions
     } | replay.channels
     source.channels.pop(OWN_DIRECTORY, None)  # the original takes every subdirectory for a channel
+
     # A recreated channel has all its messages in the log. Its files may date from before or after the deletion.
     deleted = source.deletions.keys() - source.channels.keys()
     source.slices = {name: paths for name, paths in source.slices.items() if name not in deleted}

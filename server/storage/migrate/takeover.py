@@ -1,12 +1,21 @@
 """Takes over the original's data directory in place, without modifying the original's files (O531).
 
-This server's data goes into its *own directory*, a subdirectory of the original's (`own_directory`). The steps are:
+This server's data goes into its *own directory*, a subdirectory of the original's (`own_directory`). From `begin` to
+`close`, a takeover holds the lock of that directory, and the original's locks on its store and Raft log. A standalone
+original takes no lock, so its files are checked for changes again before step 2. Each step ends with an fsync:
 
-1. Messages are copied into a staging store. `import_ahead` or an interrupted start may have copied some already.
-2. The *takeover record* is marked as committed. Until then, the original may still run again and change its files.
-3. The journal is created, and the staging store is renamed to become the store. A restart repeats this step.
+1. The data is copied into a staging store. `import_ahead` or an interrupted start may have copied messages already.
+2. The stop file is created. Until then, the original may still run again and change its files.
+3. The *takeover record* is replaced by one that is marked as committed. **This rename commits the takeover.**
+4. The journal and a cluster node's record are created.
+5. The staging store is renamed to become the store. Only then can the node serve.
 
-`server.storage.migrate.stages` lists what else can happen to the directory.
+After a crash before the commit, the next start imports again. It continues in a staging store that has only messages,
+and discards one that has subscriptions too. After a crash between the commit and step 5, it repeats steps 4 and 5.
+
+`server.storage.migrate.stages` lists what else can happen to the directory, and `server.storage.migrate.separation`
+finishes or undoes a takeover.
+
 In a cluster only one node finishes its import (`server.cluster.takeover_vote`). The others commit with the messages
 that they have copied ahead, as an incomplete store (`server.cluster.catch_up.verification`).
 """
@@ -75,6 +84,7 @@ class Takeover:
     """The takeover of `options.dir`. All methods block, and raise DataError, StoreError or OSError."""
 
     record: TakeoverRecord
+    """The takeover record. A change is durable only after `save`."""
     _shared: SharedDirectory
     _source: OriginalData
 
@@ -92,14 +102,18 @@ class Takeover:
         self._confirm, self._is_surely_unused = self._locks.enter_context(unused(self._directory))
         if not options.ft_group:  # the active server of an FT group has the lock already
             self._locks.enter_context(_own_lock(self._own))
+
         self._shared = shared = SharedDirectory(self._directory)
         known = shared.read_record()
         if (node := known or shared.cluster) is not None:
             shared.raft_directory = self._raft_directory(node.node_id)
         stage = shared.stage()
-        if stage is DirectoryStage.FORKED:  # release 0.6.0 may have left none, and the refusal invites a rollback
+        if stage is DirectoryStage.FORKED:
+            # The start is about to be refused, so the operator may try the original, which could delete this server's
+            # data. A directory of release 0.6.0 may have no stop file to prevent that.
             stop_original(self._own)
         stages.check(stage, DirectoryEvent.SERVER_STARTED, self._directory)
+
         if stage is DirectoryStage.RESTORED and not (known and known.is_committed):
             logger.info("Serving the restored data, and not the original's files in %s", quote(options.dir))
             self.record = shared.new_record("" if node is None else node.node_id, {})
@@ -108,6 +122,7 @@ class Takeover:
         elif stage is DirectoryStage.COMMITTED and known is not None:
             self.record = known
             self._install()
+
         if stage is not DirectoryStage.ORIGINAL or (self._own / STORE_DIRECTORY).exists():
             return False
         self._begin_import(known)
@@ -120,17 +135,21 @@ class Takeover:
             raise IdentityError("cluster ID", options.cluster_id, info.cluster_id)
         if bool(info.node_id) != (options.cluster is not None):
             raise DataError(NOT_STANDALONE_TEXT if info.node_id else NOT_CLUSTERED_TEXT)
+
         node_id = info.node_id or random_node_id()
         shared.raft_directory = raft = self._raft_directory(node_id)
         if raft is not None:
             self._locks.enter_context(locked(raft / RAFT_FILE, raft))
         self.record = shared.new_record(node_id, read_note(self._staging).files)
+
+        # `_install` would replace this journal.
         if self._journal.exists():
             raise DataError(
                 f"{quote(str(self._journal))} is the Raft log of an earlier takeover, and may have messages that exist"
                 f" nowhere else: put {quote(str(self._own))} back, or move the log elsewhere to import the original's"
                 " data again"
             )
+
         # A vote promises that the original's log has ended. If it has grown, this node must become another member.
         if known is not None and known.stamps == self.record.stamps:
             self.record = known
@@ -174,11 +193,13 @@ class Takeover:
             configuration = Configuration.of(secrets.token_bytes(GENESIS_BYTES), [me, *others()])
             finish_store(source, target, configuration.encode())
             _check_lossless(source)
+
         for change in source.changes:
             logger.info("Import: %s: %s", change.where, change.what)
         channels = target.state.channels.values()
         count = sum(channel.count for channel in channels)
         logger.info("Imported %d messages in %d channels, before limits are applied", count, len(channels))
+
         self.record.node_id, self.record.incarnation = me
         self.record.index = target.index
         self._commit()
@@ -225,18 +246,25 @@ class Takeover:
     def _commit(self) -> None:
         self._confirm()
         stop_original(self._own)
+
+        # The stop file comes first, so that the original cannot add messages that a committed import lacks.
         self.record.is_committed = True
         self.save()
         self._install()
 
     def _install(self) -> None:
+        """Run steps 4 and 5 of a committed takeover, unless they are complete. Safe to repeat after a crash."""
         options, record = self._options, self.record
         if not self._staging.exists():
             return
+
+        # Without an index, the store has only messages that `join` has kept, which may differ from the cluster's.
         member = Member(record.node_id, record.incarnation)
         if not record.index and (self._staging / DATA_FILE).exists():
             mark_unverified(self._staging, StoreIdentity(options.cluster_id, *member))
         (self._staging / NOTE_FILE).unlink(missing_ok=True)
+
+        # This replaces the journal of an interrupted attempt. No node has used it, because the store is not in place.
         node = NewNode(cluster_id=options.cluster_id, member=member, journal=self._journal, log_path=self._log_path)
         create_journal(node.journal, node, record.index, TERM)
         sync_directory(node.journal.parent)
@@ -245,6 +273,8 @@ class Takeover:
                 cluster_id=node.cluster_id, node_id=member.node_id, log_path=node.log_path.absolute(), has_joined=False
             )
             write_record(self._own, cluster)
+
+        # The rename comes last, because the next start takes a missing staging store to mean that all is done.
         self._staging.rename(self._own / STORE_DIRECTORY)
         sync_directory(self._own)
 
@@ -261,8 +291,9 @@ def import_ahead(
         shared = SharedDirectory(directory)
         shared.check(DirectoryEvent.COPIED_AHEAD)
         check_room(directory, is_compressing=is_compressing)
-        if info.node_id and not digest_files(staging):  # an earlier release has copied without digests
+        if info.node_id and not digest_files(staging):  # a copy without digests cannot be compared with the cluster's
             shutil.rmtree(staging, ignore_errors=True)
+
         files = shared.stamps(read_note(staging).files)
         source = list_messages(directory, info, reading, confirm=lambda: None)  # the original may still be writing
         with _staged(staging, source, key, is_compressing=is_compressing) as (target, _):
@@ -335,7 +366,7 @@ def _reopened(
             target = TargetStore(
                 staging, identity, key, records_digests=bool(digest_files(staging)), is_compressing=is_compressing
             )
-            if not target.state.cluster_id:
+            if not target.state.cluster_id:  # the last transaction of an import sets it
                 return target, identity
             target.close()
     logger.info("Cannot continue the earlier import in %s: copying all messages again", quote(str(staging)))
