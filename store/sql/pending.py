@@ -136,7 +136,7 @@ class PendingTable:
         if written.last_sent == last_sent and written.pending == wanted:
             return
         if self._is_caching:
-            self._putencode_arrays(subscription_id, written, last_sent, wanted)
+            self._put_arrays(subscription_id, written, last_sent, wanted)
         else:
             self._put_single(subscription_id, written, last_sent, wanted)
         written.last_sent, written.pending = last_sent, wanted
@@ -148,9 +148,7 @@ class PendingTable:
         self._rows.pop(subscription_id, None)
         self._changes.last_sent.pop(subscription_id, None)
 
-    def _putencode_arrays(
-        self, subscription_id: int, written: _Written, last_sent: int, wanted: frozenset[int]
-    ) -> None:
+    def _put_arrays(self, subscription_id: int, written: _Written, last_sent: int, wanted: frozenset[int]) -> None:
         added, acked = wanted - written.pending, written.pending - wanted
         is_delta = (
             len(wanted) > FULL_REWRITE_MAX

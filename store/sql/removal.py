@@ -60,15 +60,18 @@ class Removals:
         budget, ranges = STEP_ROWS, []
         # Channels with new rows come first, because they need no budget. The newest removals follow.
         for number in dict.fromkeys(chain(changes.blocks.keys() & self.leftovers.keys(), reversed(self.leftovers))):
-            leftover, next_seq = self.leftovers[number], channels[number].last_seq + 1
+            leftover = self.leftovers[number]
+            next_seq = channels[number].last_seq + 1
             unwritten_seq = changes.blocks[number][0][0] if number in changes.blocks else next_seq
-            added, weight = next_seq - unwritten_seq, 1 + leftover.average_bytes // ROW_BYTES
+            added = next_seq - unwritten_seq
+            weight = 1 + leftover.average_bytes // ROW_BYTES
             left = min(leftover.end_seq, unwritten_seq) - leftover.first_seq
             if budget <= 0 and not added:
                 break
 
             # One deletion for each added row is free, so that removal keeps pace with the publishers.
-            count = min(left, added + (max(budget // weight, 1) if budget > 0 else 0))
+            affordable = max(budget // weight, 1) if budget > 0 else 0
+            count = min(left, added + affordable)
             if count > added:
                 budget -= (count - added) * weight + STATEMENT_ROWS
 
