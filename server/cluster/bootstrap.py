@@ -107,6 +107,7 @@ class Bootstrap:
                 ", ".join(node.configuration.node_ids),
             )
             return
+
         # Only a leader answers, but this subscription shows a bootstrapping node that the cluster exists.
         self._connection.listen(self._connection.subjects.join, lambda _payload, _reply: None)
         while not self.is_member:  # waiting for entries or a snapshot
@@ -139,6 +140,7 @@ class Bootstrap:
             decision = decide(node.member, peers, node.peer_infos())
             if decision != previous:
                 previous, report_at = decision, self._loop.time() + REPORT_DELAY_S
+
             if isinstance(decision, Form):
                 self._form(Configuration.of(_genesis(), decision.members))
                 return
@@ -154,6 +156,7 @@ class Bootstrap:
         node = self._node
         while await self._request_join() is None and node.is_new:
             is_alone = self._has_no_subscribers or not await may_have_members(self._connection, node.member)
+            # A leader may have reached this node during the survey, so `is_new` is checked again.
             if is_alone and node.is_new:
                 self._form(Configuration.of(_genesis(), [node.member]))
                 return
@@ -190,10 +193,12 @@ class Bootstrap:
             except TimeoutError as error:
                 is_no_responders = isinstance(error, NoRespondersError)
             self._has_no_subscribers &= is_no_responders
+
             leader_id = self._accepting_leader(answer)
             if leader_id is None:
                 pause_s = JOIN_INTERVAL_S if answer is not None else JOIN_INTERVAL_S / 4
                 await asyncio.sleep(max(0.0, min(pause_s, until - loop.time())))
+
         if leader_id is not None:
             self._node.set_hello_targets((leader_id,))
         return leader_id
@@ -253,7 +258,7 @@ def announce_bootstrap(
     def on_announcement(payload: bytes, _reply: bytes) -> None:
         other = payload[:SERVER_ID_MAX_BYTES].decode(errors="replace")
         if other != server_id and other.isalnum():
-            announce()
+            announce()  # the other server may not have heard this one yet, and must exit too
             on_fatal(AnotherBootstrapError(other))
 
     connection.listen(connection.subjects.bootstrap, on_announcement)

@@ -40,6 +40,7 @@ class Forwarding:
         self._secret = secret
         self._receiver = receiver
         self._tickets: deque[bytes] = deque(maxlen=TICKETS_MAX)
+        """The tickets that this node has issued and that no correctly signed request has used yet."""
         link.listen(link.subjects.forwarded, self._received)
 
     async def request(self, request: bytes) -> bytes:

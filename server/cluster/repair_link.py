@@ -78,6 +78,7 @@ class RepairLink:
                 unfinished.cancel()
 
     async def _fetch_from(self, node_id: str, channel_id: int, seq: int, last: int) -> bytes | int:
+        """Return one member's block or first sequence. A timeout truncates the block, so the caller must verify it."""
         data = bytearray()
         reply = MORE
         while reply.startswith(MORE):
@@ -86,6 +87,7 @@ class RepairLink:
         return int.from_bytes(reply[1:]) if reply.startswith(REMOVED) else bytes(data)
 
     async def _request(self, node_id: str, kind: bytes, numbers: tuple[int, ...] = (0, 0, 0, 0)) -> bytes:
+        """Return the body of the reply, which is empty after a timeout."""
         nonce = secrets.token_bytes(8)
         reply = self._waiting[nonce] = asyncio.get_running_loop().create_future()
         try:
@@ -106,6 +108,7 @@ class RepairLink:
         content = verified(self._key(), self._link.subjects.repair(self._raft.member.node_id).encode(), payload)
         if len(content) < HEADER.size or self.is_closed:
             return
+
         kind, nonce, *numbers = HEADER.unpack_from(content)
         body = content[HEADER.size :]
         if kind == REPLY:
@@ -115,11 +118,13 @@ class RepairLink:
             try:
                 reply = self._chunk(*numbers) if kind == FETCH else LAST + self._start_scrub().encode()
             except NotLoadedError as missing:
+                # The event loop must not wait for the disk. The request is handled again once the block is loaded.
                 missing.load.when_done(partial(self._received, payload, b""))
             else:
                 self._send(sender, HEADER.pack(REPLY, nonce, *numbers) + reply)
 
     def _chunk(self, channel_id: int, seq: int, last: int, offset: int) -> bytes:
+        """Return the reply to a fetch, which is empty if this node cannot supply `seq`. Raises NotLoadedError."""
         channel = self._store.state.channels_by_id.get(channel_id)
         if channel is not None and seq < channel.first_seq:
             return REMOVED + channel.first_seq.to_bytes(8)

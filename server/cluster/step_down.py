@@ -73,6 +73,7 @@ class StepDown:
         self._on_fatal = on_fatal
         self._task: asyncio.Task[None] | None = None
         self._next_s = float("-inf")
+        """The earliest time for an automatic step-down. After `stop` it is infinity, which refuses requests too."""
         self._pause_s = PAUSE_S
 
     def begin(self, reason: str = "this node cannot read a message", node_id: str = "") -> None:
@@ -167,6 +168,7 @@ class StepDown:
             return NOT_LEADER
         if self._is_busy:
             return "leadership is being handed over already"
+
         configuration, successors = self._node.configuration, self._successors()
         if node_id and (configuration is None or configuration.find(node_id) is None):
             return "it is no member of the cluster"

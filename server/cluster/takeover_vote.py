@@ -37,7 +37,7 @@ class TakeoverBallot:
     token: str = ""
     """The token of the node's candidacy, or empty if it is not a candidate."""
     vote: tuple[str, str] | None = None
-    """The node ID and token of the candidate for which the node has voted."""
+    """The node ID and token of the candidate for which the node has voted. Invariant: `token` is then empty."""
 
     def is_quorum(self, supporters: Collection["TakeoverBallot"]) -> bool:
         """Return whether this node and `supporters` are a quorum of the cluster that this node knows."""
@@ -52,10 +52,14 @@ def has_won(me: TakeoverBallot, others: Collection[TakeoverBallot]) -> bool:
 def next_ballot(me: TakeoverBallot, others: Collection[TakeoverBallot], *, can_import: bool) -> TakeoverBallot:
     """Return this node's next state. `others` must have answered a poll that was sent after its last vote."""
     if me.vote is not None:
+        # A candidate that does not answer may have won and be importing, so only its own answer releases the vote.
         node_id, token = me.vote
         if not any(other.node_id == node_id and other.token != token for other in others):
             return me
+
     me = replace(me, vote=None, token=(me.token or secrets.token_hex(8)) if can_import else "")
+
+    # A node votes only for a log that covers its own, so a candidate can count only on those that are not ahead of it.
     everyone = [me, *others]
     viable = [
         candidate

@@ -27,13 +27,19 @@ from store.machine.range_digests import Digests
 T = TypeVar("T")
 
 WINDOW: Final = 3
+"""The most replies of a call that may be outstanding."""
+
 QUEUE_S: Final = 0.2
 """Fewer than `WINDOW` replies are requested unless they arrive within this time, as heartbeats queue behind them."""
 
 POLL_S: Final = 0.5
+"""The time without a reply after which the member queries how many the leader has sent."""
 
 TOGETHER_MAX: Final = 256
-"""The number of channels that are read together. Each costs memory, and adds a page to the member's transactions."""
+"""The number of channels that are read together. Each costs memory, and adds a page to the member's transactions.
+
+The small blocks of different channels alternate in the file, and would otherwise cost one disk operation each.
+"""
 
 CHANNELS_PER_ITERATION: Final = 500
 
@@ -94,6 +100,7 @@ class Caller:
             yield [(part.want, FetchedPart(PartKind(part.kind), part.length, part.data)) for part in answer.parts]
 
     async def _tables(self, call: pb.Call) -> Tables:
+        """Return the tables of one complete call. A repeat starts over, because it may read a newer commit."""
         is_complete = False
         while not is_complete:
             tables: Tables = defaultdict(list)
@@ -105,18 +112,27 @@ class Caller:
         return tables
 
     async def _answers(self, call: pb.Call, end_s: float) -> AsyncIterator[pb.Answer]:
+        """Yield the answers in order and without a gap. The call is complete only if one has `is_last`.
+
+        After `end_s`, no further replies are requested.
+        """
         call.is_final = self.is_final
+        # The leader refuses until its store has this entry. The entry is committed, so even a leader that has no
+        # quorum without this member can apply its log up to it.
         index, term = self._raft.required_entry
         holds_log = self.is_final and call.topic == pb.Call.CATALOG
         request = CatchUpRequest(secrets.randbits(63), self._window(), self.leadership)
         first = replace(request, body=call.SerializeToString(), index=index, term=term, holds_log=holds_log)
         self._raft.send_now(self.leader, first)
+
         received = 0
         while received < request.wanted and (data := await self._reply(request, received)):
             answer = pb.Answer.FromString(data)
             if answer.refusal:
                 raise ObstacleError(f"the leader answers: {answer.refusal}")
             received += 1
+
+            # Request more before yielding, so that the leader reads while this node stores the answer.
             if not answer.is_last:
                 self._arrivals_s.append(self._clock())
                 if self._clock() < end_s and received + self._window() > request.wanted:
@@ -138,5 +154,7 @@ class Caller:
             except TimeoutError:
                 self._raft.send_now(self.leader, request)
                 continue
+
+            # The link keeps the order, so a later position proves a loss. Replies to earlier calls are ignored.
             if reply.number == request.number and (reply.data or reply.position > position):
                 return reply.data if reply.position == position else b""

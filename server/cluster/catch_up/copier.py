@@ -1,4 +1,7 @@
-"""Connects both sides of a copy to the Raft node, and follows changes of the leader."""
+"""Connects both sides of a copy to the Raft node, and follows changes of the leader.
+
+`rounds` describes the procedure, and what a crash leaves.
+"""
 
 import asyncio
 import logging
@@ -41,8 +44,10 @@ class MessageCopier:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="copy")
         self._supplier: Supplier | None = None
         self._target: CatchUpTarget | None = None
+        """The store being filled. It outlives a change of leader, so a `Replacement` keeps its messages."""
         self._caller: Caller | None = None
         self._task: asyncio.Task[None] | None = None
+        """The copy from the leadership that `_caller` calls. Invariant: both are None, or neither is."""
         self._meter = CatchUpMeter()
         self._obstacle_log = RateLimit(LOG_INTERVAL_NS)
 
@@ -76,13 +81,17 @@ class MessageCopier:
         raft = self._raft
         if self._caller is not None and (self._caller.leader, self._caller.leadership) == (leader, raft.leadership):
             return True
+
         info = raft.peer_infos().get(leader)
         if info is None or not info.copies_messages:
+            # A leader with an SQL store, or of release 0.9.0 or earlier, supplies only whole snapshots.
             self.stop_fetching()
             return False
+
         if self._task is not None:
             self._task.cancel()
         if self._target is None and not raft.is_replacing_store:
+            # This makes `is_incomplete` true before the task runs, so that Raft applies no entry during the copy.
             self._target = CatchUpTarget(self._store, self._directory)
         logger.info("copying missing messages from node %s", quote(leader.node_id))
         self._caller = Caller(raft, leader)
@@ -105,6 +114,7 @@ class MessageCopier:
         self.stop_fetching()  # if the node has rejected the snapshot, the leader's next message starts another copy
 
     async def _copy(self, caller: Caller) -> None:
+        """Run the rounds until they succeed, with a backoff after each obstacle, and then install the result."""
         clock = asyncio.get_running_loop().time
         began_s, retry_s = clock(), RETRY_S
         rounds = None
@@ -117,12 +127,15 @@ class MessageCopier:
                 break
             except (ObstacleError, StoreError, OSError) as error:
                 self._meter.obstacle = str(error)
+
             if retry_s == RETRY_MAX_S and self._obstacle_log.admit("", round(clock() * 1e9)) is not None:
                 logger.warning("this node cannot copy the missing messages yet, because %s", self._meter.obstacle)
             if self._target is not None and self._target.failure:
+                # This store cannot be written. Without a target, the next attempt creates a `Replacement`.
                 self._target.discard()
                 self._target = rounds = None
             await asyncio.sleep(retry_s)
             retry_s = min(2 * retry_s, RETRY_MAX_S)
+
         logger.info("copied the missing messages bytes=%d seconds=%.3f", self._meter.copied_bytes, clock() - began_s)
         self._raft.install_snapshot(prepared)

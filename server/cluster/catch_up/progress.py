@@ -54,6 +54,7 @@ class CatchUpMeter:
         self.missing_bytes = 0
         self.obstacle = ""
         self._samples: deque[_Sample] = deque()
+        """The counts at the start of each recent round, oldest first. Only the first can precede the window."""
 
     def begin_round(self, missing_bytes: int, now_s: float) -> None:
         self.missing_bytes = missing_bytes
@@ -70,6 +71,9 @@ class CatchUpMeter:
         first, last = self._samples[0], self._samples[-1]
         if self.obstacle or now_s <= first.time_s:
             return CatchUpProgress(remaining_bytes=self.missing_bytes, obstacle=self.obstacle)
+
+        # The gain is the rate at which the missing bytes shrink. Within a round, the count omits new traffic, so it is
+        # used only until the samples span enough time.
         span_s = last.time_s - first.time_s
         if span_s >= OUTRUN_S:
             gain_per_s = (first.missing_bytes - last.missing_bytes) / span_s

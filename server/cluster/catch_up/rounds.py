@@ -1,7 +1,28 @@
 """Copies the missing messages from one leader in rounds, and then fetches its records (O980).
 
-Each round takes the leader's catalog, makes room, compares, and copies. Once little is missing,
-a *final* round does the same from a single commit, whose records then match the member's messages exactly.
+1. The member durably flags its store as *incomplete*, because its messages will no longer match any one log index.
+2. Each round fetches the leader's *catalog*, which is the records of its channels. The member removes what the leader
+   has removed, compares the newest message that both have, and copies what is missing.
+3. Once little is missing, a *final* round does the same from a single commit of the leader's store, and fetches all
+   records of that commit. Meanwhile the leader holds the log entries after it (`raft.snapshot.holds`).
+4. When all copied messages are durable, `MessageCopier` installs the records as a snapshot. One LMDB transaction
+   replaces the records, sets the applied index and clears the flag. That transaction commits the catch-up.
+5. Raft continues its journal from that index.
+
+The only lock is that of the data directory, which the node holds while it runs. Within the process, Raft applies no
+entry and the healer repairs nothing while the store is incomplete. Steps 1 to 4 create and rename no store file, and
+LMDB fsyncs each transaction. After a crash or a power failure, the next start finds one of these states:
+
+- Before step 1 is durable, the store is intact.
+- From then until the commit, the store is flagged and has its old applied index. It needs no recovery, because each
+  transaction writes a channel's record together with its blocks. The node votes but cannot be elected. It keeps the
+  written messages, and resumes at step 2 with whichever node is the leader.
+- After the commit, the store is complete. If the journal is still older, `raft.journal.alignment` resets it.
+
+If the leader fails instead, the member resumes at step 2 with the next one, even if that has an older store.
+
+There are two variants. A damaged store is not changed: the steps fill a `Replacement`, and a rename commits them.
+A store that was imported from the original is already flagged, and goes through `verification` before step 2.
 """
 
 import asyncio
@@ -33,14 +54,19 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 ROUND_S: Final = 3.0
-"""The time after which a round ends, so that the member learns what the leader has added and removed."""
+"""The time after which a round ends, so that the member learns what the leader has added and removed.
+
+It also limits how long the leader's read transaction prevents the reuse of freed pages.
+"""
 
 FINAL_ROUND_S: Final = 30.0
+"""The time after which an unfinished final round ends. The next round reads a newer commit."""
 
 PLANNING_SHARE: Final = 0.1
 """With many channels, a round lasts long enough that its planning takes no more than this share of it."""
 
 SMALL_BYTES: Final = SNAPSHOT_HOLD_BYTES // 8
+"""A round that begins with at most this many missing bytes is always followed by a final one."""
 
 DAMAGE_ATTEMPTS: Final = 4
 """How often a member gives up at damaged messages before it may skip them. The leader may be repairing them."""
@@ -61,7 +87,10 @@ class Rounds:
 
     def __init__(self, caller: Caller, target: CatchUpTarget, meter: CatchUpMeter, thread: Executor) -> None:
         self.accepts_damage = False
-        """Whether to continue without the messages that the leader cannot read (O961)."""
+        """Whether to continue without the messages that the leader cannot read (O961).
+
+        A member that merely lags does so, because a quorum may need it. Its healer repairs the gap afterwards.
+        """
         self._caller = caller
         self._target = target
         self._state = target.store.state
@@ -70,7 +99,10 @@ class Rounds:
         self._clock = asyncio.get_running_loop().time
         self._damage_count = 0
         self._compared: set[int] = set()
-        """The IDs of the channels whose messages are known to be this leader's."""
+        """The IDs of the channels whose messages are known to be this leader's.
+
+        It is not persisted or passed on, because the next leader may have another history.
+        """
 
     async def run(self) -> PreparedRecords:
         """Return the leader's records, once the store has written exactly the messages that belong to them."""
@@ -79,12 +111,15 @@ class Rounds:
         if self._state.is_unverified:
             await verify_import(caller, self._target, self._thread)
             self._compared.update(self._state.channels_by_id)
+
         while True:
             missing_bytes, is_finished = await self._round()
             if caller.is_final and is_finished:
                 break
             caller.is_final = is_little(missing_bytes, earlier_bytes, is_finished=is_finished)
             earlier_bytes = missing_bytes
+
+        # The records describe the copied messages, so those must be durable before the records are installed.
         tables = await caller.records()
         await self._target.flush()
         await self._target.admit(sum(len(record) for items in tables.values() for _, record in items))
@@ -92,6 +127,7 @@ class Rounds:
 
     async def _round(self) -> tuple[int, bool]:
         """Return how many bytes were missing at the start, and whether they have all been copied."""
+        # `_make_room` and `_compare` need all earlier changes on disk. For an intact store, `_flag` flushes them.
         if self._state.is_incomplete:
             await self._target.flush()
         began_s = self._clock()
@@ -100,9 +136,11 @@ class Rounds:
             await self._flag(catalog)
         await self._compare(await self._make_room(catalog))
         ranges = await self._plan(catalog)
+
         missing_bytes, now_s = self._meter.missing_bytes, self._clock()
         if missing_bytes <= SMALL_BYTES and len(ranges) > TOGETHER_MAX and not self._caller.is_final:
             return missing_bytes, False  # the cost is per channel, and traffic would make the final round pay it again
+
         end_s = now_s + max(FINAL_ROUND_S if self._caller.is_final else ROUND_S, (now_s - began_s) / PLANNING_SHARE)
         while ranges and self._clock() < end_s:
             ranges[: self._caller.ranges_max] = await self._copy(ranges[: self._caller.ranges_max], catalog, end_s)
@@ -116,12 +154,15 @@ class Rounds:
             count = theirs.count if own is None else min(max(theirs.last_seq - own.last_seq, 0), theirs.count)
             missing_bytes += theirs.total_bytes * count // max(theirs.count, 1)
             total_bytes += theirs.total_bytes
+
         if missing_bytes:
             try:
                 self._target.check_fits(total_bytes)
             except ObstacleError:
+                # The status shows operators how much is missing, although the copy cannot begin.
                 self._meter.begin_round(missing_bytes, self._clock())
                 raise
+
         catch_up.flag(self._state)
         await self._target.flush()
 
@@ -138,6 +179,10 @@ class Rounds:
         return doubtful
 
     async def _compare(self, channels: list[Channel]) -> None:
+        """Delete each of `channels` whose newest message differs from the leader's, so that it is copied whole.
+
+        Raft has already compared the nodes' histories, but a fork can be too old for that check.
+        """
         while channels:
             some = dict(enumerate(channels[: self._caller.ranges_max]))
             ranges = [MissingRange(own.channel_id, range(own.last_seq, own.last_seq + 1)) for own in some.values()]
@@ -148,11 +193,15 @@ class Rounds:
                     own = some.pop(number)
                     if catch_up.compare(self._state, own, ours[number], _digested(part)):
                         logger.warning("channel %s differs from the leader's, and is copied whole", quote(own.name))
+
+            # A lost reply ends the call early. The channels that it has not covered go into the next call.
             channels[: self._caller.ranges_max] = some.values()
 
     async def _plan(self, catalog: State) -> list[MissingRange]:
         """Create the missing channels, and return what to fetch, largest first: limits soon replace a small channel."""
+        # A channel's deletion must be written before `create` uses its ID again.
         await self._target.flush()
+
         state, ranges = self._state, []
         async for theirs in gradually(catalog.channels.values()):
             if theirs.name not in state.channels and theirs.channel_id not in state.channels_by_id:
@@ -161,6 +210,7 @@ class Rounds:
             if own is not None and not catch_up.is_ahead(own, catalog):
                 self._compared.add(own.channel_id)
                 ranges += catch_up.missing_ranges(own, theirs)
+
         sizes = {missing: catch_up.estimated_bytes(missing, catalog) for missing in ranges}
         self._meter.begin_round(sum(sizes.values()), self._clock())
         if ranges:
@@ -185,8 +235,9 @@ class Rounds:
             self._damage_count += 1
             if not self.accepts_damage or self._damage_count <= DAMAGE_ATTEMPTS:
                 raise ObstacleError(text)
-            if not missing.is_backward:  # there, each message is a separate part
+            if not missing.is_backward:  # backwards, each damaged message is a part, and would get its own line
                 logger.warning("%s: continuing without them", text)
+
         catch_up.add(self._state, missing, part)
         rest = missing.after(part.length)
         self._meter.copied_bytes += len(part.data)
@@ -200,6 +251,7 @@ class Rounds:
 
 
 def _digests(supply: CatchUpSource, ranges: list[MissingRange]) -> dict[int, FetchedPart]:
+    """Return the hashed message of each of `ranges`, which have one message each, by position. Blocks."""
     with closing(supply):
         return {number: _digested(part) for number, part in read_parts(supply, ranges, READ_AHEAD_BYTES)}
 

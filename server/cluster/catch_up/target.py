@@ -22,10 +22,14 @@ from store.lmdb.writing.completion import PreparedRecords
 from store.store import Callbacks, Store
 
 UNWRITTEN_MAX_BYTES: Final = min(32 * MIB, PENDING_MAX_BYTES)
+"""The amount of copied messages in memory at which the copy waits for the disk."""
 
 
 class CatchUpTarget:
-    """Paces the changes to `store`, which is in `directory`. It must be flagged before `flush` or `admit`."""
+    """Paces the changes to `store`, which is in `directory`.
+
+    The store must be flagged before `flush` or `admit`, because only an incomplete store wakes their waits.
+    """
 
     def __init__(self, store: Store, directory: Path) -> None:
         self.store = store
@@ -39,6 +43,7 @@ class CatchUpTarget:
         return "its store has a damaged page, and must be replaced" if self.store.needs_replacement else self._error
 
     async def flush(self) -> None:
+        """Wait until all changes are durable. Raises ObstacleError if the store must be replaced."""
         await self._write_until(lambda: self.store.is_written)
 
     def check_fits(self, total_bytes: int) -> None:
@@ -90,7 +95,11 @@ class CatchUpTarget:
 
 
 class Replacement(CatchUpTarget):
-    """A new store in `directory`, which replaces `damaged` once it is complete. A restart discards it."""
+    """A new store in `directory`, which replaces `damaged` once it is complete.
+
+    The rename in `PreparedCopy.install` commits the replacement. After a crash before it, the next start finds
+    `damaged` unchanged and removes `directory`, which therefore needs no fsync.
+    """
 
     def __init__(self, damaged: Store, directory: Path) -> None:
         self._damaged = damaged
@@ -105,12 +114,14 @@ class Replacement(CatchUpTarget):
         except BaseException:
             shutil.rmtree(directory, ignore_errors=True)
             raise
+
         callbacks = Callbacks(post, lambda _index: None, self._fail)
         super().__init__(
             Store(backend, None, callbacks, tail_max_bytes=0, pending_max_bytes=PENDING_MAX_BYTES), directory
         )
 
     def prepare(self, records: PreparedRecords) -> PreparedSnapshot:
+        """Complete the new store, and return it as a whole snapshot. The node's own store is not changed yet."""
         try:
             self.store.install(records)
             self.store.close()
@@ -123,6 +134,7 @@ class Replacement(CatchUpTarget):
     def discard(self) -> None:
         with suppress(StoreError):
             self.store.close()
+        # Removing a large file would block the event loop.
         threading.Thread(target=shutil.rmtree, args=(self._directory, True), name=REMOVAL_THREAD).start()
 
     def _fail(self, error: BaseException) -> None:

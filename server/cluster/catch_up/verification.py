@@ -1,7 +1,15 @@
 """Makes the messages that a member has imported from its own replica of the original match the leader's (O810).
 
-The member keeps the ranges whose digests are equal, replaces those between them, and removes the rest. It then has an
-ordinary incomplete store. An interruption at any step leaves the store unverified, and the steps are repeated.
+The original's replicas can differ anywhere, so comparing the newest message proves nothing. Each import therefore
+records digests of sequence ranges (`store.machine.range_digests`). The member takes these steps:
+
+1. It fetches the leader's digests, and durably reduces its own digest file to the equal ones.
+2. It cuts each channel to its first and last equal range, and overwrites the unequal ranges between them.
+3. It stores the leader's digests, and then the cluster's identity. That transaction commits the verification.
+
+After a crash before the commit, a store that still has channels is unverified, and the steps are repeated. Step 2 may
+be half done, but the remaining digests describe only messages that it does not overwrite. After the commit, the member
+has an ordinary incomplete store, which `rounds` completes.
 """
 
 import asyncio
@@ -37,6 +45,7 @@ async def verify_import(caller: Caller, target: CatchUpTarget, thread: Executor)
     ours = await in_thread(own_file.read)
     await _finish_last_ranges(caller, ours, await in_thread(range_digests.unfinished, ours, theirs))
     equal = await in_thread(_equal_spans, own_file, ours, theirs)
+
     ranges: list[MissingRange] = []
     async for own in gradually(state.channels.values()):
         if differing := catch_up.keep_equal(state, own, equal.get(own.channel_id, [])):
@@ -50,11 +59,13 @@ async def verify_import(caller: Caller, target: CatchUpTarget, thread: Executor)
             ranges += differing
     kept_count = sum(own.count for own in state.channels.values()) - sum(len(missing.seqs) for missing in ranges)
     await _replace(caller, target, ranges)
-    await in_thread(
-        target.store.require_maintenance().digest_file(catalog.ack_inbox_token).write, theirs
-    )  # this node may become the leader
+
+    # This node may become the leader, and must then supply the digests. No start repeats this write after the commit.
+    await in_thread(target.store.require_maintenance().digest_file(catalog.ack_inbox_token).write, theirs)
     catch_up.confirm(state, catalog)
     await target.flush()
+
+    # Only now is the file unneeded: an unverified store without digests would have to fetch everything again.
     await in_thread(own_file.path.unlink)
     logger.info("kept %d messages that this node has imported ahead", kept_count)
 

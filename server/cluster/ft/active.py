@@ -69,6 +69,7 @@ class Active:
         self._own = Heartbeat(server_id=server_id, activated_ns=clock.now_ns())
         self._failures = 0
         self._renewal: asyncio.Future[None] | None = None
+        """The renewal in progress. There is at most one, so `_renewal_ns` is its start."""
         self._renewal_ns = 0
         """The system uptime at which the latest renewal of the store lock began."""
         self._certain_ns = 0
@@ -99,6 +100,7 @@ class Active:
             self._unsent_log.reset()
         elif self._unsent_log.admit("unsent", self._clock.monotonic_ns()):
             logger.error("Unable to send FT heartbeat: not connected to the NATS server")
+
         if self._renewal is None:
             self._renewal_ns = self._clock.uptime_ns()
             self._renewal = asyncio.wrap_future(start_in_thread(self._lock.renew))
@@ -112,12 +114,14 @@ class Active:
             return
         if not self.is_certain:
             return  # the sender may hold the lock, and the next renewal will detect that
+
         if self._own.rival_id != heartbeat.server_id:
             self._own = replace(self._own, rival_id=heartbeat.server_id)
             if not self._lock.expires:
                 self._group.send(self._own)  # both may be writing, so do not wait for the next heartbeat
         if not is_alive(self._own, heartbeat):
             return
+
         text = f'ft: serverID "{heartbeat.server_id}" claims to be active'
         # An expiring lock has exactly one owner, and the other server detects its loss at its next renewal.
         if not self._lock.expires and is_later(self._own, heartbeat):
@@ -144,6 +148,7 @@ class Active:
         if error is None:
             self._failures = self._blocked_ns = 0
             self._blocked_log.reset()
+            # The time counts from the start of the renewal, because its result may have been delayed by any amount.
             self._certain_ns = self._renewal_ns + CERTAIN_NS
         elif isinstance(error, LockLostError):
             logger.error("%s", error)
@@ -152,6 +157,7 @@ class Active:
             self._failed(str(error))
 
     def _failed(self, reason: str) -> None:
+        """Count a failed or overdue renewal unless the database's tables are locked, and exit after too many."""
         if self._lock.expires:
             asyncio.wrap_future(start_in_thread(self._lock.is_blocked)).add_done_callback(self._checked_blocking)
         if self._clock.uptime_ns() < self._blocked_ns:

@@ -200,9 +200,11 @@ class ChannelListExchange:
                 logger.error("Error processing partitioning request: %s", error)  # noqa: TRY400  bad input
 
     def _answer(self, server_id: str, channels: list[str], reply: bytes, part: int) -> None:
+        # Between cluster groups that both have ownership epochs, those decide who owns a moved channel.
         have_epochs = self._channels.is_group and part != lists.WHOLE
         if not self._may_send() or (have_epochs and part == lists.MOVED):
             return
+
         common = self._channels.common_with(channels, may_lag=have_epochs or server_id.endswith(STARTING))
         if common is not None and self._log_limit.admit(server_id, monotonic_ns()) is not None:
             logger.warning(

@@ -2,6 +2,9 @@
 
 A *consumer* here is a plain subscription or a queue group. The store has only totals of lost messages. A loss is recent
 if a total has grown since an earlier survey, so the first survey of a leadership only records the totals.
+
+A survey is a generator. It yields empty fragments with their estimated CPU time, at which the caller may let the event
+loop run. The state can change at each yield, so the survey iterates over copies and tolerates deleted records.
 """
 
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
@@ -31,6 +34,7 @@ from .stuck_search import StuckSearch
 Item = TypeVar("Item")
 
 ROWS_MAX: Final = 50
+"""The most mirrors and sources, and the most moves, that a survey lists. It counts all of them."""
 
 CHANNEL_US: Final = 0.2
 CONSUMER_US: Final = 1.5
@@ -48,6 +52,7 @@ class _Worst(Generic[Item]):
     size: int
     rank: Callable[[Item], tuple[int, ...]]
     count: int = 0
+    """The number of items that were added, including those that were not kept."""
     _items: list[Item] = field(default_factory=list)
 
     def add(self, item: Item) -> None:
@@ -71,7 +76,9 @@ class Survey:
         self._applied: int | None = None
         """The applied log index at the last survey. While it stays the same, no consumer needs to be examined again."""
         self._has_totals = False
+        """Whether a survey has finished. Until then, a total that is seen for the first time is not a recent loss."""
         self._search: BacklogSearch | None = None
+        """The last finished search for backlogs, on which the next one builds."""
         self._stuck = StuckSearch(source, monotonic_ns, meters)
         self.latest: LeaderFacts | None = None
         """The findings of the last survey, or None if it failed or none has finished yet."""
@@ -110,6 +117,8 @@ class Survey:
         if applied is None or applied != self._applied:
             yield from self._count_losses(state, is_first=is_first)
             self._applied = applied
+
+        # Failed mirrors and sources rank first, then those that are starting, and then those that lag most.
         copies = _Worst[BridgeStatus](
             ROWS_MAX, lambda copy: (bool(copy.trouble), copy.trouble not in STARTING, copy.lag or 0)
         )
@@ -122,9 +131,12 @@ class Survey:
             stopped += bool(copy.trouble)
 
         yield from _visit(self._source.mirrors_and_sources(), add_copy, COPY_US)
+
+        # This must follow the consumers, mirrors and sources, because it reads the totals that they have updated.
         losses = yield from self._recent_losses(state, is_first=is_first)
         backlogs = yield from self._backlogs(state)
         future = yield from self._future_timestamps(state)
+
         moves = sorted((UnfinishedMove(*move) for move in self._source.moves()), key=lambda move: not move.error)
         unowned, stale = state.unowned(), sorted(state.stale)
         stalled = sum(bool(move.error) for move in moves)
@@ -156,6 +168,7 @@ class Survey:
         return list(worst.values())
 
     def _future_timestamps(self, state: State) -> Generator[Fragment, None, _Worst[FutureTimestamp]]:
+        """Return the channels whose newest message is more than `AHEAD_MAX_NS` ahead of this node's clock."""
         worst, now_ns = _Worst[FutureTimestamp](SAME_KIND_MAX, lambda timestamp: (timestamp.ahead_s,)), 0
 
         def add(channel: Channel) -> None:
@@ -204,6 +217,7 @@ class Survey:
         return status
 
     def _raise_total(self, key: int | str, total: int) -> None:
+        """Count any growth of a total as a loss that has happened now. A lower total is ignored."""
         counter = self._lost[key][1]
         if total > counter.total:
             counter.add(total - counter.total, self._monotonic_ns())
@@ -225,6 +239,7 @@ class Survey:
             if count := counter.recent(now_ns):
                 worst[loss.kind].add(RecentLoss(loss.kind, loss.channel, loss.consumer, count))
             elif not any(key in keys for keys in existing):
+                # While its owner exists, the counter must stay, or the next survey would report the whole total as new.
                 del self._lost[key]
 
         def add_given_up(key: int) -> None:
@@ -251,6 +266,7 @@ class Survey:
 
 
 def _visit(items: Sequence[Item], visit: Callable[[Item], None], cost_us: float) -> Fragments:
+    """Call `visit` for each item, which takes about `cost_us`, and yield after each `CHUNK_US` of work."""
     size = int(CHUNK_US / cost_us)
     for start in range(0, len(items), size):
         current_slice = items[start : start + size]
