@@ -139,7 +139,8 @@ class Bootstrap:
             self._changed.clear()
             decision = decide(node.member, peers, node.peer_infos())
             if decision != previous:
-                previous, report_at = decision, self._loop.time() + REPORT_DELAY_S
+                previous = decision
+                report_at = self._loop.time() + REPORT_DELAY_S
 
             if isinstance(decision, Form):
                 self._form(Configuration.of(_genesis(), decision.members))

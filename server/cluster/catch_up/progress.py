@@ -79,12 +79,14 @@ class CatchUpMeter:
             gain_per_s = (first.missing_bytes - last.missing_bytes) / span_s
         else:
             gain_per_s = (first.missing_bytes - self.missing_bytes) / (now_s - first.time_s)
-        bytes_per_s = (self.copied_bytes - first.copied_bytes) / (now_s - first.time_s)
+        copied_bytes = self.copied_bytes - first.copied_bytes
+        bytes_per_s = copied_bytes / (now_s - first.time_s)
         gain_per_s = min(gain_per_s, bytes_per_s)  # a purge shrinks the rest only once
+
+        is_copying = last.missing_bytes > 0 and copied_bytes > 0
         return CatchUpProgress(
             remaining_bytes=self.missing_bytes,
             bytes_per_s=round(bytes_per_s),
             remaining_s=round(self.missing_bytes / gain_per_s) if gain_per_s > 0 else None,
-            is_outrun=span_s >= OUTRUN_S
-            and gain_per_s <= 0 < min(last.missing_bytes, self.copied_bytes - first.copied_bytes),
+            is_outrun=span_s >= OUTRUN_S and is_copying and gain_per_s <= 0,
         )

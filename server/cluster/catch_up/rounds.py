@@ -106,12 +106,13 @@ class Rounds:
 
     async def run(self) -> PreparedRecords:
         """Return the leader's records, once the store has written exactly the messages that belong to them."""
-        caller, earlier_bytes = self._caller, math.inf
+        caller = self._caller
         caller.is_final = False
         if self._state.is_unverified:
             await verify_import(caller, self._target, self._thread)
             self._compared.update(self._state.channels_by_id)
 
+        earlier_bytes = math.inf
         while True:
             missing_bytes, is_finished = await self._round()
             if caller.is_final and is_finished:
@@ -137,11 +138,15 @@ class Rounds:
         await self._compare(await self._make_room(catalog))
         ranges = await self._plan(catalog)
 
-        missing_bytes, now_s = self._meter.missing_bytes, self._clock()
-        if missing_bytes <= SMALL_BYTES and len(ranges) > TOGETHER_MAX and not self._caller.is_final:
+        missing_bytes = self._meter.missing_bytes
+        now_s = self._clock()
+        has_many_small_ranges = missing_bytes <= SMALL_BYTES and len(ranges) > TOGETHER_MAX
+        if has_many_small_ranges and not self._caller.is_final:
             return missing_bytes, False  # the cost is per channel, and traffic would make the final round pay it again
 
-        end_s = now_s + max(FINAL_ROUND_S if self._caller.is_final else ROUND_S, (now_s - began_s) / PLANNING_SHARE)
+        round_s = FINAL_ROUND_S if self._caller.is_final else ROUND_S
+        planning_s = now_s - began_s
+        end_s = now_s + max(round_s, planning_s / PLANNING_SHARE)
         while ranges and self._clock() < end_s:
             ranges[: self._caller.ranges_max] = await self._copy(ranges[: self._caller.ranges_max], catalog, end_s)
         return missing_bytes, not ranges
@@ -202,7 +207,8 @@ class Rounds:
         # A channel's deletion must be written before `create` uses its ID again.
         await self._target.flush()
 
-        state, ranges = self._state, []
+        state = self._state
+        ranges = []
         async for theirs in gradually(catalog.channels.values()):
             if theirs.name not in state.channels and theirs.channel_id not in state.channels_by_id:
                 catch_up.create(state, theirs, catalog)
@@ -241,9 +247,8 @@ class Rounds:
         catch_up.add(self._state, missing, part)
         rest = missing.after(part.length)
         self._meter.copied_bytes += len(part.data)
-        self._meter.missing_bytes -= catch_up.estimated_bytes(missing, catalog) - catch_up.estimated_bytes(
-            rest, catalog
-        )
+        gained_bytes = catch_up.estimated_bytes(missing, catalog) - catch_up.estimated_bytes(rest, catalog)
+        self._meter.missing_bytes -= gained_bytes
         return rest
 
     async def _in_thread(self, work: Callable[[], T]) -> T:

@@ -132,11 +132,9 @@ class Supplier:
         supply = self._supply_for(session, body, request.index)
         self._end_call(session, kept=supply)
 
-        digests = (
-            self._store.require_maintenance().digest_file(self._store.state.ack_inbox_token)
-            if body.wants_digests
-            else None
-        )
+        digests = None
+        if body.wants_digests:
+            digests = self._store.require_maintenance().digest_file(self._store.state.ack_inbox_token)
         session.call = _Call(request.number, supply, _answers(supply, body, digests))
 
     def _supply_for(self, session: _Session, call: pb.Call, required_index: int) -> CatchUpSource:
@@ -148,14 +146,13 @@ class Supplier:
             self._store.resume_work()
             raise ObstacleError(f"its store has not reached entry {required_index} yet")
 
-        supply = (
-            session.final
-            if call.is_final and call.topic != pb.Call.CATALOG
-            else self._store.require_maintenance().supply()
-        )
+        continues_final_round = call.is_final and call.topic != pb.Call.CATALOG
+        supply = session.final if continues_final_round else self._store.require_maintenance().supply()
         if supply is None:
             raise ObstacleError("its snapshot has expired")
-        session.final = supply if call.is_final and call.topic != pb.Call.RECORDS else None
+
+        is_needed_again = call.is_final and call.topic != pb.Call.RECORDS
+        session.final = supply if is_needed_again else None
         return supply
 
     def _send(self, member: Member, call: _Call, reading: "Future[bytes]") -> None:
@@ -173,7 +170,8 @@ class Supplier:
             logger.error("failed to read messages for node %s", quote(member.node_id), exc_info=error)
 
         # The result is empty if the member has permitted more replies than the call has.
-        if data := reading.result() if error is None else _refusal(error):
+        data = reading.result() if error is None else _refusal(error)
+        if data:
             self._raft.send_now(member, CatchUpReply(call.number, call.sent, data))
             call.sent += 1
 

@@ -39,7 +39,8 @@ async def verify_import(caller: Caller, target: CatchUpTarget, thread: Executor)
     def in_thread(work: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
         return asyncio.wrap_future(thread.submit(work, *arguments))
 
-    state, own_file = target.store.state, target.store.require_maintenance().digest_file("")
+    state = target.store.state
+    own_file = target.store.require_maintenance().digest_file("")
     tables, theirs = await caller.catalog_with_digests()
     catalog = (await in_thread(PreparedRecords.of, tables)).state
     ours = await in_thread(own_file.read)
@@ -61,7 +62,8 @@ async def verify_import(caller: Caller, target: CatchUpTarget, thread: Executor)
     await _replace(caller, target, ranges)
 
     # This node may become the leader, and must then supply the digests. No start repeats this write after the commit.
-    await in_thread(target.store.require_maintenance().digest_file(catalog.ack_inbox_token).write, theirs)
+    cluster_file = target.store.require_maintenance().digest_file(catalog.ack_inbox_token)
+    await in_thread(cluster_file.write, theirs)
     catch_up.confirm(state, catalog)
     await target.flush()
 

@@ -140,7 +140,7 @@ class Survey:
         moves = sorted((UnfinishedMove(*move) for move in self._source.moves()), key=lambda move: not move.error)
         unowned, stale = state.unowned(), sorted(state.stale)
         stalled = sum(bool(move.error) for move in moves)
-        of_channels = len(unowned) + len(stale) + future.count + sum(kind.count for kind in backlogs)
+        channel_problems = len(unowned) + len(stale) + future.count + sum(kind.count for kind in backlogs)
         return LeaderFacts(
             unowned=unowned[:SAME_KIND_MAX],
             stale=stale[:SAME_KIND_MAX],
@@ -151,7 +151,7 @@ class Survey:
             moves=moves[:ROWS_MAX],
             copy_count=copies.count,
             move_count=len(moves),
-            problem_count=of_channels + sum(kind.count for kind in losses) + stopped + stalled,
+            problem_count=channel_problems + sum(kind.count for kind in losses) + stopped + stalled,
         )
 
     def _backlogs(self, state: State) -> Generator[Fragment, None, list[_Worst[WaitingMessages]]]:
@@ -159,7 +159,8 @@ class Survey:
 
         def add(backlog: WaitingMessages) -> None:
             lost = self._lost.get(backlog.consumer_id) if backlog.kind == "near_limit" else None
-            if lost is None or not lost[1].recent(self._monotonic_ns()):  # or it is listed for its losses already
+            is_listed_for_losses = lost is not None and lost[1].recent(self._monotonic_ns()) > 0
+            if not is_listed_for_losses:
                 worst["unresponsive" if backlog.unresponsive else backlog.kind].add(backlog)
 
         search = BacklogSearch(self._source, add, self._search, self._stuck)
@@ -169,7 +170,8 @@ class Survey:
 
     def _future_timestamps(self, state: State) -> Generator[Fragment, None, _Worst[FutureTimestamp]]:
         """Return the channels whose newest message is more than `AHEAD_MAX_NS` ahead of this node's clock."""
-        worst, now_ns = _Worst[FutureTimestamp](SAME_KIND_MAX, lambda timestamp: (timestamp.ahead_s,)), 0
+        worst = _Worst[FutureTimestamp](SAME_KIND_MAX, lambda timestamp: (timestamp.ahead_s,))
+        now_ns = 0
 
         def add(channel: Channel) -> None:
             nonlocal now_ns
@@ -186,7 +188,8 @@ class Survey:
         for records in (state.subscriptions, state.groups):
             consumers: list[Subscription | QueueGroup] = list(records.values())
             for record in consumers:
-                if (cost_us := cost_us + self._examine(state, record, is_first=is_first)) >= CHUNK_US:
+                cost_us += self._examine(state, record, is_first=is_first)
+                if cost_us >= CHUNK_US:
                     yield Fragment("", CHUNK_US)
                     cost_us = 0.0
         yield Fragment("", cost_us)
