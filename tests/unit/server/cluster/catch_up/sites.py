@@ -1,6 +1,11 @@
 """Real stores and copiers on one event loop, with a stand-in for Raft that only passes their messages on."""
 
 import asyncio
+import shutil
+import threading
+from contextlib import suppress
+
+import pytest
 
 from raft.engine import Role
 from raft.membership import Member
@@ -10,9 +15,12 @@ from server.cluster.snapshots import Snapshots
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import DataDirectory
+from store.lmdb.backend import LmdbBackend
+from store.lmdb.digest_file import DigestFile, digest_files
 from store.lmdb.environment import StoreIdentity
 from store.lmdb.reading.check import check_file
 from store.lmdb.reading.scrub import ACCOUNTING, ScrubPosition
+from store.lmdb.writing.completion import PreparedRecords
 from store.opening import open_store
 from store.store import Callbacks
 from tests.support.store_digest import digest
@@ -57,6 +65,15 @@ class Site:
 
     def restart(self):
         self.close()
+        self.open()
+
+    def restart_with(self, image):
+        """Start from one of the results of `crash_images`."""
+        self.close()
+        shutil.rmtree(self.directory / "store")
+        (self.directory / "store").mkdir()
+        for path, content in image.items():
+            path.write_bytes(content)
         self.open()
 
     def apply(self, *operations):
@@ -118,6 +135,42 @@ class Site:
 
     def fail(self, error):
         self.done.set_exception(error)
+
+
+async def crash_images(member, leader):
+    """Run a copy, and return the member's store files as they were at its start and after each durable write."""
+    directory = member.directory / "store"
+    images = []
+    writing = threading.Lock()
+
+    def capture():
+        image = {}
+        for path in (directory / "data.mdb", *digest_files(directory)):
+            with suppress(FileNotFoundError):  # the verification deletes a digest file on another thread
+                image[path] = path.read_bytes()
+        if image not in images:
+            images.append(image)
+
+    def capturing(write):
+        def wrapper(*arguments):
+            with writing:
+                result = write(*arguments)
+                capture()
+            return result
+
+        return wrapper
+
+    member.close()
+    capture()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("server.cluster.catch_up.target.UNWRITTEN_MAX_BYTES", 0)  # one transaction for each reply
+        for owner, name in ((LmdbBackend, "_write"), (PreparedRecords, "write"), (DigestFile, "write")):
+            patch.setattr(owner, name, capturing(getattr(owner, name)))
+        member.open()
+        await member.copy_from(leader)
+        member.close()
+    member.open()
+    return images
 
 
 def assert_equal(member, leader):

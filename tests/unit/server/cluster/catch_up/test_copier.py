@@ -1,7 +1,7 @@
 """A member copies messages from leaders whose stores are newer, older, damaged or of another history."""
 
 import asyncio
-from itertools import count
+from itertools import count, groupby
 from random import Random
 
 import pytest
@@ -22,7 +22,7 @@ from store.lmdb.writing.completion import PreparedRecords
 from store.machine import catch_up
 from store.machine.catch_up import FetchedPart, MissingRange, PartKind
 from tests.support.store_digest import digest
-from tests.unit.server.cluster.catch_up.sites import SIZE, assert_equal
+from tests.unit.server.cluster.catch_up.sites import SIZE, assert_equal, crash_images
 from tests.unit.store.builders import DEADLINE_S, SETUP, UNLIMITED, append, fill, log_entry, messages
 from tests.unit.store.random_log import RandomLog
 
@@ -58,6 +58,27 @@ async def test_member_fetches_only_missing_messages_also_across_a_restart(site, 
     assert leader.sent_bytes // SIZE == 38 + 2  # each start compares one message
     assert_equal(member, leader)
     assert (bytes([99]) * SIZE in (member.directory / "store/data.mdb").read_bytes()) == (not own_key)
+
+
+@pytest.mark.spec("O980")
+async def test_crash_after_any_transaction_leaves_an_intact_flagged_or_complete_store(site):
+    leader, member = site(30), site(12)
+    leader.apply(Expire(1, 4))
+    old_entry, old_digest = member.store.last_applied(), digest(member.store)
+    stages = []
+    for image in await crash_images(member, leader):
+        member.restart_with(image)
+        if member.store.last_applied() != old_entry:
+            stages.append("complete")
+        elif member.copier.is_incomplete:
+            stages.append("flagged")
+            await member.copy_from(leader)
+        else:
+            stages.append("intact")
+            assert digest(member.store) == old_digest
+            continue
+        assert_equal(member, leader)
+    assert [stage for stage, _ in groupby(stages)] == ["intact", "flagged", "complete"]
 
 
 @pytest.mark.spec("O1001")

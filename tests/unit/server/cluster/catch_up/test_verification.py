@@ -16,10 +16,11 @@ from store.lmdb.digest_file import digest_files
 from store.lmdb.environment import StoreIdentity
 from store.lmdb.writing.archiver import Archiver
 from store.machine.catch_up import FetchedPart, PartKind
+from store.machine.range_digests import common
 from store.original.messages import Run
 from store.original.target import TargetStore, mark_unverified
 from tests.support.original_store import message
-from tests.unit.server.cluster.catch_up.sites import assert_equal
+from tests.unit.server.cluster.catch_up.sites import assert_equal, crash_images
 from tests.unit.store.builders import DEADLINE_S
 
 pytestmark = pytest.mark.asyncio
@@ -87,6 +88,28 @@ async def test_last_range_of_a_channel_that_has_grown_is_kept_unless_it_differs(
     await member.copy_from(leader)
     assert leader.sent_bytes < 20 * SIZE
     assert_equal(member, leader)
+
+
+@pytest.mark.spec("O810")
+async def test_verification_resumes_after_a_crash_at_any_write(imported):
+    leader = imported({"a": channel(1, 60)}, is_leader=True)
+    member = imported({"a": channel(1, 60, differing=[1, 20, 40, 60])})
+    digests = leader.store.maintenance.digest_file("token").read()
+    were_unverified = set()
+    for image in await crash_images(member, leader):
+        member.restart_with(image)
+        were_unverified.add(member.store.state.is_unverified)
+        if member.store.state.channels["a"].last_seq < 60:  # the messages have begun to change
+            own = member.store.maintenance.digest_file("").read()
+            assert common(own, digests) == own
+
+        leader.sent_bytes = 0
+        if member.copier.is_incomplete:
+            await member.copy_from(leader)
+        assert leader.sent_bytes < 40 * SIZE
+        assert member.store.maintenance.digest_file("token").read() == digests
+        assert_equal(member, leader)
+    assert were_unverified == {True, False}
 
 
 @pytest.mark.spec("O810")
