@@ -2,12 +2,17 @@
 
 import asyncio
 import json
+import os
+import shutil
+import stat
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from raft.errors import RecoveryError
+from raft.journal.alignment import align_journal
 from raft.membership import Member, decode_configuration
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
@@ -38,7 +43,8 @@ def opened(directory, cluster=None):
         data = open_data(options, loop=loop, on_durable=lambda index: None, on_fatal=lambda error: None)
         try:
             state = data.store.state
-            return data, decode_configuration(data.store.configuration()), state
+            encoded = data.store.configuration()
+            return data, decode_configuration(encoded) if encoded else None, state
         finally:
             data.close()
     finally:
@@ -157,3 +163,30 @@ def test_restore_warns_of_mirrored_channels(backup, tmp_path, monkeypatch):
         done = in_process("restore", str(file), "--dir", str(tmp_path / "data"), "--json", *words)
         assert "survive only if they had reached the stream" in done.err
         assert done.document["mirrored_channels"] == 1
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize("log", ["logs/of/node", "deep/er/data/logs/node"])
+def test_restore_fsyncs_every_directory_on_the_way_to_its_files(backup, tmp_path, monkeypatch, log):
+    durable = {}
+
+    def fsync(descriptor):
+        status = os.fstat(descriptor)
+        if stat.S_ISDIR(status.st_mode):
+            durable[status.st_ino] = [entry.name for entry in os.scandir(descriptor)]
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    restore(backup, tmp_path / "deep/er/data", Clustered(log_path=str(tmp_path / log)))
+    assert [path for path in tmp_path.rglob("*") if path.name not in durable.get(path.parent.stat().st_ino, ())] == []
+
+
+@pytest.mark.parametrize("is_clustered", [False, True])
+def test_restored_journal_without_its_store_lacks_entries(backup, tmp_path, is_clustered):
+    made = restore(backup, tmp_path / "data", Clustered(log_path=str(tmp_path / "log")) if is_clustered else None)
+    shutil.rmtree(tmp_path / ("data" if is_clustered else "data/store"))
+    data, _, _ = opened(tmp_path / "data", ClusterOptions(log_path=made.log_path) if is_clustered else None)
+    if is_clustered:
+        assert align_journal(data.log, *data.store.last_applied(), can_fetch=True) == INDEX
+    else:
+        with pytest.raises(RecoveryError, match="cannot start without a store"):
+            align_journal(data.log, *data.store.last_applied(), can_fetch=False)
