@@ -2,13 +2,15 @@
 
 import asyncio
 import os
-from collections.abc import Iterator
+import shutil
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import cast
 
 import pytest
 from pydantic import SecretStr
 
+from raft.constants import SEGMENT_MIN_BYTES
 from raft.journal.log import LogEntry
 from server.config.encryption import EncryptionOptions
 from server.config.model import Options
@@ -16,6 +18,7 @@ from server.config.sql import SqlOptions
 from server.errors import DataError
 from server.storage.backup.reencryption import compact_directory, reencrypt, reencrypt_database
 from server.storage.opening import NodeStorage, open_data
+from server.storage.streams.encryption import reencrypt_streams
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import SetExtensionState
@@ -193,3 +196,48 @@ def test_directory_without_data_is_refused(loop: asyncio.AbstractEventLoop, tmp_
     opened(loop, tmp_path).close()
     with pytest.raises(DataError, match="contains no data yet"):
         reencrypt(tmp_path, operator_key())
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+@pytest.mark.parametrize(("old_key", "new_key"), [("", "k"), ("k", "k"), ("k", ""), ("", "")])
+def test_rewrite_that_is_killed_at_any_fsync_loses_nothing_and_can_be_repeated(
+    loop: asyncio.AbstractEventLoop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, old_key: str, new_key: str
+) -> None:
+    # The directory is copied and opened many times, so its files are small.
+    monkeypatch.setattr("raft.journal.files.segment_bytes_for", lambda _volume: SEGMENT_MIN_BYTES)
+    monkeypatch.setattr(f"{__name__}.BLOCKS", 2)
+    directory = tmp_path / "data"
+    data = opened(loop, directory, old_key)
+    fill(data)
+    data.close()
+    before = content(loop, directory, old_key)
+    block = Path("jetstream/jetstream/$G/streams/s/msgs/1.blk")
+    (directory / block).parent.mkdir(parents=True)
+    (directory / block).write_bytes(SECRET)
+    (directory / block.parent.with_name("meta.inf")).write_text("{}")
+    reencrypt_streams(directory / "jetstream", operator_key(must_encrypt=bool(old_key)))
+    crashes: list[Path] = []
+
+    def copy_files(*_arguments: int) -> None:
+        crashes.append(shutil.copytree(directory, tmp_path / str(len(crashes))))
+
+    def rewrite(path: Path, on_progress: Callable[[int, int], None]) -> None:
+        if old_key or new_key:
+            reencrypt(path, operator_key(must_encrypt=bool(new_key)), on_progress)
+        else:
+            compact_directory(path, None, on_progress, compress=True)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", copy_files)
+        rewrite(directory, copy_files)  # LMDB's commits bypass `os.fsync`, but its steps report progress
+
+    assert len(crashes) > 10
+    for crash in crashes:
+        assert content(loop, crash, old_key or new_key) == before
+        rewrite(crash, lambda _done, _total: None)
+        assert content(loop, crash, new_key) == before
+        if new_key:
+            assert readable(crash) == []
+            reencrypt_streams(crash / "jetstream", operator_key(must_encrypt=False))
+        assert (crash / block).read_bytes() == SECRET
