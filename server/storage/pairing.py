@@ -1,7 +1,7 @@
 """Keeps a command or server on a copied or moved data directory from changing another directory's files (O1075).
 
-A copy has the same cluster record, symbolic links and incarnation as its source, so it names the source's journal or
-store as its own. A server therefore writes the path of its data directory into each of them that is outside it.
+A copy has the same cluster record, symbolic links and incarnation as its source, so it names the source's journal,
+store or streams as its own. A server therefore writes its data directory's path into each of them that is outside it.
 Earlier releases do not update that path, so a store that has applied more of the journal overrules it. If there is no
 path, or it leads nowhere, the neighbouring directories and the files' change times are the only evidence.
 """
@@ -18,6 +18,7 @@ from raft.journal.identity import read_identity
 from server.config.units import quote
 from server.errors import DataError
 from server.storage.location import RECORD_FILE, DataPaths, find_data_paths, read_record
+from server.storage.streams.layout import SUBDIRECTORY
 from store.errors import StoreError
 from store.files.directory import OWN_DIRECTORY, STORE_DIRECTORY, is_in_use
 from store.lmdb import layout
@@ -43,9 +44,9 @@ def read_data_path(journal: Path) -> Path | None:
 
 
 def record_pairing(directory: Path, journal: Path) -> None:
-    """Record that the server has opened `journal` and the store for the data in `directory`."""
+    """Record that the server uses `journal`, the store and the JetStream directory for the data in `directory`."""
     directory = directory.resolve()
-    for part in (journal, directory / STORE_DIRECTORY):
+    for part in (journal, directory / STORE_DIRECTORY, directory / SUBDIRECTORY):
         if part.resolve().is_relative_to(directory) or read_data_path(part) == directory:
             continue
         try:
@@ -100,9 +101,7 @@ def check_linked_store(directory: Path, *, is_start: bool) -> None:
     if (last_user := read_data_path(store)) is not None:
         places = [last_user]
     elif not is_start:
-        parent = _parent_of(directory)
-        for place in _neighbours(parent, parent):
-            places += place, place / directory.relative_to(parent)
+        places += _likely_copies(directory)
 
     for paths in filter(None, map(_data_at, places)):
         if paths.store.resolve() == store and not paths.path.samefile(directory):
@@ -111,6 +110,42 @@ def check_linked_store(directory: Path, *, is_start: bool) -> None:
                 f" {quote(str(paths.path))}. Nothing was changed: remove the symbolic link from the directory that does"
                 " not own the store"
             )
+
+
+def check_linked_streams(directory: Path, store_dir: Path | None) -> None:
+    """Raise DataError if the streams in `directory` are a symbolic link to those of another data directory (O1144).
+
+    `store_dir` is the JetStream directory, if the operator has named one. That overrules a neighbour with the same
+    link, which may be a mere safety copy.
+    """
+    directory = directory.resolve()
+    jetstream = (directory / SUBDIRECTORY).resolve()
+    streams = (jetstream / SUBDIRECTORY).resolve()  # either level may be the link
+    is_other_named = store_dir is not None and store_dir.resolve() != jetstream
+    if is_other_named or streams.is_relative_to(directory):
+        return
+
+    places = [streams.parent.parent]
+    if (last_user := read_data_path(jetstream)) is not None:
+        places.append(last_user)
+    elif store_dir is None:
+        places += _likely_copies(directory)
+
+    for paths in filter(None, map(_data_at, places)):
+        if (paths.path / SUBDIRECTORY / SUBDIRECTORY).resolve() == streams and not paths.path.samefile(directory):
+            raise DataError(
+                f"{quote(str(directory))} may be a copy: it shares the JetStream streams in {quote(str(streams))} with"
+                f" {quote(str(paths.path))}. Nothing was changed: pass this directory's own JetStream directory in"
+                " --store-dir, or remove the symbolic link from the directory that does not own the streams"
+            )
+
+
+def _likely_copies(directory: Path) -> Iterator[Path]:
+    """Yield where the source or a copy of `directory` would be, if it was copied alone or with its parent."""
+    parent = _parent_of(directory)
+    for place in _neighbours(parent, parent):
+        yield place
+        yield place / directory.relative_to(parent)
 
 
 def _find_doubt(directory: Path, journal: Path, *, is_start: bool) -> str | None:

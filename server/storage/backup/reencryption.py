@@ -26,7 +26,7 @@ from server.errors import DataError
 from server.storage.backup.verify import verify_journal
 from server.storage.database import open_locked
 from server.storage.location import DataPaths, find_data_paths
-from server.storage.pairing import check_linked_store, check_named_journal, check_pairing
+from server.storage.pairing import check_linked_store, check_linked_streams, check_named_journal, check_pairing
 from server.storage.release import newer_release_text, read_newer_release, record_release
 from server.storage.streams.encryption import check_streams, reencrypt_streams
 from server.storage.streams.layout import SUBDIRECTORY
@@ -97,6 +97,7 @@ def reencrypt(
     Raises EncryptionKeyError before anything is modified. Also raises DataError, StoreError, RaftError, OSError.
     """
     with _locked(directory, log_path) as paths:
+        check_linked_streams(paths.path, store_dir)
         rewrite = _Rewrite(paths, operator_key, compress=None)
         if store_dir is None and (paths.path / SUBDIRECTORY).is_dir():
             store_dir = paths.path / SUBDIRECTORY

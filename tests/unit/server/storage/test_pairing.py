@@ -215,3 +215,52 @@ def test_named_journal_is_refused_while_its_recorded_directory_exists(running):
 def test_error_for_a_moved_log_names_the_option(running):
     Path("node").rename("moved")
     assert "--log-path" in admin("compact --dir moved/store").err
+
+
+@pytest.fixture
+def stream_block(backup, tmp_path, monkeypatch):
+    """Create a single server with one stream in the directory `data`, and return the file with its message."""
+    monkeypatch.chdir(tmp_path)
+    restore(backup, Path("data"))
+    block = Path("data/jetstream/jetstream/$G/streams/s/msgs/1.blk")
+    block.parent.mkdir(parents=True)
+    block.write_bytes(b"payload")
+    block.parent.with_name("meta.inf").write_text("{}")
+    return block
+
+
+@pytest.mark.parametrize(
+    ("link", "copy", "is_recorded"),
+    [("jetstream", "far/copy", True), ("jetstream", "copy", False), ("jetstream/jetstream", "copy", False)],
+)
+@pytest.mark.spec("O1144")
+def test_linked_streams_are_not_encrypted_through_a_copy(stream_block, link, copy, is_recorded):
+    Path("data", link).rename("disk")
+    Path("data", link).symlink_to(Path("disk").absolute())
+    if is_recorded:
+        with started("data"):
+            pass
+    shutil.copytree("data", copy, symlinks=True)
+
+    encrypt = "encrypt --encryption_key k --dir"
+    error = admin(f"{encrypt} {copy}").err
+    assert stream_block.read_bytes() == b"payload"
+    assert "may be a copy" in error
+    assert admin(f"compact --dir {copy}").status == 0  # it needs no key, and leaves the streams alone
+
+    if is_recorded:
+        assert "may be a copy" in admin(f"{encrypt} {copy} --store-dir {copy}/jetstream").err
+        assert admin(f"{encrypt} data").status == 0
+    else:
+        assert admin(f"{encrypt} data --store-dir data/jetstream").status == 0
+    assert stream_block.read_bytes() != b"payload"
+
+
+@pytest.mark.spec("O1144")
+def test_link_into_another_data_directory_is_refused_even_after_a_start(stream_block):
+    shutil.copytree("data", "far/copy", ignore=shutil.ignore_patterns("jetstream"))
+    Path("far/copy/jetstream").symlink_to(Path("data/jetstream").absolute())
+    with started("far/copy"):
+        pass
+    assert "may be a copy" in admin("encrypt --encryption_key k --dir far/copy").err
+    assert stream_block.read_bytes() == b"payload"
