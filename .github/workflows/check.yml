@@ -56,6 +56,7 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.11"
+      - run: chmod o+x "$HOME" # tests run programs from the checkout as other users, and in user namespaces
       - run: >-
           sudo env "PATH=$PATH" CI=true tools/check --all tests
           tests/unit tests/model tests/simulation tests/architecture tests/releases

@@ -22,5 +22,6 @@ jobs:
         with:
           python-version: "3.11"
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
+      - run: chmod o+x "$HOME" # tests run programs from the checkout as other users, and in user namespaces
       # With CI set, a test or a part that lacks a prerequisite fails instead of being skipped.
       - run: sudo env "PATH=$PATH" CI=true tools/check --all
