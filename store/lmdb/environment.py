@@ -174,6 +174,11 @@ def open_environment(
                 if is_extended:
                     with handle.begin() as transaction:
                         _read_all(transaction, databases, str(data_path))
+
+            # Even an existing file's name may not be durable: a process can be killed between a rename and its fsync.
+            # A power failure could then bring back the old file after the journal has been trimmed.
+            sync_directory(directory)
+
             keyring = keyring or _open_keyring(handle, databases[layout.META], operator_key, str(data_path))
             may_have_compressed = allows_compression(handle, databases[layout.META], str(data_path))
             file = open_random(data_path) if is_random else None
@@ -479,7 +484,6 @@ def _open_databases(handle: lmdb.Environment, identity: StoreIdentity, data_path
         }
         for key, content in contents.items():
             transaction.put(key, records.seal(key, content), db=databases[layout.META])
-    sync_directory(Path(data_path).parent)
     return databases
 
 

@@ -107,7 +107,7 @@ def test_copy_is_fsynced_before_the_rename_and_the_rename_before_the_report(run,
     [
         (RENAMES, 1, BEGINNING),  # of the data file
         (RENAMES, 2, COPIED),  # of the lock file
-        ("fsync", 3, COPIED),  # of the directory
+        ("fsync", 4, COPIED),  # of the directory
         ("rmdir", 1, COPIED),  # of the directory that held the copy
         ("fdatasync", 2, BEGINNING),  # of the copy, after its new identity is written
         ("writev", 2, BEGINNING),
@@ -142,7 +142,7 @@ def test_store_recovers_from_a_kill_before_or_after_the_installation(run, tmp_pa
         (RENAMES, "EIO", 1, BEGINNING + 1),
         (RENAMES, "EXDEV", 1, BEGINNING + 1),
         (RENAMES, "EIO", 2, COPIED),
-        ("fsync", "EIO", 3, COPIED),
+        ("fsync", "EIO", 4, COPIED),
     ],
 )
 def test_failed_installation_stops_the_process_and_leaves_a_whole_store(run, tmp_path, calls, error, number, kept):

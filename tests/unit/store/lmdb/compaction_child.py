@@ -7,6 +7,7 @@ import logging
 import os
 import sys
 from pathlib import Path
+from unittest.mock import patch
 
 from store.files.directory import DataDirectory
 from store.lmdb.environment import StoreIdentity
@@ -25,11 +26,13 @@ def main(directory: Path, seed: int, count: int) -> None:
 
     logging.basicConfig(level=logging.INFO, stream=sys.stdout, format="%(message)s")
     host = Host()
-    store = open_store(
-        DataDirectory(directory),
-        StoreIdentity(**IDENTITY),
-        Callbacks(host.posted.put, lambda index: print(f"durable {index}", flush=True), stop),
-    )
+    # strace counts calls per thread, so a fault meant for the writer's first fsync would hit this thread's instead.
+    with patch("store.lmdb.environment.sync_directory"):
+        store = open_store(
+            DataDirectory(directory),
+            StoreIdentity(**IDENTITY),
+            Callbacks(host.posted.put, lambda index: print(f"durable {index}", flush=True), stop),
+        )
     store.maintenance.compact(0, step_bytes=8192)
     for entry in log(seed, count)[store.last_applied()[0] :]:
         store.apply([entry])
