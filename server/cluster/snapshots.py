@@ -1,4 +1,31 @@
-"""Creates and installs store snapshots for Raft. Blocking work runs in a thread, and callbacks on the event loop."""
+"""Creates and installs store snapshots for Raft. Blocking work runs in a thread, and callbacks on the event loop.
+
+A follower installs a whole snapshot as follows. `server.cluster.catch_up` copies only the missing messages instead.
+
+**Lock.** The server holds the data directory's lock throughout. `install` stops the store's writer thread and blocks
+the event loop, so no entry is applied or written while the store is replaced.
+
+**Order of writes.**
+
+1. `open_sink` receives the file in a directory of its own, and fsyncs it.
+2. `prepare` verifies the file, and commits this node's identity and data keys to it. It is now a valid store.
+3. `install` renames it over the data file, and fsyncs the store's directory. **This commits the installation.**
+   An SQL store instead commits one database transaction that replaces all rows.
+4. Raft resets the journal, unless that contains the snapshot's last entry, and acknowledges the snapshot once the reset
+   is durable. An earlier reset would discard entries that the old store needs.
+
+**After a crash or a power failure:**
+
+- Before the rename, the old store and the journal are intact. The next start deletes the received file, even a verified
+  one, and the leader offers a snapshot again.
+- Between the rename and the fsync, the data file is either the whole old store or the whole snapshot. The next start
+  fsyncs the directory before Raft relies on that file.
+- After the fsync, the snapshot is the store. If step 4 is missing, the next start resets the journal
+  (`raft.journal.alignment`).
+
+An error in step 1 or 2 only discards the snapshot. An error in step 3 stops the node, because it cannot know which
+store the next start will find.
+"""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,7 @@
-"""Decides when to compact the store's file (O540-O543, O978), and when to punch holes at its free pages (O977)."""
+"""Decides when to compact the store's file (O540-O543, O978), and when to punch holes at its free pages (O977).
+
+`store.lmdb.writing.compaction` performs a compaction, and describes what a crash leaves at each step.
+"""
 
 import logging
 import math
@@ -51,11 +54,13 @@ def is_due(
     interval_s = min(options.compact_interval_s, LOW_DISK_INTERVAL_S) if is_disk_low else options.compact_interval_s
     if since_last_s < interval_s or space.file_bytes < options.compact_min_size:
         return False
+
     free_bytes = space.file_bytes - space.live_bytes
     if needs_free_pages or (space.has_failed and is_disk_low and free_bytes >= options.compact_min_size):
         return True
     if space.live_bytes < min(space.search_s * COPY_BYTES_S, room_bytes):
         return True
+
     share = options.compact_frag / 100
     # A small store under heavy traffic is always mostly free pages, and would grow back to its size at once.
     has_shrunk = space.peak_bytes - space.live_bytes >= share * max(space.peak_bytes, options.compact_min_size)
@@ -90,13 +95,18 @@ def compactor(store: Store, options: FileOptions, storage_space: StorageSpace) -
         maintenance = store.maintenance
         if not options.compact_enabled or maintenance is None:
             return
+
         space = maintenance.space()
         if space.is_compacting:
             last_s = now
             return
+
         reusable = storage_space.reusable_bytes()
         room = storage_space.room_bytes()
         resume = storage_space.resume_bytes()
+
+        # An attempt starts by counting all free pages as kept. Those that it returns are no longer reusable, so the
+        # minimum is what it could not return.
         kept_bytes = min(kept_bytes, reusable) if now - reclaimed_s < RECLAIM_RETRY_S else 0
         if space.is_reclaiming:
             reclaimed_s = now

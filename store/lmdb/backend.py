@@ -96,6 +96,7 @@ class LmdbBackend:
         self._has_failed = self._is_withheld = False
         self._peak_bytes = environment.usage(self.view.transaction).file_bytes
         self._compacted_view: CommitReader | None = None
+        """The view of a complete copy, which the writer thread opens for `_end_compaction` (see `view`)."""
         self._patches: list[Patch] = []
         self.has_bad_page = False
         """Whether a write or a scrub has met a damaged page in the current file."""
@@ -119,6 +120,7 @@ class LmdbBackend:
         return state, index, term
 
     def _resume_deleting(self, state: State) -> None:
+        """Queue the blocks of removed messages for deletion. That queue is not stored, and an archiver has its own."""
         if self._archiver is None:
             self._writer_state.deletions.add(
                 (one.channel_id, one.first_seq) for one in state.channels.values() if one.first_seq > 1
@@ -195,16 +197,24 @@ class LmdbBackend:
         self._patches = []
 
         def commit() -> None:
+            # `environment` is the compacted copy if there is a file to replace. The next start would delete it under
+            # its old name, so the rename must be durable before the batch is written.
             if replace_file is not None:
                 replace_file()
+
             message_keys = self._write(environment, batch)
             patched = [write_patch(environment, patch) for patch in patches]
+
+            # Replace the view first, so that a caller who learns of its patch reads the repaired blocks.
             self.view = CommitReader(environment)
             for patch, keys in zip(patches, patched, strict=True):
                 message_keys += keys
                 patch.done(bool(keys))
             if archiver is not None:
                 archiver.committed()
+
+            # These steps need a file without a write transaction. A compaction must also receive every changed key,
+            # including those of the patches, or its copy would keep an outdated block.
             if self._reclaiming is not None:
                 self._reclaim(self._reclaiming, max(search.last_s, RECLAIM_S))
             if compaction is not None:
@@ -273,6 +283,8 @@ class LmdbBackend:
         self._writer_state.search.total_s = 0.0
         if compaction.result is None:
             return None
+
+        # Until the rename, the path names another file than the environment. A scrub must not report that as damage.
         self.at_path = None
         assert self._compacted_view is not None
         replaced, old_views = self._shared, [self.view]
@@ -281,9 +293,9 @@ class LmdbBackend:
             self._environment, self.view = compaction.result, self._compacted_view
         self._compacted_view = None
         self._peak_bytes = compaction.peak_bytes
-        self._writer_state = WriterState(
-            self._writer_state.deletions
-        )  # the copy has other block boundaries and free pages
+
+        # The copy has other block boundaries and free pages, so only the pending deletions still apply.
+        self._writer_state = WriterState(self._writer_state.deletions)
         self.has_bad_page = False
         file_bytes = compaction.result.usage(self.view.transaction).file_bytes
 
@@ -293,6 +305,8 @@ class LmdbBackend:
                 descriptor = compaction.install()
                 self.at_path = self._shared
             finally:
+                # Dropping the last reference ends the read transaction, which must not happen on the event loop (see
+                # `view`). If the rename has failed, `descriptor` is None, so the old file is not truncated.
                 old_views.clear()
                 threading.Thread(
                     target=_free, args=(replaced, descriptor), name=CLOSER_THREAD_NAME, daemon=True
@@ -368,12 +382,15 @@ class LmdbBackend:
         return prepared
 
     def install(self, prepared: VerifiedSnapshot) -> "LmdbBackend":
+        # Patches and a compacted copy are based on the content that is about to be replaced.
         while self._patches:
             self._patches.pop().done(False)
         self._cancel_compaction()
+
         if isinstance(prepared, PreparedRecords):
             self._complete(prepared)
             return self
+
         assert isinstance(prepared, PreparedCopy)
         self.at_path = None
         if not MOVES_OPEN_FILES:

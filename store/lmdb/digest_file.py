@@ -110,6 +110,9 @@ class DigestRecorder:
         self.digests[channel_id], self._offsets[channel_id] = bytearray(), 0
 
     def record(self, index: int) -> None:
-        """Write the changes. Call this before transaction `index` is committed."""
+        """Write the changes. Call this before transaction `index` is committed.
+
+        After a crash in between, `DigestFile.read` ignores the extra frame. A missing frame would lose all digests.
+        """
         self.file.append(self.digests, self._offsets, index)
         self._offsets = {}

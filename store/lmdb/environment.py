@@ -164,6 +164,7 @@ def open_environment(
 
     """
     data_path = directory / DATA_FILE
+    # A copy that was never renamed has nothing that the data file lacks (`store.lmdb.writing.compaction`).
     remove_compact_files(directory, fence)
     with translate_errors(str(data_path)):
         handle = _open_for_writing(directory, fence, is_synced=is_synced, is_random=is_random)
@@ -185,6 +186,7 @@ def open_environment(
         except BaseException:
             handle.close()
             raise
+
     map_bytes = handle.info()["map_size"]
     if map_bytes < MAP_MAX_BYTES:
         logger.warning(
@@ -246,6 +248,7 @@ def _open_for_writing(directory: Path, fence: Fence, *, is_synced: bool, is_rand
         open_handle(workspace).close()
         fence.rename(link, data_path)
     with ExitStack() as undo:
+        # LMDB creates its lock file beside the path that it opens, so it gets a link in the workspace.
         link.symlink_to(data_path.absolute())
         handle = open_handle(workspace, is_synced=is_synced, is_random=is_random)
         undo.callback(handle.close)
@@ -389,6 +392,7 @@ def open_handle(
     if not is_read_only:
         engine = _engine_for(file)
         make_mappable(file)
+
     while True:
         try:
             with opening:
@@ -475,6 +479,7 @@ def _open_databases(handle: lmdb.Environment, identity: StoreIdentity, data_path
                 if given != recorded:
                     raise IdentityError(label, given, recorded)
             return databases
+
         databases = {name: handle.open_db(name, txn=transaction) for name in layout.DATABASES}
         contents = {
             layout.FORMAT_KEY: records.encode_version(STORE_FORMAT_VERSION),

@@ -1,8 +1,19 @@
 """Reads the records of a data file from the disk itself, and checks each page on the way.
 
 LMDB reads through its memory map. That would test the page cache instead of the disk, evict the working set, and crash
-the process at some damaged pages. This module uses direct I/O where the file system allows it. It supports data format
-1 of LMDB 0.9 on 64-bit machines.
+the process at some damaged pages. This module uses system calls, and accepts a file that is open for direct I/O. It
+supports data format 1 of LMDB 0.9 on 64-bit machines.
+
+The file is an array of pages, which have no checksums:
+
+- Pages 0 and 1 are *meta pages*, which commits overwrite in turn. Each points to two B-trees: the *free list* of unused
+  pages, and the *main database*, whose records point to the trees of the named databases.
+- A tree consists of *branches* and *leaves*. Both have the layout `header | offsets | unused space | nodes`. The
+  offsets are sorted by key, and the nodes fill the page from its end.
+- A value that is too large for a leaf occupies consecutive *overflow pages*. Only the first of them has a header.
+
+A transaction copies each page that it changes. A commit can therefore be read while the store is written, provided
+that a read transaction keeps LMDB from reusing its pages.
 """
 
 import errno
@@ -42,13 +53,21 @@ _NODE: Final = struct.Struct("=IHH")
 _NUMBER: Final = struct.Struct("=Q")
 _MAGIC: Final = 0xBEEFC0DE
 NO_PAGE: Final = 2**64 - 1
+"""The root of an empty tree."""
+
+# The flags of a page.
 _BRANCH: Final = 1
 _LEAF: Final = 2
 _OVERFLOW: Final = 4
 _META_PAGE: Final = 8
+
+# The flags of a node in a leaf.
 _DATA_IN_OVERFLOW: Final = 1
 _DATABASE: Final = 2
+
 DEPTH_MAX: Final = 32
+"""The most levels that LMDB's cursors support. It stops a walk through damaged pages that form a cycle."""
+
 _READ_MAX_BYTES: Final = 128 * 1024
 
 
@@ -65,6 +84,7 @@ class DatabaseRecord(NamedTuple):
     """All fields of a `DATABASE_RECORD`. The defaults describe an empty database."""
 
     padding: int = 0
+    """In the free list's record, LMDB stores the file's page size here."""
     flags: int = 0
     depth: int = 0
     branches: int = 0
@@ -79,7 +99,10 @@ class DatabaseRecord(NamedTuple):
 
 
 class Commit(NamedTuple):
-    """The content of a meta page. `free_list` and `main` are each a `DATABASE_RECORD`."""
+    """The content of a meta page. `free_list` and `main` are each a `DATABASE_RECORD`.
+
+    `transaction_id` must remain the first field, because callers find the newest commit with `max`.
+    """
 
     transaction_id: int
     free_list: bytes
@@ -97,6 +120,7 @@ class TreePage:
         number, kind, lower, upper = _HEADER.unpack_from(data)
         if number != page or kind not in (_BRANCH, _LEAF) or not _HEADER.size < lower <= upper or lower % 2:
             raise CorruptionError(f"{path}, page {page}", "a branch or a leaf", "other data")
+
         self.is_leaf: bool = kind == _LEAF
         self.offsets = memoryview(data)[_HEADER.size : lower].cast("H")
         self._data = data
@@ -105,6 +129,7 @@ class TreePage:
     def position_of(self, key: bytes) -> int:
         """Return the position of the last item at or before `key`, or else 0. All keys must have its length."""
         data, begin, end = self._data, _NODE.size, _NODE.size + len(key)
+        # The search skips item 0, whose key has no meaning in a branch.
         return bisect_right(self.offsets, key, 1, key=lambda at: data[at + begin : at + end]) - 1
 
     def node(self, offset: int) -> Node:
@@ -112,10 +137,12 @@ class TreePage:
         size, flags, key_bytes = _NODE.unpack_from(data, offset)
         end = offset + _NODE.size + key_bytes
         key = data[end - key_bytes : end]
+
         if not self.is_leaf:
             return Node(key, flags << 32 | size, 0, b"")
         if flags == _DATA_IN_OVERFLOW:
             return Node(key, _NUMBER.unpack_from(data, end)[0], size, b"")
+        # The store uses no other flags. Omitting the value makes `checked_nodes` reject such a page.
         return Node(key, 0, size, data[end : end + size] if flags in (0, _DATABASE) else b"")
 
     def checked_nodes(self, *, is_free_list: bool) -> list[Node]:
@@ -123,17 +150,24 @@ class TreePage:
         nodes = list(map(self.node, self.offsets))
         pointer_bytes = _NUMBER.size if self.is_leaf else 0
         sizes = [_NODE.size + len(node.key) + (pointer_bytes if node.page else len(node.data)) for node in nodes]
-        if is_free_list:  # those keys are little-endian numbers
+
+        # The free list's keys are little-endian transaction IDs. Reversed, they sort as bytes like all other keys.
+        if is_free_list:
             nodes = [Node(key[::-1], page, size, data) for key, page, size, data in nodes]
         if not self.is_leaf:  # LMDB ignores the first key
             nodes[0] = nodes[0]._replace(key=b"")
-        # LMDB leaves no space between records, so the sum reveals any that have vanished from the page's index.
+
+        # LMDB pads each node to an even size and leaves no other gaps, so the sum reveals any node that has vanished
+        # from the page's offsets.
         is_filled = sum([size + size % 2 for size in sizes]) == self._used_bytes
         return nodes if is_filled and all(one.key < two.key for one, two in pairwise(nodes)) else []
 
 
 class PageFile:
-    """The single pages of `file`. The methods raise CorruptionError, one of `records.DECODE_ERRORS`, or OSError."""
+    """Reads individual pages of `file`. It is not thread-safe, because all reads share one buffer.
+
+    The methods raise CorruptionError, one of `records.DECODE_ERRORS`, or OSError.
+    """
 
     def __init__(self, file: FileIO, path: str, page_bytes: int) -> None:
         self.path = path
@@ -175,12 +209,16 @@ class PageFile:
             yield self.read(page + offset // self.page_bytes, min(end - offset, _READ_MAX_BYTES))
 
     def commit(self, page: int) -> Commit:
+        """Return the commit in meta page 0 or 1. Raises StoreError if the file has an unsupported layout."""
         data = self.read(page, self.page_bytes)
         magic, version, _, free_list, main, last_page, transaction_id = _META.unpack_from(data, _HEADER.size)
+
+        # A magic number at another offset means that page headers have another size, which is not damage.
         if magic != _MAGIC and _MAGIC in struct.unpack_from("=8I", data):
             raise StoreError(f"{self.path} has the page layout of another build of LMDB")
         if (*_HEADER.unpack_from(data)[:2], magic, version) != (page, _META_PAGE, _MAGIC, 1):
             raise self._damaged(page, "a meta page")
+
         (page_bytes,) = struct.unpack_from("=I", free_list)
         return Commit(transaction_id, free_list, main, last_page, page_bytes)
 
@@ -193,13 +231,15 @@ class PageFile:
         return tree_page.is_leaf, nodes
 
     def read(self, page: int, size: int) -> bytes:
+        """Return `size` bytes from the start of `page`. `size` must not exceed `_READ_MAX_BYTES`."""
         offset = page * self.page_bytes
         if offset + size > self._file_bytes:
-            self._file_bytes = self._file.seek(0, os.SEEK_END)
+            self._file_bytes = self._file.seek(0, os.SEEK_END)  # the writer may have extended the file
         if offset + size > self._file_bytes:
             raise CorruptionError(self.path, f"page {page}", f"a file of {self._file_bytes} bytes")
+
         self._file.seek(offset)
-        whole_pages = self._buffer[: size + -size % self.page_bytes]
+        whole_pages = self._buffer[: size + -size % self.page_bytes]  # direct I/O needs an aligned length
         try:
             count = self._file.readinto(whole_pages) or 0
         except OSError as error:
@@ -207,6 +247,7 @@ class PageFile:
                 raise
             set_direct(self._file.fileno(), is_direct=False)  # the file system needs a larger alignment
             count = self._file.readinto(whole_pages) or 0
+
         self.reads += 1
         self.read_bytes += count
         return bytes(self._buffer[: min(size, count)])
@@ -224,9 +265,13 @@ class CommitPages(PageFile):
     def __init__(self, file: FileIO, path: str, page_bytes: int, transaction_id: int) -> None:
         super().__init__(file, path, page_bytes)
         self._parsed: dict[int, tuple[bool, list[Node]]] = {}
+
+        # A later commit is safe to read, because LMDB reuses no page that was freed after its oldest reader began. An
+        # earlier one means that the disk has lost a write.
         newest = max(map(self.commit, range(META_PAGES)))
         if newest.transaction_id < transaction_id:
             raise CorruptionError(path, f"commit {transaction_id}", f"commit {newest.transaction_id}")
+
         databases = self._walk(root_of(newest.main), b"", is_free_list=False)
         self._roots = {node.key: root_of(node.data) for node in databases}
         self._roots[FREE_LIST] = root_of(newest.free_list)
@@ -245,8 +290,12 @@ class CommitPages(PageFile):
         if page not in self._parsed:
             self._parsed[page] = self.parse(page, is_free_list=is_free_list)
         is_leaf, nodes = self._parsed[page]
+
+        # A page can be well-formed and still belong elsewhere. Only a leaf is compared with `low`, because a branch has
+        # no first key.
         if depth > DEPTH_MAX or (is_leaf and nodes[0].key < low) or b"" < high <= nodes[-1].key:
             raise self._damaged(page, "keys within the range of its parent")
+
         first = max(bisect_right(nodes, start, key=lambda node: node.key) - 1, 0)
         if is_leaf:
             return islice(nodes, first, None)

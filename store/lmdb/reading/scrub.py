@@ -133,17 +133,21 @@ def _check_blocks(environment: Environment, pages: CommitPages, position: ScrubP
     start = layout.MESSAGE_KEY.unpack(position.key) if position.key else placement.START
     last_seqs = {start[0]: position.last_seq} if position.last_seq else {}
     end = placement.START
+
     for count, node in enumerate(pages.nodes(layout.MESSAGES, position.key)):
         place = channel_id, seq = layout.MESSAGE_KEY.unpack(node.key)
         placement.check_order(end, place, path)
         if place > max(start, end) and (missing := _find_missing(pages, path, max(start, end), place)):
             return missing
+
         if channel_id not in last_seqs:
             last_seqs[channel_id] = 0 if (channel := _channel(pages, path, channel_id)) is None else channel.last_seq
+        # A step ends only beyond its start, so that the pass always advances.
         if place > start and (count >= STEP_RECORDS or pages.read_bytes >= STEP_BYTES):
             if 0 < last_seqs[channel_id] < seq:
                 return ScrubStep(ScrubPosition.of_message(channel_id + 1, 0))
             return ScrubStep(ScrubPosition.of_message(channel_id, seq, last_seqs[channel_id]))
+
         value = None
         try:
             value = pages.value(node)

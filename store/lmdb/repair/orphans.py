@@ -106,6 +106,7 @@ def _read_block(file: PageFile, pages: range) -> bytes:
     """Return the verified block in `pages`. Its size was in the leaf, so it is derived from the content."""
     data = file.overflow_data(pages.start, len(pages) * file.page_bytes - HEADER_BYTES)
     if data.startswith(stored.MARKS):
+        # An encrypted or compressed block ends somewhere in its last page, at the byte where the checksum matches.
         _, count, expected = stored.HEAD.unpack_from(data)
         shortest = max(len(data) - file.page_bytes, stored.HEAD.size)
         checksum = google_crc32c.value(count.to_bytes(4, "little") + data[stored.HEAD.size : shortest])

@@ -102,6 +102,8 @@ def survey_file(file: FileIO, path: str, on_loss: OnLoss) -> PageSurvey | None:
                 usable.append((len(singles), commit, survey))
     if not usable:
         return None
+
+    # Prefer the commit with more intact records about the whole store, and then the newer one.
     _, commit, survey = max(usable, key=lambda candidate: candidate[:2])
     if len(commits) < META_PAGES or commit != max(commits):
         index, _ = records.decode_applied(_single_records(survey)[layout.APPLIED_KEY])

@@ -96,6 +96,7 @@ def repair_store(
         with translate_errors(str(path)), open_handle(directory) as handle:
             fence.hold_all(path)
             return _repair(opened(handle), on_loss, on_read) if handle.stat()["entries"] else None
+
     with translate_errors(str(path)), _replacing(directory, fence) as handle, open_damaged(path) as file:
         survey = survey_file(file, str(path), on_loss)
         if survey is None:
@@ -171,17 +172,21 @@ def _repair(
     if survey is not None:
         vanished = survey.tables[layout.CHANNELS].expected - survey.tables[layout.CHANNELS].found
     rebuilt = _restore_channels(environment, on_loss, vanished)
+
     damages: list[CorruptionError] = []
     state, index, term = load(environment, damages.append)
     # An intact record is left alone, because the journal's next message follows its last sequence.
     for channel_id in rebuilt & state.channels_by_id.keys():
         _extend_to_subscribers(state, state.channels_by_id[channel_id])
+
     for damage in damages:
         on_loss(f"dropped a record that cannot be used: {damage}")
     if damages or has_lost_records:
         on_loss("all clients are closed and must connect again: the dropped records may include subscriptions")
         _close_clients(state)
         _write_records(environment, state, index, term)
+
+    # Orphans are restored only into gaps, so this must precede the placeholders that fill them.
     if survey is not None:
         restore_orphans(survey, environment, state)
     with environment.handle.begin(write=True) as transaction:
@@ -216,11 +221,14 @@ def _restore_channels(environment: Environment, on_loss: OnLoss, vanished: int) 
             except CorruptionError as error:
                 damaged[key] = error
         lost = vanished + len(damaged)
+
+        # A record in a lost page has left no key. Blocks without a channel record reveal its ID.
         if vanished:
             for block_key in transaction.cursor(environment.databases[layout.MESSAGES]).iternext(values=False):
                 key = block_key[: layout.ID_KEY.size]
                 if transaction.get(key, db=database) is None:
                     damaged[key] = CorruptionError(environment.data_path, "the channel's record", "none")
+
         for key, damage in damaged.items():
             channel = _rebuild_channel(environment, transaction, *layout.ID_KEY.unpack(key))
             if channel is not None:
@@ -231,6 +239,7 @@ def _restore_channels(environment: Environment, on_loss: OnLoss, vanished: int) 
                     f" messages, they are lost and their sequences may be used again: {damage}"
                 )
                 lost -= 1
+
         if lost > 0:
             on_loss(
                 f"channels without a readable record or stored message are lost ({lost}), including any messages that"
@@ -322,6 +331,7 @@ def _repair_messages(
     times_ns: dict[placement.Place, int] = {}
     dropped_keys = []
     has_compressed = False
+
     cursor = transaction.cursor(database)
     for key, value in cursor:
         on_read(len(value))
@@ -347,6 +357,7 @@ def _repair_messages(
                 f"dropped messages {first_seq} to {last_seq}: the record of their channel (ID {channel_id}) is lost"
             )
             dropped_keys.append(key)
+
     for key in dropped_keys:
         transaction.delete(key, db=database)
     for channel, seqs in placement.gaps(spans, channels):
@@ -355,6 +366,7 @@ def _repair_messages(
         for key, data in _placeholders(channel, seqs[0], seqs[-1], time_ns):
             transaction.put(key, data, db=database)
             sizes[channel.channel_id] += block.message_bytes(data)
+
     for channel_id, channel in channels.items():
         channel.total_bytes = sizes[channel_id]
         key = layout.ID_KEY.pack(channel_id)

@@ -60,6 +60,7 @@ class PageSurvey:
         self.page_count = 0
         """The number of pages that the readable records occupy."""
         self._is_known = bytearray(min(commit.last_page + 1, file.page_count()))
+        """A flag for each page: whether it is known to be in use or free. Only the others can be orphans."""
         self._add_table(_MAIN, commit.main)
         databases = dict(self.items(_MAIN))
         for name in layout.DATABASES:
@@ -151,6 +152,8 @@ class PageSurvey:
                 if len(owners) == 1:  # a page does not name its database
                     self._add_leaf(self.tables[owners[0]], page, nodes)
             page = self._is_known.find(0, page + max(length, 1))
+
+        # A leaf that was adopted later in the scan may have claimed some of the values.
         self.orphan_values = [pages for pages in values if not self._is_known[pages.start]]
         for pages in self.orphan_values:
             self._mark(pages)

@@ -152,7 +152,7 @@ def compact(
     `check_room` receives the size of the copy, and then that of each step before it is written. `report` receives
     the bytes that each step has read.
 
-    Raises StoreError or OSError, in which case the file is unchanged.
+    Raises StoreError or OSError, after which the data file is either the old one or the complete copy.
     """
     path, compacted = directory / DATA_FILE, directory / COMPACT_FILE
     try:
@@ -165,6 +165,8 @@ def compact(
         ):
             for name in layout.DATABASES:
                 _copy_records(source, target, name, recompression, check_room, report)
+
+        # With `is_synced`, each commit has fsynced the copy, so the rename cannot expose an incomplete file.
         copy_owner_and_mode(path, compacted)
         compacted.replace(path)
     finally:

@@ -2,8 +2,7 @@
 
 A snapshot, or *copy*, is a directory with an LMDB data file. A received one is trusted only after its page structure,
 all checksums and every channel's blocks have been verified, because LMDB has no checksums and reading a damaged page
-can crash the process. The copy is made durable and then becomes the store in one rename, so after a crash the data file
-is either the old one or the new one.
+can crash the process. `server.cluster.snapshots` lists the steps of an installation, and what a crash leaves at each.
 """
 
 import logging
@@ -111,6 +110,7 @@ class PreparedCopy:
         assert not self.is_consumed
         self.is_consumed = True
         environment = self.environment
+
         if store_directory is not None:
             data_path = store_directory / DATA_FILE
             if not MOVES_OPEN_FILES:
@@ -138,6 +138,9 @@ class PreparedCopy:
 def replace_store_files(data: Path, lock: Path, store_directory: Path, fence: Fence = NO_FENCE) -> None:
     """Durably rename the files `data` and `lock` over the store's data file and lock file.
 
+    `data` must already be fsynced, and must not be written until this returns: a power failure could still undo the
+    rename, and a backup could still open one old and one new file (`live.py`).
+
     Raises WriteError, after which the data file is either the old one or the new one.
     """
     try:
@@ -145,6 +148,7 @@ def replace_store_files(data: Path, lock: Path, store_directory: Path, fence: Fe
         # data file, so a server that restarted between the renames would resume the new file from the wrong commit.
         fence.remove(store_directory / LOCK_FILE, missing_ok=True)
         fence.replace(data, store_directory / DATA_FILE)
+        # The open environment keeps using its lock file, so readers in other processes must find that one.
         fence.rename(lock, store_directory / LOCK_FILE)
         sync_directory(store_directory)
     except OSError as error:
@@ -163,6 +167,7 @@ class SharedEnvironment:
         self._changed = threading.Condition()
         self._users = 0
         self._is_closing = False
+        """Invariant: once this is set, `_users` only falls, so the environment is closed exactly once."""
 
     @contextmanager
     def in_use(self) -> Iterator[Environment]:
@@ -316,7 +321,8 @@ def prepare_copy(
     path = directory / DATA_FILE
     try:
         if verified_key_ids is None:
-            check_structure(path)
+            check_structure(path)  # before LMDB follows a damaged page, which could crash the process
+
         with translate_errors(str(path)):
             environment = _open_copy(directory, identity, is_synced=is_synced, keyring_of=keyring_of)
             try:
@@ -330,11 +336,15 @@ def prepare_copy(
             except BaseException:
                 environment.close()
                 raise
+
+            # A conversion leaves the blocks' earlier form, which may be plain text, in free pages.
             if is_converted or needs_conversion(environment.handle):
                 environment.close()
                 rewrite = _compact if is_converted else _change_engine
                 rewrite(directory, is_synced=is_synced)
                 environment = _open_copy(directory, identity, is_synced=is_synced, keyring_of=lambda _: keyring)
+
+            # Read-ahead suited the verification, and can be turned off only when the file is opened.
             if is_random:
                 environment.close()
                 environment = open_environment(
@@ -370,9 +380,11 @@ def _convert(environment: Environment, used: set[bytes]) -> tuple[bool, Keyring 
         if used - {stored.PLAIN_ID}:
             raise EncryptionKeyError(f"{environment.data_path} is encrypted, but its data keys were not provided")
         return False, None
+
     if keyring.wrapping is None:
         convert(environment, None, {stored.PLAIN_ID})
         return True, None
+
     must_convert = keyring.is_sealing and stored.PLAIN_ID in used
     if must_convert:
         convert(environment, keyring, used - {stored.PLAIN_ID})

@@ -5,6 +5,9 @@ written, so the files do not depend on how the messages were removed. LMDB recor
 unarchived slice, its *open slice*, begins. If a slice cannot be written, its messages stay in LMDB and the write is
 retried.
 
+The files are fsynced before the transaction that deletes their messages commits, and the script runs only after that.
+A crash in between leaves the messages in both places, and they are not archived twice.
+
 A slice that does not fit on the disk is written in small parts, and so are the dead messages of an open slice when low
 disk space triggers `drain` (O606). Each part has its own files and its own run of the archive script. Further parts
 wait until the script has handled the previous ones.
@@ -77,6 +80,7 @@ class Archiver:
     def begin(self) -> None:
         """Reset all archiving progress, because the store is new or replaced. No transaction may be in progress."""
         self._open: dict[int, OpenSlice] = {}
+        """The open slices by channel ID. Invariant: one advances only when the files before it are fsynced."""
         self._unsynced: dict[int, tuple[str, OpenSlice]] = {}
         """The name and next open slice of each channel whose archive files await fsync, by channel ID."""
         self._deferred: set[int] = set()
@@ -163,8 +167,10 @@ class Archiver:
         has_time = True
         first_seqs = {}
         self._budget_bytes = -1
+
         with SliceWriter(self._directory, self._fence) as writer:
             for end in ends:
+                # A deleted channel cannot wait, because this transaction deletes its blocks.
                 if not has_time and not end.is_deleted:
                     self._deferred.add(end.channel_id)
                     continue
@@ -177,6 +183,7 @@ class Archiver:
                     self._archive_channel(writer, messages, current, end, deadline_s)
                 has_time = monotonic() < deadline_s
             self._finish(writer)
+
         deletable = []
         for channel_id, first_seq in first_seqs.items():
             archived_to = self._open[channel_id].first_seq
@@ -184,6 +191,7 @@ class Archiver:
                 deletable.append((channel_id, archived_to))
                 key = layout.archived_key(channel_id)
                 transaction.put(key, records.seal(key, records.encode_archived(archived_to)), db=meta)
+
         for end in ends:
             if end.is_deleted:
                 self._open.pop(end.channel_id, None)
@@ -255,12 +263,15 @@ class Archiver:
             stop = self._find_end(messages, current, end, bounds)
             if stop and fits(self._directory, current.size):
                 return up_to(stop - 1)
+
         if not stop and end.channel_id in self._draining and not end.is_deleted:
             stop = end.first_seq
         if stop <= current.first_seq:
             return None
         if end.is_deleted:  # this transaction deletes the channel's blocks, so the slice cannot be split
             return up_to(stop - 1)
+
+        # The slice does not fit on the disk, or is being drained, so it is written in parts.
         self._splits[end.channel_id] = stop
         if end.channel_id in self._failing and not self._is_retrying:
             return None
@@ -366,6 +377,7 @@ class Archiver:
         if not found or cursor.key() != wanted:
             found = (cursor.prev() if found else cursor.last()) and _holds_message(cursor, channel_id, seq)
             found = found or cursor.set_range(wanted)
+
         read_bytes = prefetched_bytes = 0
         while found:
             found_id, first_seq = layout.MESSAGE_KEY.unpack(cursor.key())

@@ -6,8 +6,28 @@ transaction outlives the next commit's step. Small blocks are joined on the way.
 
 Invariant: after a step, each record of the copy has the content of the store's records from its key up to the next one.
 
-The store does not depend on an incomplete copy, which is removed after an error or a crash. The complete copy is
-fsynced and then replaces the data file in one rename. Encrypted values stay encrypted.
+Encrypted values stay encrypted. The state does not change, so a compaction needs no log entry, and each node schedules
+its own (`server.storage.compaction`).
+
+**Lock.** The server holds the data directory's lock throughout. Only the writer thread writes either file, so no
+transaction can overlap a step. On NFS, the fence (`store.files.fence`) stops a server that has lost the lock.
+
+**Order of writes.**
+
+1. Each transaction commits to `data.mdb` as usual. The step after it commits to `compact.mdb`, with an fsync.
+2. Once the copy is complete, `LmdbBackend` switches its readers to it. Both files now hold the same state.
+3. `install` renames the copy to `data.mdb`, and fsyncs the directory. **This commits the compaction.**
+4. Only then is the next transaction written, and the old file truncated (`close_gradually`).
+
+**After a crash or a power failure:**
+
+- Before the rename, `data.mdb` has every committed transaction. The next start deletes the copy, even a complete one.
+- Between the rename and the fsync, `data.mdb` may be either file, and both hold the same state. The next start fsyncs
+  the directory before it applies an entry, and LMDB recreates or resets its lock file.
+- After the fsync, the copy is the store, and the file system frees the old file.
+
+An error while copying only abandons the compaction. An error in `install` stops the server, which would otherwise write
+to a file that the next start might not find.
 """
 
 import logging
@@ -86,6 +106,7 @@ class Compaction:
         self.result: Environment | None = None
         """The compacted copy of the database, once it is complete. It must replace the source before any write."""
         self.has_failed = False
+        """Whether the compaction was abandoned. Invariant: `result` is then None."""
         self.has_bad_page = False
         """Whether the first page of a block may be damaged. In the copy, that is an ordinary damaged block."""
         self.peak_bytes = 0
@@ -101,9 +122,12 @@ class Compaction:
         self._joined_count = 0
         """How many fewer blocks the copy has than the copied part of the store."""
         self._previous: Transaction[memoryview] | None = None
-        """The commit of the store that the copy matches."""
+        """The commit of the store that the copy matches. Only it still shows which blocks a joined one consists of."""
         self._position = (0, b"")
-        """The next record that compaction copies: the index of its database in `layout.DATABASES`, and its key."""
+        """The next record that compaction copies: the index of its database in `layout.DATABASES`, and its key.
+
+        Invariant: all keys of the copy are below it, so `_append` can use LMDB's append mode.
+        """
 
     @property
     def is_withheld(self) -> bool:
@@ -141,6 +165,7 @@ class Compaction:
             return None
         workspace = self._fence.workspace(self._directory)
         with ExitStack() as undo:
+            # The rename unlinks the old file, so `close_gradually` needs a descriptor from before it.
             descriptor = open_file(self._directory / DATA_FILE, os.O_RDWR)
             undo.callback(os.close, descriptor)
             replace_store_files(workspace / COMPACT_FILE, workspace / COMPACT_LOCK_FILE, self._directory, self._fence)
@@ -180,6 +205,7 @@ class Compaction:
                 # Punching holes did not help, so only the copy can reclaim the space.
                 # That justifies using the reserve, even if publishes are refused meanwhile.
                 self._reserve_bytes = min(self._reserve_bytes, free_bytes // 2)
+
         self._check_space(live_bytes)
         self._reserve_bytes = self._reserve_bytes * 4 // 5  # a copy that barely fits must not fail at its last step
         return True
@@ -197,9 +223,11 @@ class Compaction:
             else:
                 directory = self._fence.workspace(self._directory)
                 remove_compact_files(directory)
+
             handle = open_handle(directory / COMPACT_FILE, is_synced=self._source.is_synced, is_random=True)
             undo.callback(handle.close)
             self._fence.hold_all(directory / COMPACT_FILE)
+
             # Where address space is limited the second map is smaller. It must still let the store grow.
             needed_bytes = min(self._source.handle.info()["map_size"], 2 * self._source.usage().file_bytes)
             if handle.info()["map_size"] < needed_bytes:
@@ -207,6 +235,7 @@ class Compaction:
                     f"not enough virtual address space to map a compacted copy of {self._source.data_path}:"
                     " raise the limit (ulimit -v)"
                 )
+
             with handle.begin(write=True) as transaction:
                 databases = {name: handle.open_db(name, txn=transaction) for name in layout.DATABASES}
             file = open_random(directory / COMPACT_FILE)
@@ -217,16 +246,21 @@ class Compaction:
         # Each step copies more than the transaction added, so the copy catches up at any publish rate.
         budget = self._step_bytes + added_bytes * 5 // 4 + KEY_COST_BYTES * sum(map(len, changed.values()))
         self._check_space(min(budget, max(self._source.usage().live_bytes - target.usage().live_bytes, 0)))
+
         reading = self._source.view()
         with target.handle.begin(write=True) as writing:
+            # A change cannot be replayed on part of a joined block, so all its parts are copied again separately.
             if self._joined_count:
                 keys = changed[layout.MESSAGES]
                 changed = {**changed, layout.MESSAGES: sorted({*keys, *self._keys_to_separate(writing, target, keys)})}
             self._replay_changes(reading, writing, target, changed)
+
+            # Appending advances the position, so it comes after the replay, which would write those records twice.
             while budget > 0 and not self._is_at_end:
                 budget -= self._append(reading, writing, target, budget)
             if self._is_at_end:
                 self._compare_counts(reading, writing, target)
+
         wait_until_thawed(self._source.data_path)  # ending a view writes to the lock file too
         self._previous = None if self._is_at_end else reading
         self.peak_bytes = max(self.peak_bytes, target.usage().live_bytes)
@@ -246,10 +280,14 @@ class Compaction:
         source = self._previous.cursor(self._source.databases[layout.MESSAGES])
         tree = Tree(self._source, self._previous)
         _, uncopied = self._position  # the messages are the last database
+
         keys, end, changed_keys = [], b"", set(changed)
         for key in sorted(changed_keys):
             if not end <= key < uncopied:
-                continue
+                continue  # an earlier key was in the same block of the copy, or this one is not copied yet
+
+            # Find the copy's last block at or before `key`. Its parts are the blocks that the store had from that
+            # block's key up to `end`.
             has_next = copied.set_range(key + b"\0")
             end = copied.key() if has_next else uncopied
             if (copied.prev() if has_next else copied.last()) and source.set_key(copied.key()):
@@ -271,7 +309,7 @@ class Compaction:
         for number, name in enumerate(layout.DATABASES):
             for key in changed[name]:
                 if (number, key) >= self._position:
-                    continue
+                    continue  # `_append` copies its current value later
                 value = reading.get(key, db=self._source.databases[name])
                 if value is None:
                     writing.delete(key, db=target.databases[name])
@@ -286,18 +324,21 @@ class Compaction:
         name = layout.DATABASES[number]
         items: list[tuple[bytes | memoryview, bytes | memoryview]] = []
         used = 0
-        self._position = (number + 1, b"")
+        self._position = (number + 1, b"")  # unless the budget runs out first
+
         tree = Tree(self._source, reading, name)
         if name == layout.MESSAGES:
             ahead_bytes = budget + self._step_bytes  # the next step's blocks are read meanwhile
             tree.prefetch(tree.nodes(first_key), ahead_bytes, self._regions)
         elif not first_key:
             tree.prefetch_pages()
+
         records: Iterator[JoinedRecord] = (
             JoinedRecord(bytes(key), value) for key, value in self._items(reading, name, first_key)
         )
         if name == layout.MESSAGES and not self.has_bad_page:  # `_keys_to_separate` needs a cursor
             records = join_records(records, self._source)
+
         for key, value, parts in records:
             if used >= budget:
                 self._position = (number, key)
@@ -345,6 +386,7 @@ def _raw_blocks(source: Environment, transaction_id: int, first_key: bytes) -> I
 def _changed_keys(batch: Batch, message_keys: Iterable[bytes]) -> dict[bytes, list[bytes]]:
     """Return the keys that committing `batch` may have stored or deleted, by LMDB database name."""
     changed = {name: [key for key, _ in items] for name, items in batch.records.items()}
+    # The archiver writes its positions directly to the transaction, so they are not among the records.
     changed[layout.META] += [layout.archived_key(end.channel_id) for end in batch.ends]
     changed[layout.MESSAGES] = list(message_keys)
     return changed

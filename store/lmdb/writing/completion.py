@@ -55,6 +55,8 @@ class PreparedRecords:
                 transaction.drop(environment.databases[name], delete=False)
                 transaction.cursor(environment.databases[name]).putmulti(self.tables[name])
             transaction.cursor(meta).putmulti(kept)
+
+            # The leader's format record clears the flag, but cannot know whether this file has compressed blocks.
             environment.put_format(transaction, dict(self.tables[layout.META])[layout.FORMAT_KEY])
 
 

@@ -39,6 +39,7 @@ class Deletions:
         self.is_behind = False
         """Whether the last transaction has left work."""
         self.first_seqs: dict[int, int] = {}
+        """The sequence below which blocks remain to be deleted, by channel ID."""
 
     def add(self, ends: Iterable[Place]) -> None:
         self.first_seqs.update(ends)
@@ -71,12 +72,12 @@ def _is_in_oldest_block(cursor: "lmdb.Cursor[memoryview]", end: Place) -> bool:
 
 
 def delete_channels(tree: Tree, cursor: "lmdb.Cursor[memoryview]", ends: list[Place]) -> list[bytes]:
-    """Delete all their blocks now. A repair would recreate a channel from blocks that have outlived it."""
+    """Delete all blocks of deleted channels at once. A repair would recreate a channel from any that remained."""
     return [key for end in ends for key in _delete_unread(tree, cursor, end)]
 
 
 def _delete_unread(tree: Tree, cursor: "lmdb.Cursor[memoryview]", end: Place, most: int | None = None) -> list[bytes]:
-    """Delete at `most` that many of the dead blocks in `tree`, and read only their first pages if they are intact."""
+    """Delete up to `most` of the dead blocks in `tree`, and read only their first pages if they are intact."""
     deleted: list[bytes] = []
     end_key = layout.MESSAGE_KEY.pack(*end)
     with suppress(*IRREGULAR):
@@ -90,6 +91,8 @@ def _delete_unread(tree: Tree, cursor: "lmdb.Cursor[memoryview]", end: Place, mo
                 deleted.append(node.key)
         else:
             return deleted
+
+    # The tree is unreadable or disagrees with the transaction, so LMDB's cursor deletes the rest, without a limit.
     return deleted + delete_below(cursor, [end])
 
 
@@ -114,7 +117,11 @@ def delete_around_damage(
     ends: list[Place],
     uncommitted: list[tuple[bytes, bytes | memoryview]],
 ) -> list[bytes]:
-    """Leave the blocks whose first page is damaged. A cursor that touched one would fail the whole transaction."""
+    """Delete the dead blocks, except those whose first page is damaged.
+
+    A cursor that touched such a page would fail the whole transaction, so the keys are read from the previous commit on
+    disk. `uncommitted` has the blocks that this transaction has added since.
+    """
     deleted: list[bytes] = []
     path = environment.data_path
     with FileIO(open_file(Path(path), os.O_RDONLY)) as file:

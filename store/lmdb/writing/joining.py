@@ -88,13 +88,16 @@ class BlockWriter:
     def write(self, batch: Batch, *, may_read: bool, may_join: bool) -> None:
         """Store the blocks of `batch`. Without `may_read`, stored blocks are neither extended nor joined."""
         small_bytes = min(BLOCK_SMALL_BYTES, REWRITE_MAX_BYTES // max(len(batch.blocks), 1)) if may_read else 0
+
         # Channels with equal traffic fill their blocks together. The budget spreads those joins over transactions.
         budget = min(2 * batch.block_bytes, REWRITE_MAX_BYTES // 2) if may_read and may_join else 0
+
         for channel_id, new in batch.blocks.items():
             seq, first = new[0]
             end = self._ends.get(channel_id)
             if end is None or end.next_seq != seq:
                 end = self._ends[channel_id] = SmallEnd(seq) if end else _find_end(self._tree, channel_id, seq)
+
             new_bytes = sum([len(data) for _, data in new])
             old: list[Stored] = []
             stays_small = self._search.needs_small_blocks or channel_id in batch.short_channels
@@ -106,6 +109,7 @@ class BlockWriter:
             elif new_bytes < small_bytes and 0 < end.newest_bytes < small_bytes:
                 old = self._read(channel_id, end.newest_seq, new[0])
             self._store(channel_id, old + new, end)
+
         for channel_id in batch.deleted_channels:
             self._ends.pop(channel_id, None)
             self._backoff.forget(channel_id)
@@ -133,11 +137,13 @@ class BlockWriter:
             seq = blocks[start][0]
             if seq < end.next_seq:
                 if len(run) == 1:
-                    continue
+                    continue  # a stored block that gains nothing stays as it is
+                # The merged block overwrites the run's first one. The others would overlap it.
                 for joined_seq, _ in blocks[start + 1 : start + len(run)]:
                     if joined_seq < end.next_seq and cursor.set_key(key := pack(channel_id, joined_seq)):
                         cursor.delete()
                         self.joined_keys.append(key)
+
             key = pack(channel_id, seq)
             merged = run[0] if len(run) == 1 else block.merge(run)
             value = self._to_stored(channel_id, key, merged)

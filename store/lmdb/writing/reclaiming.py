@@ -82,6 +82,7 @@ class Reclaiming:
         pages = FreePages(self._environment)
         while pages.release():
             yield True
+
         released = allocated - allocated_bytes(self._path)
         if released >= RELEASED_MIN_BYTES and not self._has_free(free + released // 2):
             self.is_withheld = True
@@ -109,6 +110,7 @@ class Reclaiming:
                 if data.start > offset:
                     self._hole_end = data.start
                 offset = data.start
+                # Skip the data that is too far from both the previous hole and the next one to share their extents.
                 if offset - self._hole_end >= EXTENT_MAX_BYTES:
                     offset = max(offset, data.stop - EXTENT_MAX_BYTES)
                 content = read_at(descriptor, min(budget, data.stop - offset), offset)
@@ -150,12 +152,16 @@ class FreePages:
             # pages freed just before it. That thread starts the next transaction, so the read has ended by then.
             self._has_begun = True
             return True
+
+        # The free list is read again in each step, because the transactions in between have reused some pages.
         handle, path = self._environment.handle, self._environment.data_path
         info, page_bytes = handle.info(), handle.stat()["psize"]
         end = min(self._end, info["last_pgno"] + 1)
+        # The pages that the last commit freed belong to the previous one, which the other meta page still describes.
         oldest_id = min([info["last_txnid"], *_reader_ids(handle.readers())])
         if not has_known_layout(Path(path)):
             return False
+
         with translate_errors(path), FileIO(open_file(Path(path), os.O_RDWR), "r+") as file:
             self._environment.fence.hold(file.fileno())
             with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as mapped:
@@ -193,6 +199,7 @@ def _among(data: bytes | mmap.mmap, offset: int, wanted: range) -> Iterator[int]
         return int(_NUMBER.unpack_from(data, position)[0])
 
     offsets = range(offset + _NUMBER.size, offset + (1 + number(offset)) * _NUMBER.size, _NUMBER.size)
+    # The numbers are negated because bisect needs ascending order.
     first = bisect_right(offsets, -wanted.stop, key=lambda position: -number(position))
     return takewhile(wanted.__contains__, map(number, offsets[first:]))
 

@@ -1,7 +1,8 @@
 """Writes one batch in one LMDB transaction.
 
 The transaction deletes blocks that limits have removed, updates the records, and stores the new blocks, merging small
-adjacent ones.
+adjacent ones. The index of the last applied entry is one of those records, so after a crash the file holds the state at
+exactly that entry, and the journal supplies the later ones.
 """
 
 import errno
@@ -87,6 +88,7 @@ def _write(
     may_join: bool,
 ) -> list[bytes]:
     databases, deletions = environment.databases, writer_state.deletions
+
     # Clear stale readers, such as a killed backup, which would block page reuse forever.
     environment.handle.reader_check()
     with environment.handle.begin(write=True, buffers=True) as transaction:
@@ -95,6 +97,7 @@ def _write(
         whole = [(channel_id, deletion.SEQ_MAX) for channel_id in batch.deleted_channels]
         deleted: list[bytes] = []
         finished: list[int] = []
+
         if archiver is None:
             deletions.add(batch.first_seqs)
             deletions.forget(batch.deleted_channels)
@@ -104,9 +107,11 @@ def _write(
                     environment, transaction, [*whole, *deletions.first_seqs.items()], []
                 )
             else:
+                # The budget grows with the batch, so that deletion keeps up with any publish rate.
                 displaced = 2 * (len(batch.first_seqs) + batch.block_bytes // BLOCK_SMALL_BYTES)
                 deleted, finished = deletions.step(tree, messages, deletion.STEP_BLOCKS + displaced)
                 deleted += deletion.delete_channels(tree, messages, whole)
+
         _rewrite_keys(environment, transaction)
         _write_records(environment, transaction, batch)
         blocks = BlockWriter(
@@ -114,6 +119,9 @@ def _write(
         )
         blocks.write(batch, may_read=not has_bad_page, may_join=may_join)
         spliced = write_splices(messages, batch.splices, environment)
+
+        # With an archiver, deletion comes last: limits may already have removed this batch's messages, and a block must
+        # not be deleted before its archive file is fsynced.
         if archiver is not None:
             meta = databases[layout.META]
             first_seqs = archiver.archive(transaction, meta, messages, tree, batch.ends, environment.keyring)
@@ -122,6 +130,8 @@ def _write(
                 deleted = deletion.delete_around_damage(environment, transaction, ends, blocks.heads)
             else:  # the tree lacks this transaction's blocks, and the archiver has just read those below `first_seqs`
                 deleted = deletion.delete_channels(tree, messages, whole) + deletion.delete_below(messages, ends)
+
+    # This follows the commit, because a transaction that meets a damaged page is aborted and repeated.
     deletions.forget(finished)
     return deleted + spliced + blocks.joined_keys + [key for key, _ in blocks.heads]
 
@@ -169,9 +179,12 @@ def write_patch(environment: Environment, patch: Patch) -> list[bytes]:
             # A wrong key, or a merge since the damage was found, can put a bound inside an intact block.
             if _splits_block(cursor, channel_id, seqs.start) or _splits_block(cursor, channel_id, seqs.stop):
                 return []
+
             while cursor.set_range(low) and low <= cursor.key() < high:
                 keys.append(cursor.key())
                 cursor.delete()
+
+            # The channel may have been deleted since the blocks were fetched.
             if transaction.get(layout.ID_KEY.pack(channel_id), db=environment.databases[layout.CHANNELS]) is not None:
                 for seq, data in patch.blocks:
                     key = layout.MESSAGE_KEY.pack(channel_id, seq)
