@@ -108,9 +108,11 @@ def compactor(store: Store, options: FileOptions, storage_space: StorageSpace) -
         # An attempt starts by counting all free pages as kept. Those that it returns are no longer reusable, so the
         # minimum is what it could not return.
         kept_bytes = min(kept_bytes, reusable) if now - reclaimed_s < RECLAIM_RETRY_S else 0
+
+        may_attempt = now - last_s >= RETRY_S or not repeats_failure(space, attempted_bytes)
         if space.is_reclaiming:
             reclaimed_s = now
-        elif (now - last_s >= RETRY_S or not repeats_failure(space, attempted_bytes)) and is_due(
+        elif may_attempt and is_due(
             space,
             options,
             since_last_s=now - last_s,
@@ -118,10 +120,12 @@ def compactor(store: Store, options: FileOptions, storage_space: StorageSpace) -
             needs_free_pages=storage_space.needs_free_pages(),
             room_bytes=room + reusable,
         ):
-            last_s, attempted_bytes = now, space.live_bytes
+            last_s = now
+            attempted_bytes = space.live_bytes
             maintenance.compact(resume)
         elif should_reclaim(room, reusable_bytes=reusable, kept_bytes=kept_bytes, resume_bytes=resume):
-            reclaimed_s, kept_bytes = now, reusable
+            reclaimed_s = now
+            kept_bytes = reusable
             logger.info("returning the store's free pages to the file system: bytes=%d", reusable)
             maintenance.reclaim(resume)
 

@@ -287,10 +287,12 @@ class LmdbBackend:
         # Until the rename, the path names another file than the environment. A scrub must not report that as damage.
         self.at_path = None
         assert self._compacted_view is not None
-        replaced, old_views = self._shared, [self.view]
+        replaced = self._shared
+        old_views = [self.view]
         with self._switching:
             self._shared = SharedEnvironment(compaction.result)
-            self._environment, self.view = compaction.result, self._compacted_view
+            self._environment = compaction.result
+            self.view = self._compacted_view
         self._compacted_view = None
         self._peak_bytes = compaction.peak_bytes
 

@@ -118,7 +118,8 @@ class TreePage:
 
     def __init__(self, data: bytes, page: int, path: str) -> None:
         number, kind, lower, upper = _HEADER.unpack_from(data)
-        if number != page or kind not in (_BRANCH, _LEAF) or not _HEADER.size < lower <= upper or lower % 2:
+        has_valid_bounds = _HEADER.size < lower <= upper and lower % 2 == 0  # at least one offset, of two bytes each
+        if number != page or kind not in (_BRANCH, _LEAF) or not has_valid_bounds:
             raise CorruptionError(f"{path}, page {page}", "a branch or a leaf", "other data")
 
         self.is_leaf: bool = kind == _LEAF
@@ -293,7 +294,9 @@ class CommitPages(PageFile):
 
         # A page can be well-formed and still belong elsewhere. Only a leaf is compared with `low`, because a branch has
         # no first key.
-        if depth > DEPTH_MAX or (is_leaf and nodes[0].key < low) or b"" < high <= nodes[-1].key:
+        begins_too_low = is_leaf and nodes[0].key < low
+        ends_too_high = high != b"" and nodes[-1].key >= high
+        if depth > DEPTH_MAX or begins_too_low or ends_too_high:
             raise self._damaged(page, "keys within the range of its parent")
 
         first = max(bisect_right(nodes, start, key=lambda node: node.key) - 1, 0)
@@ -301,8 +304,9 @@ class CommitPages(PageFile):
             return islice(nodes, first, None)
 
         def walk_child(at: int) -> Iterator[Node]:
-            bounds = max(nodes[at].key, low), nodes[at + 1].key if at + 1 < len(nodes) else high
-            return self._walk(nodes[at].page, start, *bounds, depth + 1, is_free_list=is_free_list)
+            child_low = max(nodes[at].key, low)
+            child_high = nodes[at + 1].key if at + 1 < len(nodes) else high
+            return self._walk(nodes[at].page, start, child_low, child_high, depth + 1, is_free_list=is_free_list)
 
         return walk_branch(walk_child, range(first, len(nodes)), start)
 

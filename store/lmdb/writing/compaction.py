@@ -290,7 +290,8 @@ class Compaction:
             # block's key up to `end`.
             has_next = copied.set_range(key + b"\0")
             end = copied.key() if has_next else uncopied
-            if (copied.prev() if has_next else copied.last()) and source.set_key(copied.key()):
+            has_block = copied.prev() if has_next else copied.last()
+            if has_block and source.set_key(copied.key()):
                 parts = list(takewhile(partial(operator.gt, end), map(bytes, source.iternext(values=False))))
                 if len(parts) > 1:
                     if not changed_keys.issuperset(parts):
