@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from store.entries import block
 from store.errors import CorruptionError, DamagedBlockError
-from store.lmdb import layout, placement, stored
+from store.lmdb import layout, placement, records, stored
 from store.lmdb.environment import Environment
 from store.machine.reading import BlockAt
 from store.machine.state import Recount, State
@@ -29,8 +29,11 @@ def mend(copy: Environment, state: State, own: BlockAt) -> None:
             for seq, data in _own_blocks(own, channel.channel_id, seqs):
                 key = layout.MESSAGE_KEY.pack(channel.channel_id, seq)
                 transaction.put(key, stored.to_stored(key, data, copy.keyring))
-            state.recounts[channel.channel_id] = Recount(channel.first_seq)  # it reports what is still missing
-            state.changes.recounts.add(channel.channel_id)
+
+            # A recount reports what is still missing. Its flag is committed with the gap, so that it survives a crash.
+            state.recounts[channel.channel_id] = Recount(channel.first_seq)
+            key = layout.RECOUNT_KEY + layout.ID_KEY.pack(channel.channel_id)
+            transaction.put(key, records.seal(key, b"1"), db=copy.databases[layout.META])
 
 
 def _intact_spans(copy: Environment, state: State, damaged: list[bytes]) -> Iterator[placement.Span]:
