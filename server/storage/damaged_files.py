@@ -65,14 +65,19 @@ def set_aside(directory: Path, record: ClusterRecord) -> Path:
         unfinished.mkdir(mode=0o700, exist_ok=True)
         write_record(directory, record)  # it keeps the node ID, and its fsync covers the new directory
         write_record(unfinished, moved)
+
         moved.journal_directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         for spare in journal.glob(f"*{SPARE_SUFFIX}"):  # a new journal is not created beside them
             spare.unlink()
         for pattern in (IDENTITY_FILE, KEY_FILE, UNSYNCED_FILE, f"*{SEGMENT_SUFFIX}", f"*{EXTENT_SUFFIX}"):
             for file in sorted(journal.glob(pattern)):
                 file.rename(moved.journal_directory / file.name)
+
+        # If an interrupted attempt has moved the store, the one here is the empty directory that locking creates.
         if not (unfinished / STORE_DIRECTORY).exists():
             lock.store_path.rename(unfinished / STORE_DIRECTORY)
+
+        # The last rename lets the node start, so every move must be durable before it.
         for changed in (moved.journal_directory, moved.log_path, journal, unfinished, directory):
             sync_directory(changed)
         unfinished.rename(directory / name)
@@ -100,6 +105,7 @@ def delete_set_aside(directory: Path, journal: Path, current: Configuration) -> 
                 kept = place.rename(place.with_stem(DIVERGED_FILE))
                 logger.error("keeping this node's damaged files in %s: they have entries that the cluster lacks", kept)
             else:
+                # `place` is deleted last, because its cluster record is how the next start finds the rest.
                 for part in filter(Path.exists, (journal / place.name, place / STORE_DIRECTORY, place)):
                     shutil.rmtree(part)
     except OSError as error:

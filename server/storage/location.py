@@ -5,7 +5,8 @@ A standalone node's journal is inside its data directory. A clustered node's jou
 
 The *cluster record* is a file with one line of JSON in the data directory of a clustered node. It shows that the store
 was clustered, and names the log path, because a standalone start has no such option but must still find the journal of
-a former one-node cluster (O257). Nothing but `write_record` modifies any data.
+a former one-node cluster (O257). If there is no store, the remnants of a wiped journal are deleted. Otherwise only
+`write_record` modifies any data.
 """
 
 import json
@@ -70,6 +71,7 @@ class ClusterRecord:
 
 
 def _journal_in(log_path: Path, cluster_id: str) -> Path:
+    """Return the journal's directory. After a takeover, it is a subdirectory of the original's Raft directory."""
     taken_over = log_path / cluster_id / OWN_DIRECTORY
     return taken_over if taken_over.is_dir() else taken_over.parent
 
@@ -241,6 +243,7 @@ def _clustered(
 ) -> DataLocation:
     if record is None and (stored is not None or read_identity(directory.path / JOURNAL_DIRECTORY) is not None):
         raise DataError(NOT_CLUSTERED_TEXT)
+
     if stored is None and cluster.log_path:  # before the node ID is looked up there
         journal_identity.remove_remnants(_journal_in(Path(cluster.log_path), cluster_id), directory.fence)
     is_rebuilding = stored is None and find_set_aside(directory.path)  # the store that has the ID was moved
@@ -249,6 +252,7 @@ def _clustered(
     journal = _journal_in(log_path, cluster_id)
     if stored is None and not cluster.log_path:
         journal_identity.remove_remnants(journal, directory.fence)
+
     identity = read_identity(journal)
     wanted = ClusterRecord(
         cluster_id=cluster_id,
@@ -271,6 +275,7 @@ def _clustered(
             f" {quote(str(record.log_path))}: specify that path, or delete"
             f" {quote(str(directory.path / RECORD_FILE))} to start as a new node"
         )
+
     return DataLocation(
         node_id=node_id,
         journal_directory=journal,

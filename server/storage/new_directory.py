@@ -85,6 +85,7 @@ class NewDirectory:
     staging: Path
     suffix: str
     is_volume: bool
+    """Whether a rename cannot replace `directory`. `staging` is then inside it, and otherwise next to it."""
     owner: Owner
     """The owner of the empty directory or of its nearest parent, who gets what root creates."""
 
@@ -114,6 +115,7 @@ class NewDirectory:
         (self.staging / STORE_DIRECTORY).mkdir(mode=0o700)
 
     def staged_journal(self, node: NewNode) -> Path:
+        """Return where the journal is built. A rename needs it on the file system of its final place."""
         if node.journal.is_relative_to(self.directory):
             return self.staging / node.journal.relative_to(self.directory)
         return node.journal.with_name(f".{node.journal.name}{self.suffix}")
@@ -129,7 +131,11 @@ class NewDirectory:
         hand_over(journal, self.owner)
 
     def finish(self, node: NewNode, remove_on_failure: Callable[[Path], None]) -> None:
-        """Move the store and journal into place. An external journal's new path is passed to `remove_on_failure`."""
+        """Move the store and journal into place. An external journal's new path is passed to `remove_on_failure`.
+
+        Each rename is fsynced before the next, so a power failure cannot leave the store without the other files.
+        `server.storage.backup.restore` describes what a start finds after each step.
+        """
         journal = self.staged_journal(node)
         with keep_owner(self.owner, [self.staging]):
             if node.log_path is not None:
@@ -138,14 +144,17 @@ class NewDirectory:
             stop_original(self.staging)
         hand_over(self.staging, self.owner)
         sync_directory(self.staging)
+
         if not journal.is_relative_to(self.staging):
             journal.rename(node.journal)
             remove_on_failure(node.journal)
             sync_directory(node.journal.parent)
+
         if not self.is_volume:
             self.staging.rename(self.directory)
             sync_directory(self.directory.parent)
             return
+
         entries = [entry for entry in self.staging.iterdir() if entry.name != LOCK_FILE]
         for entry in sorted(entries, key=lambda entry: entry.name == STORE_DIRECTORY):
             entry.rename(self.directory / entry.name)

@@ -255,6 +255,7 @@ def _open_files(
         data_path = own_directory(Path(options.dir)) if tables is None else tables.directory
         directory = _claim(data_path, lock, undo, is_clustered=options.cluster is not None)
         fence = directory.fence
+
         check_files(directory.store_path)
         damaged_files.check_complete(directory.path)
         has_crashed = crashes.check_earlier_run(directory.path, is_clustered=options.cluster is not None)
@@ -266,6 +267,7 @@ def _open_files(
             fence=fence,
         )
         repair.repair_store(directory.store_path, was_clustered=(directory.path / RECORD_FILE).exists())
+
         location = find_location(
             directory, options, read_store_identity(directory.store_path, fence) if tables is None else tables.stored
         )
@@ -275,6 +277,7 @@ def _open_files(
             store_keys = read_meta(directory.store_path, layout.KEYS_KEY) if location.has_store else None
         keyring = _open_journal_keys(directory, location, operator_key, store_keys, repair)
         repair.repair_journal(location.journal_directory, keyring)
+
         journal = open_journal(
             location.journal_directory,
             cluster_id=options.cluster_id,
@@ -293,8 +296,11 @@ def _open_files(
         )
         undo.callback(writer.close)
         record_release(location.journal_directory, fence)
+
+        # The cluster record precedes the store, because a store without one looks like a standalone server's.
         if location.record is not None:
             write_record(directory.path, location.record)
+
         archiving = _open_archiving(options, directory, keyring)
         identity = StoreIdentity(journal.identity.cluster_id, journal.identity.node_id, journal.identity.incarnation)
         backend = None if tables is None else tables.backend(identity, operator_key)
@@ -310,6 +316,7 @@ def _open_files(
         if backend is not None:
             store.read_in_background()
         undo.pop_all()
+
     data = NodeStorage(
         node_id=identity.node_id,
         incarnation=identity.incarnation,
@@ -331,6 +338,8 @@ def _open_files(
     except BaseException:
         data.close()
         raise
+
+    # This follows all checks, so that a start that is refused does not claim the files of another directory.
     if tables is None:
         record_pairing(directory.path, location.journal_directory)
     if archiving is not None:

@@ -2,8 +2,8 @@
 
 A copy has the same cluster record, symbolic links and incarnation as its source, so it names the source's journal,
 store or streams as its own. A server therefore writes its data directory's path into each of them that is outside it.
-Earlier releases do not update that path, so a store that has applied more of the journal overrules it. If there is no
-path, or it leads nowhere, the neighbouring directories and the files' change times are the only evidence.
+Releases up to 0.11.0 do not update that path, so a store that has applied more of the journal overrules it. If there is
+no path, or it leads nowhere, the neighbouring directories and the files' change times are the only evidence.
 """
 
 import logging
@@ -149,6 +149,7 @@ def _likely_copies(directory: Path) -> Iterator[Path]:
 
 
 def _find_doubt(directory: Path, journal: Path, *, is_start: bool) -> str | None:
+    """Return why `journal` may not belong to `directory`, as a part of the error message, or None."""
     if journal.is_relative_to(directory):
         return None
     if is_start and _data_at(directory) is None:  # the start has its own errors for missing files
@@ -166,6 +167,7 @@ def _find_doubt(directory: Path, journal: Path, *, is_start: bool) -> str | None
 
 
 def _find_successor(directory: Path, journal: Path) -> str | None:
+    """Look for a directory that has used `journal` since `directory` was recorded, without updating the record."""
     for user in _other_users(directory, journal):
         if _store_time_ns(user) > _store_time_ns(directory) and _lead(directory, user, journal) < 0:
             return f"that belongs to {quote(str(user))}"

@@ -125,6 +125,7 @@ class Repair:
         entries = salvage.unapplied(log)
         for loss in salvage.losses:
             logger.error("%s", loss)
+
         journal = open_journal(
             directory,
             cluster_id=identity.cluster_id,
@@ -134,6 +135,7 @@ class Repair:
             fence=self._fence,
         )
         with closing(journal.files):
+            # The reset and the entries share one frame, so that recovery finds both or neither.
             journal.log.reset(index, term, term)
             for entry in entries:
                 journal.log.add(*entry)

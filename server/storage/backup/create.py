@@ -157,10 +157,12 @@ def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
     last_index = read_last_index(paths.journal)
     deadline_s = time.monotonic() + wait_s
     checked_s = time.monotonic() + POSTPONED_MAX_S  # until then, a missing entry is no reason to read the journal
+
     while is_incomplete(paths.store):
         if time.monotonic() > deadline_s or not is_in_use(paths.path):
             raise DataError(INCOMPLETE_TEXT)
         time.sleep(POLL_S)
+
     while (applied := read_applied(paths.store)[1]) < max(wanted, last_index):
         now_s = time.monotonic()
         missing = f'"{paths.path}" has entry {applied} in its store and needs entry {max(wanted, last_index)}'
@@ -176,6 +178,7 @@ def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
                 " the node is far behind; back up another node"
             )
         if now_s > checked_s + JOURNAL_INTERVAL_S:
+            # A new leader may have truncated uncommitted entries, which the store would never reach.
             last_index = min(last_index, read_last_index(paths.journal))
             checked_s = time.monotonic()
         time.sleep(POLL_S)

@@ -1,12 +1,28 @@
 """Rewrites the data directory or database of a stopped server, for `stan-admin encrypt` and `compact`.
 
-The rules for databases are in `store/sql/conversion.py`. For data directories:
-- Encrypted data gets a new data key. When the command finishes, no older key is needed, and the directory's files
-  contain no byte of the previous data.
-- If the command is interrupted at any point, a server can still start on the directory, and running the command again
-  resumes the work.
-- Nothing is rewritten unless the journal is unused, and belongs to the given directory.
-- The journal keeps only the entries that the store lacks. Other nodes that need older entries receive a snapshot.
+The rules for databases are in `store/sql/conversion.py`. In a data directory, both commands give an encrypted journal
+and store new data keys. Afterwards, no older key is needed, and their files contain no byte of the previous data.
+
+The data directory's lock is held throughout, so no server can start on it. That lock does not protect what a copy of
+the directory shares with its source, so `pairing` first checks who owns those parts. The journal's own lock is held
+only while the journal is verified, and while its entries are rewritten.
+
+No single step commits the command. The journal, the store and the streams have separate keys, and each is readable at
+all times, because a data key is durable before anything uses it, and is deleted only when nothing does. The steps are:
+
+1. The journal gets a new segment, whose first frame resets the log and repeats the entries that the store lacks. That
+   frame commits the step: without it, a start reads the old segments. They are deleted after its fsync, and the old
+   keys last. Other nodes that need older entries receive a snapshot.
+2. If the store is or will be encrypted, its blocks are rewritten in place, in many fsynced transactions. Each block
+   names its key, so a start can read any mixture of old and new blocks. A last transaction deletes the old keys.
+3. The store's records are copied to a new file, because free pages still hold the old bytes. This also compresses or
+   decompresses them. Renaming the fsynced copy over the data file commits the step. After a crash before that, the next
+   start deletes the copy and uses the old file.
+4. `encrypt` replaces each JetStream stream with a converted copy, under the lock of the streams' keys. The rename of
+   the copy commits that stream. After a crash before that, `streams.encryption.clean_up` puts the old stream back.
+
+After a crash or power failure at any point, a server therefore starts with all data, if it has the operator's keys that
+the command had. It does not finish the command, so plaintext or old keys may remain until the command is repeated.
 """
 
 from collections.abc import Callable, Iterator
@@ -214,6 +230,7 @@ class _Rewrite:
         self._compress = compress
         self._data_file = paths.store / DATA_FILE
         self._is_linked = self._data_file.is_symlink() or self._data_file.stat().st_nlink > 1
+        """Whether the data file has another name, whose content must not change (O1080)."""
         self._is_serving = is_served(paths.store)
 
         check_structure(self._data_file)
@@ -227,6 +244,7 @@ class _Rewrite:
             )
         self._identity = identity
 
+        # Step 1 discards the entries that this store has applied, so the journal must really be its own (O1076).
         keyring = stored_keyring(read_meta(paths.store, layout.KEYS_KEY), operator_key)
         with hold_shared_lock(paths.journal / JOURNAL_LOCK_FILE) as is_free:
             if not is_free:
@@ -234,6 +252,7 @@ class _Rewrite:
             journal_keyring = stored_keyring(read_key_file(paths.journal), operator_key)
             verify_journal(paths.journal, identity.incarnation, self._index, journal_keyring)
         self._changes_key = keyring is not None or bool(operator_key and operator_key.must_encrypt)
+        """Whether the blocks are rewritten in place first. That includes decryption, and `compact` with a key."""
 
         self.copy_bytes = copy_bytes(paths.store, self._recompression(keyring))
         """The estimated size of the new data file."""
@@ -249,7 +268,8 @@ class _Rewrite:
                 file.unlink()
             _reencrypt_journal(paths.journal, self._operator_key, self._index, self._term)
 
-        # Where owners change only afterwards, the journal has its own before the long part, in which a kill is likely.
+        # On some systems, `keep_owner` changes owners only when its block ends. With two blocks, a kill during the long
+        # rewrite of the store leaves no file of root's in the journal.
         with keep_owner(paths.owner, [paths.store, snapshots]):
             self._rewrite_store(on_progress)
             if snapshots.exists():
@@ -286,6 +306,7 @@ class _Rewrite:
             # The key changes in place, which would also change the directory that shares the file (O1080).
             compact(self._paths.store, is_synced=True, check_room=self._check_room)
         keyring = self._change_key(report) if self._changes_key else None
+
         compact(
             self._paths.store,
             is_synced=True,
@@ -293,7 +314,9 @@ class _Rewrite:
             recompression=self._recompression(keyring),
             report=report,
         )
+
         if keyring is not None:
+            # The rotation ends only now, so that a command that is repeated after a crash keeps the converted blocks.
             with closing(self._open()) as environment:
                 _store_keys(environment, keyring.reduced())
         on_progress(total, total)
@@ -309,12 +332,14 @@ class _Rewrite:
             keyring = environment.keyring
             if keyring is not None and keyring.is_sealing:
                 keyring = keyring.renewed()
-                _store_keys(environment, keyring)
+                _store_keys(environment, keyring)  # the new key must be durable before a block uses it
                 convert(replace(environment, keyring=keyring), keyring, {keyring.newest_id}, after_step)
                 keyring = keyring.reduced(is_renewing=True)
             else:
                 convert(environment, None, {PLAIN_ID}, after_step)
                 keyring = None
+
+            # The old keys are deleted before the file is compacted, so that the new file never contains them.
             _store_keys(environment, keyring)
         return keyring
 
@@ -344,10 +369,13 @@ def _reencrypt_journal(directory: Path, operator_key: OperatorKey | None, index:
     identity = read_identity(directory)
     if identity is None:
         raise DataError(f'"{directory}" contains no journal')
+
     keyring = open_keyring(read_key_file(directory), operator_key)
     if keyring is not None and keyring.is_sealing:
         keyring = keyring.renewed()
-        write_key_file(directory, keyring)
+        write_key_file(directory, keyring)  # the new key must be durable before a frame uses it
+
+    # The new segment would otherwise reuse a spare, and keep its old entries after the end of the new frame.
     _delete_spares(directory)
     opened = open_journal(
         directory,
@@ -362,18 +390,22 @@ def _reencrypt_journal(directory: Path, operator_key: OperatorKey | None, index:
         align_journal(log, index, term, can_fetch=False)
         missing = [entry for entry in log if entry.index > index]
         if len(log):
+            # The reset and the entries share one frame. A reset that survived a crash alone would lose those entries.
             log.reset(index, term, term)  # the previous entry's term is never compared
             for entry in missing:
                 log.add(*entry)
             group = log.take()
             assert group is not None
-            opened.files.roll()
+
+            opened.files.roll()  # the active segment has old entries too, and can be removed only as a whole
             opened.files.write(group)
             opened.files.sync()
             opened.files.recycle()
         opened.files.finish()
     finally:
         opened.files.close()
+
+    # Recycling may have turned old segments into spares. `write_key_file` also fsyncs their deletion.
     _delete_spares(directory)
     write_key_file(directory, keyring.reduced() if keyring is not None and keyring.is_sealing else None)
 

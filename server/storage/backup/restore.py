@@ -1,4 +1,19 @@
-"""Restores a backup into a data directory for a standalone server or for the only member of a new cluster."""
+"""Restores a backup into a data directory for a standalone server or for the only member of a new cluster.
+
+The store and the journal are built and fsynced in staging directories. The restore holds the lock of the store's
+staging directory, which excludes another restore. It does not lock the target, so no server may be started meanwhile.
+
+The rename that puts the store into place commits the restore (`NewDirectory.finish`). Usually it moves the whole data
+directory. A journal outside that directory is moved first, and so are all other files if the target is a mount point.
+What a crash or power failure leaves depends on those renames:
+
+- Before the first one, the target has no data, and a server would start on it as a new, empty node. The next restore
+  clears the staging directories and starts again.
+- Between them, the target has no store. If the journal is in place, a server finds that the entries before it are
+  missing: a standalone one refuses to start, and a cluster node waits for a snapshot. Otherwise it starts as an empty
+  node. The next restore refuses the files that were moved, until the operator has deleted them.
+- After the last one, the data is complete, and a server starts with the state of the backup.
+"""
 
 import shutil
 from collections.abc import Sequence
@@ -69,8 +84,8 @@ def restore(
 
     `operator_key` is needed for encrypted data. A dry run checks the target and the backup, but not the key.
 
-    Raises BackupError, DataError, OptionError, StoreError, RaftError, OSError. In that case the partial result is
-    removed.
+    Raises BackupError, DataError, OptionError, StoreError, RaftError, OSError. In that case the staging directories
+    and a journal outside `directory` are removed. Files that were already moved into `directory` remain.
     """
     target = NewDirectory.at(directory, STAGING_SUFFIX)
     advice = "enlarge the volume, or restore to another one"
@@ -92,7 +107,8 @@ def restore(
         undo.callback(_remove_if_empty, [path for path in target.staging.parents if not path.exists()])
         lock = target.lock()
         undo.callback(lock.unlock)
-        remove(target.staging)
+        remove(target.staging)  # only with the lock, or a failure would delete the files of another restore
+
         with keep_owner(target.owner, [target.staging]):
             target.clear()
             copy = target.staging / "copy"
@@ -102,11 +118,12 @@ def restore(
             if reader.has_records:
                 verified_key_ids = extract_records(reader, copy, keyring_of, require, begin)
                 advance = begin("Preparing the store", None)
-            else:
+            else:  # backup format 1 is an LMDB data file, whose messages `prepare_copy` verifies
                 extract_data_file(reader, copy / DATA_FILE, require, begin)
                 verified_key_ids = None
                 advance = begin(VERIFYING, reader.manifest.data_bytes)
 
+        # The journal's path depends on the manifest, which is at the end of the backup.
         manifest = reader.manifest
         node = NewNode.of(manifest.cluster_id, manifest.node_id, target.directory, clustered)
         remove(target.staged_journal(node))
@@ -120,6 +137,7 @@ def restore(
                 verified_key_ids=verified_key_ids,
             )
             _populate(prepared, target, node)
+
         target.stage_journal(node, prepared.index, prepared.term)
         target.finish(node, remove)
         undo.pop_all()

@@ -154,6 +154,7 @@ def recovered_copy(
         with (copy / DATA_FILE).open("wb") as file:
             for chunk in read_chunks(paths.store / DATA_FILE, losses.append):
                 advance(file.write(chunk))
+
         advance = begin(f"Checking {paths.path}", size)
         owner = owner_of(paths.journal, is_clustered=paths.is_clustered)
         try:
@@ -163,6 +164,7 @@ def recovered_copy(
             raise UnreadableStoreError(str(error).replace(str(copy), str(paths.store))) from error
         if position is None or identity is None:
             raise UnreadableStoreError(f'"{paths.path}" contains no data yet: its server has never been ready')
+
         begin(f"Applying the Raft log of {paths.path}", None)
         salvage = Salvage(identity.incarnation, *position)
         log = _read_journal(paths.journal, copy, salvage, operator_key)
@@ -174,10 +176,12 @@ def recovered_copy(
             elif salvage.stranded:
                 rescued = rescue(store.state.channels.values(), entries, salvage)
             messages = _apply(store, entries)
+            # The rescued entries follow a gap and were renumbered, so they do not count towards `log_end`.
             index, term = store.last_applied()
             entries = entries[: index - position[0]] + rescued
             messages += _apply(store, rescued)
             configuration = decode_configuration(store.configuration()) if store.configuration() else None
+
         yield RecoveredCopy(
             source=paths.path,
             directory=temporary,

@@ -8,6 +8,9 @@ A *conversion* changes the key of one stream while nats-server is stopped. nats-
 safely. It overwrites each block in place after replacing the block's key, so a crash destroys the block. It leaves a
 block unencrypted until somebody reads it, cannot change the key of a consumer, and cannot decrypt. Here, a complete
 copy replaces each stream, so every stream has one key whenever the work stops.
+
+nats-server must not start unless its key opens every stream, because it ignores a stream that it cannot decrypt, and
+may then overwrite it. It takes no lock on its directory, so an idle one that the operator has started is not detected.
 """
 
 import hmac
@@ -118,11 +121,13 @@ def reencrypt_streams(directory: Path, operator_key: OperatorKey) -> None:
         renewed = keyring.renewed() if keyring is not None and keyring.is_sealing else None
         if renewed is not None:
             write_key_file(keys_path, renewed)
+
         keys = _nats_keys(renewed or keyring)
         wanted = "" if renewed is None else keys[0]
         for store, key in current_keys(directory, keys).items():
             if key is not None and key != wanted:
                 convert(directory, store, key, wanted)
+
         write_key_file(keys_path, None if renewed is None else renewed.reduced())
 
 
@@ -187,7 +192,11 @@ def current_keys(directory: Path, keys: Sequence[str]) -> dict[Path, str | None]
 
 
 def convert(directory: Path, store: Path, old_key: str, new_key: str) -> None:
-    """Re-encrypt the stream or JetStream Raft log in `store`. The key "" is plaintext. Raises DataError, OSError."""
+    """Re-encrypt the stream or JetStream Raft log in `store`. The key "" is plaintext. Raises DataError, OSError.
+
+    The caller must hold the lock of the keys, and have stored both. A rename cannot replace a directory that has files,
+    so two are needed. The second commits the conversion. After a crash between them, `clean_up` undoes the first.
+    """
     work = directory / CONVERSION_DIRECTORY
     old, new = work / "old" / store.relative_to(directory), work / "new"
     try:
@@ -196,6 +205,8 @@ def convert(directory: Path, store: Path, old_key: str, new_key: str) -> None:
         copy_store(store, new, old_key, new_key)
         if _modification_times(store) != before:  # nats-server takes no lock, so this is the only sign of it
             raise DataError(f"{quote(str(store))} changed while it was copied: stop the NATS server that uses it")
+
+        # The path to `old` must be durable before the stream moves there, or a power failure could lose the stream.
         old.parent.mkdir(mode=0o700, parents=True)
         for parent in old.relative_to(directory).parents:
             sync_directory(directory / parent)
@@ -217,6 +228,7 @@ def clean_up(directory: Path) -> None:
     work = directory / CONVERSION_DIRECTORY
     if not work.exists():
         return
+
     for old in (work / "old").glob(f"{SUBDIRECTORY}/*/*/*"):
         store = directory / old.relative_to(work / "old")
         if not store.exists():
