@@ -18,7 +18,7 @@ from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
 from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY, own_directory
-from store.files.system import is_owned_by_user
+from store.files.system import is_owned_by_user, sync_directory
 from store.files.volume import fencing_obstacle, mount_of
 
 logger = logging.getLogger(__name__)
@@ -155,3 +155,18 @@ def _evidence_of_use(theirs: Path, ours: Path, root: Path) -> str:
         if any(any(theirs.glob(pattern)) for pattern in _DATA_FILES):
             return "holds data"
     return ""
+
+
+def create_directory(directory: Path) -> None:
+    """Create `directory` and its missing parents, and fsync them to survive a power failure. Raises DataError."""
+    missing = [path for path in (directory, *directory.parents) if not path.is_dir()]
+    for path in reversed(missing):
+        try:
+            path.mkdir(mode=0o700, exist_ok=True)
+        except FileExistsError:
+            raise DataError(f'"{directory}" cannot hold data: "{path}" is not a directory') from None
+        except OSError as error:
+            raise DataError(
+                f'"{directory}" cannot hold data: "{path}" cannot be created: {explain_os_error(error, path)}'
+            ) from error
+        sync_directory(path.parent)

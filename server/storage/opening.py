@@ -29,7 +29,7 @@ from server.runtime.timer import RepeatingTimer
 from server.storage import crashes, damaged_files
 from server.storage.damage_advice import is_damage
 from server.storage.damaged_files import DamagedNodeError
-from server.storage.file_access import check_files, explain_access_errors, explain_os_error
+from server.storage.file_access import check_files, create_directory, explain_access_errors
 from server.storage.location import (
     DIVERGED_FILE,
     JOURNAL_DIRECTORY,
@@ -476,18 +476,3 @@ def _is_only_member(data: NodeStorage) -> bool:
     ]
     current = configurations[-1]
     return bool(current) and decode_configuration(current).members == (Member(data.node_id, data.incarnation),)
-
-
-def create_directory(directory: Path) -> None:
-    """Create `directory` and its missing parents, and fsync them to survive a power failure. Raises DataError."""
-    missing = [path for path in (directory, *directory.parents) if not path.is_dir()]
-    for path in reversed(missing):
-        try:
-            path.mkdir(mode=0o700, exist_ok=True)
-        except FileExistsError:
-            raise DataError(f'"{directory}" cannot hold data: "{path}" is not a directory') from None
-        except OSError as error:
-            raise DataError(
-                f'"{directory}" cannot hold data: "{path}" cannot be created: {explain_os_error(error, path)}'
-            ) from error
-        sync_directory(path.parent)

@@ -24,7 +24,7 @@ from server.config.encryption import OLD_KEYS_VARIABLE
 from server.config.nats_jetstream import NatsJetStream
 from server.config.units import quote
 from server.errors import DataError
-from server.storage.opening import create_directory
+from server.storage.file_access import create_directory
 from store.encryption.key_file import open_key_file, read_key_file, write_key_file
 from store.encryption.keyring import Keyring, open_keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
