@@ -204,7 +204,8 @@ def test_directory_without_data_is_refused(loop: asyncio.AbstractEventLoop, tmp_
 def test_rewrite_that_is_killed_at_any_fsync_loses_nothing_and_can_be_repeated(
     loop: asyncio.AbstractEventLoop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, old_key: str, new_key: str
 ) -> None:
-    # The directory is copied and opened many times, so its files are small.
+    # The directory is copied and opened many times, so its files are small and not fsynced.
+    monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
     monkeypatch.setattr("raft.journal.files.segment_bytes_for", lambda _volume: SEGMENT_MIN_BYTES)
     monkeypatch.setattr(f"{__name__}.BLOCKS", 2)
     directory = tmp_path / "data"
@@ -219,8 +220,12 @@ def test_rewrite_that_is_killed_at_any_fsync_loses_nothing_and_can_be_repeated(
     reencrypt_streams(directory / "jetstream", operator_key(must_encrypt=bool(old_key)))
     crashes: list[Path] = []
 
+    def files_in(path: Path) -> dict[Path, bytes]:
+        return {file.relative_to(path): file.read_bytes() for file in path.rglob("*") if file.is_file()}
+
     def copy_files(*_arguments: int) -> None:
-        crashes.append(shutil.copytree(directory, tmp_path / str(len(crashes))))
+        if not crashes or files_in(crashes[-1]) != files_in(directory):
+            crashes.append(shutil.copytree(directory, tmp_path / str(len(crashes))))
 
     def rewrite(path: Path, on_progress: Callable[[int, int], None]) -> None:
         if old_key or new_key:
@@ -232,7 +237,7 @@ def test_rewrite_that_is_killed_at_any_fsync_loses_nothing_and_can_be_repeated(
         patch.setattr(os, "fsync", copy_files)
         rewrite(directory, copy_files)  # LMDB's commits bypass `os.fsync`, but its steps report progress
 
-    assert len(crashes) > 10
+    assert len(crashes) > 5
     for crash in crashes:
         assert content(loop, crash, old_key or new_key) == before
         rewrite(crash, lambda _done, _total: None)

@@ -18,11 +18,12 @@ from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.errors import BackupError, DataError, OptionError
 from server.extensions.jetstream.binding import BINDING_KEY
-from server.storage.backup.restore import restore
+from server.storage.backup.restore import STAGING_SUFFIX, restore
 from server.storage.backup.verify import verify
-from server.storage.new_directory import Clustered
+from server.storage.new_directory import Clustered, NewDirectory
 from server.storage.opening import open_data
 from store.entries.operations import SetExtensionState
+from store.errors import DirectoryInUseError
 from store.machine.owners import mark_restored
 from tests.support.admin_process import in_process
 from tests.support.store_digest import digest_state
@@ -190,3 +191,17 @@ def test_restored_journal_without_its_store_lacks_entries(backup, tmp_path, is_c
     else:
         with pytest.raises(RecoveryError, match="cannot start without a store"):
             align_journal(data.log, *data.store.last_applied(), can_fetch=False)
+
+
+@pytest.mark.slow
+def test_unfinished_restore_excludes_another_one_but_not_a_server(backup, tmp_path):
+    target = NewDirectory.at(tmp_path / "data", STAGING_SUFFIX)
+    lock = target.lock()
+    try:
+        with pytest.raises(DirectoryInUseError):
+            restore(backup, target.directory)
+        assert target.staging.exists()
+        data, _, _ = opened(target.directory)
+        assert data.recovered_channels is None
+    finally:
+        lock.unlock()
