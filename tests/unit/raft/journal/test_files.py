@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from raft.errors import CorruptionError, IdentityError, JournalInUseError, SyncFailedError
-from raft.journal import appender
+from raft.journal import appender, reader
 from raft.journal.files import open_journal
 from store.files.system import next_data
 from tests.unit.raft.journal.journals import (
@@ -504,3 +504,36 @@ def test_substitute_replaces_the_command_of_only_the_next_entry(tmp_path):
     journal.files.close()
     entries, *_ = reopened(tmp_path)
     assert [entry[0] == b"\0substitute" for entry in entries] == [True, False]
+
+
+@pytest.mark.linux
+def test_start_without_fsync_makes_the_recovered_frames_durable(tmp_path, monkeypatch):
+    journal = open_small(tmp_path)
+    append(journal, 1, 3)
+    journal.files.close()
+    synced = []
+    monkeypatch.setattr(os, "fdatasync", lambda descriptor: synced.append(os.fstat(descriptor).st_ino))
+    reopened(tmp_path, is_synced=False)
+    assert segments(tmp_path)[-1].stat().st_ino in synced
+
+
+def test_interrupted_changes_of_the_fsync_mode_do_not_look_like_damage(tmp_path, monkeypatch):
+    """The first start records the new mode, and the second truncates the segment, whose size was fixed."""
+    journal = open_small(tmp_path)
+    append(journal, 1, 3)
+    journal.files.close()
+    before = reopened(tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr("raft.journal.files.JournalFiles", Mock(side_effect=InterruptedError))
+        for is_synced in (False, True):
+            with pytest.raises(InterruptedError):
+                open_small(tmp_path, is_synced=is_synced)
+    assert reopened(tmp_path) == before
+
+
+@pytest.mark.parametrize(("size", "is_copied"), [(100, True), (101, False)])
+def test_segment_is_copied_into_memory_only_within_the_budget(tmp_path, monkeypatch, size, is_copied):
+    monkeypatch.setattr(reader, "COPY_MAX_BYTES", 100)
+    (tmp_path / "segment").write_bytes(b"x" * size)
+    data = reader.read_segment(tmp_path / "segment")
+    assert (data[:], isinstance(data, bytes)) == (b"x" * size, is_copied)

@@ -4,12 +4,13 @@ import errno
 import os
 import shutil
 import stat
+from unittest.mock import Mock
 
 import pytest
 
 from raft.errors import CorruptionError
 from raft.journal import overlay
-from raft.journal.extent import read_extent, write_extent
+from raft.journal.extent import Extent, is_paired, read_extent, write_extent
 from raft.journal.files import open_journal
 from raft.journal.identity import read_identity, write_identity
 from raft.journal.journal_repair import repair_identity
@@ -63,7 +64,10 @@ def test_segments_that_a_restore_discards_are_kept(tmp_path, caplog):
     newest = segments(directory)[-1]
     content = newest.read_bytes()
     shutil.copytree(copy, directory, dirs_exist_ok=True)
+    (directory / "9.spare").touch()
+    discarded = {file.stem for file in segments(directory)} - {file.stem for file in segments(copy)}
     run(directory, 1)
+    assert {file.stem for file in directory.glob("*.leftover")} == discarded, "spares are not kept"
     assert newest.with_suffix(".leftover").read_bytes() == content
     assert "a copy was restored over the journal" in caplog.text
 
@@ -143,3 +147,24 @@ def test_start_ends_with_a_single_fsync_of_the_directory(tmp_path, monkeypatch, 
     monkeypatch.setattr(os, "fsync", fsync)
     open_small(tmp_path).files.close()
     assert synced == [*expected, "directory"]
+
+
+def test_extent_is_unpaired_without_an_identity_file(tmp_path):
+    overlay.record_extent(tmp_path, Extent(1, 2), NO_FENCE)
+    assert [is_paired(file) for file in tmp_path.iterdir()] == [False]
+
+
+def test_io_error_is_not_taken_for_a_full_disk(tmp_path, monkeypatch):
+    run(tmp_path, 2)
+    monkeypatch.setattr(overlay, "write_identity", Mock(side_effect=OSError(errno.EIO, "failing disk")))
+    with pytest.raises(OSError, match="failing disk"):
+        overlay.record_extent(tmp_path, Extent(1, 2), NO_FENCE)
+
+
+def test_outdated_extent_file_does_not_hide_a_lost_segment(tmp_path):
+    run(tmp_path, 11)
+    write_extent(tmp_path, Extent(1, 1), NO_FENCE, has_pair=False)
+    assert last_index(tmp_path) == 11
+    segments(tmp_path)[-1].unlink()
+    with pytest.raises(CorruptionError):
+        read_journal(tmp_path)

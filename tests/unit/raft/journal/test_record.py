@@ -71,8 +71,9 @@ def test_padding_after_the_records_is_ignored():
         b"\x07" * 9,
         encode_entry_header(b"", 1, 1)[:-4] + (ENTRY_MAX_BYTES + 1).to_bytes(4, "little"),
         encode_vote(1, "ab")[:-2] + b"\xff\xfe",
+        encode_vote(1, "")[:-2] + (NODE_ID_MAX_BYTES + 1).to_bytes(2, "little") + b"n" * (NODE_ID_MAX_BYTES + 1),
     ],
-    ids=["zero kind", "unknown kind", "too large", "not UTF-8"],
+    ids=["zero kind", "unknown kind", "too large", "not UTF-8", "long node ID"],
 )
 def test_unknown_kind_excessive_size_or_invalid_id_is_corruption(encoded):
     with pytest.raises(CorruptionError) as raised:

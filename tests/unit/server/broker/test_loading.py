@@ -175,7 +175,9 @@ def test_new_leader_serves_during_a_long_expiry_and_delivers_no_expired_message(
         leader.take()
         sizes = SlowSizes(leader)
         begun = leader.begun()
-        leader.loop.move(2)
+        leader.loop.move(0.4)
+        assert not begun.done(), "a short removal would end before clients are served"
+        leader.loop.move(1.6)
         assert begun.done()
         assert {str(one)[0] for one in leader.seqs("old")} == {"3"}
         leader.loop.move(3)

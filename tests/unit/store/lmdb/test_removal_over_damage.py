@@ -188,3 +188,26 @@ def test_damaged_store_never_removes_more_than_an_intact_one_and_ends_equal(pair
         assert pair.channel.first_seq == pair.expected.first_seq or limits.max_bytes
         assert pair.channel.total_bytes >= pair.expected.total_bytes
     pair.assert_converges()
+
+
+def test_repair_can_begin_before_the_first_stored_block(pair):
+    repair = pair.store.reads.read_block(pair.channel, 11, 20)
+    pair.damage(11, PAYLOAD)
+    pair.apply(Expire(1, 11))
+    results = []
+    pair.store.maintenance.patch(Patch(1, range(1, 21), [(11, repair)], results.append))
+    pair.host.run_until(lambda: results)
+    assert pair.store.reads.read_block(pair.channel, 11, 20) == repair
+
+
+def test_deleting_a_channel_deletes_the_record_of_its_recount(pair):
+    def record():
+        environment = pair.store._backend._environment
+        with environment.handle.begin(db=environment.databases[layout.META]) as transaction:
+            return transaction.get(layout.RECOUNT_KEY + layout.ID_KEY.pack(1))
+
+    pair.damage(21, SIZES)
+    pair.apply(Expire(1, 25))
+    assert record() is not None
+    pair.apply(DeleteChannel(1))
+    assert record() is None

@@ -63,3 +63,11 @@ def test_closing_a_client_removes_plain_and_keeps_durable_subscriptions():
 def test_reconnecting_client_gets_a_new_number():
     machine = Machine(connect("a"), connect("b"), CloseClient("a"), connect("a"))
     assert {client.client_id: client.number for client in machine.state.clients.values()} == {"b": 2, "a": 3}
+
+
+@pytest.mark.parametrize("is_recorded", [False, True])
+def test_closed_connection_is_remembered_on_request(is_recorded):
+    machine = Machine(connect("me"))
+    digest = machine.state.clients["me"].digest
+    machine.apply(CloseClient("me", is_recorded=is_recorded))
+    assert (digest in machine.state.closed) == is_recorded

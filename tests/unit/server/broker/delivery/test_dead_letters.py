@@ -1,9 +1,11 @@
 """Messages that reach max_deliveries are dead-lettered or dropped. The tests use simulated time."""
 
 import json
+from unittest.mock import Mock
 
 import pytest
 
+from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dead_lettering import GIVE_UP_MAX, DeadLettering
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
@@ -109,6 +111,11 @@ def test_many_messages_are_dead_lettered_in_order_over_several_time_slices(group
         assert max(turns) == GIVE_UP_MAX
         assert sum(turns) == count
         assert [letter.sequence for letter, _ in letters(leader)] == [*range(1, count + 1)]
+
+
+def terminate(leader):
+    request = json.dumps({"action": "term", "client": "me", "channel": "foo", "sequence": 1})
+    leader.feed(leader.message("_STAN.discover.test-cluster.pings", request.encode(), "reply"))
 
 
 def acked(entry):
@@ -313,8 +320,7 @@ def test_terminating_a_message_fails_if_its_dead_letter_is_refused():
         me = leader.client()
         me.subscribe("foo", "in")
         me.publish("foo")
-        request = json.dumps({"action": "term", "client": "me", "channel": "foo", "sequence": 1})
-        leader.feed(leader.message("_STAN.discover.test-cluster.pings", request.encode(), "reply"))
+        terminate(leader)
         leader.loop.move(1)
         (reply,) = leader.take("reply")
         assert b"its dead letter cannot be stored" in reply.payload
@@ -334,3 +340,31 @@ def test_a_slow_log_does_not_duplicate_a_dead_letter():
         leader.log.apply_next()
         leader.loop.move(1)
         assert len(letters(leader)) == 1
+
+
+@pytest.mark.parametrize("obstacle", ["backlog", "route"])
+def test_a_terminated_message_stays_pending_until_its_dead_letter_can_be_queued(obstacle, monkeypatch):
+    with leading(limits=limits(), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in")
+        me.publish("foo")
+        targets = leader.leadership.components.delivery.context.dead_letter_channels
+        with monkeypatch.context() as patch:
+            if obstacle == "backlog":
+                patch.setattr(DeadLetterChannels, "has_capacity", False)
+            else:
+                patch.setattr(targets.destinations, "forwarder", Mock(route=lambda *_: None))
+            terminate(leader)
+            leader.loop.move(2)
+            assert (leader.delivery().pending, leader.take("reply")) == (1, [])
+        leader.loop.move(2)
+        assert [json.loads(reply.payload) for reply in leader.take("reply")] == [{"ok": True}]
+        assert len(letters(leader)) == 1
+
+
+def test_a_former_leader_accepts_no_dead_letter():
+    with leading(limits=limits()) as leader:
+        leader.client().publish("dead.foo")
+        targets = leader.leadership.components.delivery.context.dead_letter_channels
+        leader.lose()
+        assert targets.append("dead.foo", DeadLetter("foo", 1, "", "", 3), b"data") is False

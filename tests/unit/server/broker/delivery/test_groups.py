@@ -577,3 +577,16 @@ def test_messages_of_a_queue_member_that_left_are_redelivered_as_soon_as_the_wri
     leader.leadership.on_writable()
     leader.loop.run()
     assert leader.seqs("b") == ["1r1"]
+
+
+def test_a_repeated_ack_is_replicated_once():
+    with leading() as leader:
+        me = leader.client()
+        member = me.subscribe("foo", "in", group="g")
+        me.publish("foo", 3)
+        leader.loop.move(1)
+        leader.log.applied.clear()
+        for _ in range(2):
+            me.ack(member, 2)
+            leader.loop.move(1)
+        assert [progress.acked for (progress,) in leader.log.applied] == [(2,)]

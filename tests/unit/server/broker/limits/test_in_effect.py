@@ -1,13 +1,13 @@
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import product
 from types import SimpleNamespace
 
 import pytest
 
 from server.broker.limits import protection
-from server.broker.limits.in_effect import TRANSITIONS, LimitEvent, LimitsInEffect, LimitState
+from server.broker.limits.in_effect import TRANSITIONS, LimitEvent, LimitsInEffect, LimitState, applicable_limits
 from server.config.model import StoreLimits
-from server.protocol.subjects import OUTBOX_PREFIX
+from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX, OUTBOX_PREFIX
 from store.entries.operations import LeaderLimits, Limits
 
 LOWERED = StoreLimits(max_msgs=5)
@@ -170,3 +170,16 @@ def test_the_outbox_of_a_cluster_group_has_no_limits(is_cluster_group, max_msgs)
     limits = leader(LOWERED, Evidence(), is_cluster_group=is_cluster_group)
     assert limits.review(f"{OUTBOX_PREFIX}eu").max_msgs == max_msgs
     assert limits.waiting_limit(f"{OUTBOX_PREFIX}eu") == ""
+
+
+@pytest.mark.parametrize(
+    ("name", "ignored"),
+    [
+        ("foo", {"max_age_ns": 0, "max_inactivity_ns": 0}),
+        (INTERNAL_CHANNEL_PREFIX + "foo", {"remove_acked": False, "refuse_when_full": False}),
+    ],
+)
+def test_a_refusing_channel_never_expires_and_an_internal_one_is_never_a_work_queue(name, ignored):
+    combined = replace(QUEUE.rules().global_limits, refuse_when_full=True, max_age_ns=1, max_inactivity_ns=1)
+    rules = SimpleNamespace(limits_of=lambda _: combined)
+    assert applicable_limits(rules, name) == replace(combined, **ignored)

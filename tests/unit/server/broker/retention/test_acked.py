@@ -216,3 +216,11 @@ def test_an_ack_causes_a_removal_before_the_next_poll_and_an_empty_queue_is_not_
     queue.loop.move(0.5)
     assert queue.channel("foo").count == 0
     assert 1 not in queue.leadership.components.sweeper.acked_removal.checks
+
+
+def test_a_durable_that_is_being_deleted_is_not_taken_for_its_successor(queue):
+    me = finish(queue)
+    (old,) = queue.store.state.subscriptions.values()
+    queue.log.is_applying_at_once = False
+    queue.feed(me.end_bytes("unsub", "foo", "in") + me.subscribe_bytes("foo", "new", durable="d"))
+    assert queue.leadership.components.subscriptions.work_queues._latest(old) is None

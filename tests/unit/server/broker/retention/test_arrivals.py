@@ -103,3 +103,20 @@ def test_start_time_of_a_subscription_uses_the_arrival_time_of_messages_with_fut
     leader.wall_offset_ns += later_ns
     leader.me.subscribe("foo", "in", start=pb.TimeDeltaStart, fields={"startTimeDelta": delta_s * S})
     assert [one.sequence for one in leader.received("in")] == expected
+
+
+def test_a_current_timestamp_causes_no_warning(leader, caplog):
+    leader.me.publish("bar")
+    assert not leader.leadership.components.sweeper.arrivals.note(leader.channel("bar"))
+    assert 'channel "bar"' not in caplog.text
+
+
+def test_messages_expire_by_their_timestamps_once_the_clock_has_caught_up(leader):
+    leader.me.publish("foo")
+    leader.wall_offset_ns += YEAR
+    leader.loop.move(10)
+    leader.me.publish("foo")
+    leader.loop.move(19)
+    assert leader.channel("foo").count == 1
+    leader.loop.move(2)
+    assert leader.channel("foo").count == 0

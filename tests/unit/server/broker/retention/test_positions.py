@@ -363,3 +363,16 @@ def test_jobs_of_a_namesake_whose_close_is_not_applied_are_flagged_as_redelivere
         old.publish("foo", 2)
         leader.feed(old.end_bytes("subclose", "foo", "old") + new.subscribe_bytes("foo", "new", **SERVICE))
         assert leader.seqs("new") == ["1r1", "2r1"]
+
+
+def test_an_obsolete_position_makes_room_before_the_oldest_one(monkeypatch, caplog):
+    monkeypatch.setattr("server.broker.retention.work_queues.POSITIONS_MAX", 2)
+    with leading(limits=limits()) as leader:
+        billing, mail, _ = share(leader)
+        leader.client("other").subscribe("foo", "other", **SERVICE)
+        billing.end("unsub", "foo", "billing")
+        mail.publish("foo")
+        mark(leader).departures.positions[position_key("d", "other")] = Position(3, 0)
+        mail.end("unsub", "foo", "mail")
+        assert not given_up(caplog)
+        assert receives(leader, billing) == ["2r1", "3r1", "4r1"]

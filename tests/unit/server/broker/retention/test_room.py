@@ -137,3 +137,10 @@ def test_sizes_are_read_ahead_only_for_a_nearly_full_channel(max_msgs, is_read):
         measure = leader.store.reads.measure = Mock(return_value=None)
         leader.loop.move(2)
         assert any(call.args[1] for call in measure.call_args_list) is is_read
+
+
+def test_an_empty_channel_accepts_a_job_above_its_size_limit_without_a_removal():
+    with history(0, max_bytes=100) as (leader, me):
+        leader.feed(me.publish_bytes("foo", data=JOB))
+        assert errors(leader) == [""]
+        assert not any(isinstance(one, Expire) for entry in leader.log.applied for one in entry)

@@ -467,3 +467,26 @@ def test_a_channel_that_is_deleted_during_a_reload_gets_no_checks(aging):
     aging.loop.run()
     components.sweeper.note_messages(2)
     assert list(steps) == []
+
+
+def test_an_unfinished_sweep_continues_without_waiting_for_the_next_round(aging, monkeypatch):
+    slices = []
+
+    def run_slice(_checks, clock):
+        slices.append(clock())
+        return len(slices) > 1
+
+    aging.client().publish("foo")
+    monkeypatch.setattr("server.broker.retention.sweeper.run_slice", run_slice)
+    aging.loop.move(1)
+    assert slices[0] == slices[1]
+
+
+def test_a_stopping_leader_abandons_reloads_and_removals(aging, monkeypatch):
+    aging.client().publish("foo")
+    components = aging.leadership.components
+    monkeypatch.setattr(components.shell, "is_stopping", True)
+    assert list(components.sweeper.adopt_limits()) == []
+    components.sweeper.expiry.remove(aging.channel("foo"), iter([2]), lambda _: None)
+    aging.loop.run()
+    assert held(aging.channel("foo")) == (1, 1)

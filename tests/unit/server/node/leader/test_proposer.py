@@ -2,10 +2,12 @@
 
 import asyncio
 import logging
+from unittest.mock import Mock
 
 import pytest
 
 from server.broker.ingest.batches import EARLY_PROGRESS_MAX
+from server.node.leader import proposer
 from server.node.leader.proposer import MESSAGE_MAX_BYTES
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
@@ -614,3 +616,67 @@ def test_a_channel_is_logged_as_created_once_its_entry_is_applied(caplog):
         assert "has been created" not in caplog.text
         leader.log.apply_next()
         assert 'Channel "foo" has been created' in caplog.text
+
+
+def test_no_request_is_answered_after_a_fatal_error_even_when_the_leadership_ends(leader):
+    sub = leader.client().subscribe("foo", "in")
+    batches = leader.leadership.components.batches
+    batches.add(Progress(sub.subscription_id, 7, 7, ()))
+    leader.loop.run()
+    assert leader.fatal
+    leader.lose()
+    answers = []
+    batches.add(CloseClient("me"), answers.append)
+    assert answers == []
+
+
+@pytest.mark.parametrize(("arriving", "expected"), [({}, [1]), ({"foo": "move"}, [])])
+def test_extensions_are_notified_of_messages_unless_the_channel_is_still_moving_here(leader, arriving, expected):
+    leader.client().publish("foo")
+    components = leader.leadership.components
+    live = components.channels.get("foo")
+    notified = []
+    components.channels.observers.append(notified.append)
+    leader.store.state.arriving.update(arriving)
+    components.batches.publish(live, "", b"data")
+    leader.loop.run()
+    assert (live.seq, notified) == (2, expected)
+
+
+def test_progress_that_exceeds_one_entry_follows_without_a_delay(leader, monkeypatch):
+    monkeypatch.setattr(proposer, "PROGRESS_MAX", 1)
+    me = leader.client()
+    subscriptions = [me.subscribe("foo", f"in.{number}") for number in range(3)]
+    me.publish("foo")
+    leader.leadership.components.batches.want_progress(at_once=True)
+    leader.loop.run()
+    assert [one.last_sent for one in subscriptions] == [1, 1, 1]
+
+
+def test_pub_acks_are_traced(leader):
+    me = leader.client()
+    trace = leader.leadership.components.delivery_context.trace = Mock()
+    me.publish("foo")
+    assert trace.acknowledged.call_count == 1
+
+
+def test_delivery_learns_of_progress_that_was_queued_as_an_operation(leader):
+    me = leader.client()
+    sub = me.subscribe("foo", "in")
+    me.publish("foo")
+    components = leader.leadership.components
+    (progress,) = components.delivery.take_progress(1)
+    components.batches.add(progress)
+    leader.loop.run()
+    assert components.delivery.dispatchers[sub.subscription_id].log.last_sent == 1
+
+
+def test_an_entry_with_many_channels_is_handled_in_steps(leader):
+    leader.client().publish("foo")
+    components = leader.leadership.components
+    notified = []
+    components.channels.observers.append(notified.append)
+    channels = [components.channels.get("foo")] * (proposer.CHANNELS_PER_STEP + 1)
+    batch = proposer.AppliedBatch(creations=[], channels=channels, acks=[], progress=[])
+    next(components.applied_entries._deliver_and_answer(batch))
+    assert len(notified) == proposer.CHANNELS_PER_STEP

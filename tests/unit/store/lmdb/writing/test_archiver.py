@@ -2,7 +2,7 @@
 
 import errno
 import os
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -16,7 +16,7 @@ from store.entries.operations import CreateChannel, DeleteChannel, Expire, InitC
 from store.errors import WriteError
 from store.lmdb import layout
 from store.lmdb.writing.archiver import Archiver
-from tests.unit.store.builders import UNLIMITED, fill, log_entry, messages, opened
+from tests.unit.store.builders import UNLIMITED, append, fill, log_entry, messages, opened
 from tests.unit.store.lmdb.archived_store import Archived, content
 
 MAX_MSGS = 25
@@ -313,3 +313,40 @@ def test_failed_slice_waits_for_its_retry_or_a_restart(tmp_path, monkeypatch):
         again.apply()
         again.store.flush()
     assert [content(unit) for unit in again.units] == [list(range(1, 11))]
+
+
+def test_further_channels_wait_for_the_next_transaction_once_the_time_is_used_up(archived, monkeypatch):
+    monkeypatch.setattr("store.lmdb.writing.archiver.TIME_BUDGET_S", 0)
+    archived.fill(11)
+    operation, data = append(2, 1, messages(1, 11))
+    store = archived.store
+    store.apply([log_entry(store.last_applied()[0] + 1, [CreateChannel(2, "bar", UNLIMITED), operation], [data])])
+    store.flush()
+    archived.apply(Expire(1, 12), Expire(2, 12))
+    store.flush()
+    assert len(archived.units) == 1
+    archived.host.run_until(lambda: len(archived.units) == 2)
+
+
+def test_later_slices_do_not_overtake_those_whose_fsync_failed(archived, monkeypatch):
+    monkeypatch.setattr("store.lmdb.writing.archiver.TIME_BUDGET_S", 3600)
+    monkeypatch.setattr("store.archive.files.SLICES_MAX", 3)
+    archived.apply(SetLimits(1, UNLIMITED))
+    archived.fill(101, per_block=33)
+    archived.store.flush()
+    finish = SliceWriter.finish
+    errors = [OSError(errno.EIO, "failing disk")] * 2  # the first attempt and its retry
+
+    def failing_finish(writer):
+        if not (errors and writer.is_full):
+            return finish(writer)
+        with patch("store.archive.files.sync_directory", side_effect=errors.pop()):
+            return finish(writer)
+
+    monkeypatch.setattr(SliceWriter, "finish", failing_finish)
+    monkeypatch.setattr("store.lmdb.writing.archiver.ARCHIVE_RETRY_S", -1)
+    for _ in range(3):
+        archived.apply(Expire(1, 102))
+        archived.store.flush()
+    assert not errors
+    assert [seq for unit in archived.units for seq in content(unit)] == list(range(1, 101))

@@ -100,14 +100,15 @@ def test_changed_records_are_serialized_ahead_of_a_transaction_only_if_there_are
     assert changes.record_count == PART
 
 
-def test_blocks_without_live_messages_are_not_written():
+@pytest.mark.parametrize(("first_seq", "written"), [(6, [4, 7]), (10, [])])
+def test_blocks_without_live_messages_are_not_written(first_seq, written):
     machine = Machine(*SETUP)
     for first in (1, 4, 7):
         machine.publish(1, messages(first, 3))
-    machine.apply(Expire(1, 6))
+    machine.apply(Expire(1, first_seq))
     batch = collect(machine.state, 5, 1)
-    assert [first for first, _ in batch.blocks[1]] == [4, 7]
-    assert batch.first_seqs == [(1, 6)]
+    assert [first for first, _ in batch.blocks.get(1, [])] == written
+    assert batch.first_seqs == [(1, first_seq)]
 
 
 @given(st.lists(st.integers(1, 30_000), min_size=1, max_size=20))
@@ -140,3 +141,9 @@ def test_placeholders_for_lost_messages_do_not_share_a_block_with_intact_message
     """A repair replaces lost messages with placeholders, and a reader skips a block of them as a whole."""
     lost, intact = block.encode([message.lost(1)]), block.encode([b"a"])
     assert list(runs([intact, lost, lost, intact, intact])) == [(0, [intact]), (1, [lost, lost]), (3, [intact, intact])]
+
+
+def test_removed_subscriptions_are_freed_gradually():
+    machine = Machine(*SETUP, *(subscribe(number) for number in range(1, 21)), CloseClient("me"))
+    assert Collector(10).collect_part(machine.state)
+    assert 0 < len(machine.state.changes.removed) < 20

@@ -28,7 +28,7 @@ from tests.support.store_digest import digest
 from tests.support.tiers import slow
 from tests.unit.store.builders import IDENTITY, SETUP, UNLIMITED, Machine, fill, messages, opened
 from tests.unit.store.crash_child import FATAL_STATUS, log
-from tests.unit.store.damaged_pair import Pair
+from tests.unit.store.damaged_pair import PAGE, Pair
 from tests.unit.store.lmdb.archived_store import Archived, content
 from tests.unit.store.lmdb.compaction_steps import MB, apply, file_names, finish, mostly_deleted
 from tests.unit.store.lmdb.live_readers import answer, child
@@ -340,12 +340,29 @@ def test_compaction_reads_blocks_and_other_records_ahead(tmp_path, method):
         assert read_ahead.called
 
 
-def test_compaction_copies_the_blocks_after_a_damaged_page(tmp_path):
+@pytest.mark.parametrize("byte", [0, 255])
+def test_compaction_copies_the_blocks_after_a_damaged_page(tmp_path, byte):
     pair = Pair(tmp_path)
-    pair.damage(21, None)
+    pair.damage(21, None, page=bytes([byte]) * PAGE)
     with closing(pair.store) as store:
         pair.apply(Expire(1, 25))
         store.maintenance.compact(0, 20_000)
         finish(store, pair.host)
         assert not store.maintenance.space().has_failed
         assert store.reads.read_messages(pair.channel, 55, 1, 1) == (55, messages(55, 1, size=1005))
+
+
+def test_compaction_is_refused_if_the_copy_would_have_no_address_space_to_grow(tmp_path, monkeypatch, caplog):
+    open_handle = compaction.open_handle
+
+    def open_small(*arguments, **options):
+        handle = open_handle(*arguments, **options)
+        handle.set_mapsize(4 * MB)
+        return handle
+
+    monkeypatch.setattr(compaction, "open_handle", open_small)
+    with opened(tmp_path) as (store, host):
+        mostly_deleted(store)
+        store.maintenance.compact(0)
+        finish(store, host)
+    assert "not enough virtual address space" in caplog.text

@@ -273,3 +273,23 @@ def test_no_hole_is_punched_in_a_file_with_an_unknown_layout(environment, monkey
     change(environment, {}, {b"key": None})
     release_all(environment, {})
     punch_hole.assert_not_called()
+
+
+def test_only_the_data_near_a_hole_is_rewritten(environment, monkeypatch):
+    change(environment, {}, {b"key": bytes(MB)})
+    data = [range(1000), range(2000, 3000)]
+
+    def next_data(_descriptor, offset):
+        return next((range(max(offset, one.start), one.stop) for one in data if offset < one.stop), range(0))
+
+    write_at = Mock(wraps=reclaiming.write_at)
+    monkeypatch.setattr(reclaiming, "next_data", next_data)
+    monkeypatch.setattr(reclaiming, "write_at", write_at)
+    monkeypatch.setattr(reclaiming, "sync_file_system", Mock())
+    monkeypatch.setattr(Environment, "disk_free_bytes", lambda _: MB)
+    monkeypatch.setattr(reclaiming, "EXTENT_MAX_BYTES", 100)
+    monkeypatch.setattr(reclaiming, "REWRITE_STEP_BYTES", 100)
+    steps = reclaiming.Reclaiming(environment, 0, is_withheld=True)
+    while steps.step():
+        change(environment, {}, {b"step": b"x"})
+    assert [call.args[2] for call in write_at.call_args_list] == [0, 900, 2000, 2900]
