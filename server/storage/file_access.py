@@ -18,7 +18,8 @@ from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
 from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY, own_directory
-from store.files.system import is_owned_by_user, sync_directory
+from store.files.durable import sync_if_possible
+from store.files.system import is_owned_by_user
 from store.files.volume import fencing_obstacle, mount_of
 
 logger = logging.getLogger(__name__)
@@ -169,4 +170,4 @@ def create_directory(directory: Path) -> None:
             raise DataError(
                 f'"{directory}" cannot hold data: "{path}" cannot be created: {explain_os_error(error, path)}'
             ) from error
-        sync_directory(path.parent)
+        sync_if_possible(path.parent)

@@ -15,7 +15,6 @@ import os
 import secrets
 import shutil
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -100,7 +99,7 @@ class NewDirectory:
 
     def lock(self) -> DataDirectory:
         """Create the staging directory if necessary, and lock it. Raises StoreError."""
-        _create_durably(self.staging.parent, self.owner)
+        create_owned(self.staging.parent, self.owner)
         create_owned(self.staging, self.owner)
         with keep_owner(self.owner, [self.staging]):
             return DataDirectory(self.staging)
@@ -123,7 +122,7 @@ class NewDirectory:
     def stage_journal(self, node: NewNode, index: int, term: int) -> None:
         """Create the node's journal, which continues after entry `index` of `term`, for `finish` to move into place."""
         journal = self.staged_journal(node)
-        _create_durably(journal.parent, self.owner)
+        create_owned(journal.parent, self.owner)
         if journal.exists():  # its parent may be root's, so the owner could not remove it
             shutil.rmtree(journal)
         with keep_owner(self.owner, [journal]):
@@ -160,15 +159,6 @@ class NewDirectory:
             entry.rename(self.directory / entry.name)
             sync_directory(self.directory)
         shutil.rmtree(self.staging)
-
-
-def _create_durably(directory: Path, owner: Owner) -> None:
-    """Create `directory` and its missing parents. A power failure that lost one would lose all data below it."""
-    missing = [path for path in (directory, *directory.parents) if not path.exists()]
-    create_owned(directory, owner)
-    for path in missing:
-        with suppress(PermissionError):  # a directory that is writable but not readable cannot be opened for an fsync
-            sync_directory(path.parent)
 
 
 def _check_empty(directory: Path, purpose: str, *, ignore: tuple[str, ...] = ()) -> None:

@@ -9,7 +9,7 @@ import logging
 import secrets
 import threading
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -53,6 +53,7 @@ from store.encryption.keyring import Keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
 from store.errors import StoreError
 from store.files.directory import DataDirectory, DirectoryLock, memory_parent, own_directory, stop_original
+from store.files.durable import sync_if_possible
 from store.files.system import sync_directory
 from store.files.volume import read_volume
 from store.lmdb import layout
@@ -457,14 +458,18 @@ def auto_sync(loop: asyncio.AbstractEventLoop, interval_s: float, log: Log, writ
 
 
 def _finish(data: NodeStorage, location: DataLocation, *, is_clustered: bool) -> None:
-    """Run the last steps of opening a node's data: validate it, and fsync the directory if the store is new.
+    """Run the last steps of opening a node's data: validate it, and fsync the data directory and its parent.
 
     Raises DataError if a standalone server is starting on the data of a cluster that has other members.
     """
     if (location.was_clustered and not _is_only_member(data)) or (data.store.state.is_incomplete and not is_clustered):
         raise DataError(NOT_STANDALONE_TEXT)
-    if not location.has_store and data.directory is not None:
-        sync_directory(data.directory)  # the store's subdirectory was just created in it
+
+    # Even an existing store may have been created or renamed by a process that was killed before its fsync.
+    if data.directory is not None:
+        sync_if_possible(data.directory)
+        with suppress(OSError):  # the parent may be on a volume that the server does not need
+            sync_directory(data.directory / "..")
 
 
 def _is_only_member(data: NodeStorage) -> bool:

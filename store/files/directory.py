@@ -20,6 +20,7 @@ from stan_common.memory_budget import LIMIT_BYTES
 from store.constants import MEMORY_DIRECTORY_FREE_MIN_BYTES
 from store.errors import DirectoryInUseError, LockLostError
 from store.files.deleted import Fate, fate_of
+from store.files.durable import create_durably
 from store.files.fence import NO_FENCE, Fence, NfsFence
 from store.files.system import (
     MOVES_OPEN_FILES,
@@ -112,7 +113,7 @@ class DirectoryLock:
             DirectoryInUseError: another process holds the lock.
         """
         self.directory = directory
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        create_durably(directory)
         self._descriptor = open_file(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT)
         if not _lock(self._descriptor):
             os.close(self._descriptor)

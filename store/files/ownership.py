@@ -14,6 +14,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from store.files.durable import create_durably
+
 logger = logging.getLogger(__name__)
 
 _CAPABILITY_VERSION_3: Final = 0x20080522
@@ -76,11 +78,11 @@ def hand_over(directory: Path, owner: Owner) -> None:
 
 
 def create_owned(directory: Path, owner: Owner) -> None:
-    """Create `directory` and its missing parents for `owner`. Existing directories keep their owners."""
+    """Durably create `directory` and its missing parents for `owner`. Existing directories keep their owners."""
     for path in reversed((directory, *directory.parents)):
         if not path.exists():
             with keep_owner(owner, [path]):
-                path.mkdir(mode=0o700 if path == directory else 0o777, exist_ok=True)
+                create_durably(path, mode=0o700 if path == directory else 0o777)
             hand_over(path, owner)  # its parent may be root's
 
 

@@ -23,9 +23,10 @@ from store.encryption.keyring import Keyring, must_store, open_keyring
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import FEATURE_LEVEL
 from store.errors import CorruptionError, FormatVersionError, IdentityError, StoreError
+from store.files.durable import sync_if_possible
 from store.files.fence import NO_FENCE, Fence
 from store.files.random_reads import RandomReads, is_supported
-from store.files.system import MAP_MAX_BYTES, address_limit, make_mappable, sync_directory
+from store.files.system import MAP_MAX_BYTES, address_limit, make_mappable
 from store.files.volume import read_volume, wait_until_thawed
 from store.lmdb import compression, layout, records, stored
 from store.lmdb.pages import has_known_layout
@@ -178,7 +179,7 @@ def open_environment(
 
             # Even an existing file's name may not be durable: a process can be killed between a rename and its fsync.
             # A power failure could then bring back the old file after the journal has been trimmed.
-            sync_directory(directory)
+            sync_if_possible(directory)
 
             keyring = keyring or _open_keyring(handle, databases[layout.META], operator_key, str(data_path))
             may_have_compressed = allows_compression(handle, databases[layout.META], str(data_path))

@@ -17,6 +17,7 @@ from server.config.nats_jetstream import Identity
 from server.config.render import EnvironmentName, Renderable, render
 from server.config.units import quote
 from server.errors import DataError
+from store.files.durable import create_durably
 
 from .layout import CONFIG_FILE, RAFT_DIRECTORY, SUBDIRECTORY, streams
 
@@ -111,7 +112,7 @@ def record_identity(directory: Path, identity: Identity, domain: str, *, is_encr
     file, content = directory / CONFIG_FILE, text.encode(errors="surrogateescape")
     with suppress(OSError):  # a server must be able to start on a full disk
         if not (file.exists() and file.read_bytes() == content):
-            directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            directory.mkdir(mode=0o700, exist_ok=True)
+            create_durably(directory.parent)
+            create_durably(directory)
             file.with_suffix(".new").write_bytes(content)
             file.with_suffix(".new").replace(file)

@@ -27,7 +27,7 @@ def main(directory: Path, seed: int, count: int) -> None:
     logging.basicConfig(level=logging.INFO, stream=sys.stdout, format="%(message)s")
     host = Host()
     # strace counts calls per thread, so a fault meant for the writer's first fsync would hit this thread's instead.
-    with patch("store.lmdb.environment.sync_directory"):
+    with patch("store.lmdb.environment.sync_if_possible"):
         store = open_store(
             DataDirectory(directory),
             StoreIdentity(**IDENTITY),
