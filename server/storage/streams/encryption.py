@@ -30,6 +30,7 @@ from store.encryption.keyring import Keyring, open_keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError, EncryptionKeyError
 from store.files.directory import DirectoryLock
+from store.files.durable import sync_if_possible
 from store.files.ownership import keep_owner, owner_of
 from store.files.room import require_room
 from store.files.system import sync_directory
@@ -239,4 +240,8 @@ def clean_up(directory: Path) -> None:
                 f"{quote(str(store))} was created while an interrupted conversion had moved the stream of that name to"
                 f" {quote(str(old))}: remove one of them"
             )
+        else:
+            sync_if_possible(store.parent)  # a conversion may have been killed before it fsynced its second rename
+
     shutil.rmtree(work)
+    sync_if_possible(directory)  # or a power failure could bring back the old stream, which may be plaintext

@@ -357,3 +357,14 @@ def test_settings_written_for_another_nats_server_refer_to_the_key_but_omit_it()
     for expected in ('server_name: "n0"', 'name: "test-cluster"', f'store_dir: "{STREAMS.absolute()}"', "key: $JS_KEY"):
         assert expected in text
     assert key not in text
+
+
+@pytest.mark.linux
+def test_old_stream_is_durably_deleted_after_its_replacement_is_durable(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The conversion was killed just after its second rename."""
+    stream = make_stream(STREAMS)
+    old = make_stream(STREAMS / "conversion" / "old")
+    synced = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append((os.fstat(descriptor).st_ino, old.exists())))
+    encryption.clean_up(STREAMS)
+    assert synced == [(stream.parent.stat().st_ino, True), (STREAMS.stat().st_ino, False)]
