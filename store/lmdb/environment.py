@@ -446,10 +446,14 @@ def needs_conversion(handle: lmdb.Environment) -> bool:
 
 
 @contextmanager
-def extend_if_short(handle: lmdb.Environment, data_path: Path, fence: Fence = NO_FENCE) -> "Iterator[bool]":
+def extend_if_short(
+    handle: lmdb.Environment, data_path: Path, fence: Fence = NO_FENCE, *, needs_full_length: bool = False
+) -> "Iterator[bool]":
     """Extend the file if it ends before the last page of the newest transaction, and yield whether it was extended.
 
     If the `with` block raises, the original length is restored so that the next start detects the same problem.
+    For the same effect after a kill, the file stays one byte short during the block, unless that `needs_full_length`.
+    A memory map reads the missing byte as zero, because it is in the same page as the end of the file.
     """
     expected = (handle.info()["last_pgno"] + 1) * handle.stat()["psize"]
     actual = data_path.stat().st_size
@@ -462,12 +466,14 @@ def extend_if_short(handle: lmdb.Environment, data_path: Path, fence: Fence = NO
         actual,
         expected,
     )
-    fence.truncate(data_path, expected)
+    fence.truncate(data_path, expected if needs_full_length else expected - 1)
     try:
         yield True
     except BaseException:
         fence.truncate(data_path, actual)
         raise
+    if data_path.stat().st_size < expected:  # a commit in the block may have made it longer
+        fence.truncate(data_path, expected)
 
 
 def _open_databases(handle: lmdb.Environment, identity: StoreIdentity, data_path: str) -> "dict[bytes, _Database]":

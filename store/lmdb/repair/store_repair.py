@@ -121,7 +121,7 @@ def _find_file_damage(path: Path, fence: Fence) -> StoreError | None:
         with (
             translate_errors(str(path)),
             open_handle(path, is_read_only=True) as handle,
-            extend_if_short(handle, path, fence),
+            extend_if_short(handle, path, fence, needs_full_length=True),  # the verifier checks the length
         ):
             check_structure(path)
             if handle.stat()["entries"]:

@@ -1,5 +1,7 @@
 """Opening the LMDB environment: identity, format and damaged files."""
 
+import os
+import shutil
 import threading
 
 import lmdb
@@ -128,6 +130,24 @@ def test_truncation_that_loses_only_messages_is_detected(tmp_path):
     for attempt in (open_and_load, read_store_identity) * 2:  # every start detects the damage
         with pytest.raises(CorruptionError, match=r"data\.mdb, channel 1, sequence 30 is damaged"):
             attempt(tmp_path)
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize("attempt", [open_and_load, read_store_identity])
+def test_short_file_is_verified_again_after_a_kill(directory, tmp_path_factory, monkeypatch, attempt):
+    path, killed = directory / "data.mdb", tmp_path_factory.mktemp("killed")
+    size = path.stat().st_size
+    os.truncate(path, size - 2)
+    with monkeypatch.context() as patch:
+        patch.setattr(environment, "_read_all", lambda *_: shutil.copy(path, killed))
+        attempt(directory)
+    assert path.stat().st_size == size
+
+    reads = []
+    monkeypatch.setattr(environment, "_read_all", lambda *_: reads.append(1))
+    attempt(killed)
+    attempt(killed)
+    assert len(reads) == 1
 
 
 def test_file_that_lacks_only_unused_pages_is_accepted(directory, monkeypatch):
