@@ -103,7 +103,7 @@ def finish(path: Path, log_path: Path | None, target: Path | None, *, dry_run: b
 def undo(path: Path, log_path: Path | None, target: Path, *, dry_run: bool = False) -> Separated:
     """Move the data of this server, which must be stopped, to `target`. The original can then start. Blocks.
 
-    Holds the locks of this server's directory and journal until `target` is complete. The rename of that directory to a
+    Holds the locks of this server's directory and journal until both are renamed. The rename of that directory to a
     name with REMOVING_SUFFIX commits it. After a crash before that, this server's data is still in place. After a later
     one, the data is in `target`, and another `undo` deletes the renamed directory. It does not find a cluster node's
     journal, whose location was recorded in that directory.
@@ -140,7 +140,7 @@ def undo(path: Path, log_path: Path | None, target: Path, *, dry_run: bool = Fal
                 _copy(places, draft)
                 if cluster is not None:
                     write_record(draft / STORE, replace(cluster, log_path=(target / LOG).absolute()))
-    _remove_trees(sources)
+        _remove_trees(sources, stack)
     return result
 
 
@@ -216,11 +216,7 @@ def _describe(shared: SharedDirectory, places: dict[Path, Path], target: Path | 
 @contextmanager
 def _creating(target: Path, owner: Owner) -> Iterator[Path]:
     """Yield a directory that durably becomes `target` if the `with` block succeeds."""
-    new_parents = [parent for parent in target.parents if not parent.exists()]
     create_owned(target.parent, owner)
-    for parent in new_parents:
-        sync_directory(parent.parent)
-
     with TemporaryDirectory(".stan-migrate-", target.parent) as temporary:
         draft = temporary / "draft"
         draft.mkdir(mode=0o700)
@@ -256,15 +252,25 @@ def _remove_if_empty(directories: Iterable[Path]) -> None:
             directory.rmdir()
 
 
-def _remove_trees(directories: Iterable[Path]) -> None:
-    """Remove the directories so that no server ever finds a part of one. Also remove what an interruption has left."""
+def _remove_trees(directories: Iterable[Path], locks: ExitStack) -> None:
+    """Remove the directories so that no server ever finds a part of one. Also remove what an interruption has left.
+
+    Their `locks` are released after the renames. A server that started earlier would write to files that get deleted.
+    """
     renamed = {directory: directory.with_name(directory.name + REMOVING_SUFFIX) for directory in directories}
     for leftover in filter(Path.exists, renamed.values()):
         shutil.rmtree(leftover)
 
     existing = list(filter(Path.exists, renamed))
     for directory in existing:
-        directory.rename(renamed[directory])
+        try:
+            directory.rename(renamed[directory])
+        except PermissionError:
+            # Windows and SMB do not rename a directory that has open files, which also protects a running server.
+            locks.close()
+            directory.rename(renamed[directory])
+
+    locks.close()  # NFS cannot remove a directory that has an open file
     for directory in existing:
         sync_directory(directory.parent)
         shutil.rmtree(renamed[directory])

@@ -4,6 +4,7 @@ import os
 import shutil
 from contextlib import suppress
 from itertools import count
+from pathlib import Path
 
 import pytest
 
@@ -11,6 +12,8 @@ from server.errors import DataError
 from server.storage.migrate import separation
 from server.storage.migrate.importing import examine
 from server.storage.migrate.source import ReadOptions, opened
+from store.errors import DirectoryInUseError
+from store.files.directory import OWN_DIRECTORY, DirectoryLock
 from tests.support.imported_data import QUIET, imported
 from tests.support.original_store import OriginalStore
 from tests.unit.server.storage.migrate.starting import start
@@ -86,5 +89,27 @@ def test_new_parents_of_the_target_are_durable_before_anything_is_removed(direct
             synced.update(path.iterdir())
 
     monkeypatch.setattr(separation, "sync_directory", sync_directory)
+    monkeypatch.setattr("store.files.durable.sync_directory", sync_directory)
     command(directory, None, tmp_path / "a/b/to")
     assert {tmp_path / "a", tmp_path / "a/b", tmp_path / "a/b/to"} <= synced
+
+
+@pytest.mark.parametrize("moves_open_files", [True, False])
+def test_no_server_can_start_before_undo_renames_its_directory(directory, tmp_path, monkeypatch, moves_open_files):
+    real, could_start = Path.rename, []
+
+    def rename(source, target):
+        if source.name == OWN_DIRECTORY:
+            try:
+                DirectoryLock(source).release()
+                could_start.append(True)
+            except DirectoryInUseError:
+                could_start.append(False)
+                if not moves_open_files:
+                    raise PermissionError from None
+        return real(source, target)
+
+    monkeypatch.setattr(Path, "rename", rename)
+    separation.undo(directory, None, tmp_path / "to")
+    assert could_start == ([False] if moves_open_files else [False, True])
+    assert not list(directory.glob(f"{OWN_DIRECTORY}*"))
