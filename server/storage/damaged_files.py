@@ -74,7 +74,9 @@ def set_aside(directory: Path, record: ClusterRecord) -> Path:
                 file.rename(moved.journal_directory / file.name)
 
         # If an interrupted attempt has moved the store, the one here is the empty directory that locking creates.
-        if not (unfinished / STORE_DIRECTORY).exists():
+        if lock.store_path.is_symlink():
+            _move_link(lock.store_path, unfinished / STORE_DIRECTORY)
+        elif not (unfinished / STORE_DIRECTORY).exists():
             lock.store_path.rename(unfinished / STORE_DIRECTORY)
 
         # The last rename lets the node start, so every move must be durable before it.
@@ -85,6 +87,18 @@ def set_aside(directory: Path, record: ClusterRecord) -> Path:
     finally:
         lock.unlock()
     return directory / name
+
+
+def _move_link(link: Path, moved: Path) -> None:
+    """Move the symbolic link to a store. A rename would break a relative link, and so hide a diverged store."""
+    store = link.resolve()
+    if not moved.exists():
+        moved.symlink_to(store, target_is_directory=True)
+    sync_directory(moved.parent)
+    link.unlink()
+    logger.warning(
+        "%s was a symbolic link: the new store is built in its place, and the damaged one is left in %s", link, store
+    )
 
 
 def were_encrypted(directory: Path, journal: Path) -> bool:
@@ -107,7 +121,8 @@ def delete_set_aside(directory: Path, journal: Path, current: Configuration) -> 
             else:
                 # `place` is deleted last, because its cluster record is how the next start finds the rest.
                 for part in filter(Path.exists, (journal / place.name, place / STORE_DIRECTORY, place)):
-                    shutil.rmtree(part)
+                    if not part.is_symlink():  # the operator may have reused its target
+                        shutil.rmtree(part)
     except OSError as error:
         logger.warning("cannot delete this node's damaged files until the next start: %s", error)
 

@@ -516,3 +516,20 @@ def test_any_garbage_page_either_is_harmless_or_starts_a_rebuild(opened):
         except DamagedNodeError:
             rebuilds += 1
     assert rebuilds >= 5
+
+
+@pytest.mark.spec("O930")
+@pytest.mark.linux
+@pytest.mark.parametrize(("genesis", "kept"), [(GENESIS, []), (b"x" * 16, ["diverged.1"])])
+def test_rebuild_reads_a_linked_store_and_deletes_only_the_link(opened, damaged, caplog, genesis, kept):
+    Path("data/store").rename("volume")
+    Path("data/store").symlink_to("../volume")
+    with pytest.raises(DamagedNodeError) as caught:
+        opened()
+    set_aside(caught.value.directory, caught.value.record)
+    opened().close()
+    current = Configuration.of(genesis, [OTHER], (EntryId(3, 2, 7),))
+    delete_set_aside(damaged.directory, damaged.journal_directory, current)
+    assert [path.name for path in damaged.directory.glob("*.[0-9]")] == kept
+    assert Path("volume/data.mdb").exists()
+    assert "was a symbolic link" in caplog.text
