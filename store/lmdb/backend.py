@@ -197,8 +197,8 @@ class LmdbBackend:
         self._patches = []
 
         def commit() -> None:
-            # `environment` is the compacted copy if there is a file to replace. The next start would delete it under
-            # its old name, so the rename must be durable before the batch is written.
+            # `environment` is the compacted copy if there is a file to replace. The next start deletes a copy
+            # that was not renamed, so the rename must be durable before the batch is written.
             if replace_file is not None:
                 replace_file()
 

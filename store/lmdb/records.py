@@ -31,6 +31,7 @@ INCOMPLETE_VERSIONS: Final = (
     COMPRESSED_INCOMPLETE_FORMAT_VERSION,
     COMPRESSED_UNVERIFIED_FORMAT_VERSION,
 )
+"""The formats of a store whose messages need not match its applied index (`server.cluster.catch_up.rounds`)."""
 
 _WITH_COMPRESSION: Final = {
     STORE_FORMAT_VERSION: COMPRESSED_FORMAT_VERSION,

@@ -52,7 +52,8 @@ class Database:
         """Run the `with` block in a transaction: commit at its end, and roll back on any exception. This call blocks.
 
         With `is_snapshot`, every statement sees the same state of the database, and none may write. Raises
-        DatabaseError, which can also come from the commit.
+        DatabaseError, which can also come from the commit. If the connection is lost during the commit, the transaction
+        may have committed (see `store.sql.write.advance_info`).
         """
         with self._connection_slots:
             session = self._begin(is_snapshot=is_snapshot)
@@ -77,6 +78,7 @@ class Database:
             except IndexError:
                 return 0
             try:
+                # Through a pooler, the session's settings would not apply without `begin`.
                 return 0 if session.is_pooled else session.execute(statement, parameters)
             except session.errors:
                 return 0

@@ -73,6 +73,7 @@ def new_info(cluster_id: str, node_id: str) -> pb.ServerInfo:
 def encode_info(info: pb.ServerInfo, state: State, index: int, term: int) -> bytes:
     """Write the cluster-wide fields of `state`, as of entry `index`, to `info.position`. Return `info` encoded."""
     position = info.position
+    # Each batch must change the record, even at the same index, or `advance_info` could not recognise a repeated one.
     position.background_steps = position.background_steps + 1 if index == position.applied_index else 0
     node_id = node_id_of(position)
     position.applied_index = index

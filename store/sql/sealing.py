@@ -73,7 +73,7 @@ class RowCipher:
         rows = []
         for message in messages:
             start, stop = _payload_bounds(message, begin, expected)
-            if start == stop:
+            if start == stop:  # no payload, or a layout that needs a full parse
                 sealed = with_data(message, seal)
                 rows.append(message if sealed is message else sealed + ENCRYPTED)
                 continue
@@ -176,7 +176,7 @@ def _payload_bounds(message: bytes, begin: int, expected: bytes) -> tuple[int, i
     """Locate the payload in an encoded message without a full protobuf parse, and return its start and end offsets.
 
     `expected` is the bytes that should lie between offset `begin` and the payload's length. The offsets are equal if
-    there is no payload or the layout differs.
+    there is no payload, if its length takes more than two bytes, or if the layout differs.
     """
     # A continuation bit means that this sequence has a longer encoding than the first message's.
     if not message.startswith(expected, begin) or message[begin - 1] >= VARINT_CONTINUATION:
@@ -184,7 +184,7 @@ def _payload_bounds(message: bytes, begin: int, expected: bytes) -> tuple[int, i
     start = begin + len(expected) + 1
     size = message[start - 1]
     if size >= VARINT_CONTINUATION:
-        size += (message[start] - 1) << 7
+        size += (message[start] - 1) << 7  # the 1 cancels the first byte's continuation bit
         start += 1
         if message[start - 1] >= VARINT_CONTINUATION:
             return 0, 0

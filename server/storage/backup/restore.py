@@ -1,7 +1,8 @@
 """Restores a backup into a data directory for a standalone server or for the only member of a new cluster.
 
 The store and the journal are built and fsynced in staging directories. The restore holds the lock of the store's
-staging directory, which excludes another restore. It does not lock the target, so no server may be started meanwhile.
+staging directory, which excludes another restore. It does not lock the target, so the operator must not start a
+server on it meanwhile.
 
 The rename that puts the store into place commits the restore (`NewDirectory.finish`). Usually it moves the whole data
 directory. A journal outside that directory is moved first, and so are all other files if the target is a mount point.

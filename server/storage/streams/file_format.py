@@ -178,6 +178,8 @@ class _Reencryption:
         key_file = file.with_suffix(".key")
         old = self._old_seed(key_file, context) if content else None
         new = self.new.new_seed(context)
+
+        # A stream cipher is its own inverse, so the old seed decrypts and the new one encrypts.
         for seed in filter(None, (old, new)):
             nonce = seed.file[:_NONCE_BYTES]
             content = _chacha(_subkey(seed.key, nonce), bytes(8) + nonce[16:], content)

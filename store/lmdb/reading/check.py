@@ -81,6 +81,8 @@ def check_stream(
     Returns the contents, and the IDs of the data keys that the blocks use.
     """
     tables: Tables = {name: [] for name in layout.DATABASES}
+
+    # The messages come last, so only the other records and the first block are held in memory.
     for name, key, value in stream:
         tables[name].append((key, value))
         if name == layout.MESSAGES:
@@ -157,6 +159,8 @@ def _read_blocks(
                 yield key, data
             else:
                 return
+
+        # Setting the same size maps the file again. The next transaction resumes at `key`, which was not yielded.
         handle.set_mapsize(handle.info()["map_size"])
 
 

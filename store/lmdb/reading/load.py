@@ -104,21 +104,26 @@ def load_records(source: Records, on_damage: OnDamage = refuse) -> tuple[State, 
         state = records.decode_cluster(single_content(source, layout.CLUSTER_KEY))
         state.is_incomplete = records.is_incomplete(single_content(source, layout.FORMAT_KEY))
         _check_meta_keys(source, on_damage)
+
+        # The order matters: each kind of record is checked against the kinds that were loaded before it.
         _load_channels(source, state, on_damage)
         for channel_id, content in _contents(source, layout.META, on_damage, layout.EXTENSION_KEY):
             with _report_damage(on_damage):
                 if not extension_state.load(state, channel_id, content):
                     raise CorruptionError(path, f"the channel {channel_id} of extension state", "none")
+
         for number, content in _contents(source, layout.CLIENTS, on_damage):
             state.add_client(subscribers.decode_client(number, content))  # ascending, so the newest record wins
         for number, content in _contents(source, layout.META, on_damage, layout.CLOSED_KEY):
             state.closed.load(number, content)
+
         progress = dict(_contents(source, layout.GROUP_PROGRESS, on_damage))
         for group_id, content in _contents(source, layout.GROUPS, on_damage):
             with _report_damage(on_damage):
                 _add_group(state, group_id, content, progress.pop(group_id, None), path)
         with _report_damage(on_damage):
             _refuse_orphans(progress, "queue group", path)
+
         progress = dict(_contents(source, layout.PROGRESS, on_damage))
         for subscription_id, content in _contents(source, layout.SUBSCRIPTIONS, on_damage):
             with _report_damage(on_damage):
@@ -133,7 +138,8 @@ def _load_channels(source: Records, state: State, on_damage: OnDamage) -> None:
     for channel_id, content in _contents(source, layout.CHANNELS, on_damage):
         channel = records.decode_channel(channel_id, content)
         state.channels[channel.name] = channels[channel_id] = channel
-    # Earlier releases leave the limits of deleted channels behind, and the next leader replaces damaged ones.
+
+    # Release 0.1.0 leaves the limits of deleted channels behind, and the next leader replaces damaged ones.
     for channel_id, content in _contents(source, layout.META, lambda _: None, layout.LIMITS_KEY):
         if channel_id in channels:
             channel = channels[channel_id]
@@ -214,6 +220,8 @@ def _add_subscription(
         on_damage(
             CorruptionError(path, f"the client {subscription.client_id} of subscription {subscription_id}", "none")
         )
+
+        # Only a durable subscription outside a queue group can outlive its client.
         if is_member or not subscription.durable_name:
             return
         subscription.is_online = False

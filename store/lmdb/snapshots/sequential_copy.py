@@ -53,7 +53,7 @@ class SequentialCopy:
 
         def blocks() -> Iterator[Item]:
             for key, value in self._items(layout.MESSAGES):
-                yield key, value
+                yield key, value  # the block is verified before this resumes and writes it
                 write(Record(layout.MESSAGES, key, value))
 
         path = self._environment.data_path

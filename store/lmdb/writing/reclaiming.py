@@ -157,7 +157,7 @@ class FreePages:
         handle, path = self._environment.handle, self._environment.data_path
         info, page_bytes = handle.info(), handle.stat()["psize"]
         end = min(self._end, info["last_pgno"] + 1)
-        # The pages that the last commit freed belong to the previous one, which the other meta page still describes.
+        # Pages that the last commit freed are not punched: the other meta page still describes a commit that uses them.
         oldest_id = min([info["last_txnid"], *_reader_ids(handle.readers())])
         if not has_known_layout(Path(path)):
             return False
