@@ -157,6 +157,7 @@ class Options(Frozen):
     token: SecretStr = SecretStr("")
     sql: SqlOptions = SqlOptions()
     jetstream: JetStreamOptions = JetStreamOptions()
+    ack_flush_interval_ns: int = default("ack_flush_interval_ns")
     replace_durable: bool = default("replace_durable")
     pacing: Literal["auto", "always", "never"] = default("pacing")
     """Which clients' deliveries are limited in bytes: those that NATS has dropped, all, or none (B465)."""

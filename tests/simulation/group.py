@@ -87,6 +87,7 @@ class Group:
             partitioning=bool(self.name),
             allow_data_requests=True,
             pacing=profile.pacing,
+            ack_flush_interval_ns=profile.ack_flush_interval_ms * 10**6,
             hb_timeout_ns=profile.hb_timeout_s * 10**9,
             limits=StoreLimits(
                 channels=channels, **inherited, **profile.global_limits(is_outdated=host is self.outdated)

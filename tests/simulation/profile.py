@@ -141,6 +141,7 @@ class Profile:
     transit_bytes: int = 0
     """A small replacement for the bytes in transit at which pacing begins, and for its lowest limit (B465), or 0."""
     pacing: str = "auto"
+    ack_flush_interval_ms: int = 20
     hb_timeout_s: int = 10
     """A short timeout makes busy single-threaded clients fail their probes (B450)."""
 
@@ -310,6 +311,7 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         max_bytes=delivery.choice((0, 0, 1000, 20_000)),
         pacing=delivery.choice(("auto", "auto", "always", "never")),
         hb_timeout_s=delivery.choice((1, 10)),
+        ack_flush_interval_ms=Random(f"acks {seed}").choice((20, 20, 20, 500, 1000)),
     )
     if len(node_counts) > 1:
         profile = replace(

@@ -374,6 +374,7 @@ class Simulation:
             holds_back=True,
             resets_counts=self.profile.weather == "planned",
             slack_ns=SLACK_NS,
+            deferral_ns=(self.profile.ack_flush_interval_ms - Profile().ack_flush_interval_ms) * 10**6,
             stored={"limited": self._deliverable_ranges()} if self._is_unpaced() else {},
         )
         for violation in check(self.history, read, conditions):

@@ -10,15 +10,23 @@ from server.broker.ingest.batches import PROGRESS_INTERVAL_S
 from tests.simulation.client import Client, Subscription
 from tests.simulation.profile import Profile
 from tests.simulation.scenarios import Scenario
-from tests.support.history import Kind
+from tests.simulation.violation import ViolationError
+from tests.support.history import Kind, Received
 
 MESSAGES = 60
 IDLE_S = 6
 
+with_deferred_acks = pytest.mark.parametrize("profile", [Profile(ack_flush_interval_ms=500)])
+
 
 @pytest.fixture
-def world():
-    with Scenario(0, Profile()) as world:
+def profile():
+    return Profile()
+
+
+@pytest.fixture
+def world(profile):
+    with Scenario(0, profile) as world:
         world.begin()
         world.wait(1)
         yield world
@@ -77,6 +85,45 @@ def test_every_ack_is_logged_in_time_whether_or_not_a_publish_follows(world, cli
         world.wait(seq / 1000)
     world.wait(0.1)
     assert late == [False] * 30
+
+
+@pytest.mark.spec("B495")
+@with_deferred_acks
+def test_deferred_acks_need_hardly_any_entries(world, client):
+    test_work_per_message(world, client, 20, {"entries": 1.1})
+
+
+@pytest.mark.spec("B495")
+@with_deferred_acks
+def test_a_planned_change_of_leader_loses_no_deferred_ack(world, client):
+    leader = world.serving()
+    (subscription,) = leader.store.state.subscriptions.values()
+    client.publish("a")
+    world.wait(0.05)
+    assert subscription.floor == 0
+
+    world.begin(world.others(leader.host.node_id)[0])
+    world.wait(1)
+    (recording,) = world.history.recordings
+    assert sum(isinstance(event, Received) for event in recording.events) == 1
+    assert subscription.floor == 1
+
+
+@with_deferred_acks
+def test_a_ninth_deferred_ack_is_detected(world, monkeypatch):
+    monkeypatch.setattr("server.broker.delivery.router.DEFERRED_MAX", 9)
+    client = Client(world, "me")
+    world.do(client.connect())
+    for _ in range(9):
+        client.publish("a")
+    world.wait(0.1)
+
+    def consume():
+        world.do(Subscription(client, world.record("a", Kind.DURABLE)).open())
+        world.wait(0.3)
+
+    with pytest.raises(ViolationError, match="9 messages is deferred"):
+        consume()
 
 
 def test_lease_holds_if_the_disks_of_all_followers_stall_under_traffic(world, client):

@@ -17,7 +17,16 @@ from tests.support.processes import LoggedProcess
 
 VARIABLE: Final = "TEST_ENVIRONMENT"
 PYTHONS: Final = ("debian-python", "newest-python")
-CONDITIONS: Final = ("overlayfs", "slow-volume", "small-memory", "cpu-limit", "distant", "expiry", "compression")
+CONDITIONS: Final = (
+    "overlayfs",
+    "slow-volume",
+    "small-memory",
+    "cpu-limit",
+    "distant",
+    "expiry",
+    "compression",
+    "deferred-acks",
+)
 SERVER: Final = "server="
 """The prefix of a word that selects another server: a commit, a checkout, or a virtual environment that has one."""
 
@@ -121,6 +130,8 @@ class Environment:
             unset.append("--unset=NATS_STREAMING_MEMORY_LIMIT")  # the server must find the cgroup's limit itself
         if "compression" in self and "FILE" in arguments:
             arguments = ["-file_compress", *arguments]
+        if "deferred-acks" in self and "FILE" in arguments:
+            arguments = ["-ack_flush_interval", "500ms", *arguments]
         return hosts.command_in(self.limit_cgroups(stack).values(), ["env", *unset, str(program), *arguments])
 
 

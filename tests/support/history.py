@@ -251,6 +251,8 @@ class Conditions:
 
     Within twice this time the ack is replicated, and messages that were in flight have arrived.
     """
+    deferral_ns: int = 0
+    """How much longer than by default an ack may wait for the log, where a crash can lose it (B495)."""
     stored: Mapping[str, Sequence[tuple[int, range]]] = field(default_factory=dict)
     """For channels with limits, the sequences that they held at various times, in order of time."""
 
@@ -362,6 +364,7 @@ class _Reference:
         self._highest_new: dict[str, Received] = {}
         self._highest = recording.start_sequence - 1
         self._previous_ns: int | None = None
+        self._deferral_ns = conditions.deferral_ns
         self._surely_acked_ns: dict[int, int] = {}
         self._requests: dict[int, list[Requested]] = defaultdict(list)
         self._nak_ns: dict[int, int] = {}
@@ -452,7 +455,8 @@ class _Reference:
         self._released.add(event.sequence)
         # A new leader ignores the ack of a message whose delivery its predecessor had not logged.
         since_ns = self._last.get(event.sequence, event).at_ns - self._slack_ns
-        if event.member not in self._ended_ns and self._calm.covers(since_ns, event.at_ns + self._slack_ns):
+        logged_ns = event.at_ns + self._deferral_ns + self._slack_ns
+        if event.member not in self._ended_ns and self._calm.covers(since_ns, logged_ns):
             self._surely_acked_ns.setdefault(event.sequence, event.at_ns)
 
     def _request(self, event: Requested) -> None:

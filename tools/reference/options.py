@@ -42,6 +42,7 @@ WORKS, NO_EFFECT, NEW = "works", "no effect", "new"
 
 NEW_NAMES: Final = frozenset(
     {
+        "ack_flush_interval",
         "allow_data_requests",
         "cluster_group",
         "cluster_secret_file",

@@ -27,6 +27,7 @@ from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import AckWindow, Window, forget_nothing
 from server.broker.ingest.open_batch import REDELIVERY_FIELDS_BYTES
 from server.broker.recent_counts import GivenUp
+from server.broker.retention.holds import ack_floor
 from server.config.channel_limits import EffectiveLimits
 from server.protocol.message_requests import MessageRequest
 from stan_common.memory_budget import scaled
@@ -387,6 +388,21 @@ class Dispatcher(ABC):
         return max(pending, 0), stalled
 
     # ---- the Raft log
+
+    def can_defer_progress(self) -> bool:
+        """Return whether nothing waits for this progress, and losing it would only cause redeliveries (B496)."""
+        if self.limits.is_work_queue:
+            return False  # jobs are removed once their acks are in the log
+        if self.role is not None:
+            return False  # a new leader holds new messages back while earlier ones seem to be pending
+        if self.redelivery.retries is not None or self.limits.dead_letters:
+            return False  # trials and dead letters wait for the log, and attempts must survive a crash
+        if self.log.unreported or not self.log.is_lost_reported:
+            return False  # messages were dropped or reassigned
+
+        # If the log shows a subscriber at MaxInflight, a new leader sends it nothing until an ack wait has passed.
+        pending_max = self.log.last_sent - ack_floor(self.record)
+        return not pending_max or all(pending_max < one.record.max_in_flight for one in self.subscribers.values())
 
     def _wait_for_log(self) -> None:
         """Have this dispatcher's progress replicated at once, because delivery is blocked until it is applied."""

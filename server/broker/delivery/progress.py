@@ -12,6 +12,9 @@ UNREPORTED_MAX: Final = 4096
 """The number of dropped or reassigned messages awaiting replication at which a dispatcher pauses redelivery. It bounds
 the size of one progress operation, which is encoded and applied without yielding (B442)."""
 
+DEFERRED_MAX: Final = 8
+"""The most messages whose ack or delivery waits for `ack_flush_interval`. A crash redelivers them (B495)."""
+
 AnyProgress = Progress | GroupProgress
 
 
@@ -56,6 +59,8 @@ class ProgressQueue(Generic[S]):
     batches: Batches
     changed: dict[int, S] = field(default_factory=dict)
     """The dispatchers for the next round. A dispatcher adds itself directly, which saves a call per delivery."""
+    acks: int = 0
+    """The number of acks that have arrived since `changed` was last taken."""
     _next: list[S] = field(default_factory=list)
     """The remaining dispatchers of the current round, in reverse order."""
     _urgent: dict[int, S] = field(default_factory=dict)
@@ -81,6 +86,7 @@ class ProgressQueue(Generic[S]):
         if not self._next:
             self._next = list(self.changed.values())[::-1]
             self.changed = {}
+            self.acks = 0
 
         taken = self._next[-max_count:] + list(self._urgent.values())
         del self._next[-max_count:]

@@ -11,12 +11,13 @@ from server.broker.delivery.context import DeliveryContext
 from server.broker.delivery.dispatcher import STEP_MAX_BYTES, Dispatcher
 from server.broker.delivery.fan_out import fan_out
 from server.broker.delivery.plain import PlainDispatcher
-from server.broker.delivery.progress import AnyProgress, acknowledgement
+from server.broker.delivery.progress import DEFERRED_MAX, AnyProgress, acknowledgement
 from server.broker.delivery.queue_group import REASSIGNED_MAX, QueueGroupDispatcher
 from server.broker.delivery.redelivery import StartReason
 from server.broker.delivery.schedule import RANGE_MAX
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.ingest.ack_windows import AckWindow
+from server.broker.ingest.batches import EARLY_PROGRESS_MAX
 from server.broker.ingest.open_batch import LiveChannel
 from server.broker.ingest.parser import IngestParser
 from server.broker.recent_counts import lost_while_offline
@@ -288,6 +289,7 @@ class DeliveryRouter:
             subscriber, dispatcher = online
 
             count = len(seqs)
+            self._progress.acks += count
             dispatcher.acks += count
             subscriber.acks += count
             subscriber.last_acked = seqs[-1]
@@ -337,6 +339,22 @@ class DeliveryRouter:
     def progress_count(self) -> int:
         """The number of dispatchers with progress that is not in a log entry yet."""
         return len(self._progress)
+
+    def can_defer_progress(self) -> bool:
+        """Return whether all progress that is not in a log entry yet may wait for `ack_flush_interval` (B495)."""
+        progress = self._progress
+        fits_next_entry = len(progress) <= EARLY_PROGRESS_MAX
+        if progress.acks > DEFERRED_MAX or not fits_next_entry:
+            return False
+
+        # A new leader also repeats the deliveries that the log lacks, so they count even before their acks.
+        at_risk = progress.acks
+        for dispatcher in progress.changed.values():
+            unlogged = range(dispatcher.log.last_sent + 1, dispatcher.window.next_seq)
+            if len(unlogged) > DEFERRED_MAX or not dispatcher.can_defer_progress():
+                return False
+            at_risk += sum(dispatcher.window.is_any_pending(seq, seq) for seq in unlogged)
+        return at_risk <= DEFERRED_MAX
 
     def progress_applied(self, operations: Iterable[AnyProgress]) -> None:
         """Notify dispatchers that their progress is applied, which lifts their limit on unreplicated sends (B394)."""

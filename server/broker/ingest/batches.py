@@ -121,6 +121,8 @@ class Batches:
     """The messages of the entry in flight. The proposer maintains it."""
     _progress_wanted: bool = False
     _progress_timer: Cancellable | None = None
+    _deferred_timer: Cancellable | None = None
+    """The timer of `defer_progress`. If `_progress_timer` runs too, the earlier one makes all progress due."""
     _early_progress_ns: float = 0
     """The monotonic time from which progress that is not due may share an entry again."""
     _confirmed_acks: int = 0
@@ -243,6 +245,11 @@ class Batches:
         elif self._progress_timer is None:
             self._progress_timer = self.shell.call_later(PROGRESS_INTERVAL_S, self._progress_due)
 
+    def defer_progress(self, delay_s: float) -> None:
+        """Have the progress become due within `delay_s`, which gives another entry more time to carry it."""
+        if self._deferred_timer is None:
+            self._deferred_timer = self.shell.call_later(delay_s, self._deferred_due)
+
     # ---- backlog
 
     @property
@@ -300,11 +307,14 @@ class Batches:
         return 0 < changed <= EARLY_PROGRESS_MAX and self.shell.monotonic_ns() >= self._early_progress_ns
 
     def note_all_progress_taken(self) -> None:
-        """Cancel the progress timer, because no dispatcher has anything left to report."""
+        """Cancel the progress timers, because no dispatcher has anything left to report."""
         self._early_progress_ns = self.shell.monotonic_ns() + PROGRESS_INTERVAL_S / 2 * 1e9
         if self._progress_timer is not None:
             self._progress_timer.cancel()
             self._progress_timer = None
+        if self._deferred_timer is not None:
+            self._deferred_timer.cancel()
+            self._deferred_timer = None
 
     def confirm_received(self) -> None:
         """Record that all publishes received so far arrived while this leader's lease was valid.
@@ -347,6 +357,10 @@ class Batches:
     def _progress_due(self) -> None:
         """Make an entry due. The shell runs `Proposer.kick` after every timer, which proposes it."""
         self._progress_timer = None
+        self._progress_wanted = True
+
+    def _deferred_due(self) -> None:
+        self._deferred_timer = None
         self._progress_wanted = True
 
 

@@ -19,6 +19,7 @@ from typing import Final
 
 from server.broker.delivery.redelivery import StartReason
 from server.broker.ingest import trace
+from server.broker.ingest.batches import PROGRESS_INTERVAL_S
 from server.config.model import StoreLimits
 from server.errors import NatsUnavailableError
 from server.node.leader.components import Components, NodeServices
@@ -50,6 +51,7 @@ class Leadership:
 
     def __init__(self, services: NodeServices) -> None:
         self._services = services
+        self._ack_flush_interval_s = services.options.ack_flush_interval_ns / 1e9
         self._parser = services.parser
         self._connection = services.connection
         self.shell = LeaderShell(
@@ -313,7 +315,10 @@ class Leadership:
         self._scheduler.run_acked()  # after the proposal, so that it overlaps with disk I/O
 
         if self._delivery.progress_count:
-            self._batches.want_progress()
+            if self._ack_flush_interval_s > PROGRESS_INTERVAL_S and self._delivery.can_defer_progress():
+                self._batches.defer_progress(self._ack_flush_interval_s)
+            else:
+                self._batches.want_progress()
         if parser.batch.acks:
             self._batches.confirm_received()  # the shell calls this method only while the lease is valid
 

@@ -4,7 +4,10 @@ from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.delivery.queue_group import QueueGroupDispatcher
 from server.broker.delivery.router import DeliveryRouter
 from server.broker.ingest.ack_windows import AckWindow
+from server.broker.retention.holds import ack_floor
+from server.node.leader.leadership import Leadership
 from store.constants import SEND_AHEAD_MAX
+from store.machine.state import QueueGroup
 
 
 def check_delivery(router: DeliveryRouter) -> None:
@@ -16,6 +19,34 @@ def check_delivery(router: DeliveryRouter) -> None:
             _check_plain_window(key, dispatcher.window)
         else:
             _check_members(dispatcher)
+
+
+def check_deferred_acks(leadership: Leadership) -> None:
+    """While progress waits only for `ack_flush_interval`, the store lacks that of at most eight messages (B495)."""
+    batches = leadership.components.batches
+    is_deferred = batches._deferred_timer is not None and batches._progress_timer is None
+    is_working = batches.is_due or leadership._proposer._in_flight or batches.parser.touched
+    if is_deferred and not is_working and not leadership.shell.is_suspended:
+        router = leadership.components.delivery
+        count = sum(_unlogged_count(router, dispatcher) for dispatcher in router.dispatchers.values())
+        assert count <= 8, f"the progress of {count} messages is deferred"
+
+
+def _unlogged_count(router: DeliveryRouter, dispatcher: Dispatcher) -> int:
+    """Count the stored messages whose delivery or ack is not in the log."""
+    record = dispatcher.record
+    first = max(ack_floor(record) + 1, router.state.channels_by_id[record.channel_id].first_seq)
+    window = dispatcher.window
+    is_group = isinstance(record, QueueGroup)
+    last_sent = record.holders.last if is_group else record.last_sent
+
+    count = 0
+    for seq in range(first, window.next_seq):
+        if seq > last_sent:
+            count += 1
+        elif not window.is_any_pending(seq, seq):
+            count += bool(record.holders.at(seq)) if is_group else seq not in record.acked
+    return count
 
 
 def _check_pending(dispatcher: Dispatcher) -> None:

@@ -4,7 +4,7 @@ from tests.simulation.host import Process
 from tests.simulation.violation import ViolationError
 
 from .channels import check_channels
-from .delivery import check_delivery
+from .delivery import check_deferred_acks, check_delivery
 from .sender import check_sender
 from .store import check_store
 
@@ -26,3 +26,4 @@ def _check_broker(process: Process) -> None:
         return
     check_channels(leadership.components.channels)
     check_delivery(leadership.components.delivery)
+    check_deferred_acks(leadership)

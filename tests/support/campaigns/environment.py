@@ -20,8 +20,9 @@ def main() -> int:
     parser.add_argument("--commit", help="run the server of this commit, checkout or virtual environment")
     options = parser.parse_args()
     environment = environments.draw(options.seed)
-    if options.commit:  # releases up to 0.10.0 refuse --file_compress
-        environment = environments.Environment(tuple(word for word in environment.words if word != "compression"))
+    if options.commit:  # earlier releases refuse the options of these words
+        too_new = ("compression", "deferred-acks")
+        environment = environments.Environment(tuple(word for word in environment.words if word not in too_new))
     if reason := environment.missing_prerequisite():
         parser.error(reason)
     words = str(environment) + (f",{environments.SERVER}{options.commit}" if options.commit else "")
