@@ -465,6 +465,18 @@ class Probes:
             next_probe = next(iter(self._unanswered.values()))
             self._alarm.set(max(next_probe.repeat_ns, self.shell.monotonic_ns() + TICK_NS))
 
+    def _skip_acked(self) -> Iterator[None]:
+        """Drop the next checks whose subscribers have all acked, so that the timer does not fire for them."""
+        while len(self._quiet) > 1:  # the last interval may still cover further deliveries
+            end_ns, subscribers = self._quiet[0]
+            while subscribers:
+                since_ns = subscribers[-1].quiet_since_ns
+                if since_ns is not None and since_ns < end_ns:  # a later delivery has a later check
+                    return
+                subscribers.pop()
+                yield
+            self._quiet.popleft()
+
     def _tick_steps(self) -> Iterator[None]:
         now_ns = self.shell.monotonic_ns()
 
@@ -480,6 +492,8 @@ class Probes:
                         self._probe(subscriber.contact)
                 yield
             self._quiet.popleft()
+
+        yield from self._skip_acked()
 
         # Repeat the unanswered probes, and mark the clients whose timeout has passed as failing.
         for _ in range(min(len(self._unanswered), REPEATS_PER_TICK)):

@@ -259,3 +259,22 @@ def test_500_replies_to_liveness_probes_are_parsed_in_one_loop_iteration(leader)
     subject = f"{leader.leadership.components.requests.inbox_prefix}.p1-1"
     leader.feed_once(leader.message(subject, b"", "") * 500)
     assert leader.parser._rest == b""
+
+
+@pytest.mark.spec("B450")
+@pytest.mark.parametrize("gap_s", [0.03, 0.1, 0.17])
+@pytest.mark.parametrize("acked", [2, 4, 7, 18])
+def test_subscriber_that_stops_acking_is_probed_in_time_while_another_continues(leader, acked, gap_s):
+    dead, live = leader.client("dead"), leader.client("live")
+    stopping, continuing = dead.subscribe("foo", "a"), live.subscribe("foo", "b")
+    probed = []
+    for seq in range(1, acked + 23):
+        live.publish("foo")
+        live.ack(continuing, seq)
+        if seq <= acked:
+            dead.ack(stopping, seq)
+        elif seq == acked + 1:
+            for delay_s in (0.499, 0.601):
+                leader.loop.call_later(delay_s, lambda: probed.append([probe.subject for probe in leader.probes]))
+        leader.loop.move(gap_s)
+    assert probed == [[], ["hb.dead"]]
