@@ -242,6 +242,15 @@ class JournalFiles:
     def deleted_segments(self) -> DeletedSegments:
         return self._held.find_deleted(self._segments)
 
+    def has_small_files(self) -> bool:
+        """Return whether the files that `rewrite_small_files` restores are known to be in place."""
+        with suppress(OSError):
+            return self._held.has_small_files() and not self._lacks_extent()
+        return False
+
+    def _lacks_extent(self) -> bool:
+        return self._has_extent and not recorded_extents(self._directory)
+
     def rewrite_small_files(self) -> list[Path]:
         """Write back the small files that another program has deleted, and return them.
 
@@ -251,7 +260,7 @@ class JournalFiles:
         if self._is_wiped():
             return []
         rewritten = self._held.rewrite_small_files()
-        if self._has_extent and not recorded_extents(self._directory) and self._directory.is_dir():
+        if self._lacks_extent() and self._directory.is_dir():
             rewritten.append(self._directory / "*.extent")
 
         if rewritten:  # the identity file holds the extent too

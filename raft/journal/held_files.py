@@ -85,6 +85,11 @@ class HeldFiles:
             last_index=max(segment.last_index for segment in segments if segment.number <= newest.number),
         )
 
+    def has_small_files(self) -> bool:
+        """Return whether the lock file and the other small files are in place. Raises OSError."""
+        has_lock = fate_of(self._directory / LOCK_FILE, self._lock) is Fate.PRESENT
+        return has_lock and all(file.exists() for file in self._contents)
+
     def rewrite_small_files(self) -> list[Path]:
         """Write back the small files that are missing, and return them. Raises OSError or JournalInUseError."""
         rewritten = []

@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
+from server.runtime.timer import aligned_delay
+
 from .response import Fragments
 
 logger = logging.getLogger(__name__)
@@ -14,7 +16,7 @@ RETRY_S: Final = 10.0
 
 
 class Periodic:
-    """Repeats a job, which returns the number of seconds until its next run."""
+    """Repeats a job, which returns the number of seconds until its next run. `aligned_delay` may shorten it."""
 
     def __init__(self, name: str, job: Callable[[], Awaitable[float]]) -> None:
         self._name = name
@@ -35,9 +37,10 @@ class Periodic:
             await asyncio.wait((self._task,))
 
     async def _repeat(self, delay_s: float) -> None:
+        loop = asyncio.get_running_loop()
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(delay_s):
+                async with asyncio.timeout(aligned_delay(loop.time(), delay_s)):
                     await self._woken.wait()
             self._woken.clear()
             try:

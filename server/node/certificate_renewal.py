@@ -21,8 +21,11 @@ logger = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 5.0
 
-SETTLE_S: Final = 1.0
-"""Changed files must stay the same for this long, because a certificate and its key are rarely written at once."""
+SETTLE_S: Final = 1.01
+"""Changed files must stay the same for this long, because a certificate and its key are rarely written at once.
+
+It is not a whole number, which `Periodic` could shorten.
+"""
 
 RETRY_CHECKS: Final = 12
 """Rejected files are tried again after this many checks. nats-server logs an error for each attempt."""

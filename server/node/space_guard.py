@@ -36,7 +36,7 @@ from server.node.reloader import Reloader
 from server.node.routing import ClientRouter
 from server.node.stream_storage import current_directory
 from server.protocol import responses
-from server.runtime.timer import RepeatingTimer
+from server.runtime.timer import RepeatingTimer, aligned_delay
 from server.storage.compaction import compactor
 from server.storage.disk_gauge import DiskGauge, Written
 from server.storage.disk_watch import COPIES, MEASURE_INTERVAL_S, DiskSpace, DiskWatch, StorageSpace
@@ -173,7 +173,8 @@ class SpaceGuard:
                 self.update()
 
             # With many streams, measuring takes at most a tenth of the time.
-            await asyncio.sleep(max(MEASURE_INTERVAL_S, 9 * (self._loop.time() - start_s)))
+            now_s = self._loop.time()
+            await asyncio.sleep(max(aligned_delay(now_s, MEASURE_INTERVAL_S), 9 * (now_s - start_s)))
 
     def _measure_streams(self, volumes: list[Path]) -> list[StreamSize]:
         """Return the sizes of the streams. Even finding their directory can block."""

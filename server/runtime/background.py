@@ -56,6 +56,13 @@ class Worker:
 
         self._jobs.put(job)
 
+    def submit(self, work: Callable[[], Result]) -> Future[Result]:
+        """Like `start_in_thread`, but call `work` in this thread, after the earlier calls."""
+        future: Future[Result] = Future()
+        future.set_running_or_notify_cancel()
+        self._jobs.put(partial(_resolve, future, work))
+        return future
+
     def stop(self) -> None:
         """Let the thread exit, without waiting for it. The result of a call that is under way is discarded."""
         self._is_stopped = True

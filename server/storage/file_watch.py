@@ -13,6 +13,7 @@ import os
 from collections.abc import Sequence
 from contextlib import suppress
 from enum import Enum, auto
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -23,7 +24,8 @@ from raft.journal.writer import FileWriter
 from raft.node import RaftNode
 from server.clock import now_ns
 from server.config.units import quote
-from server.runtime.background import start_in_thread
+from server.runtime.background import Worker, start_in_thread
+from server.runtime.timer import aligned_delay
 from server.storage.location import RECORD_FILE
 from server.storage.opening import NodeStorage
 from server.storage.pairing import DATA_PATH_FILE
@@ -88,17 +90,21 @@ class SmallFiles:
         self._modified_ns: dict[Path, int | None] = {}
         """The modification time of each file when it was read, or None if it has not been seen."""
 
+    def check(self) -> bool:
+        """Return whether the files are known to be in place. If so, `rewrite` has nothing more to do."""
+        with suppress(OSError):
+            if self._directory.lock.fate() is Fate.PRESENT:
+                self._touch_workspaces()
+                return not any(map(self._is_deleted, self._files()))
+        return False
+
     def rewrite(self) -> list[Path]:
         """Write back the missing files and the lock file, and return them. Raises OSError or LockLostError."""
         directory = self._directory
         if directory.lock.fate() in (Fate.MOVED, Fate.REPLACED):  # the path may be another server's by now
             return []
 
-        # On NFS, no file can be created or renamed without the workspace. It is usually empty, so a cleanup by age
-        # could remove it.
-        for workspace in (directory.path / WORKSPACES_DIRECTORY).glob("*"):
-            _touch_if_old(workspace)
-
+        self._touch_workspaces()
         rewritten = [directory.path / LOCK_FILE] if directory.lock.rewrite() else []
         for file in self._files():
             if self._is_deleted(file) and file.parent.is_dir():
@@ -106,6 +112,12 @@ class SmallFiles:
                 write_back(file, self._contents[file], directory.fence)
                 rewritten.append(file)
         return rewritten
+
+    def _touch_workspaces(self) -> None:
+        # On NFS, no file can be created or renamed without the workspace. It is usually empty, so a cleanup by age
+        # could remove it.
+        for workspace in (self._directory.path / WORKSPACES_DIRECTORY).glob("*"):
+            _touch_if_old(workspace)
 
     def _files(self) -> list[Path]:
         if not self._modified_ns:
@@ -152,9 +164,17 @@ class FileWatch:
             data.store.directory.lock.is_kept = True
 
     async def run(self) -> None:
-        while self._small is not None:
-            await self.check()
-            await asyncio.sleep(CHECK_INTERVAL_S)
+        if self._small is None:
+            return
+
+        loop = asyncio.get_running_loop()
+        worker = Worker(loop, "file-watch")
+        try:
+            while True:
+                await self.check(worker)
+                await asyncio.sleep(aligned_delay(loop.time(), CHECK_INTERVAL_S))
+        finally:
+            worker.stop()
 
     async def finish(self) -> None:
         """Check once more at a shutdown, which may directly follow a cleanup. Raft must not be closed yet."""
@@ -162,23 +182,31 @@ class FileWatch:
             async with asyncio.timeout(LAST_CHECK_MAX_S):
                 await self.check()
 
-    def _check_data_file(self) -> Fate | None:
+    def _check_store(self, small: SmallFiles | None) -> tuple[Fate | None, bool]:
+        """Return the fate of the store's file, and whether the `small` files were found in place too. Blocks."""
         maintenance = self._data.store.maintenance
         fate = None if maintenance is None else maintenance.fate()
+        if fate is not None and fate.is_gone:
+            return fate, False
         if fate is Fate.PRESENT:
             _touch_if_old(Path(self._data.store.place))
-        return fate
+        return fate, small is not None and small.check()
 
-    async def check(self) -> None:
+    async def check(self, worker: Worker | None = None) -> None:
+        """Look for deleted files and act on them. Without a `worker`, this starts a thread."""
         data = self._data
         if self._small is None or not isinstance(data.writer, FileWriter):
             return
         if not data.has_joined and data.log.durable_index <= 1:
             return  # it has nothing to lose, and an operator may be restoring a backup there
 
-        segments = await asyncio.wrap_future(data.writer.call(_check_segments))
+        segments, is_journal_complete = await asyncio.wrap_future(data.writer.call(_check_journal))
+        # The small files can be on another volume, which must not delay the report of a loss if it hangs.
+        small = self._small if is_journal_complete else None
+        submit = start_in_thread if worker is None else worker.submit
+        is_complete = False
         with suppress(OSError, RuntimeError):  # the latter if no thread can be started
-            fate = await asyncio.wrap_future(start_in_thread(self._check_data_file))
+            fate, is_complete = await asyncio.wrap_future(submit(partial(self._check_store, small)))
             self._store_fate = fate or self._store_fate
 
         former = self._loss
@@ -188,7 +216,8 @@ class FileWatch:
 
         if self._loss is FileLoss.NONE:
             segment_damage = self._drop_segments(segments)
-            self._report(await self._rewrite(data.writer, self._small) or segment_damage)
+            small_damage = "" if is_complete else await self._rewrite(data.writer, self._small)
+            self._report(small_damage or segment_damage)
         else:
             store = [Path(data.store.place)] if self._store_fate.is_gone else []
             self._report(f"({_named([*store, *segments.files])}), and acknowledges no messages")
@@ -226,12 +255,13 @@ class FileWatch:
         self.damage = damage
 
 
-def _check_segments(files: JournalFiles) -> DeletedSegments:
+def _check_journal(files: JournalFiles) -> tuple[DeletedSegments, bool]:
+    """Return the deleted segments, and whether all files of the journal are in place."""
     deleted = files.deleted_segments()
     if not deleted.has_active:
         active, _offset = files.position
         _touch_if_old(active)
-    return deleted
+    return deleted, not deleted.files and files.has_small_files()
 
 
 def _touch_if_old(file: Path) -> None:

@@ -40,7 +40,9 @@ def test_deleted_files_are_rewritten_and_receive_later_entries(tmp_path, pattern
     deleted = [file for file in tmp_path.glob(pattern) if file.suffix != ".spare"]
     for file in deleted:
         file.unlink()
+    assert not journal.files.has_small_files()
     assert {file.suffix for file in journal.files.rewrite_small_files()} == {file.suffix for file in deleted}
+    assert journal.files.has_small_files()
     assert all(file.exists() for file in deleted if file.suffix != ".extent")
     assert read_extent(tmp_path).sequence
     append(journal, 21, 22)

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import shutil
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from itertools import compress, product
@@ -141,3 +142,51 @@ async def test_node_starts_empty_whichever_small_files_a_wipe_has_missed(tmp_pat
     segments(journal)[0].unlink()
     async with opened(tmp_path) as reopened:
         assert reopened.incarnation != data.incarnation
+
+
+@pytest.mark.spec("O920")
+@pytest.mark.asyncio
+@pytest.mark.parametrize("pattern", ["*.dat", "*.lock", "identity.json", "*.release"])
+async def test_next_check_writes_back_a_single_small_file(tmp_path, pattern):
+    async with opened(tmp_path) as data:
+        watch = FileWatch(data, Mock(), Mock())
+        await watch.check()
+        files = list(tmp_path.rglob(pattern))
+        assert files
+        for file in files:
+            file.unlink()
+            await watch.check()
+            assert len(list(tmp_path.rglob(pattern))) == len(files)
+
+
+@pytest.mark.spec("O922")
+@pytest.mark.asyncio
+async def test_checks_share_one_thread_that_delays_no_shutdown_if_it_hangs(tmp_path, monkeypatch):
+    loop, threads = asyncio.get_running_loop(), []
+    hanging, released = asyncio.Event(), threading.Event()
+    check = file_watch.SmallFiles.check
+
+    def hang_in_third_check(small):
+        threads.append(threading.current_thread())
+        if len(threads) == 3:
+            loop.call_soon_threadsafe(hanging.set)
+            released.wait()
+        return check(small)
+
+    monkeypatch.setattr(file_watch, "CHECK_INTERVAL_S", 0)
+    monkeypatch.setattr(file_watch.SmallFiles, "check", hang_in_third_check)
+    monkeypatch.setattr(file_watch, "start_in_thread", start := Mock(wraps=file_watch.start_in_thread))
+    async with opened(tmp_path) as data, asyncio.timeout(60):
+        watch = FileWatch(data, Mock(), Mock())
+        task = asyncio.create_task(watch.run())
+        await hanging.wait()
+        (thread,) = set(threads)
+        assert thread.daemon
+        start.assert_not_called()
+
+        task.cancel()
+        await asyncio.wait([task])
+        await watch.finish()
+        released.set()
+        thread.join(60)
+        assert not thread.is_alive()
