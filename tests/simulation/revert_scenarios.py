@@ -139,8 +139,12 @@ def odd_node_still_leads(world: Forks) -> None:
 def reused_term_in_an_uncommitted_tail(world: Forks) -> None:
     """Two disks revert, and the third node's conflicting entries were never committed. They are simply replaced."""
     world.wait(1.0)
-    copies = [world.group.copy_disk(host) for host in world.hosts.values()]
+    term = world.serving().node.term
     world.serving().give_way("n3")
+
+    # The copies must have the entry that the leader commits as it gives way, but not the next term.
+    world.until(lambda: world.process("n3").node.term > term, "n3 started no election")
+    copies = [world.group.copy_disk(host) for host in world.hosts.values()]
     world.until(lambda: world.process("n3").node._consensus.is_leader, "n3 was not elected")
     heal = world.part("n3", ["n1", "n2"])
     world.wait(0.1)
