@@ -37,7 +37,7 @@ def test_headings_are_in_order() -> None:
 @pytest.mark.spec("O11")
 def test_each_option_has_a_line() -> None:
     lines = usage_text().splitlines()
-    assert "    -cid, --cluster_id <string>         Cluster ID (default: test-cluster)" in lines
+    assert "    -cid, --cluster_id <string>           Cluster ID (default: test-cluster)" in lines
     assert "    -SD,  --stan_debug=<bool>           Enable streaming debug logging (default: false)" in lines
     assert (
         "          --user <string>               User name required by the NATS server and used by this server" in lines
