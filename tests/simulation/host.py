@@ -146,7 +146,9 @@ class Process(Server):
         early = SimpleNamespace(
             server_id=f"{host.node_id}-{loop.number}",
             shutdown=shutdown,
-            reloader=SimpleNamespace(options=options, stream_storage=StreamStorage()),
+            reloader=SimpleNamespace(
+                options=options, stream_storage=StreamStorage(), nats=SimpleNamespace(child=None), monitoring=None
+            ),
             nats=NatsAccess(options, shutdown),
             stops=AsyncExitStack(),
             slow_stops=AsyncExitStack(),
