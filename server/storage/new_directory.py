@@ -26,7 +26,7 @@ from server.errors import DataError
 from server.storage.location import JOURNAL_DIRECTORY, ClusterRecord, random_node_id, write_record
 from server.storage.release import record_release
 from store.files.directory import LOCK_FILE, STORE_DIRECTORY, DataDirectory, stop_original
-from store.files.ownership import Owner, create_owned, hand_over, keep_owner, owner_of
+from store.files.ownership import Owner, create_owned, hand_over, keep_owner, owner_of, usable_owner
 from store.files.system import sync_directory
 
 LOST_AND_FOUND: Final = "lost+found"
@@ -95,7 +95,7 @@ class NewDirectory:
         is_volume = os.path.ismount(directory) or (directory.is_dir() and not os.access(directory.parent, os.W_OK))
         staging = directory / suffix if is_volume else directory.with_name(f".{directory.name}{suffix}")
         _check_empty(directory, "data directory", ignore=(staging.name, LOST_AND_FOUND) if is_volume else ())
-        return cls(directory, staging, suffix, is_volume, owner_of(directory))
+        return cls(directory, staging, suffix, is_volume, usable_owner(owner_of(directory)))
 
     def lock(self) -> DataDirectory:
         """Create the staging directory if necessary, and lock it. Raises StoreError."""
@@ -125,7 +125,7 @@ class NewDirectory:
         create_owned(journal.parent, self.owner)
         if journal.exists():  # its parent may be root's, so the owner could not remove it
             shutil.rmtree(journal)
-        with keep_owner(self.owner, [journal]):
+        with keep_owner(owner_of(self.staging), [journal]):  # `create_owned` may have left the store to root
             create_journal(journal, node, index, term)
         hand_over(journal, self.owner)
 

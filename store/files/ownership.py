@@ -10,7 +10,7 @@ import shutil
 import stat
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -35,6 +35,16 @@ def owner_of(path: Path) -> Owner:
     path = path.absolute()
     status = next(filter(Path.exists, (path, *path.parents))).stat()
     return Owner(status.st_uid, status.st_gid)
+
+
+def usable_owner(owner: Owner) -> Owner:
+    """Return `owner`, or root if this process lacks the capability to work in another user's private directory."""
+    if _is_root_for(owner):
+        with suppress(OSError):  # other systems have no such file, and no capabilities
+            for line in Path("/proc/self/status").read_bytes().splitlines():
+                if line.startswith(b"CapPrm:") and not int(line.split()[1], 16) & _CAP_DAC_OVERRIDE:
+                    return Owner(0, 0)
+    return owner
 
 
 def copy_owner_and_mode(source: Path, target: Path) -> None:
@@ -71,7 +81,7 @@ def keep_owner(owner: Owner, paths: Sequence[Path]) -> Iterator[None]:
 
 def hand_over(directory: Path, owner: Owner) -> None:
     """Give a directory that this command has created, and its contents, to `owner`."""
-    if sys.platform != "win32" and _is_root_for(owner):
+    if sys.platform != "win32" and _is_root_for(usable_owner(owner)):
         with _warn_on_failure(directory):
             os.chown(directory, *owner, follow_symlinks=False)
             _give_contents(directory, owner)
@@ -81,9 +91,16 @@ def create_owned(directory: Path, owner: Owner) -> None:
     """Durably create `directory` and its missing parents for `owner`. Existing directories keep their owners."""
     for path in reversed((directory, *directory.parents)):
         if not path.exists():
+            mode = 0o700 if path == directory else 0o777
             with keep_owner(owner, [path]):
-                create_durably(path, mode=0o700 if path == directory else 0o777)
+                create_durably(path, mode)
             hand_over(path, owner)  # its parent may be root's
+
+            if _is_root_for(owner) and not os.access(path, os.W_OK | os.X_OK):
+                # Root has no privileges here, as on NFS with root squash, so it needs a directory of its own.
+                with _file_system_user(owner):
+                    path.rmdir()
+                create_durably(path, mode)
 
 
 def _is_root_for(owner: Owner) -> bool:

@@ -1,6 +1,8 @@
 """What root's commands write belongs to the owner of the data, in a state directory that only root can reach."""
 
 import os
+import shutil
+import subprocess
 import sys
 from pathlib import Path
 
@@ -99,3 +101,24 @@ def test_kill_during_a_restore_would_leave_no_file_of_root(backup, state, monkey
     monkeypatch.setattr(os, "fsync", lambda _: seen.update(owners(state)))
     restore(backup, state / "data", Clustered(log_path=str(state / log)) if log else None)
     assert seen == {SERVICE}
+
+
+@pytest.mark.skipif(shutil.which("setpriv") is None, reason="needs setpriv")
+@pytest.mark.parametrize("capabilities", ["+chown", "+setuid,+setgid"])
+@pytest.mark.spec("O1077")
+def test_root_keeps_the_directories_that_it_could_not_enter_otherwise(backup, state, capabilities):
+    state.chmod(0o777)
+    restore(backup, state / "source")
+    for path in state.rglob("*"):
+        path.chmod(0o777)
+    (state / "backup").write_bytes(backup.read_bytes())
+    script = """
+from pathlib import Path
+from server.storage.backup.restore import restore
+from server.storage.migrate.exporting import ExportOptions, export_data
+restore(Path("backup"), Path("data"))
+export_data([(Path("source"), None)], Path("new/export"), ExportOptions())
+"""
+    command = ["setpriv", f"--bounding-set=-all,{capabilities}", sys.executable, "-c", script]
+    subprocess.run(command, cwd=state, env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[4])}, check=True)
+    assert owner_of(state / "data/store").uid == owner_of(state / "new/export").uid == 0
