@@ -15,12 +15,13 @@ from typing import Final
 
 from raft.errors import RaftError
 from raft.journal.identity import read_identity
+from raft.journal.reader import read_last_index
 from server.config.units import quote
 from server.errors import DataError
 from server.storage.location import RECORD_FILE, DataPaths, find_data_paths, read_record
 from server.storage.streams.layout import SUBDIRECTORY
 from store.errors import StoreError
-from store.files.directory import OWN_DIRECTORY, STORE_DIRECTORY, is_in_use
+from store.files.directory import LOCK_FILE, OWN_DIRECTORY, STOP_FILE, STORE_DIRECTORY, is_in_use
 from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, checked_identity, open_handle, read_meta, translate_errors
 from store.lmdb.reading.structure import check_structure
@@ -104,12 +105,24 @@ def check_linked_store(directory: Path, *, is_start: bool) -> None:
         places += _likely_copies(directory)
 
     for paths in filter(None, map(_data_at, places)):
-        if paths.store.resolve() == store and not paths.path.samefile(directory):
+        is_shared = paths.store.resolve() == store and not paths.path.samefile(directory)
+        if is_shared and not _has_superseded(directory, paths):
             raise DataError(
                 f"{quote(str(directory))} may be a copy: it shares the store {quote(str(store))} with"
                 f" {quote(str(paths.path))}. Nothing was changed: remove the symbolic link from the directory that does"
                 " not own the store"
             )
+
+
+def _has_superseded(directory: Path, other: DataPaths) -> bool:
+    """Return whether `other` is a stopped copy of the same node, whose journal ends before that of `directory`."""
+    with suppress(OSError, DataError, RaftError, StoreError):
+        journal = find_data_paths(directory).journal
+        ours = read_identity(journal)
+        theirs = read_identity(other.journal)
+        is_same_node = ours is not None and theirs is not None and ours.incarnation == theirs.incarnation
+        return is_same_node and not is_in_use(other.path) and read_last_index(journal) > read_last_index(other.journal)
+    return False
 
 
 def check_linked_streams(directory: Path, store_dir: Path | None) -> None:
@@ -242,7 +255,10 @@ def _neighbours(parent: Path, log_path: Path) -> Iterator[Path]:
 
 def _data_at(place: Path) -> DataPaths | None:
     with suppress(OSError, DataError, StoreError):
-        return find_data_paths(place)
+        paths = find_data_paths(place)
+        # A volume that only holds the targets of the links `store` and `journal` is not a data directory.
+        if any((paths.path / name).exists() for name in (LOCK_FILE, STOP_FILE, RECORD_FILE)):
+            return paths
     return None
 
 

@@ -264,3 +264,30 @@ def test_link_into_another_data_directory_is_refused_even_after_a_start(stream_b
         pass
     assert "may be a copy" in admin("encrypt --encryption_key k --dir far/copy").err
     assert stream_block.read_bytes() == b"payload"
+
+
+@pytest.mark.spec("O1081")
+def test_store_and_journal_may_be_linked_to_the_same_volume(backup, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    restore(backup, Path("data"))
+    Path("disk").mkdir()
+    for part in ("store", "journal"):
+        Path("data", part).symlink_to(Path("data", part).rename(tmp_path / "disk" / part))
+
+    assert admin("compact --dir data").status == 0
+    with started("data"):
+        pass
+
+
+@pytest.mark.slow
+@pytest.mark.spec("O1081")
+def test_store_linked_into_an_old_copy_belongs_to_the_directory_that_has_run_since(backup, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    restore(backup, Path("data"))
+    shutil.copytree("data", "disk", ignore=shutil.ignore_patterns("store"))
+    with ServerProcess(directory=tmp_path / "data") as server:
+        server.stop()
+    Path("data/store").symlink_to(Path("data/store").rename(tmp_path / "disk/store"))
+
+    with started("data"):
+        assert Path("disk/store", DATA_PATH_FILE).exists()
