@@ -10,7 +10,9 @@ from server.config.units import quote
 from server.errors import ChildError, ConfigError
 from server.node.component_options import jetstream_security, security
 from server.runtime.interpreters import interpreter_error
+from store.errors import StoreError
 from store.files.directory import awaits_takeover
+from store.lmdb.compression import load_zstd
 
 from . import effective_config
 from .nats_check import nats_config_error
@@ -34,7 +36,7 @@ def run(evaluation: Evaluation, *, as_json: bool) -> int:
         print(f"{PROGRAM}: {nats_error}", file=sys.stderr)
         return 1
     _check_own_files(options)
-    _check_takeover(options)
+    _check_file_store(options)
     effective = effective_config.document(options)
     print_output(f"{json.dumps(effective, indent=2)}\n" if as_json else effective_config.text(effective))
     print(f"{PROGRAM}: configuration is valid", file=sys.stderr)
@@ -58,12 +60,19 @@ def _check_own_files(options: Options) -> None:
         print(f"{PROGRAM}: warning: the server would not start on this machine: {error}", file=sys.stderr)
 
 
-def _check_takeover(options: Options) -> None:
-    """Print a warning if an import of the original's data does not fit on its volume (O811)."""
-    if options.store == "FILE" and awaits_takeover(Path(options.dir)):
-        from server.storage.migrate.ahead import check_room  # noqa: PLC0415  slow to import, and seldom needed
+def _check_file_store(options: Options) -> None:
+    """Print a warning if this Python cannot compress (O1170), or the original's data has no room for its import (O811).
 
-        try:
+    Neither is an error, because the server may run on another machine.
+    """
+    if options.store != "FILE":
+        return
+    try:
+        if options.file.compress:
+            load_zstd()
+        if awaits_takeover(Path(options.dir)):
+            from server.storage.migrate.ahead import check_room  # noqa: PLC0415  slow to import, and seldom needed
+
             check_room(Path(options.dir), is_compressing=options.file.compress)
-        except OSError as error:
-            print(f"{PROGRAM}: warning: the server would not start on this machine: {error}", file=sys.stderr)
+    except (OSError, StoreError) as error:
+        print(f"{PROGRAM}: warning: the server would not start on this machine: {error}", file=sys.stderr)

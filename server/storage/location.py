@@ -371,10 +371,16 @@ def find_data_paths(path: Path, log_path: Path | None = None) -> DataPaths:
     if not (store / DATA_FILE).exists():
         if (given / FOREIGN_FILE).exists():
             raise ForeignDirectoryError(str(given))
+        if (path / RECORD_FILE).exists():  # the record does not name the type of store
+            raise DataError(
+                f'"{path}" belongs to a cluster node, but has no file store: with -st SQL, use the database\'s own'
+                f' tools, such as pg_dump or mysqldump; with -st FILE, "{store / DATA_FILE}" is missing'
+            )
         actual = "no such directory" if not path.is_dir() else "a directory without it"
         raise DataError(
-            f'"{path}" is not the data directory of a server: expected "{store / DATA_FILE}", found {actual}; specify'
-            " the server's -dir (a server with -st MEMORY, the default, has no data directory)"
+            f'"{path}" is not the data directory of a file store: expected "{store / DATA_FILE}", found {actual};'
+            " specify the server's -dir (a server with -st MEMORY, the default, has no data directory; with -st SQL,"
+            " use the database's own tools)"
         )
     record = read_record(path)
     if record is not None and log_path is not None:

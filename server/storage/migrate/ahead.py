@@ -48,6 +48,8 @@ def check_room(directory: Path, *, is_compressing: bool = False) -> None:
 
     needed = max(int(new_bytes * SPACE_FACTOR) - (_size(staging / DATA_FILE) - note.store_bytes), 0)
     advice = "enlarge the volume, or import into another with nats-streaming-server import stan-file"
+    if not is_compressing:
+        advice += "; JSON and text need less space with the server's --file_compress or the import's --file-compress"
     require_room(directory, needed, "taking over the original's data", advice)
 
 

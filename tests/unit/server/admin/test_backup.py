@@ -8,6 +8,7 @@ from typer.testing import CliRunner, Result
 
 from server.admin.main import app
 from server.storage.backup.restore import restore
+from server.storage.location import ClusterRecord, write_record
 from tests.unit.server.storage.backup.backups import make_backup
 from tests.unit.server.storage.backup.log_entries import log_one_more
 
@@ -114,3 +115,13 @@ def test_encrypt_refuses_an_unusable_target_without_showing_the_password(words, 
 def test_missing_file_is_a_one_line_error(tmp_path):
     path = tmp_path / "absent"
     assert run("verify", path, status=1).stderr == f'stan-admin: "{path}": no such file or directory\n'
+
+
+@pytest.mark.parametrize("words", [("backup", "-"), ("compact", "--yes")])
+def test_directory_of_an_sql_node_is_refused_with_advice(words, tmp_path):
+    assert "with -st SQL, use the database's own tools" in run(*words, "--dir", tmp_path, status=1).stderr
+
+    write_record(tmp_path, ClusterRecord(cluster_id="test-cluster", node_id="a", log_path=tmp_path))
+    error = run(*words, "--dir", tmp_path, status=1).stderr
+    assert "belongs to a cluster node, but has no file store" in error
+    assert "with -st SQL, use the database's own tools" in error

@@ -7,6 +7,8 @@ import pytest
 
 from server.cli.check_command import run
 from server.cli.evaluate import evaluate
+from store.lmdb import compression
+from tests.support.original_store import OriginalStore
 from tests.support.ports import HOST
 from tests.unit.server.config.nats_judge import judge
 
@@ -77,3 +79,22 @@ def test_archive_script_without_its_interpreter_causes_only_a_warning(
     script.chmod(0o700)
     assert check(f'streaming {{ store: file, dir: "{tmp_path}", file {{ slice_script: "{script}" }} }}', tmp_path) == 0
     assert f'warning: archive script "{script}" cannot run: its interpreter "/missing/sh"' in capfd.readouterr().err
+
+
+@pytest.mark.spec("O1170")
+@pytest.mark.parametrize(
+    ("store", "compress", "has_zstd", "warnings"),
+    [("file", True, False, 1), ("file", True, True, 0), ("file", False, False, 0), ("memory", True, False, 0)],
+)
+@pytest.mark.parametrize("directory", ["new", "original"])
+def test_compression_without_zstd_causes_a_warning(
+    store, compress, has_zstd, warnings, directory, tmp_path, capfd, monkeypatch
+):
+    OriginalStore(tmp_path / "original").channel("foo").slice(1, seqs=range(1, 4))
+    if not has_zstd:
+        compression.load_zstd.cache_clear()
+        monkeypatch.setattr(compression, "import_module", lambda _name: __import__("missing_zstd"))
+
+    text = f'streaming {{ store: {store}, dir: "{tmp_path / directory}", file {{ compress: {compress} }} }}'
+    assert check(text, tmp_path) == 0
+    assert capfd.readouterr().err.count("would not start on this machine: compressed messages need") == warnings

@@ -163,3 +163,12 @@ def test_repeated_import_ahead_removes_what_the_original_has_removed(old):
         (channel.directory / f"msgs.{number}.dat").unlink()
     assert next(old.directory.rglob("data.mdb")).stat().st_size < 4_000_000
     assert start(old.directory)["limited"] == list(range(101, 121))
+
+
+@pytest.mark.spec("O811")
+@pytest.mark.parametrize("is_compressing", [False, True])
+def test_takeover_without_room_suggests_compression_unless_it_is_on(old, is_compressing, monkeypatch):
+    monkeypatch.setattr(room, "read_volume", lambda _: Volume(1 << 30, 0))
+    with pytest.raises(room.NoRoomError) as refusal:
+        check_room(old.directory, is_compressing=is_compressing)
+    assert ("--file_compress" in str(refusal.value)) != is_compressing
