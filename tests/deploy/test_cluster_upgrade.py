@@ -56,6 +56,7 @@ ANNOUNCED_LEVELS = {
     "92c9f53": 6,
     "a3dec12": 6,
     "41da12d": 6,
+    "37aae69": 6,
 }
 """The feature level of each earlier release that announces one."""
 
@@ -67,6 +68,7 @@ REPORTED_VERSIONS = {
     "92c9f53": "0.9.0",
     "a3dec12": "0.9.0",
     "41da12d": "0.10.0",
+    "37aae69": "0.11.0",
 }
 """The version of each earlier release whose nodes send reports to each other."""
 

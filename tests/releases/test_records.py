@@ -11,6 +11,7 @@ import lmdb
 import pytest
 
 from server.storage import release
+from server.storage.backup.records import START_MAGIC, decode_records
 from store.entries import block
 from store.entries.holders import Holders
 from store.lmdb import layout, records, stored
@@ -28,20 +29,6 @@ RECORDED = {
 
 UNRELEASED: dict[str, Parts] = {
     "data.path": {"data.path": b"/data/store"},
-    "compressed formats": {"": bytes.fromhex("02000000 d1070000 d2070000")},
-    "compressed block": {
-        "": bytes.fromhex("5a5354ff 01000000 43740991 43230000 01000000 0a9de7fd 37230000")
-        + bytes.fromhex("08071204 6a6f6273 22036a6f 622863").ljust(300, b"\0")
-        + bytes.fromhex("28b52ffd 600b214d 00001000 00010006 820758").ljust(1732, b"\0")
-    },
-    "backup records": {
-        "": bytes.fromhex(
-            "5354414e52454353 2c487310 0010000000000000"
-            "ccab4b89 00010001000000 6b76 048748e1 01010001000000 6b76 5cf24d59 02010001000000 6b76"
-            "94de4e31 03010001000000 6b76 1d6eab2c 04010001000000 6b76 d542a844 05010001000000 6b76"
-            "8d37adfc 06010001000000 6b76 451bae94 07010001000000 6b76"
-        )
-    },
 }
 """The bytes that the page declares for the samples that no release has recorded yet."""
 
@@ -72,6 +59,19 @@ def test_name_of_the_release_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     assert release.read_newer_release(tmp_path) == "0.9.0"
 
 
+def read_databases(path: Path) -> dict[bytes, dict[bytes, bytes]]:
+    """Return the records of each database in a backup's data, which is an LMDB file up to 0.10.0."""
+    data = path.read_bytes()
+    if data.startswith(START_MAGIC):
+        found = list(decode_records(iter([data]), str(path)))
+        return {name: {one.key: one.value for one in found if one.database == name} for name in layout.DATABASES}
+    with (
+        lmdb.open(str(path.parent), max_dbs=len(layout.DATABASES), readonly=True, lock=False) as store,
+        store.begin() as view,
+    ):
+        return {name: dict(iter(view.cursor(store.open_db(name, view, create=False)))) for name in layout.DATABASES}
+
+
 @pytest.mark.parametrize("commit", [*OLDER, NEWEST])
 def test_records_in_a_released_backup_are_encoded_as_before(commit: str, tmp_path: Path) -> None:
     with tarfile.open(HERE / commit / "backup.tar.xz") as archive:
@@ -79,11 +79,7 @@ def test_records_in_a_released_backup_are_encoded_as_before(commit: str, tmp_pat
         archive.extractall(tmp_path)
     with (tmp_path / "data.mdb").open("wb") as copy:
         manifest = read_backup(tmp_path / "backup", copy)
-    with (
-        lmdb.open(str(tmp_path), max_dbs=len(layout.DATABASES), readonly=True, lock=False) as store,
-        store.begin() as view,
-    ):
-        found = {name: dict(iter(view.cursor(store.open_db(name, view, create=False)))) for name in layout.DATABASES}
+    found = read_databases(tmp_path / "data.mdb")
 
     def contents(database: bytes) -> dict[bytes, bytes]:
         assert found[database]

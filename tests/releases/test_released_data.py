@@ -117,6 +117,16 @@ async def test_data_directory_of_a_single_node_opens(
 
 @pytest.mark.slow
 @pytest.mark.asyncio
+@pytest.mark.parametrize("release", ["37aae69"])
+async def test_compressed_and_encrypted_store_opens(release: str, options: Sequence[str], tmp_path: Path) -> None:
+    place = extracted(release, "compressed", tmp_path) / "store"
+    key = {**os.environ, "NATS_STREAMING_ENCRYPTION_KEY": "released-key"}
+    with ServerProcess(directory=place, options=(*options, "--file_compress"), environment=key) as server:
+        await check_served(server.url)
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
 @each_release
 async def test_backup_of_an_earlier_release_is_restored(release: str, options: Sequence[str], tmp_path: Path) -> None:
     """`stan-admin verify` accepts the backup, and a server serves the restored data."""

@@ -13,8 +13,20 @@ from tests.support.server_process import REPOSITORY
 from tests.support.three_nodes import ClusterNode
 from tests.support.warm_python import Host, host_for
 
-OLDER = ("5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f", "b5e0044", "8c19e3f", "fd849eb", "92c9f53", "a3dec12")
-NEWEST = "41da12d"
+OLDER = (
+    "5f9db2a",
+    "1a748bf",
+    "e85ccaf",
+    "9ceb8ae",
+    "021a09f",
+    "b5e0044",
+    "8c19e3f",
+    "fd849eb",
+    "92c9f53",
+    "a3dec12",
+    "41da12d",
+)
+NEWEST = "37aae69"
 """The last release. Its data, and that of each one in `OLDER`, is in tests/releases."""
 
 RUN_IN_CI = ("1a748bf", "92c9f53", NEWEST)
