@@ -13,6 +13,7 @@ from typing import Final
 import pytest
 import trustme
 
+from server.version import VERSION
 from tests.containers.kubernetes import PROGRAMS, Kubernetes
 from tests.containers.podman import ROOT, retry, run
 from tests.containers.renewals import LONG_LIFE, SECRET, Renewals
@@ -281,7 +282,8 @@ def test_life_cycle_of_a_helm_release(installation: Installation, tmp_path: Path
     renewals.issue(LONG_LIFE)
     tls = f"--set=nats.tls.secret.name={SECRET},cluster.tls.secret.name={SECRET},cluster.tls.ca=ca.crt"
     plain_clients = "--set=nats.config.allow_non_tls=true"  # for SteadyLoad
-    helm("install", "stan", earlier_chart, tls, plain_clients, "--set=stan.replicas=3,store.file.compress=true")
+    image = f"--set=image.tag={VERSION}"
+    helm("install", "stan", earlier_chart, image, tls, plain_clients, "--set=stan.replicas=3,store.file.compress=true")
     installation.wait_rollout()
     installation.publish()
 
