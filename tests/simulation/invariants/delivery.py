@@ -26,7 +26,9 @@ def check_deferred_acks(leadership: Leadership) -> None:
     batches = leadership.components.batches
     is_deferred = batches._deferred_timer is not None and batches._progress_timer is None
     is_working = batches.is_due or leadership._proposer._in_flight or batches.parser.touched
-    if is_deferred and not is_working and not leadership.shell.is_suspended:
+    # The leader chooses the timer at the end of an iteration, before it sends that iteration's deliveries.
+    has_chosen = not (leadership.shell._is_finish_scheduled or leadership.shell.is_suspended)
+    if is_deferred and has_chosen and not is_working:
         router = leadership.components.delivery
         count = sum(_unlogged_count(router, dispatcher) for dispatcher in router.dispatchers.values())
         assert count <= 8, f"the progress of {count} messages is deferred"
