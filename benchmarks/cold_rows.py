@@ -9,9 +9,9 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final
 
-from benchmarks.compaction import holds_old_file
 from benchmarks.loads import Load, Target, Traffic
 from benchmarks.service import service, stan_publisher
 from benchmarks.systems import Streaming
@@ -262,6 +262,12 @@ def expiry(trial: Trial) -> None:
 def backup(trial: Trial) -> None:
     with trial.rebooted() as server, trial.measured("backup"):
         trial.admin("backup", "--dir", str(server.directory), str(trial.host.directory / "backup"))
+
+
+def holds_old_file(server: ServerProcess) -> bool:
+    """Whether the server is still freeing the file that it has replaced."""
+    links = Path(f"/proc/{server.pid}/fd").iterdir()
+    return any(os.path.realpath(link).endswith("data.mdb (deleted)") for link in links)
 
 
 def compaction(trial: Trial) -> None:

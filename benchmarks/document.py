@@ -93,22 +93,12 @@ python benchmarks/disk_saving.py FILE    # add --slow for slowly filled channels
 | log lines | 129 | 28 | 128 | 32 |
 | log lines, slowly | 134 | 29 | 128 | 34 |
 
-| CPU ms per MB | this server | added by `--file_compress` | JetStream | added by s2 |
-|---|---|---|---|---|
-| events | 52 | 3 | 29 | 5 |
-| events, slowly | 164 | 12 | 45 | 6 |
-| invoices | 70 | 6 | 35 | 6 |
-| invoices, slowly | 191 | 24 | 53 | 8 |
-
-**The CPU figures are rough.** They come from one run on an overloaded machine, and a repetition changed an added time
-by up to 14 ms. For log lines, the noise exceeded the added time. The run measured commit `4b958bdb` on 2027-01-01, on
-2 cores (Intel Xeon) with a load average of about 15, ext4, Python 3.11.7 and nats-server 2.15.1.
+Commit `4b958bdb` was measured on 2027-01-01, with ext4, Python 3.11.7 and nats-server 2.15.1.
 
 Four standalone servers take turns to receive each payload once, in one channel. A slow run has one channel per MB
 instead, and gives each about 4 KiB per transaction of the store. To finish in minutes, it turns off the postponement of
-transactions. This server's figures count `data.mdb` with its free pages, but neither the journal nor the CPU time of
-NATS. JetStream's count the blocks of one stream. It compresses only finished blocks, so a filler of 8 MiB ends the last
-one. The filler counts towards the CPU time, but not the space.
+transactions. This server's figures count `data.mdb` with its free pages, but not the journal. JetStream's count the
+blocks of one stream. It compresses only finished blocks, so an uncounted filler of 8 MiB ends the last one.
 
 The payloads are public data:
 
