@@ -2,6 +2,9 @@
 
 import asyncio
 import json
+import re
+import subprocess
+import sys
 
 import pytest
 import pytest_asyncio
@@ -9,7 +12,7 @@ import pytest_asyncio
 from server.extensions.data_api.messages import REPLY_MAX_BYTES
 from tests.support.admin_process import Terminal, environment, in_process, stan_admin
 from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.server_process import REPOSITORY, ServerProcess
 from tests.support.warm_python import WarmProcess
 
 BINARY = bytes(range(256)) * 2500
@@ -48,6 +51,25 @@ async def test_raw_message_is_printed_byte_for_byte_however_large(server, client
     with process.stdout:
         assert await asyncio.to_thread(process.stdout.buffer.read) == BINARY
     assert process.wait() == 0
+
+
+async def test_manuals_pipeline_decodes_a_protobuf_payload(server, client, tmp_path):
+    page = (REPOSITORY / "docs/operate/messages.md").read_text(encoding="utf-8")
+    ((get, decode),) = re.findall(r"(?m)^stan-admin (.*) \| protoc (.*)$", page)
+    (tmp_path / "order.proto").write_text('syntax = "proto3"; package shop; message Order { int32 id = 1; }')
+    await client.publish("protobuf", bytes.fromhex("08 e7 24"))
+
+    words = get.replace("orders 4711", "protobuf 1").split()
+    process = WarmProcess("server.admin", words, environment=environment(STAN_SERVER=server.url))
+    with process.stdout:
+        payload = await asyncio.to_thread(process.stdout.buffer.read)
+    assert process.wait() == 0
+
+    # `python -m grpc_tools.protoc` adds an include path, after which protoc no longer searches the current directory.
+    protoc = (sys.executable, "-c", "import sys; from grpc_tools import protoc; sys.exit(protoc.main(sys.argv))")
+    for options, expected in ((decode, b"id: 4711\n"), ("--decode_raw", b"1: 4711\n")):
+        command = (*protoc, *options.split())
+        assert await asyncio.to_thread(subprocess.check_output, command, input=payload, cwd=tmp_path) == expected
 
 
 async def test_text_output_escapes_control_characters(server, client):
