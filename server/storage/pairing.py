@@ -15,7 +15,6 @@ from typing import Final
 
 from raft.errors import RaftError
 from raft.journal.identity import read_identity
-from raft.journal.reader import read_last_index
 from server.config.units import quote
 from server.errors import DataError
 from server.storage.location import RECORD_FILE, DataPaths, find_data_paths, read_record
@@ -106,23 +105,15 @@ def check_linked_store(directory: Path, *, is_start: bool) -> None:
 
     for paths in filter(None, map(_data_at, places)):
         is_shared = paths.store.resolve() == store and not paths.path.samefile(directory)
-        if is_shared and not _has_superseded(directory, paths):
+        # A store that was moved to another disk may lie among copies of the other files. Without a record, such a
+        # directory keeps a server down only while another one runs on it.
+        is_tolerated = is_start and last_user is None and not is_in_use(paths.path)
+        if is_shared and not is_tolerated:
             raise DataError(
                 f"{quote(str(directory))} may be a copy: it shares the store {quote(str(store))} with"
                 f" {quote(str(paths.path))}. Nothing was changed: remove the symbolic link from the directory that does"
                 " not own the store"
             )
-
-
-def _has_superseded(directory: Path, other: DataPaths) -> bool:
-    """Return whether `other` is a stopped copy of the same node, whose journal ends before that of `directory`."""
-    with suppress(OSError, DataError, RaftError, StoreError):
-        journal = find_data_paths(directory).journal
-        ours = read_identity(journal)
-        theirs = read_identity(other.journal)
-        is_same_node = ours is not None and theirs is not None and ours.incarnation == theirs.incarnation
-        return is_same_node and not is_in_use(other.path) and read_last_index(journal) > read_last_index(other.journal)
-    return False
 
 
 def check_linked_streams(directory: Path, store_dir: Path | None) -> None:

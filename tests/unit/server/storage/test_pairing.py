@@ -279,15 +279,15 @@ def test_store_and_journal_may_be_linked_to_the_same_volume(backup, tmp_path, mo
         pass
 
 
-@pytest.mark.slow
 @pytest.mark.spec("O1081")
-def test_store_linked_into_an_old_copy_belongs_to_the_directory_that_has_run_since(backup, tmp_path, monkeypatch):
+def test_server_starts_with_a_store_that_is_linked_into_a_stopped_copy(backup, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     restore(backup, Path("data"))
     shutil.copytree("data", "disk", ignore=shutil.ignore_patterns("store"))
-    with ServerProcess(directory=tmp_path / "data") as server:
-        server.stop()
     Path("data/store").symlink_to(Path("data/store").rename(tmp_path / "disk/store"))
 
+    with started("disk"), pytest.raises(DataError, match="may be a copy"), started("data"):
+        pass
     with started("data"):
         assert Path("disk/store", DATA_PATH_FILE).exists()
+    assert admin("compact --dir data").status == 0
