@@ -10,6 +10,8 @@ The successor receives only publishes and subscription requests that were sent a
 record covers those that both nodes have, whatever the delays. The successor serves the held requests only if it has the
 whole record, and is elected for the very next term, so that no third leader can have served one. Otherwise it discards
 them, and they time out as in an unplanned change. A node of release 0.6.0 does not reply, which has the same result.
+
+A follower that shuts down uses the same subjects to have the leader commit its deferred acks first (`leave`).
 """
 
 import asyncio
@@ -60,7 +62,7 @@ _ACCEPTED: Final = b"record"
 
 
 class _Step(IntEnum):
-    """The kinds of message that the leader sends to its successor."""
+    """The kinds of message that the leader sends to its successor, and one that it receives."""
 
     ANNOUNCE = 1
     """The subscriptions on which the successor must hold requests."""
@@ -70,6 +72,8 @@ class _Step(IntEnum):
     """A request to reply once the held requests have been answered."""
     RECORD = 4
     """The IDs of the publishes and of the other requests that the leader has served."""
+    LEAVE = 5
+    """A follower's request to reply once the deferred acks are committed. Up to 0.11.0, a leader refuses it at once."""
 
 
 class Handover:
@@ -172,6 +176,14 @@ class Handover:
             self._link.publish(subject, part)
         return await self._link.request(subject, last, timeout_s)
 
+    # ---- a follower that shuts down
+
+    async def leave(self) -> None:
+        """Wait until the leader has committed its deferred acks, because it may have no quorum afterwards (B495)."""
+        leader_id = self._raft.statistics().leader_id
+        if leader_id and leader_id != self._raft.member.node_id:
+            await self._send(leader_id, self._raft.term, _Step.LEAVE, ())
+
     # ---- the successor
 
     def take(self, term: int) -> HeldRequests | None:
@@ -202,6 +214,9 @@ class Handover:
             return
         term, step, _, count = _PART.unpack_from(part)
 
+        if step == _Step.LEAVE and self._router.leadership is not None:
+            self._router.leadership.commit_deferred_acks(lambda: self._reply(reply, is_accepted=True))
+            return
         if step == _Step.WAIT:
             if term == self._announced_term and self._waiting_replies is not None:
                 self._waiting_replies.append(reply)

@@ -15,6 +15,7 @@ from raft.journal.sizing import trailing_bounds_for
 from raft.journal.trailing import TrailingBounds
 from raft.membership import GENESIS_BYTES, Configuration, Member
 from raft.node import RaftNode
+from server.broker.ingest.batches import PROGRESS_INTERVAL_S
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.clock import clock_functions
 from server.cluster.feature_level import FeatureLevel
@@ -189,6 +190,9 @@ class RaftRole:
         await self.step_down.stop()
         if self._handover is not None:
             self._handover.stop()
+            defers_acks = self._reloader.options.ack_flush_interval_ns / 1e9 > PROGRESS_INTERVAL_S
+            if defers_acks and not self._shutdown.is_fatal:
+                await self._handover.leave()
 
         successor = await self._end_leadership(self.step_down.candidates())
         if self._cluster is not None:

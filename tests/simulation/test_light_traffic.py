@@ -109,6 +109,23 @@ def test_a_planned_change_of_leader_loses_no_deferred_ack(world, client):
     assert subscription.floor == 1
 
 
+@pytest.mark.spec("B495")
+@pytest.mark.parametrize("profile", [Profile(ack_flush_interval_ms=1000, weather="rough")])
+@pytest.mark.parametrize("stops_leader", [False, True])
+def test_followers_that_take_the_quorum_away_wait_for_the_deferred_acks(world, client, stops_leader):
+    leader = world.serving()
+    (subscription,) = leader.store.state.subscriptions.values()
+    client.publish("a")
+    world.wait(0.05)
+    assert subscription.floor == 0
+
+    followers = [world.process(node_id) for node_id in world.others(leader.host.node_id)]
+    for process in followers + [leader] * stops_leader:
+        process.stop()
+    world.until(lambda: all(one.loop.is_dead for one in followers), "the followers did not stop")
+    assert subscription.floor == 1
+
+
 @with_deferred_acks
 def test_a_ninth_deferred_ack_is_detected(world, monkeypatch):
     monkeypatch.setattr("server.broker.delivery.router.DEFERRED_MAX", 9)

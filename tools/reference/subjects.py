@@ -44,7 +44,7 @@ RAFT_MEANINGS: Final[Mapping[str, str]] = {
     "remove": "operator requests to remove a node; requires `--cluster_allow_add_remove_node`",
     "peers": "operator requests to list the cluster members; the leader replies in JSON",
     "transfer": "leadership transfer requests, optionally naming a node; requires `--cluster_allow_add_remove_node`",
-    "handover": "the leader's messages to node N before a planned leader change",
+    "handover": "messages to node N before a planned leader change or a follower's shutdown",
     "query": "the monitoring requests that followers forward to node N, and the answers to its own",
     "repair": "the requests to node N to scrub its store or to supply messages, and the replies to its own",
     "forwarded": "the requests of `stan-admin --server local://`, from a follower to the leader",

@@ -41,6 +41,9 @@ A separate NATS connection records all connect requests. The delay starts when t
 gives requests that are still in transit time to arrive on that connection.
 """
 
+UNDEFERRED_NS: Final = 10_000_000_000
+"""How long no ack is deferred after a follower has announced its shutdown, which takes less time."""
+
 # The interval and the number of the checks in `until_no_request_waits`.
 QUIET_POLL_S: Final = 0.01
 QUIET_POLLS_MAX: Final = 100
@@ -52,6 +55,7 @@ class Leadership:
     def __init__(self, services: NodeServices) -> None:
         self._services = services
         self._ack_flush_interval_s = services.options.ack_flush_interval_ns / 1e9
+        self._defers_from_ns = 0
         self._parser = services.parser
         self._connection = services.connection
         self.shell = LeaderShell(
@@ -233,6 +237,20 @@ class Leadership:
 
         self.shell.start(wait, "waiting for the held requests", retry_s=None)
 
+    def commit_deferred_acks(self, callback: Callable[[], None]) -> None:
+        """Commit the acks that wait for `ack_flush_interval`, and then call `callback`, even if that has failed."""
+        self._defers_from_ns = self.shell.monotonic_ns() + UNDEFERRED_NS
+        if not self._is_delivering:
+            callback()
+            return
+
+        # This is not a task of the shell, which `stop` would cancel before it has committed the acks.
+        self._batches.want_progress(at_once=True)
+        self._services.loop.create_task(self._proposer.barrier()).add_done_callback(lambda _task: callback())
+
+    def _can_defer_progress(self) -> bool:
+        return self.shell.monotonic_ns() >= self._defers_from_ns and self._delivery.can_defer_progress()
+
     def end(self) -> None:
         """End the leadership immediately and permanently. Further calls do nothing.
 
@@ -315,7 +333,7 @@ class Leadership:
         self._scheduler.run_acked()  # after the proposal, so that it overlaps with disk I/O
 
         if self._delivery.progress_count:
-            if self._ack_flush_interval_s > PROGRESS_INTERVAL_S and self._delivery.can_defer_progress():
+            if self._ack_flush_interval_s > PROGRESS_INTERVAL_S and self._can_defer_progress():
                 self._batches.defer_progress(self._ack_flush_interval_s)
             else:
                 self._batches.want_progress()
