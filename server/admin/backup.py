@@ -274,7 +274,7 @@ def compact(  # noqa: PLR0913, PLR0917  options of a command
     directory: Annotated[Path, typer.Option("--dir", help="Data directory of a stopped server.")],
     compress: Annotated[bool, typer.Option("--compress", help="Compress the stored messages.")] = False,
     decompress: Annotated[
-        bool, typer.Option("--decompress", help="Decompress them, so that earlier releases can open the store.")
+        bool, typer.Option("--decompress", help="Decompress them, for a release without compression.")
     ] = False,
     log_path: OwnLogPath = None,
     key: KeyOption = "",
