@@ -35,6 +35,15 @@ class LagTracker:
             self._target_index = commit_index
             self._target_s = now
 
+    def drop_target_above(self, commit_index: int) -> None:
+        """Forget a target that the cluster has lost, because a quorum's disks were reverted.
+
+        An idle cluster would never reach it again. `commit_index` must be that of a leader which has committed an entry
+        of its own term, because until then a new leader's commit index may be outdated.
+        """
+        if self._target_index > commit_index:
+            self._target_index = math.inf
+
     def up_to_date_as_of(self, held_index: int) -> float:
         """Return the latest clock time for which the node holds everything that was committed by then."""
         if held_index >= self._target_index:

@@ -482,6 +482,9 @@ class Replica:
         if now >= self._sample_due_s:
             # After a gap, this process may have been paused, and the message may have waited in its socket.
             if now < self._sample_due_s + self._timing.election_max_s:
+                follows_own_entry = message.previous_term == message.term
+                if follows_own_entry and message.previous_index <= message.commit_index:
+                    self._lag.drop_target_above(message.commit_index)
                 self._lag.sample(message.commit_index, self._held_index, now)
             self._sample_due_s = now + self._timing.heartbeat_s
 
