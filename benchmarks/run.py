@@ -30,6 +30,7 @@ from benchmarks.loads import AnyLoad, Clients, Load, Row, Steady, Target, altern
 from benchmarks.rejoin_clusters import NodeExitError
 from benchmarks.results import summary
 from benchmarks.systems import JetStream, Setup, Streaming, System, checkout_server, prepare_checkout
+from server.version import VERSION
 from tests.support.cloud_volume import missing_prerequisite
 from tests.support.databases import program
 from tests.support.load_programs import OUT, GeneratorError, build, build_applications, settle
@@ -240,6 +241,7 @@ def conditions(options: argparse.Namespace, arguments: Sequence[str]) -> Row:
     return {
         "command": shlex.join(["python", "benchmarks/run.py", *words]),
         "date": time.strftime("%Y-%m-%d"),
+        "version": VERSION,
         "commit": _commit(REPOSITORY),
         "rounds": options.rounds,
         "seconds": options.seconds,
