@@ -131,7 +131,8 @@ async def test_cluster_with_embedded_nats_servers_survives_a_leader_kill(nodes: 
         assert fresh == sorted(set(fresh))
     successor = await asyncio.to_thread(nodes.wait_leader)
     leader.spawn()
-    await asyncio.to_thread(leader.wait_for_log, "Recovered 1 channel(s)")
+    # The line counts the store's channels. After an early kill, the channel is only in the journal.
+    await asyncio.to_thread(leader.wait_for_log, "STREAM: Recovered ")
     await asyncio.to_thread(successor.kill)
     await asyncio.to_thread(nodes.wait_leader)
     async with await connect(leader, "late") as late:
