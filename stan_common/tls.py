@@ -27,7 +27,7 @@ LEVEL_ANY: Final = 0
 _WEAK: Final = ("TOO_SMALL", "TOO_WEAK")
 """The suffixes of the error reasons with which OpenSSL rejects a weak certificate."""
 
-_CERTIFICATE: Final = re.compile(
+PEM_CERTIFICATE: Final = re.compile(
     rb"^(?:\xef\xbb\xbf|-----END CERTIFICATE-----)?-----BEGIN (\w+ )?CERTIFICATE-----([^-]*)", re.MULTILINE
 )
 """Matches a certificate that is not commented out. The groups are its special kind, such as TRUSTED, and its body.
@@ -72,7 +72,7 @@ def load_cas(context: ssl.SSLContext, path: str) -> None:
         context.load_verify_locations(cafile=path)
     except ssl.SSLError:
         content = Path(path).read_bytes()
-        blocks = list(_CERTIFICATE.finditer(content))
+        blocks = list(PEM_CERTIFICATE.finditer(content))
         skipped = [block for block in blocks if not _load_ca(context, *block.groups())]
         if len(skipped) == len(blocks):
             raise

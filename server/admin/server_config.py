@@ -28,7 +28,7 @@ class ServerConfig:
     urls: str
     """The URLs of its NATS servers, separated by commas. They may contain credentials."""
     printed_urls: str
-    """Those URLs without credentials, as in the commands that `status` advises."""
+    """The commands that `status` advises contain this form of `urls`, which has no credentials."""
     security: Callable[[], Security]
     allows_data_requests: bool
 

@@ -5,7 +5,6 @@ loaded: a renewal in between then causes a needless reload, but is never missed.
 """
 
 import os
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -18,7 +17,6 @@ if TYPE_CHECKING:
     from .validity import Validity
 
 _FILE_KEYS: Final = ("cert_file", "key_file", "ca_file")
-_CERTIFICATE: Final = rb"(?m)^(?:\xef\xbb\xbf)?-----BEGIN (?:\w+ )?CERTIFICATE-----([^-]*)-----END"
 
 
 class NamedFile(NamedTuple):
@@ -67,6 +65,8 @@ def read_all(paths: Iterable[str]) -> dict[str, PemFile]:
 def _read(path: str) -> PemFile:
     import hashlib  # noqa: PLC0415  without TLS, these imports would needlessly delay the client port
 
+    from stan_common.tls import PEM_CERTIFICATE  # noqa: PLC0415
+
     from .validity import of_certificate  # noqa: PLC0415
 
     if os.path.exists(path) and not os.path.isfile(path):  # noqa: PTH110, PTH113  these ignore all errors
@@ -79,5 +79,5 @@ def _read(path: str) -> PemFile:
     # nats-server would accept a chain that is cut off after its first certificate, which clients cannot verify.
     is_complete = content.rfind(b"-----END ") > content.rfind(b"-----BEGIN ")
     reason = "" if is_complete else str(files.file_error(path, "TLS", "tls", "is incomplete"))
-    periods = tuple(filter(None, map(of_certificate, re.findall(_CERTIFICATE, content))))
+    periods = tuple(filter(None, (of_certificate(body) for _, body in PEM_CERTIFICATE.findall(content))))
     return PemFile(hashlib.sha256(content).digest(), periods, reason)

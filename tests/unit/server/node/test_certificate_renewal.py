@@ -97,3 +97,11 @@ async def test_certificate_is_loaded_only_while_it_is_valid(tmp_path, monkeypatc
 
     year = 2021
     assert await listener.loads_after(1) == 1
+
+
+@pytest.mark.parametrize("separator", [b"", b"\n", b"\r\n\r\n"])
+def test_every_certificate_of_a_joined_file_has_its_validity_recorded(tmp_path, separator):
+    path = tmp_path / "cas.pem"
+    path.write_bytes(separator.join(trustme.CA().cert_pem.bytes().strip() for _ in range(3)))
+    (file,) = read_all([str(path)]).values()
+    assert len(file.periods) == 3
