@@ -178,11 +178,16 @@ class Handover:
 
     # ---- a follower that shuts down
 
-    async def leave(self) -> None:
-        """Wait until the leader has committed its deferred acks, because it may have no quorum afterwards (B495)."""
+    async def leave(self, *, expects_deferred_acks: bool) -> None:
+        """Wait until the leader has committed its deferred acks, because it may have no quorum afterwards (B495).
+
+        The leader's `ack_flush_interval` can differ from this node's, so every follower sends the request. If it
+        expects no deferred acks, it waits only briefly for a leader that does not respond.
+        """
         leader_id = self._raft.statistics().leader_id
         if leader_id and leader_id != self._raft.member.node_id:
-            await self._send(leader_id, self._raft.term, _Step.LEAVE, ())
+            timeout_s = REPLY_TIMEOUT_S if expects_deferred_acks else ANNOUNCE_TIMEOUT_S
+            await self._send(leader_id, self._raft.term, _Step.LEAVE, (), timeout_s + 2 * self._raft.round_trip_s)
 
     # ---- the successor
 

@@ -191,8 +191,8 @@ class RaftRole:
         if self._handover is not None:
             self._handover.stop()
             defers_acks = self._reloader.options.ack_flush_interval_ns / 1e9 > PROGRESS_INTERVAL_S
-            if defers_acks and not self._shutdown.is_fatal:
-                await self._handover.leave()
+            if not self._shutdown.is_fatal:
+                await self._handover.leave(expects_deferred_acks=defers_acks)
 
         successor = await self._end_leadership(self.step_down.candidates())
         if self._cluster is not None:

@@ -112,7 +112,8 @@ def test_a_planned_change_of_leader_loses_no_deferred_ack(world, client):
 @pytest.mark.spec("B495")
 @pytest.mark.parametrize("profile", [Profile(ack_flush_interval_ms=1000, weather="rough")])
 @pytest.mark.parametrize("stops_leader", [False, True])
-def test_followers_that_take_the_quorum_away_wait_for_the_deferred_acks(world, client, stops_leader):
+@pytest.mark.parametrize("own_interval_ms", [20, 1000])
+def test_followers_that_take_the_quorum_away_wait_for_the_deferred_acks(world, client, stops_leader, own_interval_ms):
     leader = world.serving()
     (subscription,) = leader.store.state.subscriptions.values()
     client.publish("a")
@@ -120,6 +121,9 @@ def test_followers_that_take_the_quorum_away_wait_for_the_deferred_acks(world, c
     assert subscription.floor == 0
 
     followers = [world.process(node_id) for node_id in world.others(leader.host.node_id)]
+    own_setting = {"ack_flush_interval_ns": own_interval_ms * 10**6}
+    for process in followers:
+        process._reloader.options = process._reloader.options.model_copy(update=own_setting)
     for process in followers + [leader] * stops_leader:
         process.stop()
     world.until(lambda: all(one.loop.is_dead for one in followers), "the followers did not stop")

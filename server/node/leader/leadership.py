@@ -240,7 +240,7 @@ class Leadership:
     def commit_deferred_acks(self, callback: Callable[[], None]) -> None:
         """Commit the acks that wait for `ack_flush_interval`, and then call `callback`, even if that has failed."""
         self._defers_from_ns = self.shell.monotonic_ns() + UNDEFERRED_NS
-        if not self._is_delivering:
+        if not self._is_delivering or self._ack_flush_interval_s <= PROGRESS_INTERVAL_S:
             callback()
             return
 
