@@ -387,7 +387,7 @@ def test_benchmark_runner_rejects_an_unknown_load_a_bad_checkout_and_resume_with
 def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_complete_suites() -> None:
     """The README is only generated while all of its figures come from one run."""
 
-    def result(commit: str, only: str) -> Row:
+    def result(version: str, only: str) -> Row:
         figures = {"total_us": 5, "cpu_percent": 4, "delivery_p50_us": 2000, "delivery_p99_us": 30_000}
         figures["operations_per_s"] = 40
         runs = {
@@ -395,7 +395,7 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
             for name, factor in (("ours", 1), ("original", 2), ("original-sync", 3))
         }
         found = {name: {"runs": dict(runs), "errors": {}} for name in run.select(only, run.SELECTORS)}
-        return conditions | {"commit": commit, "original": "0.25.6", "jetstream": True, "loads": found}
+        return conditions | {"version": version, "original": "0.25.6", "jetstream": True, "loads": found}
 
     conditions = run.conditions(run.parse(["--only", "many"]), [])
     whole = result("first", ",".join(run.CASES))
@@ -405,11 +405,11 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
         whole["loads"][name]["runs"]["ours"] = [{"messages_per_s": rate, "total_us": 5}] * 3
     del part["loads"]["file/beside-bulk"]["runs"]["original-sync"]
     page, chart = document.documents(document.suites_of(whole) | document.suites_of(part)).values()
-    assert re.findall(r"Commit `(\w+)`", page) == ["first", "second"]
-    commits = re.findall(r"commit `(\w+)`\):\n\n\| load ", page)
-    assert commits == ["first"] * 3 + ["second"] * 3 + ["first"] * 6 + ["second"] * 2 + ["first"] * 3
-    assert len(commits) == page.count("\n| load ")
-    assert "**A steady service and its neighbours; Default options, three nodes.**\nCommit `second`" in page
+    assert re.findall(r"Version (\w+) \(commit", page) == ["first", "second"]
+    versions = re.findall(r"version (\w+)\):\n\n\| load ", page)
+    assert versions == ["first"] * 3 + ["second"] * 3 + ["first"] * 6 + ["second"] * 2 + ["first"] * 3
+    assert len(versions) == page.count("\n| load ")
+    assert "**A steady service and its neighbours; Default options, three nodes.**\nVersion second " in page
     assert "| file store, beside a bulk import | 2.0 / 30 | 4.0 / 60 |  |" in page
     assert re.findall(r"\*\*([\d.]+)\*\*", page) == ["1.20", "2.00"]
     assert "| this server | original 0.25.6 | ratio | original with `--cluster_sync` | ratio |" in page
@@ -420,7 +420,7 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
     single["loads"] |= part["loads"] | {name: whole["loads"][name] for name in ("file/sync", "sql/sync")}
     page, _, readme = document.documents(document.suites_of(whole) | document.suites_of(single)).values()
     assert "**Services at full load; Many clients and channels.**" in page
-    assert re.findall(r"commit `(\w+)`", readme) == ["third"]
+    assert re.findall(r"of version (\w+)", readme) == ["third"]
     assert "three nodes (messages/s) | 500 | 1,000 (250 with `--cluster_sync`) |" in readme
     assert "service, three nodes (ms) | 2.0 | 4.0 (6.0 with `--cluster_sync`) |" in readme
     assert "three nodes (operations/s) | 40 | 80 (120 with `--cluster_sync`) |" in readme
