@@ -15,13 +15,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from raft.engine import CONFIGURATION
-from raft.errors import RaftError
+from raft.errors import JournalInUseError, RaftError
 from raft.journal.files import open_journal
+from raft.journal.identity import LOCK_FILE as JOURNAL_LOCK_FILE
 from raft.journal.log import Log, MemoryLog
 from raft.journal.reader import read_journal
 from raft.journal.unloaded import LOADED_MAX_BYTES
 from raft.journal.writer import FileWriter, JournalWriter, MemoryWriter
 from raft.membership import Member, decode_configuration
+from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
@@ -44,7 +46,7 @@ from server.storage.location import (
     write_record,
 )
 from server.storage.lock import FileLock, StoreLock
-from server.storage.pairing import check_linked_store, check_pairing, record_pairing
+from server.storage.pairing import check_linked_store, check_pairing, record_pairing, warn_about_hard_links
 from server.storage.release import record_release
 from server.storage.repair_option import Repair
 from stan_common.memory_budget import MIB
@@ -52,7 +54,14 @@ from store.encryption.key_file import open_key_file, read_key_file
 from store.encryption.keyring import Keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
 from store.errors import StoreError
-from store.files.directory import DataDirectory, DirectoryLock, memory_parent, own_directory, stop_original
+from store.files.directory import (
+    DataDirectory,
+    DirectoryLock,
+    hold_shared_lock,
+    memory_parent,
+    own_directory,
+    stop_original,
+)
 from store.files.durable import sync_if_possible
 from store.files.system import sync_directory
 from store.files.volume import read_volume
@@ -254,7 +263,7 @@ def _open_files(
             undo.callback(tables.close)
             options = tables.options
         data_path = own_directory(Path(options.dir)) if tables is None else tables.directory
-        directory = _claim(data_path, lock, undo, is_clustered=options.cluster is not None)
+        directory = _claim(data_path, lock, undo, options.cluster)
         fence = directory.fence
 
         check_files(directory.store_path)
@@ -374,16 +383,22 @@ def _open_journal_keys(
         # This reports a lost key file before a new one takes its place.
         read_journal(location.journal_directory, loaded_max_bytes=0)
     create_directory(location.journal_directory)
-    return open_key_file(location.journal_directory, operator_key, directory.fence)
+
+    # The journal may be that of a server which runs on another data directory, and could not restart with these keys.
+    with hold_shared_lock(location.journal_directory / JOURNAL_LOCK_FILE) as is_free:
+        if not is_free:
+            raise JournalInUseError(location.journal_directory)
+        return open_key_file(location.journal_directory, operator_key, directory.fence)
 
 
-def _claim(path: Path, lock: DirectoryLock | None, undo: ExitStack, *, is_clustered: bool) -> DataDirectory:
+def _claim(path: Path, lock: DirectoryLock | None, undo: ExitStack, cluster: ClusterOptions | None) -> DataDirectory:
     """Create and lock the data directory, and keep earlier owners from changing it."""
     create_directory(path)
     directory = DataDirectory(path, lock)
     undo.callback(directory.unlock)
-    check_linked_store(path, is_start=True)
-    if not is_clustered:
+    check_linked_store(path, is_start=True, cluster=cluster)
+    warn_about_hard_links(path)
+    if cluster is None:
         journal = _journal_directory(path)
         check_pairing(path, journal, is_start=True)  # no option has named this journal
         directory.fence_off(journal)  # only the servers of an FT group, or a restarted one, share a directory

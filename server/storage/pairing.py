@@ -15,6 +15,8 @@ from typing import Final
 
 from raft.errors import RaftError
 from raft.journal.identity import read_identity
+from raft.journal.reader import read_last_index
+from server.config.cluster import ClusterOptions
 from server.config.units import quote
 from server.errors import DataError
 from server.storage.location import RECORD_FILE, DataPaths, find_data_paths, read_record
@@ -90,8 +92,11 @@ def check_named_journal(directory: Path, journal: Path) -> None:
         )
 
 
-def check_linked_store(directory: Path, *, is_start: bool) -> None:
-    """Raise DataError if the store is a symbolic link to that of another data directory, which has another lock."""
+def check_linked_store(directory: Path, *, is_start: bool, cluster: ClusterOptions | None = None) -> None:
+    """Raise DataError if the store is a symbolic link to that of another data directory, which has another lock.
+
+    `cluster` has the options of a cluster node that is starting.
+    """
     directory = directory.resolve()
     store = (directory / STORE_DIRECTORY).resolve()
     if store.is_relative_to(directory):
@@ -107,12 +112,32 @@ def check_linked_store(directory: Path, *, is_start: bool) -> None:
         is_shared = paths.store.resolve() == store and not paths.path.samefile(directory)
         # A store that was moved to another disk may lie among copies of the other files. Without a record, such a
         # directory keeps a server down only while another one runs on it.
-        is_tolerated = is_start and last_user is None and not is_in_use(paths.path)
+        may_be_obsolete = last_user is None or _has_same_log(paths.path, cluster)
+        is_tolerated = is_start and may_be_obsolete and not is_in_use(paths.path)
         if is_shared and not is_tolerated:
             raise DataError(
                 f"{quote(str(directory))} may be a copy: it shares the store {quote(str(store))} with"
                 f" {quote(str(paths.path))}. Nothing was changed: remove the symbolic link from the directory that does"
                 " not own the store"
+            )
+
+
+def _has_same_log(other: Path, cluster: ClusterOptions | None) -> bool:
+    """Return whether `cluster` names the Raft log of `other`. With one store and one journal, they are one node."""
+    if cluster is None or (record := read_record(other)) is None:
+        return False
+    return cluster.log_path_of(record.cluster_id, record.node_id).resolve() == record.log_path.resolve()
+
+
+def warn_about_hard_links(directory: Path) -> None:
+    """Warn if the data file has another name. A refusal would stop the source too, because hard links are symmetric."""
+    file = directory / STORE_DIRECTORY / DATA_FILE
+    with suppress(OSError):
+        if file.stat().st_nlink > 1:
+            logger.warning(
+                "%s has another hard link, whose content changes too: that is not a backup, and starting a server on"
+                " each of them in turn can lose messages",
+                quote(str(file)),
             )
 
 
@@ -194,7 +219,9 @@ def _find_sign_of_copy(directory: Path, journal: Path, *, is_start: bool) -> str
 
     if journal.is_relative_to(_parent_of(directory)):
         return None
-    if (copy := _find_copied_journal(directory, journal)) is not None:
+    # A server that has already run on this copy with `journal` needs it, and would lose entries with the other one.
+    copy = _find_copied_journal(directory, journal)
+    if copy is not None and not (is_start and _ends_before_store(copy, directory)):
         return f"there is another one in {quote(str(copy))}"
     if is_newer and not is_start:  # a change of owner has the same effect, and must not keep a server down
         return f"its {RECORD_FILE} was copied or changed after that was last written"
@@ -207,6 +234,13 @@ def _lead(directory: Path, other: Path, journal: Path) -> int:
         if (identity := read_identity(journal)) is not None and not is_in_use(other):
             return _applied_index(directory, identity.incarnation) - _applied_index(other, identity.incarnation)
     return 0
+
+
+def _ends_before_store(journal: Path, directory: Path) -> bool:
+    with suppress(OSError, RaftError, StoreError):
+        if (identity := read_identity(journal)) is not None:
+            return read_last_index(journal) < _applied_index(directory, identity.incarnation)
+    return False
 
 
 def _applied_index(directory: Path, incarnation: str) -> int:

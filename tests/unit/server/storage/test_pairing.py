@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from raft.errors import JournalInUseError
 from server.config.cluster import ClusterOptions
+from server.config.encryption import EncryptionOptions
 from server.config.model import Options
 from server.errors import DataError
 from server.storage.backup.restore import restore
@@ -47,8 +49,8 @@ def running(request, backup, tmp_path, monkeypatch):
 
 
 @contextmanager
-def started(directory, cluster=None):
-    options = Options(store="FILE", dir=directory, cluster=cluster)
+def started(directory, cluster=None, **settings):
+    options = Options(store="FILE", dir=directory, cluster=cluster, **settings)
     with (
         closing(asyncio.new_event_loop()) as loop,
         closing(open_data(options, loop=loop, on_durable=lambda _: None, on_fatal=lambda _: None)) as data,
@@ -291,3 +293,64 @@ def test_server_starts_with_a_store_that_is_linked_into_a_stopped_copy(backup, t
     with started("data"):
         assert Path("disk/store", DATA_PATH_FILE).exists()
     assert admin("compact --dir data").status == 0
+
+
+@pytest.mark.parametrize("running", ["this release"], indirect=True)
+@pytest.mark.spec("O1081")
+def test_relocated_node_starts_with_its_linked_store_only_if_it_keeps_its_log(running):
+    Path("node/store/store").rename("disk")
+    Path("node/store/store").symlink_to(Path("disk").absolute())
+    same_log = ClusterOptions(log_path="node/log")
+    with running():
+        shutil.copytree("node", "copy", symlinks=True)
+        with pytest.raises(DataError, match="shares the store"), started("copy/store", same_log):
+            pass
+
+    with pytest.raises(DataError, match="shares the store"), started("copy/store", ClusterOptions(log_path="copy/log")):
+        pass
+    with started("copy/store", same_log):
+        pass
+    assert "may be a copy" in admin("compact --dir node/store").err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("running", ["earlier release"], indirect=True)
+@pytest.mark.spec("O1079")
+def test_standalone_server_keeps_the_journal_with_which_an_earlier_release_ran_on_the_copy(running, tmp_path):
+    shutil.copytree("node", "copy")
+    Path("node/store/cluster.json").rename("hidden record")
+    with pytest.raises(DataError, match="there is another one"), started("copy/store"):
+        pass
+
+    # Release 0.11.0 sees neither sign of a copy, and records no path.
+    Path("copy/log").rename("hidden log")
+    with ServerProcess(directory=tmp_path / "copy/store") as server:
+        server.stop()
+    Path("hidden log").rename("copy/log")
+    Path("hidden record").rename("node/store/cluster.json")
+    Path("node/log/test-cluster", DATA_PATH_FILE).unlink()
+
+    with started("copy/store") as data:
+        assert data.journal_directory.samefile("node/log/test-cluster")
+
+
+@pytest.mark.spec("O1079")
+def test_start_with_the_log_of_a_running_node_does_not_change_its_keys(running):
+    shutil.copytree("node", "copy")
+    encryption = EncryptionOptions.from_fields({"key": "k"}, {})
+    with (
+        running(),
+        pytest.raises(JournalInUseError),
+        started("copy/store", ClusterOptions(log_path="node/log"), encryption=encryption),
+    ):
+        pass
+    assert admin("verify node/store").status == 0  # it needs no key
+
+
+@pytest.mark.spec("O1080")
+def test_server_warns_about_a_hard_linked_copy(running, caplog):
+    with running():
+        assert "another hard link" not in caplog.text
+    shutil.copytree("node", "copy", copy_function=os.link)
+    with running():
+        assert "another hard link" in caplog.text
