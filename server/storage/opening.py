@@ -46,7 +46,7 @@ from server.storage.location import (
     write_record,
 )
 from server.storage.lock import FileLock, StoreLock
-from server.storage.pairing import check_linked_store, check_pairing, record_pairing, warn_about_hard_links
+from server.storage.pairing import check_hard_links, check_linked_store, check_pairing, record_pairing
 from server.storage.release import record_release
 from server.storage.repair_option import Repair
 from stan_common.memory_budget import MIB
@@ -287,6 +287,7 @@ def _open_files(
             store_keys = read_meta(directory.store_path, layout.KEYS_KEY) if location.has_store else None
         keyring = _open_journal_keys(directory, location, operator_key, store_keys, repair)
         repair.repair_journal(location.journal_directory, keyring)
+        check_hard_links(directory.store_path, location, is_clustered=options.cluster is not None)
 
         journal = open_journal(
             location.journal_directory,
@@ -397,7 +398,6 @@ def _claim(path: Path, lock: DirectoryLock | None, undo: ExitStack, cluster: Clu
     directory = DataDirectory(path, lock)
     undo.callback(directory.unlock)
     check_linked_store(path, is_start=True, cluster=cluster)
-    warn_about_hard_links(path)
     if cluster is None:
         journal = _journal_directory(path)
         check_pairing(path, journal, is_start=True)  # no option has named this journal

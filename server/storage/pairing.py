@@ -15,11 +15,11 @@ from typing import Final
 
 from raft.errors import RaftError
 from raft.journal.identity import read_identity
-from raft.journal.reader import read_last_index
+from raft.journal.reader import read_journal, read_last_index
 from server.config.cluster import ClusterOptions
 from server.config.units import quote
 from server.errors import DataError
-from server.storage.location import RECORD_FILE, DataPaths, find_data_paths, read_record
+from server.storage.location import RECORD_FILE, DataLocation, DataPaths, find_data_paths, read_record
 from server.storage.streams.layout import SUBDIRECTORY
 from store.errors import StoreError
 from store.files.directory import LOCK_FILE, OWN_DIRECTORY, STOP_FILE, STORE_DIRECTORY, is_in_use
@@ -129,16 +129,33 @@ def _has_same_log(other: Path, cluster: ClusterOptions | None) -> bool:
     return cluster.log_path_of(record.cluster_id, record.node_id).resolve() == record.log_path.resolve()
 
 
-def warn_about_hard_links(directory: Path) -> None:
-    """Warn if the data file has another name. A refusal would stop the source too, because hard links are symmetric."""
-    file = directory / STORE_DIRECTORY / DATA_FILE
-    with suppress(OSError):
-        if file.stat().st_nlink > 1:
-            logger.warning(
-                "%s has another hard link, whose content changes too: that is not a backup, and starting a server on"
-                " each of them in turn can lose messages",
-                quote(str(file)),
+def check_hard_links(store: Path, location: DataLocation, *, is_clustered: bool) -> None:
+    """Warn if the data file has another name, and raise DataError if it was written with another journal (O1080).
+
+    A start would then overwrite the log positions of that journal's unapplied entries. The link alone is no reason to
+    refuse, because the source has it too.
+    """
+    file = store / DATA_FILE
+    has_file = location.has_store and file.exists()  # an SQL store has none
+    if not has_file or file.stat().st_nlink <= 1:
+        return
+
+    # A store can be ahead of its own journal only in a cluster, or if the journal is not fsynced.
+    if not is_clustered and (applied := read_meta(store, layout.APPLIED_KEY)) is not None:
+        index, _term = decode_applied(applied)
+        journal = location.journal_directory
+        recovery = read_journal(journal, keeps_commands=False)
+        if recovery.was_synced and index >= recovery.log.next_index:
+            raise DataError(
+                f"{quote(str(file))} has another hard link, and entries that the journal {quote(str(journal))} lacks:"
+                " start the server on the directory that it last used, or on a copy without hard links"
             )
+
+    logger.warning(
+        "%s has another hard link, whose content changes too: that is not a backup, and starting a server on each of"
+        " them in turn can lose messages",
+        quote(str(file)),
+    )
 
 
 def check_linked_streams(directory: Path, store_dir: Path | None) -> None:

@@ -354,3 +354,21 @@ def test_server_warns_about_a_hard_linked_copy(running, caplog):
     shutil.copytree("node", "copy", copy_function=os.link)
     with running():
         assert "another hard link" in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.spec("O1080")
+def test_hard_linked_store_is_refused_with_an_outdated_journal(backup, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    restore(backup, Path("data"))
+    shutil.copytree("data/store", "copy/store", copy_function=os.link)
+    shutil.copytree("data/journal", "copy/journal")  # links would fall behind too, at the next segment
+    with ServerProcess(directory=tmp_path / "data") as server:
+        server.stop()
+
+    with pytest.raises(DataError, match="has another hard link"), started("copy"):
+        pass
+    shutil.copytree("copy", "independent")  # as the error advises
+    for directory in ("data", "independent"):
+        with started(directory):
+            pass
