@@ -25,7 +25,7 @@ NAME: Final = "stan-admin.md"
 PROGRAM: Final = "stan-admin"
 
 _INTRODUCTION: Final = """\
-Run `stan-admin`, or `tools/stan admin` in a checkout. This page lists every command with its arguments and options.
+Run `stan-admin`, or `tools/stan admin` in a checkout.
 For tasks and examples, see [the guide](../operate/admin.md). Every command accepts `--help`.
 """
 
@@ -36,7 +36,7 @@ _CONNECTION_MARKER: Final = "--server"
 _GENERAL_OPTIONS: Final = frozenset({"--json"})
 """Options that are not connection options, even though every command that connects to NATS has them."""
 
-_COMMON_USES_MIN: Final = 3
+_COMMON_USES_MIN: Final = 2
 """An option that is identical in this many commands is described once, and only named in their sections."""
 
 _DIRECT_VARIABLES: Final = {
@@ -95,8 +95,8 @@ def page(application: typer.Typer = app) -> str:
             _options(common),
             f"## {_CONNECTION_TITLE}\n\nEvery command that connects to NATS accepts these options.\n",
             _options(shared),
-            "## Environment variables\n",
-            _variables(all_parameters),
+            "## Environment variables\n\nThe commands read these variables in addition to those of their options.\n",
+            table(("variable", "meaning"), [(code(name), meaning) for name, meaning in _DIRECT_VARIABLES.items()]),
         )
     )
 
@@ -200,10 +200,10 @@ def _connection_options(commands: Sequence[Sequence[Parameter]]) -> list[Paramet
 
 
 def _common_options(options: Sequence[Parameter]) -> list[Parameter]:
-    """Return the options that many commands share. Of several with one name, only the most frequent qualifies."""
+    """Return the options that are shared and not required. Of several with one name, the most frequent qualifies."""
     common: dict[str, Parameter] = {}
     for option, uses in Counter(options).most_common():
-        if uses >= _COMMON_USES_MIN:
+        if uses >= _COMMON_USES_MIN and not option.is_required:
             common.setdefault(option.names[0], option)
     return [common[name] for name in sorted(common)]
 
@@ -269,12 +269,6 @@ def _help(parameter: Parameter) -> str:
         f"Environment variable: {code(parameter.variable)}." if parameter.variable else "",
     )
     return " ".join(filter(None, sentences))
-
-
-def _variables(parameters: Sequence[Parameter]) -> str:
-    meanings = {one.variable: f"Used if {code(one.names[0])} is not given." for one in parameters if one.variable}
-    rows = [(code(name), meaning) for name, meaning in (meanings | _DIRECT_VARIABLES).items()]
-    return table(("variable", "meaning"), rows)
 
 
 def _summary(command: Command) -> str:

@@ -11,7 +11,7 @@ from server.config.option_table import BY_TARGET
 from server.node.reloader import plan
 
 from .markdown import block, check_described, code, codes, head, table
-from .options import names
+from .options import NO_EFFECT, names, state
 
 NAME: Final = "configuration.md"
 
@@ -48,7 +48,7 @@ Streaming settings belong in the `streaming` map, and all keys outside it config
 `streaming` map, its keys are read as both kinds of settings. In that case, `cluster` and `tls` are treated as streaming
 settings only if they contain keys from the tables below.
 
-Command line options take precedence over the file. To validate a file, run `nats-streaming-server -c FILE -t`. An
+Command line options take precedence over the file. You can [check a file](../operate/configure.md) with `-t`. An
 unknown key causes a warning that suggests the closest key or the correct block. A value of the wrong type prevents the
 server from starting. Both messages include the file, line and column.
 """
@@ -183,9 +183,9 @@ _SETTINGS: Final = {
 def page(child_keys: Iterable[str] = file_keys.CHILD_KEYS) -> str:
     """Render the page. Raises FaultError if an effect of a reload has no description."""
     address_rows = [
-        (code(name), "string or integer", meaning, "") for name, (_, _, meaning) in file_keys.ADDRESS_KEYS.items()
+        (code(name), "string or integer", meaning) for name, (_, _, meaning) in file_keys.ADDRESS_KEYS.items()
     ]
-    own_rows = [(codes(key.names), _TYPES[key.type], key.meaning, _option(key.target)) for key in file_keys.OWN_KEYS]
+    own_rows = [(codes(key.names), _TYPES[key.type], _meaning(key)) for key in file_keys.OWN_KEYS]
     return "\n".join(
         (
             head("Configuration files", "server/config/ and server/node/reloader.py"),
@@ -199,7 +199,7 @@ def page(child_keys: Iterable[str] = file_keys.CHILD_KEYS) -> str:
             _INHERITANCE,
             block(EXAMPLE),
             _OWN,
-            table(("key", "type", "meaning", "option"), [*own_rows, *address_rows]),
+            table(("key", "type", "meaning"), [*own_rows, *address_rows]),
             "An address is either a port number or `host:port` in quotes.\n",
             _CHILD,
             f"{codes(sorted(child_keys))}\n",
@@ -239,17 +239,24 @@ def _keys(keys: Iterable[Key]) -> str:
             codes(key.names[1:]),
             _TYPES[key.type],
             code(BY_TARGET[key.target].default if key.target else ""),
-            key.meaning,
-            _option(key.target),
+            _meaning(key),
         )
         for key in keys
     ]
-    return table(("key", "aliases", "type", "default", "meaning", "option"), rows)
+    return table(("key", "aliases", "type", "default", "meaning"), rows)
 
 
-def _option(target: str) -> str:
-    """Return the command line options that set `target`."""
-    return ", ".join(names(flag) for flag in FLAGS if target and flag.target == target)
+def _meaning(key: Key) -> str:
+    """Link to the options that set the same target, and describe the key only if that adds to their help text."""
+    flags = [flag for flag in FLAGS if key.target and flag.target == key.target]
+    if not flags:
+        return key.meaning
+
+    links = ", ".join(f"[{names(flag)}](options.md#{flag.section.lower().replace(' ', '-')})" for flag in flags)
+    is_repeated = flags[0].meaning.startswith(key.meaning.replace("`", ""))
+    if is_repeated and state(flags[0]) != NO_EFFECT:
+        return f"See {links}"
+    return f"{key.meaning} ({links})"
 
 
 def _read(text: str) -> str:

@@ -38,15 +38,15 @@ configuration keys are [`http` and `https`](configuration.md#nats-keys-that-act-
 the body of a request. They have no authentication, so restrict access at the network level.
 """
 
-_OWN: Final = "this server"
-_CHILD: Final = "the embedded NATS server"
-_DEFINED_BY_NATS: Final = "defined by NATS"
 _NATS_PATHS: Final = (
     "/", "/varz", "/connz", "/routez", "/gatewayz", "/leafz", "/subsz", "/accountz", "/accstatz", "/jsz", "/healthz",
     "/stacksz", "/ipqueuesz",
 )  # fmt: skip
 
-_STREAMING_NOTES: Final = """\
+_STREAMING_NOTES: Final = f"""\
+All other paths are proxied to the embedded NATS server, whose documentation describes them:
+{codes(_NATS_PATHS)}.
+
 `http_base_path` applies to the NATS server's endpoints, but not to `/streaming` or `/metrics`. With an external NATS
 server (`-ns`), the NATS endpoints show no activity, and this server answers `/healthz` even without `kind`.
 """
@@ -68,8 +68,7 @@ _HEALTH: Final = f"""\
 A cluster node is also a member, and has kept up with a leader until at most five election timeouts ago. |
 | `kind=ready&leader=1` | The node is ready, and is either in contact with a leader or a leader confirmed by a quorum. |
 
-Use `live` to decide when to restart a node, and `ready` to route traffic. Followers report that they are ready. A node
-without a leader does not need a restart.
+Followers are ready too. [Probes](../operate/monitor.md#probes) says what to do when a check fails.
 """
 
 _ANSWERS: Final = """\
@@ -91,6 +90,9 @@ _BOUNDS: Final = """\
 
 These limits keep HTTP clients from overloading the server. Times are in seconds.
 """
+
+_INTERNAL_BOUNDS: Final = frozenset({"evict_after_s", "accept_pause_s", "linger_s", "event_s", "stop_s"})
+"""The page omits these fields of `HttpLimits`, because a client need not adapt to them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,7 +196,7 @@ def page(documents: Iterable[Described] = (*DOCUMENTS, *DISK_DOCUMENTS), paths: 
             _HEALTH,
             _ANSWERS,
             _samples(),
-            "These errors can occur on any path:\n",
+            "These errors can occur on any path. Each body begins with the status code:\n",
             _refusals(),
             _FIELDS,
             *sections,
@@ -208,16 +210,8 @@ def _paths(paths: Sequence[Path]) -> str:
     rows: list[tuple[str, ...]] = []
     for one in paths:
         content_type = _CONTENT_TYPES.get(one.path) or _ask(one.path, one.sample).content_type
-        rows.append((code(one.path), codes(one.names), _statuses(one.path), code(content_type), _OWN, one.meaning))
-    rows.append(
-        (
-            codes(_NATS_PATHS),
-            *[_DEFINED_BY_NATS] * 3,
-            _CHILD,
-            "see the NATS documentation. All other paths are also proxied to it",
-        )
-    )
-    return table(("path", "parameters", "statuses", "content type", "served by", "content"), rows)
+        rows.append((code(one.path), codes(one.names), _statuses(one.path), code(content_type), one.meaning))
+    return table(("path", "parameters", "statuses", "content type", "content"), rows)
 
 
 _CONTENT_TYPES: Final = {routes.METRICS: CONTENT_TYPE, routes.DISK: "application/json"}
@@ -308,8 +302,8 @@ def _samples() -> str:
 def _refusals() -> str:
     """Render every string in the monitoring code that begins with an HTTP error status."""
     found = {text for text in texts_in("server/monitoring") if re.match(r"[45]\d\d \w", text)}
-    rows = [(text[:3], code(f"{text}…" if text.endswith(" ") else text)) for text in sorted(found)]
-    return table(("status", "body"), rows)
+    bodies = [f"{text}…" if text.endswith(" ") else text for text in sorted(found)]
+    return "".join(f"- {code(body)}\n" for body in bodies)
 
 
 _REPEATED_FIELDS_MIN: Final = 3
@@ -343,9 +337,10 @@ def _bounds() -> str:
     meanings = _docstrings(HttpLimits)
     values: Mapping[str, object] = asdict(HttpLimits())
     check_described("bounds", values, meanings)
-    return table(
-        ("limit", "value", "meaning"), [(code(name), f"{values[name]:.10g}", text) for name, text in meanings.items()]
-    )
+    rows = [
+        (code(name), f"{values[name]:.10g}", text) for name, text in meanings.items() if name not in _INTERNAL_BOUNDS
+    ]
+    return table(("limit", "value", "meaning"), rows)
 
 
 def _docstrings(owner: type) -> dict[str, str]:

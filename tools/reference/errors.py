@@ -6,7 +6,7 @@ from typing import Final
 
 from server.protocol import responses
 
-from .markdown import FaultError, check_described, code, head, table
+from .markdown import FaultError, check_described, codes, head, table
 from .source import texts_in
 
 NAME: Final = "errors.md"
@@ -33,11 +33,16 @@ def page(advice: Mapping[str, Mapping[str, str]]) -> str:
     faults = [text for texts in advice.values() for text in texts if not _occurs_in(text, source)]
     if faults:
         raise FaultError(f"{ADVICE_NAME}: {text!r} does not occur in the source" for text in faults)
-    sections = (
-        f"## {title}\n\n{table(('message', 'cause and remedy'), [(code(text), row) for text, row in texts.items()])}"
-        for title, texts in advice.items()
-    )
+    sections = (f"## {title}\n\n{_table(texts)}" for title, texts in advice.items())
     return "\n".join((head("Error messages", ADVICE_PATH), _INTRODUCTION, *sections))
+
+
+def _table(advice: Mapping[str, str]) -> str:
+    """Render one section, in which messages with the same advice share a row."""
+    messages: dict[str, list[str]] = {}
+    for message, remedy in advice.items():
+        messages.setdefault(remedy, []).append(message)
+    return table(("message", "cause and remedy"), [(codes(texts), remedy) for remedy, texts in messages.items()])
 
 
 def client_texts() -> list[str]:

@@ -64,9 +64,6 @@ _STATUS: Final = """\
 | 0 | `help`, `version`, `-t` with a valid configuration, `-sl`, SIGINT, or a leader was removed from its cluster |
 | 1 | an invalid option, a startup failure or a fatal error |
 | 143 | SIGTERM |
-
-The original exits with status 0 after an invalid option. This server exits with status 1 so that a supervisor detects
-the failure.
 """
 
 _VARIABLES: Final = {

@@ -151,7 +151,6 @@ def test_admin_reference_shows_usage_defaults_ranges_and_environment_variables()
     assert "| `NAME` | Names, or \\*. May be repeated. |" in lines
     assert "| `--to` | `PATH` | required | Target. |" in lines
     assert "| `--keep` | `N` | `5` | Messages to keep. Minimum: 1. Environment variable: `KEEP`. |" in lines
-    assert "| `KEEP` | Used if `--keep` is not given. |" in lines
 
 
 # Faults.
