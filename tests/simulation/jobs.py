@@ -31,6 +31,8 @@ class Jobs:
         """The names of the services that ask for new messages only, as the client libraries do by default."""
         self.purged_to: Counter[str] = Counter()
         """The highest first sequence that an operator has requested for each channel."""
+        self.purges: dict[str, list[tuple[int, int]]] = defaultdict(list)
+        """The time and the first sequence of each purge that was requested, by channel."""
         self.removed_ns: dict[str, int] = {}
         """When a durable's removal was first requested, by an operator or by the unsubscribe of an unlisted one."""
 

@@ -153,10 +153,20 @@ class Retention:
         return seq
 
     def first_offered(self, recording: Recording, seq: int) -> int:
-        """Skip the jobs from `seq` on that only a position kept when the subscriber began (B477)."""
+        """Skip the messages from `seq` on that were hidden when the subscriber began.
+
+        A purge hides them at once, even if it is never committed (B470). Jobs that only a position kept are hidden
+        too (B477).
+        """
         world, name = self._world, recording.channel
         at_ns = next((one.at_ns for one in recording.events if isinstance(one, Opened | Received)), None)
-        if at_ns is None or recording.kind is Kind.PLAIN or not self._profile.remove_acked:
+        if at_ns is None:
+            return seq
+
+        purged_to = max((first for requested_ns, first in world.jobs.purges[name] if requested_ns <= at_ns), default=0)
+        while seq < purged_to and seq not in recording.seen:
+            seq += 1
+        if recording.kind is Kind.PLAIN or not self._profile.remove_acked:
             return seq
         while (
             seq in self._remembered[name]

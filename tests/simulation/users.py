@@ -300,6 +300,7 @@ class Users:
             found = await link.command("read.channels", channel=channel, keep=self._random.choice((0, 3, 20)))
             for one in (found or {}).get("channels", ()):
                 purged_to[channel] = max(purged_to[channel], one["first_kept"])
+                self._world.jobs.purges[channel].append((self._world.time.now_ns, one["first_kept"]))
                 await link.command("change.channels.purge", channel=channel, id=one["id"], first=one["first_kept"])
 
     async def _damage(self, link: Link) -> None:
