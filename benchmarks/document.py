@@ -93,7 +93,7 @@ python benchmarks/disk_saving.py FILE    # add --slow for slowly filled channels
 | log lines | 129 | 28 | 128 | 32 |
 | log lines, slowly | 134 | 29 | 128 | 34 |
 
-A build shortly before 0.11.0 was measured on 2027-01-01, with ext4, Python 3.11.7 and nats-server 2.15.1.
+These sizes were measured on 2027-01-01 in the current storage format, with ext4 and nats-server 2.15.1.
 
 Four standalone servers take turns to receive each payload once, in one channel. A slow run has one channel per MB
 instead, and gives each about 4 KiB per transaction of the store. To finish in minutes, it turns off the postponement of
