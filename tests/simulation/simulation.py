@@ -14,6 +14,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final, Self
 
+from raft.engine import Timing
 from raft.snapshot.exchange import UNUSABLE_RETRY_S
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
@@ -225,6 +226,22 @@ class Simulation:
             process.loop.call_soon(process.reload)
         self.wait(2.0)
 
+    def _fail_over(self, prober: Client) -> None:
+        """Kill the leader, and require a PubAck within FAILOVER_S, plus one election timeout after a split vote."""
+        (group,) = self.groups
+        host, term = group.leader().host, group.leader().node.term
+        self.note(f"-- failover: kill {host.node_id}")
+        host.process.kill()
+        host.is_wanted = False
+
+        killed_at = self.time.now
+        text = f"after the leader {host.node_id} died, no publish succeeded"
+        self.do(self._probe(prober), text, FAILOVER_S + Timing().election_max_s)
+        was_vote_split = any(one.node.term > term + 1 for one in group.running())
+        if not was_vote_split and self.time.now > killed_at + FAILOVER_S:
+            raise ViolationError("R19", f"{text} within {FAILOVER_S} s")
+        host.is_wanted = True
+
     def run(self) -> None:
         """Run the random workload and faults of the profile, and check the result."""
         profile, prober = self.profile, Client(self, "prober")
@@ -256,12 +273,7 @@ class Simulation:
         self.do(self._probe(prober), "after healing, no publish succeeded", RECOVERY_S + pause_s)
         self.settle(lambda: "" if all(group.is_whole() for group in self.groups) else "not all nodes are members")
         if profile.weather == "rough" and profile.node_counts[0] > 1 and len(self.groups) == 1:
-            host = self.groups[0].leader().host
-            self.note(f"-- failover: kill {host.node_id}")
-            host.process.kill()
-            host.is_wanted = False
-            self.do(self._probe(prober), f"after the leader {host.node_id} died, no publish succeeded", FAILOVER_S)
-            host.is_wanted = True
+            self._fail_over(prober)
         if profile.outdated:
             self.come_to_rest()
             self.update_outdated()
