@@ -254,6 +254,10 @@ class Server:
     def _finish_recovery(self, options: Options, data: NodeStorage) -> None:
         if self._stages.ft_group is not None:
             self._stages.ft_group.opened(data.incarnation)
+        if options.cluster is not None:
+            from server.monitoring.status.reports import report_validator  # noqa: PLC0415  often unused
+
+            report_validator()  # is slow to build, and would otherwise block the event loop at a peer's first report
         memory.resume_gc()
         self._selector.watch()
         for line in banner.recovered_lines(options, data):

@@ -61,7 +61,7 @@ class NodeReports:
         if not hmac.compare_digest(mac, self._mac(body)):
             return False
         try:
-            report = _adapter().validate_python(json.loads(body))
+            report = report_validator().validate_python(json.loads(body))
         except (ValueError, RecursionError):
             return False
         is_new = report.node.id not in self.current(now_ns)
@@ -85,8 +85,8 @@ def _document(facts: object) -> dict[str, object]:
 
 
 @cache
-def _adapter() -> TypeAdapter[NodeReport]:
-    """Return the validator for received reports. It is built on first use, to keep server startup fast."""
+def report_validator() -> TypeAdapter[NodeReport]:
+    """Return the validator for received reports. It is built on first use, because only a cluster needs it."""
     return TypeAdapter(NodeReport)
 
 
