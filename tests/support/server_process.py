@@ -158,4 +158,5 @@ class ServerProcess(LoggedProcess):
         # Under an environment's memory limit, the loop's CPU time includes the kernel's reclaiming of pages.
         is_limited = "small-memory" in environments.selected().words
         texts = (STUCK_TEXT,) if is_limited else (STUCK_TEXT, BLOCKED_TEXT)
-        assert [line for line in self.lines if any(text in line for text in texts)] == []
+        reports = [line for line in self.lines if any(text in line for text in texts)]
+        assert not reports, reports

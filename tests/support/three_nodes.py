@@ -9,6 +9,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, Self
 
@@ -139,12 +140,13 @@ class ThreeNodes(ClusterBase[ClusterNode]):
         return node
 
     def close(self) -> None:
-        """Kill all processes and delete their data."""
-        for node in self.nodes.values():
-            node.kill()
-        if self._owns_nats:
-            self.nats.kill()
-        shutil.rmtree(self._directory, ignore_errors=True)
+        """Kill all processes and delete their data, even if the check of one node's log fails."""
+        with ExitStack() as cleanup:
+            cleanup.callback(shutil.rmtree, self._directory, ignore_errors=True)
+            if self._owns_nats:
+                cleanup.callback(self.nats.kill)
+            for node in reversed(self.nodes.values()):
+                cleanup.callback(node.kill)
 
 
 def bad_lines(nodes: Iterable[ClusterNode], *, allowed: Sequence[str] = ()) -> list[str]:
