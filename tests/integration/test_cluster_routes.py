@@ -138,6 +138,9 @@ async def test_cluster_with_embedded_nats_servers_survives_a_leader_kill(nodes: 
     async with await connect(leader, "late") as late:
         everything = await late.subscribe("orders", start=pb.First)
         await received(everything, before + after)
+    assert await asyncio.to_thread(leader.stop) == SIGTERM_STATUS
+    leader.spawn()
+    await asyncio.to_thread(leader.wait_for_log, "Recovered 1 channel(s)")
 
 
 @pytest.mark.spec("O274", "O414")
