@@ -32,6 +32,7 @@ from server.storage import crashes, damaged_files
 from server.storage.damage_advice import is_damage
 from server.storage.damaged_files import DamagedNodeError
 from server.storage.file_access import check_files, create_directory, explain_access_errors
+from server.storage.linked_files import check_linked_files
 from server.storage.location import (
     DIVERGED_FILE,
     JOURNAL_DIRECTORY,
@@ -46,7 +47,7 @@ from server.storage.location import (
     write_record,
 )
 from server.storage.lock import FileLock, StoreLock
-from server.storage.pairing import check_hard_links, check_linked_store, check_pairing, record_pairing
+from server.storage.pairing import check_linked_store, check_pairing, record_pairing
 from server.storage.release import record_release
 from server.storage.repair_option import Repair
 from stan_common.memory_budget import MIB
@@ -287,7 +288,7 @@ def _open_files(
             store_keys = read_meta(directory.store_path, layout.KEYS_KEY) if location.has_store else None
         keyring = _open_journal_keys(directory, location, operator_key, store_keys, repair)
         repair.repair_journal(location.journal_directory, keyring)
-        check_hard_links(directory.store_path, location, is_clustered=options.cluster is not None)
+        check_linked_files(directory.path, location, options)
 
         journal = open_journal(
             location.journal_directory,

@@ -15,11 +15,11 @@ from typing import Final
 
 from raft.errors import RaftError
 from raft.journal.identity import read_identity
-from raft.journal.reader import read_journal, read_last_index
+from raft.journal.reader import read_last_index
 from server.config.cluster import ClusterOptions
 from server.config.units import quote
 from server.errors import DataError
-from server.storage.location import RECORD_FILE, DataLocation, DataPaths, find_data_paths, read_record
+from server.storage.location import JOURNAL_DIRECTORY, RECORD_FILE, DataPaths, find_data_paths, read_record
 from server.storage.streams.layout import SUBDIRECTORY
 from store.errors import StoreError
 from store.files.directory import LOCK_FILE, OWN_DIRECTORY, STOP_FILE, STORE_DIRECTORY, is_in_use
@@ -122,40 +122,25 @@ def check_linked_store(directory: Path, *, is_start: bool, cluster: ClusterOptio
             )
 
 
+def find_store_owner(directory: Path) -> Path | None:
+    """Return a standalone server's directory near `directory` that has the same store, and a journal reaching it."""
+    directory = directory.resolve()
+    store = (directory / STORE_DIRECTORY).resolve()
+    for paths in filter(None, map(_data_at, _likely_copies(directory))):
+        journal = paths.path / JOURNAL_DIRECTORY
+        with suppress(OSError, RaftError, StoreError):
+            is_shared = paths.store.resolve() == store and not paths.path.samefile(directory)
+            identity = read_identity(journal) if is_shared else None
+            if identity is not None and 0 < _applied_index(directory, identity.incarnation) <= read_last_index(journal):
+                return paths.path
+    return None
+
+
 def _has_same_log(other: Path, cluster: ClusterOptions | None) -> bool:
     """Return whether `cluster` names the Raft log of `other`. With one store and one journal, they are one node."""
     if cluster is None or (record := read_record(other)) is None:
         return False
     return cluster.log_path_of(record.cluster_id, record.node_id).resolve() == record.log_path.resolve()
-
-
-def check_hard_links(store: Path, location: DataLocation, *, is_clustered: bool) -> None:
-    """Warn if the data file has another name, and raise DataError if it was written with another journal (O1080).
-
-    A start would then overwrite the log positions of that journal's unapplied entries. The link alone is no reason to
-    refuse, because the source has it too.
-    """
-    file = store / DATA_FILE
-    has_file = location.has_store and file.exists()  # an SQL store has none
-    if not has_file or file.stat().st_nlink <= 1:
-        return
-
-    # A store can be ahead of its own journal only in a cluster, or if the journal is not fsynced.
-    if not is_clustered and (applied := read_meta(store, layout.APPLIED_KEY)) is not None:
-        index, _term = decode_applied(applied)
-        journal = location.journal_directory
-        recovery = read_journal(journal, keeps_commands=False)
-        if recovery.was_synced and index >= recovery.log.next_index:
-            raise DataError(
-                f"{quote(str(file))} has another hard link, and entries that the journal {quote(str(journal))} lacks:"
-                " start the server on the directory that it last used, or on a copy without hard links"
-            )
-
-    logger.warning(
-        "%s has another hard link, whose content changes too: that is not a backup, and starting a server on each of"
-        " them in turn can lose messages",
-        quote(str(file)),
-    )
 
 
 def check_linked_streams(directory: Path, store_dir: Path | None) -> None:

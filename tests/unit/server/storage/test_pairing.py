@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from raft.errors import JournalInUseError
+from raft.journal.files import open_journal
+from raft.journal.identity import read_identity
 from server.config.cluster import ClusterOptions
 from server.config.encryption import EncryptionOptions
 from server.config.model import Options
@@ -366,9 +368,89 @@ def test_hard_linked_store_is_refused_with_an_outdated_journal(backup, tmp_path,
     with ServerProcess(directory=tmp_path / "data") as server:
         server.stop()
 
-    with pytest.raises(DataError, match="has another hard link"), started("copy"):
+    with pytest.raises(DataError, match="has entries that the journal"), started("copy"):
         pass
-    shutil.copytree("copy", "independent")  # as the error advises
+    shutil.copytree("copy", "independent")  # the last resort if the source is lost
     for directory in ("data", "independent"):
         with started(directory):
             pass
+
+
+@pytest.mark.slow
+@pytest.mark.spec("O1080")
+def test_copy_with_a_linked_store_is_refused_at_the_path_of_its_source(backup, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    restore(backup, Path("data"))
+    Path("data/store").symlink_to(Path("data/store").rename(tmp_path / "disk"))
+    shutil.copytree("data", "copy", symlinks=True)
+    with ServerProcess(directory=tmp_path / "data") as server:
+        server.stop()
+    Path("data").rename("source")
+    Path("copy").rename("data")
+
+    with pytest.raises(DataError, match='source", whose journal has them'), started("data"):
+        pass
+    Path("data").rename("copy")
+    with started("source"):
+        pass
+
+    shutil.rmtree("source")
+    with started("copy"):
+        pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_snapshot", [False, True])
+@pytest.mark.spec("O1080")
+def test_linked_store_starts_after_an_older_journal_was_restored(backup, tmp_path, monkeypatch, is_snapshot):
+    monkeypatch.chdir(tmp_path)
+    restore(backup, Path("data"))
+    Path("data/store").symlink_to(Path("data/store").rename(tmp_path / "disk"))
+    shutil.copytree("data", "before", symlinks=True)
+    with ServerProcess(directory=tmp_path / "data") as server:
+        server.stop()
+    if is_snapshot:
+        shutil.rmtree("data/journal")
+    shutil.copytree("before/journal", "data/journal", dirs_exist_ok=True)
+
+    with started("data") as data:
+        assert data.recovered_channels
+
+
+def append_entry(directory, *, starts_segment, is_synced):
+    identity = read_identity(directory)
+    journal = open_journal(
+        directory,
+        cluster_id=identity.cluster_id,
+        node_id=identity.node_id,
+        new_incarnation=identity.incarnation,
+        is_synced=is_synced,
+    )
+    with closing(journal.files):
+        if starts_segment:
+            journal.files.roll()
+        last = journal.log[-1]
+        journal.log.add(b"\x01", last.index + 1, last.term)
+        journal.files.write(journal.log.take())
+
+
+@pytest.mark.parametrize("running", ["this release"], indirect=True)
+@pytest.mark.parametrize("is_synced", [True, False])
+@pytest.mark.spec("O1080")
+def test_hard_linked_node_is_refused_once_its_source_has_begun_another_segment(running, is_synced):
+    journal = Path("node/log/test-cluster")
+    own_log = ClusterOptions(log_path="copy/log")
+    shutil.copy(next(journal.glob("*.segment")), journal / "1.spare")  # a recycled segment has old frames
+    shutil.copytree("node", "copy", copy_function=os.link)
+
+    append_entry(journal, starts_segment=False, is_synced=True)
+    with started("copy/store", own_log):  # it still shares every entry
+        pass
+
+    append_entry(journal, starts_segment=True, is_synced=is_synced)
+    before = files("node/log")
+    with pytest.raises(DataError, match="has entries that the journal"), started("copy/store", own_log):
+        pass
+    assert files("node/log") == before
+    with running():
+        pass

@@ -1,0 +1,88 @@
+"""Keeps a server from starting on the outdated one of two directories that share files through links (O1080).
+
+That start would overwrite entries that only the other journal has. A link alone is no reason to refuse, because the
+current directory has it too. These checks compare content, so renaming the directories does not defeat them.
+"""
+
+import logging
+from pathlib import Path
+
+from raft.journal.frame import read_frames
+from raft.journal.identity import SPARE_SUFFIX
+from raft.journal.reader import read_journal
+from server.config.model import Options
+from server.config.units import quote
+from server.errors import DataError
+from server.storage.location import RECORD_FILE, DataLocation
+from server.storage.pairing import find_store_owner
+from store.files.directory import STORE_DIRECTORY
+from store.lmdb import layout
+from store.lmdb.environment import DATA_FILE, read_meta
+from store.lmdb.records import decode_applied
+
+logger = logging.getLogger(__name__)
+
+
+def check_linked_files(directory: Path, location: DataLocation, options: Options) -> None:
+    """Raise DataError if a server on another directory has written entries that this directory's journal lacks."""
+    journal = location.journal_directory
+    _check_spares(journal)
+    if options.store == "SQL" or not location.has_store:
+        return
+
+    # A cluster node may apply an entry before it has written it, and a repair may shorten the journal.
+    was_clustered = options.cluster is not None or (directory / RECORD_FILE).exists()
+    _check_store(directory, journal, may_be_ahead=was_clustered or options.file.truncate_bad_eof)
+
+
+def _check_spares(journal: Path) -> None:
+    """Raise DataError if a spare file of `journal` has become a segment of a hard-linked copy.
+
+    A journal's own spares have only frames that precede its end.
+    """
+    spares = [file for file in journal.glob(f"*{SPARE_SUFFIX}") if file.stat().st_nlink > 1]
+    if not spares:
+        return
+
+    recovery = read_journal(journal, keeps_commands=False)
+    for spare in sorted(set(spares) - set(recovery.leftovers)):
+        with spare.open("rb") as opened:
+            frame = next(read_frames(opened.read, recovery.seed), None)
+        if frame is not None and frame.header.sequence > recovery.sequence:
+            raise DataError(
+                f"the hard-linked file {quote(str(spare))} has entries that the journal {quote(str(journal))} lacks:"
+                " start the server on the directory that it last used"
+            )
+
+
+def _check_store(directory: Path, journal: Path, *, may_be_ahead: bool) -> None:
+    """Raise DataError if a linked data file was written with another journal, and warn if it has a hard link."""
+    store = directory / STORE_DIRECTORY
+    file = store / DATA_FILE
+    has_hard_link = file.stat().st_nlink > 1
+    is_linked = has_hard_link or not file.resolve().is_relative_to(directory.resolve())
+
+    if is_linked and not may_be_ahead and _is_ahead(store, journal):
+        problem = f"the linked store {quote(str(file))} has entries that the journal {quote(str(journal))} lacks"
+        if has_hard_link:
+            raise DataError(f"{problem}: start the server on the directory that it last used")
+        # Without a second directory, these may be restored snapshots of two volumes.
+        if (owner := find_store_owner(directory)) is not None:
+            raise DataError(f"{problem}: start the server on {quote(str(owner))}, whose journal has them")
+
+    if has_hard_link:
+        logger.warning(
+            "%s has another hard link, whose content changes too: that is not a backup, and starting a server on each"
+            " of them in turn can lose messages",
+            quote(str(file)),
+        )
+
+
+def _is_ahead(store: Path, journal: Path) -> bool:
+    """Return whether `store` has applied an entry after the end of `journal`, although that was fsynced."""
+    applied = read_meta(store, layout.APPLIED_KEY)
+    if applied is None:
+        return False
+    index, _term = decode_applied(applied)
+    recovery = read_journal(journal, keeps_commands=False)
+    return recovery.was_synced and index >= recovery.log.next_index
