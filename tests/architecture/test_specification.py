@@ -16,7 +16,6 @@ PAGE = """\
 ## To & from
 
 - **B1** One.
-  - Tests: [test_old](../../tests/unit/test_a.py)
 - **B2**
   As in the original.
 
@@ -55,36 +54,15 @@ def helper(): ...
 def test_without_marker():
     """B10."""
 '''
-WRITTEN = """\
-- **B1** One.
-  - Tests: [test_seen](../../tests/conformance/test_c.py), [test_one](../../tests/unit/test_a.py), \
-[test_range](../../tests/unit/test_a.py), 1 more
-- **B2**
-  As in the original.
-
-  | a | table |
-  |---|---|
-
-  **Ours:** another
-  table.
-  - Not shown: the other half
-  - Tests: [test_part](../../tests/unit/test_a.py), [test_range](../../tests/unit/test_a.py), \
-[test_wide](../../tests/unit/test_b.py)
-
-```
-"""
 
 
 @pytest.fixture
 def spec(tmp_path: Path) -> Path:
     """Create a small checkout and return its specification directory."""
     files = {
-        "internals/spec/README.md": "| page | numbers |\n|---|---|\n| old |\n\nEnd.\n",
         "internals/spec/wire.md": PAGE,
         "internals/spec/process.md": OTHER_PAGE,
         "tests/unit/test_a.py": TESTS,
-        "tests/unit/test_b.py": '@pytest.mark.spec("B1-B2", "O4", "O4", "O4")\ndef test_wide(): ...\n',
-        "tests/conformance/test_c.py": '@pytest.mark.spec("B1", "O4", "O4", "O4", "O4", "O4")\ndef test_seen(): ...\n',
         "tests/unit/support/test_helper.py": '@pytest.mark.spec("B10")\ndef test_helper(): ...\n',
     }
     for name, text in files.items():
@@ -93,10 +71,14 @@ def spec(tmp_path: Path) -> Path:
     return tmp_path / "internals" / "spec"
 
 
-def test_specification_lists_the_current_tests_of_each_entry_or_why_it_has_none(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    assert (main(["--check"], ROOT), capsys.readouterr().err) == (0, "")
+def test_each_entry_has_a_test_or_says_why_it_has_none(capsys: pytest.CaptureFixture[str]) -> None:
+    assert (main(ROOT), capsys.readouterr().err) == (0, "")
+
+
+def test_index_lists_every_page() -> None:
+    spec = ROOT / "internals" / "spec"
+    listed = re.findall(r"^- \[.+\]\((.+)\)$", (spec / "README.md").read_text(encoding="utf-8"), re.MULTILINE)
+    assert {*listed, "README.md"} == {page.name for page in spec.glob("*.md")}
 
 
 def test_every_cited_specification_id_exists() -> None:
@@ -111,34 +93,14 @@ def test_every_cited_specification_id_exists() -> None:
     assert sorted(f"{name} names {end}" for end, name in named if end not in entries) == []
 
 
-def test_generator_adds_test_links_to_specification_entries_and_is_idempotent(spec: Path) -> None:
-    assert main([], spec.parents[1]) == 0
-    pages = {path: path.read_text(encoding="utf-8") for path in spec.iterdir()}
-    assert WRITTEN in pages[spec / "wire.md"]
-    assert pages[spec / "wire.md"].endswith(PAGE[PAGE.index("```") :])
-    assert pages[spec / "README.md"] == (
-        "| page | numbers |\n|---|---|\n| [Wire](wire.md) | B1\N{EN DASH}B10 |\n"
-        "| [Process](process.md) | O4 |\n\nEnd.\n"
-    )
-    assert main(["--check"], spec.parents[1]) == 0
-    assert main([], spec.parents[1]) == 0
-    assert pages == {path: path.read_text(encoding="utf-8") for path in spec.iterdir()}
-
-
-def test_check_option_reports_outdated_pages_without_writing_them(
-    spec: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert main(["--check"], spec.parents[1]) == 1
-    old = ("README.md", "process.md", "wire.md")
-    complaints = [f"internals/spec/{name} is out of date: run tools/specification.py" for name in old]
-    assert sorted(capsys.readouterr().err.splitlines()) == complaints
-    assert (spec / "wire.md").read_text(encoding="utf-8") == PAGE
+def test_consistent_specification_passes(spec: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert (main(spec.parents[1]), capsys.readouterr().err) == (0, "")
 
 
 @pytest.mark.parametrize(
     ("old", "new", "complaint"),
     [
-        ("**B2**", "**O4**", "internals/spec/process.md: O4 already has an entry in wire.md"),
+        ("**B2**", "**O4**", "internals/spec/wire.md: O4 already has an entry in process.md"),
         (
             "  - No test: ten follows\n",
             "",
@@ -151,7 +113,7 @@ def test_check_option_reports_outdated_pages_without_writing_them(
             "- Not shown",
             "- No test",
             (
-                "internals/spec/wire.md: B2 has `- No test: …`, but tests/unit/test_a.py::test_part cites it: "
+                "internals/spec/wire.md: B2 has `- No test: …`, but tests/unit/test_a.py::test_range cites it: "
                 "remove one of the two"
             ),
         ),
@@ -167,11 +129,11 @@ def test_check_option_reports_outdated_pages_without_writing_them(
         ),
     ],
 )
-def test_generator_fails_with_an_explanation_if_the_specification_is_inconsistent(
+def test_check_fails_with_an_explanation_if_the_specification_is_inconsistent(
     spec: Path, capsys: pytest.CaptureFixture[str], old: str, new: str, complaint: str
 ) -> None:
     (spec / "wire.md").write_text(PAGE.replace(old, new, 1), encoding="utf-8")
-    assert main([], spec.parents[1]) == 1
+    assert main(spec.parents[1]) == 1
     assert complaint in capsys.readouterr().err.splitlines()
 
 
