@@ -1,4 +1,4 @@
-"""A crash during `migrate finish` or `migrate undo`."""
+"""A crash during `migrate finish` or `migrate undo`, and which journal `undo` accepts as a cluster node's own."""
 
 import os
 import shutil
@@ -8,12 +8,17 @@ from pathlib import Path
 
 import pytest
 
+from raft.journal.identity import JournalIdentity, read_identity, write_identity
 from server.errors import DataError
+from server.storage.location import ClusterRecord, write_record
 from server.storage.migrate import separation
 from server.storage.migrate.importing import examine
+from server.storage.migrate.shared_directory import SharedDirectory
 from server.storage.migrate.source import ReadOptions, opened
+from server.storage.original_lock import RAFT_FILE
 from store.errors import DirectoryInUseError
-from store.files.directory import OWN_DIRECTORY, DirectoryLock
+from store.files.directory import OWN_DIRECTORY, STORE_DIRECTORY, DirectoryLock
+from store.lmdb.environment import read_store_identity
 from tests.support.imported_data import QUIET, imported
 from tests.support.original_store import OriginalStore
 from tests.unit.server.storage.migrate.starting import start
@@ -113,3 +118,66 @@ def test_no_server_can_start_before_undo_renames_its_directory(directory, tmp_pa
     separation.undo(directory, None, tmp_path / "to")
     assert could_start == ([False] if moves_open_files else [False, True])
     assert not list(directory.glob(f"{OWN_DIRECTORY}*"))
+
+
+OTHER_INCARNATION = "f" * 32
+
+
+def make_cluster_node(directory, log_path, *, in_record, in_journal, is_restored):
+    """Give `directory` a journal in `log_path`, and return that. An incarnation of None stands for the store's."""
+    shared = SharedDirectory(directory)
+    stored = read_store_identity(shared.own / STORE_DIRECTORY)
+    changes = {"incarnation": in_record or stored.incarnation, "is_restored": is_restored}
+    shared.write_record(shared.read_record().model_copy(update=changes))
+    write_record(shared.own, ClusterRecord(cluster_id=stored.cluster_id, node_id=stored.node_id, log_path=log_path))
+
+    journal = log_path / stored.cluster_id / OWN_DIRECTORY
+    journal.mkdir(parents=True)
+    incarnation = in_journal or stored.incarnation
+    write_identity(
+        journal, JournalIdentity(cluster_id=stored.cluster_id, node_id=stored.node_id, incarnation=incarnation)
+    )
+    return journal
+
+
+@pytest.mark.spec("O808")
+@pytest.mark.parametrize(
+    ("in_record", "in_journal", "is_restored"),
+    [
+        pytest.param(None, None, False, id="as taken over"),
+        pytest.param(OTHER_INCARNATION, None, False, id="rebuilt since the takeover"),
+        pytest.param(OTHER_INCARNATION, OTHER_INCARNATION, False, id="only the record matches"),
+        pytest.param(None, OTHER_INCARNATION, True, id="restored from a backup"),
+    ],
+)
+def test_undo_moves_the_journal_of_a_cluster_node(directory, tmp_path, in_record, in_journal, is_restored):
+    log_path = tmp_path / "log"
+    journal = make_cluster_node(
+        directory, log_path, in_record=in_record, in_journal=in_journal, is_restored=is_restored
+    )
+    identity = read_identity(journal)
+
+    separation.undo(directory, log_path, tmp_path / "to")
+    assert read_identity(tmp_path / "to/log" / identity.cluster_id) == identity
+    assert not journal.exists()
+
+
+@pytest.mark.spec("O808")
+def test_undo_refuses_the_journal_of_another_node_with_the_same_id(directory, tmp_path):
+    log_path = tmp_path / "log"
+    make_cluster_node(directory, log_path, in_record=None, in_journal=OTHER_INCARNATION, is_restored=False)
+    files = set(tmp_path.rglob("*"))
+
+    with pytest.raises(DataError, match="does not have the Raft log that this server wrote"):
+        separation.undo(directory, log_path, tmp_path / "to")
+    assert set(tmp_path.rglob("*")) == files
+
+
+@pytest.mark.spec("O808")
+def test_undo_of_a_rebuilt_node_refuses_a_journal_directory_with_the_log_of_the_original(directory, tmp_path):
+    log_path = tmp_path / "log"
+    journal = make_cluster_node(directory, log_path, in_record=OTHER_INCARNATION, in_journal=None, is_restored=False)
+    (journal / RAFT_FILE).touch()
+
+    with pytest.raises(DataError, match="does not have the Raft log that this server wrote"):
+        separation.undo(directory, log_path, tmp_path / "to")
