@@ -1,10 +1,12 @@
 """Nodes join and leave a running cluster, by themselves or at an operator's request (O402, O403, O430-O434).
 
-The cluster starts with one node and grows to three. Every test leaves a, b and c as running cluster members.
+The tests that begin with a single node have their own clusters. The others share one, and each of them leaves a, b and
+c as its running members.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 
 import pytest
 import pytest_asyncio
@@ -35,26 +37,54 @@ REMOVAL = ("this node was removed from its cluster", "this node is not a member 
 """The warnings that removing a node provokes."""
 
 
+@contextmanager
+def bootstrapped() -> Iterator[ThreeNodes]:
+    """Run a cluster whose only member is a, and check its logs at the end."""
+    options = ("-mc", "0", "-cluster_allow_add_remove_node")
+    with ThreeNodes((), cluster_id=CLUSTER_ID, options=options, peers=False, is_patient=True) as cluster:
+        cluster.make("a", extra=("-cluster_bootstrap",)).spawn()
+        cluster.wait_leader()
+        yield cluster
+        assert bad_lines(cluster.nodes.values()) == []
+
+
+def grow(cluster: ThreeNodes) -> None:
+    """Start the empty nodes b and c, and wait until all nodes know that they have joined."""
+    for node_id in ("b", "c"):
+        cluster.make(node_id).spawn()
+        cluster["a"].wait_for_log(f'node "{node_id}" has caught up and becomes a member')
+    for node in cluster.nodes.values():
+        node.wait_for_log("configuration members=a, b, c")
+
+
+@pytest.fixture
+def own_cluster() -> Iterator[ThreeNodes]:
+    with bootstrapped() as cluster:
+        yield cluster
+
+
+@pytest_asyncio.fixture
+async def own_client(own_cluster: ThreeNodes) -> AsyncIterator[RawClient]:
+    async with Clients(own_cluster.url) as clients:
+        yield await clients.connect(cluster_id=CLUSTER_ID)
+
+
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[ThreeNodes]:
-    """A cluster that starts with only its first node. The tests create the other nodes."""
-    options = ("-mc", "0", "-cluster_allow_add_remove_node")
-    with ThreeNodes((), cluster_id=CLUSTER_ID, options=options, peers=False, is_patient=True) as running:
-        yield running
-        assert {node.node_id for node in running.running} == {"a", "b", "c"}
-        assert bad_lines(running.nodes.values()) == []
+    """The shared cluster, which has grown from one node to three."""
+    with bootstrapped() as cluster:
+        grow(cluster)
+        yield cluster
+        assert {node.node_id for node in cluster.running} == {"a", "b", "c"}
 
 
 @pytest_asyncio.fixture
 async def client(nodes: ThreeNodes) -> AsyncIterator[RawClient]:
-    """A client of the cluster, which has a leader."""
-    if not nodes.nodes:
-        nodes.make("a", extra=("-cluster_bootstrap",)).spawn()
+    """A client of the shared cluster, once that has recovered from the previous test."""
     await leader_of(nodes)
     async with Clients(nodes.url) as clients:
         connected = await clients.connect(cluster_id=CLUSTER_ID)
-        if len(nodes.nodes) > 1:
-            await all_follow(nodes, connected.nats)
+        await all_follow(nodes, connected.nats)
         yield connected
 
 
@@ -75,37 +105,35 @@ async def needs_both(
 @pytest.mark.spec("O402", "O431")
 @pytest.mark.asyncio
 @pytest.mark.may_log("Error adding node", "Error removing node")
-async def test_single_node_refuses_to_remove_itself_or_add_an_absent_node(nodes: ThreeNodes, client: RawClient) -> None:
-    await publish_numbered(client, "kept", 10)
-    assert await change(client, REMOVE, "a") == b'-ERR removing node "a": it is the only node of the cluster'
-    refused = await change(client, ADD, "absent")
+async def test_single_node_refuses_to_remove_itself_or_add_an_absent_node(own_client: RawClient) -> None:
+    await publish_numbered(own_client, "kept", 10)
+    assert await change(own_client, REMOVE, "a") == b'-ERR removing node "a": it is the only node of the cluster'
+    refused = await change(own_client, ADD, "absent")
     assert refused.startswith(b'-ERR adding node "absent": '), refused
-    assert await change(client, REMOVE, "absent") == OK
-    assert await change(client, ADD, "a") == OK
-    await publish_numbered(client, "kept", 10, first=11)
+    assert await change(own_client, REMOVE, "absent") == OK
+    assert await change(own_client, ADD, "a") == OK
+    await publish_numbered(own_client, "kept", 10, first=11)
 
 
 @pytest.mark.spec("O402", "O403")
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM)
-async def test_empty_nodes_join_and_receive_the_messages(nodes: ThreeNodes, client: RawClient) -> None:
-    subscription = await client.subscribe("kept", durable_name="d")
-    for node_id in ("b", "c"):
-        nodes.make(node_id).spawn()
-        await wait_said(nodes, f'node "{node_id}" has caught up and becomes a member')
-    members = "configuration members=a, b, c"
-    for node in nodes.nodes.values():
-        await asyncio.to_thread(node.wait_for_log, members)
-    first = nodes["a"]
-    assert await leader_of(nodes) is first
-    await publish_numbered(client, "kept", 1, first=21)
+async def test_empty_nodes_join_and_receive_the_messages(own_cluster: ThreeNodes, own_client: RawClient) -> None:
+    await publish_numbered(own_client, "kept", 20)
+    subscription = await own_client.subscribe("kept", durable_name="d")
+    await asyncio.to_thread(grow, own_cluster)
+    first = own_cluster["a"]
+    assert await leader_of(own_cluster) is first
+    await publish_numbered(own_client, "kept", 1, first=21)
     await asyncio.to_thread(first.kill)
-    assert await leader_of(nodes, other_than=first) is not first
-    await publish_again(client, "kept", b"22")
+    assert await leader_of(own_cluster, other_than=first) is not first
+    await publish_again(own_client, "kept", b"22")
     await subscription.wait_until(lambda: subscription.received[-1].data == b"22")
-    stored = await read_all(client, "kept", b"22")
+    stored = await read_all(own_client, "kept", b"22")
     assert list(dict.fromkeys(one.data for one in stored)) == [b"%d" % number for number in range(1, 23)]
     first.spawn()  # its --cluster_bootstrap is now ignored (O404)
+    await all_follow(own_cluster, own_client.nats)
+    assert first.is_running
 
 
 @pytest.mark.spec("O431", "O432")
@@ -323,6 +351,8 @@ async def test_second_process_with_the_id_of_a_running_node_is_rejected(nodes: T
     second.spawn()
     assert await asyncio.to_thread(second.wait_end) == 1
     assert f"failed to join Raft group {CLUSTER_ID}" in second.lines[-1]
+    assert bad_lines([second]) == []
+    del nodes.nodes["second"]
     await wait_said(nodes, "join with a new journal: a node with that ID is still running")
     await publish_again(client, "named", b"1")
     await needs_both(nodes, client, other, named, "named")
