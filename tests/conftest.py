@@ -12,7 +12,7 @@ import os
 import resource
 import signal
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import nullcontext
 
 import pytest
@@ -20,6 +20,7 @@ from hypothesis import settings
 from hypothesis.internal.conjecture import providers
 
 from tests.support import environments, log_allowances, pinned_budget  # noqa: F401  it sets the memory budget
+from tests.support.effort import IS_ROUTINE
 from tools.specification import numbers_in
 
 EXPECTED_SKIPS = ("TEST_ORIGINAL_DATA is not set", "TEST_ORIGINAL_SERVER is not set", "controller of cgroup v1")
@@ -96,25 +97,35 @@ def pytest_collection() -> Iterator[None]:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Keep only the tests that cite the entry of `--spec`, directly or through a part or a range."""
-    if not (number := config.option.spec):
-        return
+    if IS_ROUTINE:
+        keep_only(config, items, lambda item: not item.get_closest_marker("full"))
+    if config.option.spec:
+        select_entry(config, items, config.option.spec)
+
+
+def keep_only(config: pytest.Config, items: list[pytest.Item], is_selected: Callable[[pytest.Item], bool]) -> None:
+    config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
+    items[:] = filter(is_selected, items)
+
+
+def select_entry(config: pytest.Config, items: list[pytest.Item], number: str) -> None:
+    """Keep only the tests that cite an entry of the specification, directly or through a part or a range."""
 
     def cites_it(item: pytest.Item) -> bool:
         cited = ", ".join(text for marker in item.iter_markers("spec") for text in marker.args)
         return any(number in numbers for numbers in numbers_in(cited))
 
-    config.hook.pytest_deselected(items=[item for item in items if not cites_it(item)])
-    items[:] = filter(cites_it, items)
+    keep_only(config, items, cites_it)
     if not items:
         raise pytest.UsageError(f"--spec: no collected test cites {number!r}; give one entry's number, such as B126")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark the tests of whole directories as slow, and those that have a prerequisite."""
+    """Mark the tests of whole directories as slow, and those that have a prerequisite or the marker `full`."""
     if sys.platform != "linux" and item.get_closest_marker("linux"):
         item.add_marker(pytest.mark.skipif(True, reason="needs Linux"))
-    if item.nodeid.startswith(SLOW_DIRECTORIES) or item.get_closest_marker("skipif"):
+    has_slow_marker = item.get_closest_marker("skipif") or item.get_closest_marker("full")
+    if item.nodeid.startswith(SLOW_DIRECTORIES) or has_slow_marker:
         item.add_marker("slow")
 
 

@@ -59,6 +59,11 @@ def lower_priority(session: int) -> None:
         Path(f"/proc/{session}/autogroup").write_text(str(NICENESS_MAX))
 
 
+def children_cpu_s() -> float:
+    times = os.times()
+    return times.children_user + times.children_system
+
+
 class Run:
     """A step that has been started. Its output goes to a file, because an orphaned process could hold a pipe open."""
 
@@ -66,6 +71,7 @@ class Run:
         self.step = step
         self.failed_tests: list[str] = []
         self._started_s = time.monotonic()
+        self._cpu_s = 0.0
         self._output = tempfile.TemporaryFile("ab+")  # noqa: SIM115  closed by `finish`
         self.process = subprocess.Popen(
             step.command,
@@ -87,6 +93,14 @@ class Run:
         """The step's name, and the last percentage that pytest has printed."""
         return " ".join([self.step.name, *re.findall(r"\[ *(\d+%)\]", self.output())[-1:]])
 
+    def has_exited(self) -> bool:
+        """Poll the process, and record the CPU time of it and of the descendants that were waited for."""
+        # The counter grows only when a child is reaped, so the difference belongs to this step alone.
+        before_s = children_cpu_s()
+        status = self.process.poll()
+        self._cpu_s += children_cpu_s() - before_s
+        return status is not None
+
     def finish(self) -> str:
         """Print the result, and return the verdict: `passed`, `LEFT OUT` or `FAILED`."""
         status, output = self.process.wait(), self.output()
@@ -97,7 +111,8 @@ class Run:
             self.failed_tests = re.findall(r"(?m)^(?:FAILED|ERROR) \S+\.py.*", output)
         last_line = re.sub(r"(?m)^nox > .*", "", output).strip().rpartition("\n")[2]
         details = f"\n{output}\n" if status or self.step.is_verbose else f"  {last_line}"
-        print(f"{verdict} {self.step.name} ({time.monotonic() - self._started_s:.0f} s){details}", flush=True)
+        times = f"{time.monotonic() - self._started_s:.0f} s, CPU {self._cpu_s:.0f} s"
+        print(f"{verdict} {self.step.name} ({times}){details}", flush=True)
         return verdict
 
 
@@ -112,7 +127,7 @@ def run_steps(steps: Iterable[Step], slots: int) -> dict[str, str]:
         nonlocal reported_s
         while running and sum(run.step.slots for run in running) > slots_max:
             time.sleep(POLL_S)
-            for run in [run for run in running if run.process.poll() is not None]:
+            for run in [run for run in running if run.has_exited()]:
                 running.remove(run)
                 verdicts[run.step.name] = run.finish()
                 failed_tests.extend(run.failed_tests)

@@ -7,6 +7,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -34,7 +35,7 @@ OWN_STEPS: Final = ("tests/integration", "tests/deploy", "tests/containers", "te
 UNDER_COVERAGE: Final = tuple(path for paths in TESTS.values() for path in paths if path.startswith("tests/unit/"))
 """The step `coverage` runs all quick tests of these directories.
 
-The quick tier leaves their Hypothesis tests to that step, because those few tests take a fifth of the time.
+The quick tier leaves their Hypothesis tests to the second tier, because those few tests take a fifth of the time.
 """
 
 QUICK_GROUPS: Final = {
@@ -43,11 +44,16 @@ QUICK_GROUPS: Final = {
     "raft": ("tests/unit/raft",),
     "store": ("tests/unit/store",),
     "architecture and releases": ("tests/architecture", "tests/releases"),
+    "proposer": ("tests/unit/server/node/leader/test_proposer.py",),
 }
-"""The directories of the quick tier, by step. The step `units` runs the quick tests that no other step runs.
+"""The paths of the quick tier, by step. The step `units` runs the quick tests that no other step runs.
 
 Each group runs in one process, which, unlike a worker of xdist, collects only its own tests. The longest come first.
 """
+
+IN_QUICK_TIER: Final = tuple(path for paths in QUICK_GROUPS.values() for path in paths)
+IN_BOTH_TIERS: Final = tuple(path for path in UNDER_COVERAGE if path in IN_QUICK_TIER)
+ONLY_UNDER_COVERAGE: Final = tuple(path for path in UNDER_COVERAGE if path not in IN_QUICK_TIER)
 
 PYTHON_LOOP: Final = (
     *(f"tests/conformance/test_{name}.py" for name in ("publish", "acks", "wire_format", "inner_loop")),
@@ -70,6 +76,15 @@ IN_ENVIRONMENT: Final = (
     "tests/environments",
 )
 """The tests of that step. All conformance tests would add five minutes, so only `tools/soak` runs them there."""
+
+
+ONLY_IN_FULL_RUN: Final = frozenset(
+    {"coverage", "mysql", "original", "windows", "macos", "machines", "docker", "versions"}
+)
+"""The steps that the routine run omits."""
+
+ROUTINE_CONTAINERS: Final = "minimal or helm_release_scaled"
+"""Selects the tests of the minimal image, and one scenario on Kubernetes."""
 
 
 def ignoring(*paths: str) -> list[str]:
@@ -98,8 +113,8 @@ def for_platform(name: str) -> list[str]:
     return ["--cache-dir", f".mypy_cache/{name}", "--platform", name, "--no-warn-unreachable"]
 
 
-def remaining_steps() -> list[Step]:
-    """The second tier. A slot is about half a core, because most of these steps wait for much of their time.
+def full_steps() -> list[Step]:
+    """The whole second tier. A slot is about half a core, because most of these steps wait for much of their time.
 
     The steps without slots use the CPU time that is left while the steps after them build images and wait for clusters.
     """
@@ -109,13 +124,12 @@ def remaining_steps() -> list[Step]:
     patient = ("--timeout=1800", "-o", "faulthandler_timeout=0")
     campaign = ("-m", "campaign or not slow", "--maxfail=5", "-o", "faulthandler_timeout=0")
     environment = {"TEST_ENVIRONMENT": os.environ.get("TEST_ENVIRONMENT") or UNFAVOURABLE}
-    in_quick_tier = [path for paths in QUICK_GROUPS.values() for path in paths]
     return [
         Step("tests", (*PYTEST, *slow, *ignoring(*OWN_STEPS[1:], *SIMULATION)), slots=workers),
         Step("coverage", (sys.executable, "tools/checks/coverage_floors.py")),
         Step("images", ("tools/checks/containers", "--install"), is_optional=True),
         Step("workflows", nox_session("workflows"), is_optional=True),
-        Step("units", (*PYTEST, "-m", "not slow", *ignoring(*in_quick_tier, *UNDER_COVERAGE, *OWN_STEPS))),
+        Step("units", (*PYTEST, "-m", "not slow", *ignoring(*IN_QUICK_TIER, *UNDER_COVERAGE, *OWN_STEPS))),
         Step("python-loop", (*PYTEST, *PYTHON_LOOP), {"STAN_PURE_PYTHON": "1"}),
         Step("mysql", (*nox_session("mysql"), *ON_MYSQL), is_optional=True),
         Step("calls", (sys.executable, "benchmarks/calls.py")),
@@ -135,6 +149,24 @@ def remaining_steps() -> list[Step]:
     ]
 
 
+def routine_steps() -> list[Step]:
+    """A fixed selection from the second tier. tests/support/effort.py explains how TEST_EFFORT shrinks the tests."""
+    steps = []
+    for step in full_steps():
+        if step.name == "coverage":
+            # The quick tier has run the other tests of this step.
+            steps.append(Step("properties", (*PYTEST, "-m", "hypothesis and not slow", *IN_BOTH_TIERS)))
+            steps.append(Step("extensions", (*PYTEST, "-m", "not slow", *ONLY_UNDER_COVERAGE)))
+        elif step.name == "containers":
+            steps.append(replace(step, command=(*step.command, "-k", ROUTINE_CONTAINERS)))
+        elif step.name not in ONLY_IN_FULL_RUN:
+            steps.append(step)
+    return [replace(step, environment={**step.environment, "TEST_EFFORT": "0"}) for step in steps]
+
+
+SELECTIONS: Final = {"--routine": routine_steps, "--all": full_steps}
+
+
 def run_in_foreground(step: Step, arguments: Sequence[str]) -> dict[str, str]:
     status = subprocess.call([*step.command, *arguments], env={**os.environ, **step.environment})
     return {step.name: "FAILED" if status else "passed"}
@@ -145,12 +177,12 @@ def check(arguments: Sequence[str], scratch: Path) -> dict[str, str]:
     match arguments:
         case []:
             return run_steps(quick_steps(scratch), CORES + 1)
-        case ["--all"]:
-            return run_steps(remaining_steps(), 2 * CORES + 2)
-        case ["--all", name, *rest]:
-            parts = {step.name: step for step in remaining_steps()}
+        case [option] if option in SELECTIONS:
+            return run_steps(SELECTIONS[option](), 2 * CORES + 2)
+        case [option, name, *rest] if option in SELECTIONS:
+            parts = {step.name: step for step in SELECTIONS[option]()}
             if name not in parts:
-                sys.exit(f"tools/check: unknown part {name!r} after --all, allowed: {', '.join(parts)}")
+                sys.exit(f"tools/check: unknown part {name!r} after {option}, allowed: {', '.join(parts)}")
             return parts[name].report_if_not_run() or run_in_foreground(parts[name], rest)
         case _:
             verdicts = run_in_foreground(Step("tests", (*PYTHON, "pytest", "-m", "slow or not slow")), arguments)
@@ -168,7 +200,7 @@ def summary(verdicts: Mapping[str, str], seconds: float) -> str:
 def main(arguments: Sequence[str]) -> int:
     """Return the exit status."""
     started_s, disk = time.monotonic(), tempfile.gettempdir()
-    with scratch_directory(gigabytes=12 if "--all" in arguments else 2) as scratch:
+    with scratch_directory(gigabytes=12 if SELECTIONS.keys() & arguments else 2) as scratch:
         verdicts = check(arguments, scratch)
         has_failed = "FAILED" in verdicts.values()
         if has_failed and any(path.is_file() for path in scratch.rglob("*") if not path.is_symlink()):
@@ -176,14 +208,14 @@ def main(arguments: Sequence[str]) -> int:
             subprocess.call(["cp", "-a", f"{scratch}/.", kept])  # keeps the holes of sparse files
             print(f"The files of the failed tests have been moved from {scratch} to {kept}.")
     print(summary(verdicts, time.monotonic() - started_s))
-    if arguments == ["--all"]:
+    if arguments in (["--routine"], ["--all"]):
         for variable, subject in ORIGINAL_INPUTS.items():
             if not os.environ.get(variable):
                 print(f"NOT RUN: the tests that need {subject}, which no package provides. Set {variable} to run them.")
     if not arguments:
         if subprocess.call([sys.executable, "-c", "from store.compiled import IS_COMPILED; exit(not IS_COMPILED)"]):
             print("The C modules are not in use, so only the Python inner loop was checked.")
-        print("To check the rest (other unit tests, databases, faults, containers and more), run: tools/check --all")
+        print("To check other unit tests, databases, faults, containers and more, run: tools/check --routine")
     return int(has_failed)
 
 
