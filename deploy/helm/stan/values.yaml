@@ -5,7 +5,7 @@
 image:
   # Include the registry here, because global.imageRegistry has no effect.
   repository: nats-streaming-server
-  tag: "0.12.0"
+  tag: "0.13.0"
   # A digest, sha256:..., takes precedence over the tag.
   digest: ""
   pullPolicy: IfNotPresent
