@@ -57,6 +57,7 @@ ANNOUNCED_LEVELS = {
     "a3dec12": 6,
     "41da12d": 6,
     "37aae69": 6,
+    "3ce1770": 6,
 }
 """The feature level of each earlier release that announces one."""
 
@@ -69,6 +70,7 @@ REPORTED_VERSIONS = {
     "a3dec12": "0.9.0",
     "41da12d": "0.10.0",
     "37aae69": "0.11.0",
+    "3ce1770": "0.12.0",
 }
 """The version of each earlier release whose nodes send reports to each other."""
 

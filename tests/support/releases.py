@@ -25,8 +25,9 @@ OLDER = (
     "92c9f53",
     "a3dec12",
     "41da12d",
+    "37aae69",
 )
-NEWEST = "37aae69"
+NEWEST = "3ce1770"
 """The last release. Its data, and that of each one in `OLDER`, is in tests/releases."""
 
 RUN_IN_CI = ("1a748bf", "92c9f53", NEWEST)
