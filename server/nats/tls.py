@@ -21,6 +21,8 @@ from stan_common.tls import client_context, load_cas, load_certificate, load_sys
 from . import files
 
 _CERTIFICATE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
+_NO_CHECK_TIME: Final = 0x200000
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which the `ssl` module has no name."""
 
 _CA: Final = ("client CA", CA_OPTION)
 _CERT: Final = ("client certificate", CERT_OPTION)
@@ -108,8 +110,10 @@ class TlsFiles:
     def _pin(self, context: ssl.SSLContext, server: EmbeddedServerTls) -> None:
         """Make `context` trust the embedded NATS server's certificates, including ones that were since replaced.
 
-        The embedded server keeps presenting an old certificate until it reloads its configuration.
+        The embedded server keeps presenting an old certificate until it reloads its configuration. Dates are ignored,
+        because OpenSSL would check them in the whole chain, even in a cross-signature that no client needs.
         """
+        context.verify_flags |= _NO_CHECK_TIME
         for path, _ in server.certificates:
             leaf = _CERTIFICATE.search(files.read(path, *_OWN_CERT))
             if leaf is None:

@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 import trustme
-from cryptography.hazmat.primitives import serialization
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from server.config.client_tls import ClientTls
 from server.errors import OptionError
@@ -309,11 +311,33 @@ def test_invalid_certificates_of_the_embedded_server_are_refused(tmp_path: Path)
         assert str(refusal(made)) == f'TLS certificate file "{path}" {reason}'
 
 
-def test_expired_certificate_is_reported_as_expired(pki: Pki, tmp_path: Path) -> None:
+def test_pinned_certificate_may_be_followed_by_an_expired_cross_signature(pki: Pki, tmp_path: Path) -> None:
+    """Clients that trust the root itself do not need its signature by a former root."""
+    files = write_certificate(pki.authority, tmp_path, "server", NAME)
+    root = x509.load_pem_x509_certificate(pki.authority.cert_pem.bytes())
+    former = x509.Name.from_rfc4514_string("CN=former root")
+    period = [dt.datetime(year, 1, 1, tzinfo=dt.UTC) for year in (2010, 2020)]
+    cross_signature = (
+        x509.CertificateBuilder(former, root.subject, root.public_key(), 1, *period)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256())
+    )
+    with Path(files.cert).open("ab") as chain:
+        chain.write(cross_signature.public_bytes(serialization.Encoding.PEM))
+
+    for options in (ClientTls(), ClientTls(ca=pki.ca)):
+        shake(TlsFiles(options, EmbeddedServerTls((files,))).context(), serving(files), NAME)
+
+
+@pytest.mark.parametrize("is_system", [False, True])
+def test_expired_certificate_of_an_external_server_is_refused(
+    pki: Pki, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_system: bool
+) -> None:
+    monkeypatch.setenv("SSL_CERT_FILE", pki.ca)
     past = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)
     expired = write_certificate(pki.authority, tmp_path, "expired", NAME, not_after=past)
     with pytest.raises(ssl.SSLCertVerificationError) as caught:
-        shake(TlsFiles(ClientTls(ca=pki.ca)).context(), serving(expired), NAME)
+        shake(TlsFiles(ClientTls(ca="" if is_system else pki.ca)).context(), serving(expired), NAME)
     assert tls.failure(caught.value).endswith("cannot be verified: certificate has expired")
 
 
