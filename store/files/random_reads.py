@@ -15,7 +15,7 @@ from typing import Final
 from store.files.regions import SharedRegions
 from store.files.resident import read_resident
 from store.files.system import open_file, read_at
-from store.files.volume import mount_of
+from store.files.volume import Mount, mount_of
 
 REQUEST_MAX_BYTES: Final = 128 * 1024
 """The size of one prefetch. Linux ignores what exceeds both the device's read-ahead and its largest request."""
@@ -34,8 +34,11 @@ class RandomReads:
     def __init__(self, path: Path) -> None:
         self.regions = SharedRegions()
         self._nowait_flag: int = getattr(os, "RWF_NOWAIT", 0)
-        """It is 0 if this build of Python lacks the flag, or the file system refuses it, as overlayfs and tmpfs do."""
-        self._is_remote = _is_remote(path)
+        """It is 0 if this build of Python lacks the flag, or the file system refuses it, as overlayfs does."""
+        mount = _find_mount(path)
+        self._is_in_memory = mount is not None and mount.file_system == "tmpfs"
+        """Such a file, as the memory store's usually is, needs no `mincore`, for which systemd may kill the process."""
+        self._is_remote = mount is not None and mount.is_network
         """On a network file system, even mapping a cached page can wait for the file server to revalidate the file."""
         try:  # updating the access time can wait for the file system's journal
             self._file = FileIO(open_file(path, os.O_RDONLY | getattr(os, "O_NOATIME", 0)))
@@ -56,7 +59,9 @@ class RandomReads:
         return read_at(self._file.fileno(), size, offset)
 
     def read_cached(self, offset: int, size: int) -> bytes:
-        """Return `size` bytes, or raise BlockingIOError unless they are known to be in the page cache."""
+        """Like `read`, but raise BlockingIOError unless the bytes are known to be in the page cache."""
+        if self._is_in_memory:
+            return self.read(offset, size)
         if sys.platform == "linux" and self._nowait_flag:
             buffer = bytearray(size)
             try:
@@ -78,12 +83,11 @@ class RandomReads:
                     os.posix_fadvise(self._file.fileno(), offset, size, os.POSIX_FADV_WILLNEED)
 
 
-def _is_remote(path: Path) -> bool:
+def _find_mount(path: Path) -> Mount | None:
     try:
-        mount = mount_of(path)
+        return mount_of(path)
     except OSError:
-        return False
-    return mount is not None and mount.is_network
+        return None
 
 
 def merge(ranges: Iterable[range]) -> list[range]:

@@ -13,7 +13,8 @@ import pytest
 
 from store.files import resident
 from store.files.random_reads import RandomReads, requests
-from store.files.volume import Mount
+from store.files.temporary import SHARED_MEMORY, TemporaryDirectory
+from store.files.volume import Mount, mount_of
 
 KIB = 1024
 
@@ -24,7 +25,8 @@ def test_near_ranges_share_a_request_and_large_ones_are_split():
 
 
 @pytest.fixture(params=["refused", "missing"])
-def without_nowait(request, monkeypatch):
+def without_nowait(request, monkeypatch, tmp_path):
+    monkeypatch.setattr("store.files.random_reads.mount_of", lambda _: Mount(tmp_path, "overlay", ()))
     if request.param == "refused":
         monkeypatch.setattr("os.preadv", Mock(side_effect=[OSError(errno.EOPNOTSUPP, "")]))
     else:
@@ -57,6 +59,18 @@ def test_file_on_a_network_file_system_is_not_mapped(tmp_path, monkeypatch):
     monkeypatch.setattr("store.files.random_reads.mount_of", lambda _: Mount(tmp_path, "nfs4", ()))
     with closing(RandomReads(tmp_path / "file")) as file, pytest.raises(BlockingIOError):
         file.read_cached(0, 4)
+
+
+@pytest.mark.linux
+@pytest.mark.usefixtures("without_nowait")
+def test_file_in_shared_memory_is_read_without_mincore(monkeypatch):
+    """The memory store is there, and systemd's `SystemCallFilter=@system-service` kills a process for that call."""
+    monkeypatch.setattr("store.files.random_reads.mount_of", mount_of)
+    monkeypatch.setattr("store.files.random_reads.read_resident", Mock(side_effect=AssertionError))
+    with TemporaryDirectory("test-random-reads-", SHARED_MEMORY) as directory:
+        (directory / "file").write_bytes(b"data")
+        with closing(RandomReads(directory / "file")) as file:
+            assert file.read_cached(1, 3) == b"ata"
 
 
 @pytest.mark.linux
