@@ -149,6 +149,8 @@ class NatsConnection:
         self._reconnect_task: asyncio.Task[None] | None = None
         self._next_attempt_s = 0.0
         """The event loop's time before which no reconnect is attempted, even if the last one succeeded."""
+        self._clients_moving: asyncio.TimerHandle | None = None
+        """This timer runs for `RECONNECT_WAIT_S` after a loss, while that server's other clients find the next one."""
         self._closing = False
         self._log_limit = RateLimit(REPEAT_INTERVAL_NS)
 
@@ -165,8 +167,11 @@ class NatsConnection:
 
     @property
     def is_writable(self) -> bool:
-        """Whether the connection is up and its write buffer is not above the high-water mark."""
-        return self._transport is not None and not self._writing_paused
+        """Whether to deliver: the connection is up, its write buffer has room, and clients have had time to follow.
+
+        A message for a subscriber that is still reconnecting would be lost until its ack wait expires.
+        """
+        return self._transport is not None and not self._writing_paused and self._clients_moving is None
 
     @property
     def uses_queue_groups(self) -> bool:
@@ -336,7 +341,14 @@ class NatsConnection:
 
     def writing_resumed(self) -> None:
         self._writing_paused = False
-        if self._transport is not None and self._on_writable is not None:
+        self._notify_if_writable()
+
+    def _clients_moved(self) -> None:
+        self._clients_moving = None
+        self._notify_if_writable()
+
+    def _notify_if_writable(self) -> None:
+        if self.is_writable and self._on_writable is not None:
             self._on_writable()
 
     def transport_lost(self, reason: str) -> None:
@@ -346,6 +358,9 @@ class NatsConnection:
         self._refusals.clear()  # all subjects are requested again after the reconnect
         if self._timer is not None:
             self._timer.cancel()
+        if self._clients_moving is not None:
+            self._clients_moving.cancel()
+        self._clients_moving = asyncio.get_running_loop().call_later(RECONNECT_WAIT_S, self._clients_moved)
         while self._pongs:
             waiter = self._pongs.popleft()
             if waiter is not None and not waiter.done():

@@ -479,6 +479,28 @@ async def test_connection_moves_to_another_server_at_once_but_does_not_spin(is_a
             assert connection.connected_url == first.url
 
 
+@pytest.mark.spec("O1085")
+@pytest.mark.asyncio
+async def test_moved_connection_sends_replies_at_once_but_delivers_only_after_clients_could_follow() -> None:
+    async with ScriptedServer() as one, ScriptedServer() as two:
+        recorder = Recorder(one.url, two.url)
+        async with recorder as connection:
+            await connection.barrier()
+            assert connection.is_writable
+            (one.sessions or two.sessions)[0].close()
+            await recorder.reconnected()
+            assert connection.write((b"PUB reply 0\r\n\r\n",))
+
+            steady_loop().now_s += RECONNECT_WAIT_S * 0.8
+            await connection.barrier()
+            assert not connection.is_writable
+            assert "writable" not in recorder.events
+
+            steady_loop().now_s += RECONNECT_WAIT_S * 0.2
+            await recorder.until(lambda: "writable" in recorder.events)
+            assert connection.is_writable
+
+
 @pytest.mark.asyncio
 async def test_unresponsive_server_is_dropped_after_missed_pings(server: ScriptedServer) -> None:
     recorder = Recorder(server.url)
