@@ -22,8 +22,9 @@ from tests.support.nats_jwt import user_key
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import fetch, page, wait_page
 from tests.support.ports import HOST, free_port
+from tests.support.processes import wait_until
 from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.server_process import SIGTERM_STATUS, ServerProcess
 from tests.support.three_nodes import ThreeNodes
 
 
@@ -203,6 +204,24 @@ def test_refused_reload_logs_no_password(configured: Configured) -> None:
     line = configured.reload(text, "[ERR] STREAM: Reload: ")
     assert line.endswith("Reload: config reload not supported for Websocket")
     assert "5hidden5" not in configured.server.log
+
+
+@pytest.mark.spec("O227")
+@pytest.mark.parametrize(
+    "text",
+    [
+        "leafnodes { listen: '127.0.0.1:-1', authorization { user: u, password: SECRET } }",
+        "leafnodes { listen: '127.0.0.1:-1', authorization { users: [{user: u, password: SECRET}] } }",
+        'leafnodes { listen: "127.0.0.1:-1", authorization { user: u, password: "SECRET\\n" } }',
+        "server_name: a, gateway { name: a, listen: '127.0.0.1:-1', authorization { user: u, password: SECRET } }",
+    ],
+)
+def test_refused_change_of_a_password_logs_neither_value(tmp_path: Path, text: str) -> None:
+    made = Configured(tmp_path / "stan.conf")
+    made.write(text.replace("SECRET", "old-hidden"))
+    with made.server as server:
+        assert "not supported for" in made.reload(text.replace("SECRET", "new-hidden"), "[ERR] STREAM: Reload: ")
+        assert "-hidden" not in server.log
 
 
 def test_changes_that_need_a_restart_are_logged_and_the_others_applied(configured: Configured) -> None:
@@ -457,6 +476,39 @@ def test_expiring_certificate_is_reported_until_a_complete_pair_is_loaded_automa
         assert page(f"{server.monitoring_url}/varz")["auth_required"]
         assert "has been disconnected" not in server.log
         assert "\nstan_nats_reconnects_total 0\n" in fetch(f"{server.monitoring_url}/metrics").text
+
+
+@pytest.mark.slow
+@pytest.mark.spec("O1102")
+def test_server_starts_with_its_own_expired_certificate_and_reports_an_error(tmp_path: Path) -> None:
+    files = write_certificate(trustme.CA(), tmp_path, "server", HOST, not_after=datetime(2020, 1, 1, tzinfo=UTC))
+    made = Configured(tmp_path / "stan.conf")
+    made.write(f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 30 }}')
+    with made.server as server:
+        wait_problems(server, "certificate_expiring")
+        problems = page(f"{server.monitoring_url}/streaming/statusz")["problems"]
+        assert [one["severity"] for one in problems if one["kind"] == "certificate_expiring"] == ["error"]
+
+
+@pytest.mark.linux
+@pytest.mark.spec("O227", "O1100")
+@pytest.mark.parametrize("is_renewal", [False, pytest.param(True, marks=pytest.mark.full)])
+def test_server_stops_while_nats_is_frozen_in_a_reload(tmp_path: Path, is_renewal: bool) -> None:
+    files = write_certificate(trustme.CA(), tmp_path, "server", HOST)
+    made = Configured(tmp_path / "stan.conf")
+    tls = f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 30 }}\n'
+    made.write(tls + "streaming { reload_certificates: true }")
+    with made.server as server:
+        (nats_pid,) = map(int, Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text().split())
+        config = Path(Path(f"/proc/{nats_pid}/cmdline").read_text().split("\0")[2])
+        os.kill(nats_pid, signal.SIGSTOP)
+        if is_renewal:
+            write_certificate(trustme.CA(), tmp_path, "server", HOST)
+        else:
+            os.kill(server.pid, signal.SIGHUP)
+        wait_until(config.exists, "the reload to begin", timeout_s=60)
+        assert server.stop() == SIGTERM_STATUS
+        assert not config.exists()
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ _TRACE_LEVEL: Final = "TRC"
 _LOGIN_OF_URL: Final = re.compile(r"(?<=://).*@")
 _NO_PORT_OF_URL: Final = re.compile(r"(?<=://)([^\s:/@\[\]\"]+):(?![0-9]+(?:[\s/,\]\"]|$))[^\"]*")
 """Matches `://name:value` where the value is not a port. In a URL without a host, that value is a password."""
-_COMPARED_VALUES: Final = re.compile(r"(config reload not supported for \w+): old=.*")
+_QUOTED_VALUES: Final = re.compile(r"(config reload not supported for .+?|Expected user entry .+?)(?:: old=|, got ).*")
 
 _HEAD: Final = r"\[\d+\] (?:\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d+ )?\[([A-Z]{3})\] "
 _HEAD_BYTES: Final = re.compile(_HEAD.encode())
@@ -26,14 +26,19 @@ def parse(line: str) -> tuple[str, str]:
     return (match[1], match[2]) if match is not None else (PLAIN_LEVEL, line)
 
 
+def quotes_values(level: str, text: str) -> bool:
+    """Return whether a log message ends with configuration values. A newline in one continues it on the next line."""
+    return level != _TRACE_LEVEL and _QUOTED_VALUES.search(text) is not None
+
+
 def without_secrets(level: str, text: str) -> str:
-    """Redact a log message's URL credentials, and the old and new configuration values that a reload error quotes.
+    """Redact a log message's URL credentials, and the configuration values that an error quotes.
 
     Trace lines (level TRC) contain client traffic and are returned unchanged.
     """
     if level == _TRACE_LEVEL:
         return text
-    text = _LOGIN_OF_URL.sub("[REDACTED]@", _COMPARED_VALUES.sub(r"\1", text))
+    text = _LOGIN_OF_URL.sub("[REDACTED]@", _QUOTED_VALUES.sub(r"\1", text))
     return _NO_PORT_OF_URL.sub(r"\1:[REDACTED]", text)
 
 

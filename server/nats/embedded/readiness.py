@@ -8,6 +8,7 @@ import asyncio
 import json
 import os
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,24 +34,25 @@ class ChildPorts:
     http: int = 0
 
 
-def parse_ports(text: str) -> ChildPorts | None:
+def parse_ports(text: str, logged_port: int) -> ChildPorts | None:
     """Parse the ports file: `{"nats": ["nats://host:port", ...], "monitoring": [...]}`.
 
-    Return None if the file is incomplete, since nats-server does not write it atomically.
+    Return None if the file is incomplete, since nats-server does not write it atomically. It omits the client port
+    if it cannot list the machine's addresses, as without netlink. That is then `logged_port`, or unknown if this is 0.
     """
     try:
         urls = json.loads(text)
-        client = urlsplit(urls["nats"][0]).port
+        client = urlsplit(urls["nats"][0]).port if urls.get("nats") else logged_port
         http = urlsplit(urls["monitoring"][0]).port if urls.get("monitoring") else 0
     except (ValueError, LookupError, TypeError, AttributeError):
         return None
     return ChildPorts(client, http or 0) if client else None
 
 
-async def wait_ready(directory: Path, pid: int) -> ChildPorts:
+async def wait_ready(directory: Path, pid: int, logged_port: Callable[[], int]) -> ChildPorts:
     """Wait until process `pid` has written its ports file to `directory`, which means it is listening. No timeout."""
     while True:
-        ports = _find(directory, pid)
+        ports = _find(directory, pid, logged_port())
         if ports is not None:
             return ports
         await asyncio.sleep(POLL_S)
@@ -75,8 +77,8 @@ def is_busy(before_s: float, after_s: float) -> bool:
     return after_s - before_s >= BUSY_MIN_CPU_S
 
 
-def _find(directory: Path, pid: int) -> ChildPorts | None:
+def _find(directory: Path, pid: int, logged_port: int) -> ChildPorts | None:
     for path in directory.glob(f"*_{pid}.ports"):
         with suppress(OSError):
-            return parse_ports(path.read_text())
+            return parse_ports(path.read_text(), logged_port)
     return None

@@ -41,7 +41,7 @@ from .command import (
     keys_by_line,
     replace_positions_with_keys,
 )
-from .output import LineJoiner, parse, without_secrets
+from .output import LineJoiner, parse, quotes_values, without_secrets
 from .readiness import ChildPorts, cpu_s, is_busy, wait_ready
 from .spawn import release, spawn
 
@@ -56,8 +56,6 @@ STOP_TIMEOUT_S: Final = 5.0
 
 IDLE_CHECKS: Final = 10
 """How many times per start or stop timeout the child's CPU time is sampled, to tell a slow child from a hung one."""
-
-RELOAD_TIMEOUT_S: Final = 5.0
 
 MONITOR_LINE: Final = "Starting http monitor on "
 
@@ -178,6 +176,8 @@ class Supervisor:
         self._last_exit = ""
         self._keys: list[str] = []
         """The configuration key on each line of the generated nats-server.conf, to replace line numbers in errors."""
+        self._is_quoting = False
+        """Whether the child's last log message ended with configuration values."""
         self._outcomes: asyncio.Queue[str] | None = None
         """During a reload, nats-server's response to each SIGHUP: its error message, or "" on success."""
         self._config_file_lock = asyncio.Lock()
@@ -265,6 +265,7 @@ class Supervisor:
         """Write `config` and send SIGHUP to the child. Return an error message, or "" on success.
 
         The child may receive further signals at any time, because `systemctl kill` signals every process of the unit.
+        There is no timeout: a reload checks each client's bcrypt password again, and takes effect however late it ends.
         """
         if sys.platform == "win32":
             return "the embedded NATS server cannot be reloaded on Windows: restart instead"
@@ -278,23 +279,19 @@ class Supervisor:
         outcomes = self._outcomes = asyncio.Queue[str]()
         outcome = None
         try:
-            async with asyncio.timeout(RELOAD_TIMEOUT_S):
+            child.process.send_signal(signal.SIGHUP)
+            while outcome is None:
+                if (line := await outcomes.get()) != NO_FILE:
+                    outcome = line
+            # That may have been the outcome of someone else's signal. A reload that finds no file proves that all
+            # earlier ones have finished, so that none is mistaken for the outcome of the next reload.
+            path.unlink(missing_ok=True)
+            if outcome != EXITED:
                 child.process.send_signal(signal.SIGHUP)
-                while outcome is None:
-                    if (line := await outcomes.get()) != NO_FILE:
-                        outcome = line
-                # That may have been the outcome of someone else's signal. A reload that finds no file proves that all
-                # earlier ones have finished, so that none is mistaken for the outcome of the next reload.
-                path.unlink(missing_ok=True)
-                if outcome != EXITED:
-                    child.process.send_signal(signal.SIGHUP)
-                    while (line := await outcomes.get()) not in (NO_FILE, EXITED):
-                        outcome = outcome and line  # one success has applied the file
+                while (line := await outcomes.get()) not in (NO_FILE, EXITED):
+                    outcome = outcome and line  # one success has applied the file
         except ProcessLookupError:
             return EXITED if outcome is None else outcome
-        except TimeoutError:
-            if outcome is None:
-                return f"nats-server did not confirm the reload within {RELOAD_TIMEOUT_S:.0f} s"
         finally:
             self._outcomes = None
             path.unlink(missing_ok=True)
@@ -346,7 +343,7 @@ class Supervisor:
         config_path = self._write(self._directory.path, self._config)
         child = self._child = await self._spawn(arguments(str(config_path)))
         self._starts += 1
-        ready = asyncio.ensure_future(wait_ready(self._directory.path, child.process.pid))
+        ready = asyncio.ensure_future(wait_ready(self._directory.path, child.process.pid, lambda: self.port))
         exited = asyncio.ensure_future(child.exited())
         try:
             await self._while_busy(child, (ready, exited), READY_TIMEOUT_S, STARTING)
@@ -388,8 +385,9 @@ class Supervisor:
     async def _relay(self, stream: asyncio.StreamReader) -> None:
         lines = LineJoiner()
         while data := await stream.read(READ_BYTES):
-            if self._on_listening is not None and (listening := LISTENING.search(data)):
-                await self._announce(int(listening[1]))
+            if not self.port and (listening := LISTENING.search(data)):
+                self._ports = ChildPorts(int(listening[1]))
+                await self._announce(self.port)
             for line in lines.feed(data):
                 self._relay_line(line)
         for line in lines.end():
@@ -404,6 +402,9 @@ class Supervisor:
 
     def _relay_line(self, line: str) -> None:
         level, text = parse(line)
+        if self._is_quoting and text == line:
+            return  # the rest of a redacted value, since it has no log prefix
+        self._is_quoting = quotes_values(level, text)
         if text.startswith(MONITOR_LINE):
             return  # this port is internal, and the public monitoring port is logged instead (O204)
         if text == TRAPPED_SIGHUP:
@@ -464,7 +465,7 @@ class Supervisor:
         release(child.guard_handle)
         self._child = None
         self._running.clear()
-        self._note_outcome(EXITED)  # so that the restart does not wait for the reload timeout
+        self._note_outcome(EXITED)  # a reload holds the lock that the restart needs
 
 
 async def _read_tls_files(config: ChildConfig) -> dict[str, PemFile]:

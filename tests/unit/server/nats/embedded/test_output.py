@@ -35,6 +35,11 @@ def test_log_line_is_split_into_level_and_text(line: str, level: str, text: str)
             "Failed: config reload not supported for LeafNode: old={u hidden}, new={u hidden2}",
             "Failed: config reload not supported for LeafNode",
         ),
+        (
+            'config reload not supported for LeafNode: field "Password": old=hidden, new=hidden: old=2',
+            'config reload not supported for LeafNode: field "Password"',
+        ),
+        ("Expected user entry to be a map/struct, got u:hidden", "Expected user entry to be a map/struct"),
         ("Listening for route connections on h:1", "Listening for route connections on h:1"),
     ],
 )

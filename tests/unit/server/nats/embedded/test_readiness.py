@@ -17,10 +17,12 @@ from server.nats.embedded.readiness import POLL_S, ChildPorts, cpu_s, is_busy, p
         ('{"nats": ["nats://127.0.0.1:38505"], "monitoring": ["http://127.0.0.1:43673"]}', ChildPorts(38505, 43673)),
         ('{"nats": ["nats://[::1]:38505", "nats://10.0.0.1:38505"]}', ChildPorts(38505)),
         ('{"nats": ["tls://h:1"], "monitoring": []}', ChildPorts(1)),
+        ("{}", ChildPorts(9)),
+        ('{"monitoring": ["http://127.0.0.1:43673"]}', ChildPorts(9, 43673)),
     ],
 )
 def test_ports_file_is_parsed(text: str, ports: ChildPorts) -> None:
-    assert parse_ports(text) == ports
+    assert parse_ports(text, 9) == ports
 
 
 @pytest.mark.parametrize(
@@ -28,14 +30,14 @@ def test_ports_file_is_parsed(text: str, ports: ChildPorts) -> None:
 )
 def test_incomplete_ports_file_counts_as_absent(text: str) -> None:
     """The NATS server does not write the file atomically."""
-    assert parse_ports(text) is None
+    assert parse_ports(text, 0) is None
 
 
 @pytest.mark.spec("O111")
 @pytest.mark.asyncio
 async def test_ready_once_the_childs_own_ports_file_is_complete(tmp_path: Path) -> None:
     (tmp_path / "nats-server_8.ports").write_text('{"nats": ["nats://h:1"]}')
-    waiting = asyncio.create_task(wait_ready(tmp_path, 7))
+    waiting = asyncio.create_task(wait_ready(tmp_path, 7, lambda: 0))
     found = tmp_path / "nats-server_7.ports"
     found.write_text('{"nats": ["na')
     await asyncio.wait((waiting,), timeout=3 * POLL_S)

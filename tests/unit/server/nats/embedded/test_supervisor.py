@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import os
 import re
+import shlex
 import shutil
 import signal
 import socket
@@ -12,6 +13,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable
+from ctypes.util import find_library
 from dataclasses import replace
 from pathlib import Path
 
@@ -534,6 +536,58 @@ async def test_reload_fails_at_once_if_the_child_dies_during_it(watched: Watched
     assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 3_000_000})) == ""
     await watched.until(lambda: watched.supervisor.statistics().starts == 2)
     assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 3_000_000})) == ""
+
+
+@pytest.mark.spec("O227")
+@pytest.mark.asyncio
+async def test_slow_reload_is_reported_as_applied(watched: Watched) -> None:
+    """nats-server checks the bcrypt password of every connected client again, which can take minutes."""
+    pid = watched.supervisor.statistics().pid
+    os.kill(pid, signal.SIGSTOP)
+    reload = asyncio.create_task(watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 2_000_000})))
+    await asyncio.sleep(0)
+    steady_loop().now_s += 600
+    await asyncio.sleep(0)
+    os.kill(pid, signal.SIGCONT)
+    assert await reload == ""
+    async with await RawNats.connect(watched.supervisor.url) as client:
+        assert client.server_info["max_payload"] == 2_000_000
+
+
+WITHOUT_NETLINK = """
+import ctypes, errno, os, socket, sys
+ALLOW, FAIL, EQUAL = 0x7FFF0000, 0x50000 | errno.EAFNOSUPPORT, 4
+library = ctypes.CDLL("libseccomp.so.2")
+library.seccomp_init.restype = ctypes.c_void_p
+rules = ctypes.c_void_p(library.seccomp_init(ALLOW))
+is_netlink = (ctypes.c_uint32 * 6)(0, EQUAL, socket.AF_NETLINK)
+assert library.seccomp_rule_add_array(rules, FAIL, library.seccomp_syscall_resolve_name(b"socket"), 1, is_netlink) == 0
+assert library.seccomp_load(rules) == 0
+os.execv(sys.argv[1], sys.argv[1:])
+"""
+"""Runs a program as systemd does with `RestrictAddressFamilies=AF_INET AF_INET6`."""
+
+
+@pytest.mark.spec("O111", "O118")
+@pytest.mark.skipif(find_library("seccomp") is None, reason="libseccomp is not installed")
+@pytest.mark.parametrize("is_random", [False, True])
+@pytest.mark.asyncio
+async def test_child_starts_and_restarts_without_netlink(tmp_path: Path, is_random: bool) -> None:
+    """It cannot list the machine's addresses then, so its ports file has no URL for a listener on all of them."""
+    if subprocess.run(["unshare", "--net", "true"], capture_output=True, check=False).returncode:
+        pytest.skip("network namespaces are not permitted")
+    command = shlex.join(["unshare", "--net", sys.executable, "-c", WITHOUT_NETLINK, str(find())])
+    config = ChildConfig(host="0.0.0.0", port=-1 if is_random else 4333)  # in a namespace of its own
+    watched = Watched(config, script(tmp_path / "p", f'exec {command} "$@"'))
+    await watched.supervisor.start()
+    try:
+        listening = ("INF", f"Listening for client connections on 0.0.0.0:{watched.supervisor.port}")
+        os.kill(watched.supervisor.statistics().pid, signal.SIGKILL)
+        await watched.until(lambda: watched.lines.count(listening) == 2)
+        assert await watched.supervisor.reload(config) == ""  # it waits until the child is ready
+        assert len(watched.exits) == 1
+    finally:
+        await watched.supervisor.stop()
 
 
 @pytest.mark.spec("O227")
