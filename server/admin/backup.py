@@ -262,11 +262,13 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
             run = partial(reencrypt_database, sql, given, store_dir=store_dir)
         if dry_run:
             planned = run(dry_run=True)
+            _show_notes("warning", planned.warnings)
             form = "unencrypted" if planned.cipher is None else f"encrypted with {planned.cipher}"
             effect = f"All data in {planned.path} is rewritten, {form}"
             finish_dry_run(effect, dataclasses.asdict(planned), as_json=as_json)
         with progress() as report:
             done = run(report)
+    _show_notes("warning", done.warnings)
     _show(done, as_json=as_json)
 
 
@@ -299,10 +301,12 @@ def compact(  # noqa: PLR0913, PLR0917  options of a command
         )
         if dry_run:
             planned = run(dry_run=True)
+            _show_notes("warning", planned.warnings)
             effect = f"The store in {planned.path} is rewritten, and then takes about {planned.store_bytes:,} bytes"
             finish_dry_run(effect, dataclasses.asdict(planned), as_json=as_json)
         with progress() as report:
             done = run(report)
+    _show_notes("warning", done.warnings)
     _show(done, as_json=as_json)
 
 

@@ -28,7 +28,7 @@ from server.runtime.background import Worker, start_in_thread
 from server.runtime.timer import aligned_delay
 from server.storage.location import RECORD_FILE
 from server.storage.opening import NodeStorage
-from server.storage.pairing import DATA_PATH_FILE
+from server.storage.pairing import DATA_PATH_FILE, find_tokens
 from server.storage.streams.layout import CONFIG_FILE, KEY_DIRECTORY, LOCATION_FILE, location_of
 from server.version import VERSION
 from store.encryption.key_file import KEY_FILE
@@ -125,7 +125,7 @@ class SmallFiles:
             streams = location_of(path)
             files = [path / name for name in (RECORD_FILE, TAKEOVER_FILE, LOCATION_FILE, STOP_FILE)]
             files += self._directory.store_path / STOP_FILE, self._journal / f"{VERSION}.release"
-            files.append(self._journal / DATA_PATH_FILE)
+            files += self._journal / DATA_PATH_FILE, *find_tokens(self._journal)
             files += streams / KEY_DIRECTORY / KEY_FILE, streams / CONFIG_FILE
             self._modified_ns = dict.fromkeys(files)
         return list(self._modified_ns)

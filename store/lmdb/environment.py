@@ -26,7 +26,7 @@ from store.errors import CorruptionError, FormatVersionError, IdentityError, Sto
 from store.files.durable import sync_if_possible
 from store.files.fence import NO_FENCE, Fence
 from store.files.random_reads import RandomReads, is_supported
-from store.files.system import MAP_MAX_BYTES, address_limit, make_mappable
+from store.files.system import MAP_MAX_BYTES, address_limit, make_mappable, try_lock_range
 from store.files.volume import read_volume, wait_until_thawed
 from store.lmdb import compression, layout, records, stored
 from store.lmdb.pages import has_known_layout
@@ -377,6 +377,18 @@ def translate_errors(data_path: str) -> "Iterator[None]":
         raise CorruptionError(data_path, "a store", str(error)) from error
     except lmdb.Error as error:
         raise StoreError(f"{data_path}: {error}") from error
+
+
+def is_open(path: Path) -> bool:
+    """Return whether a process has the environment in the directory `path` open. Only Linux can tell.
+
+    The caller must not have it open, because closing the lock file would release the caller's own locks.
+    """
+    if sys.platform != "linux":
+        return False
+    with suppress(FileNotFoundError), (path / LOCK_FILE).open("r+b") as file:
+        return not try_lock_range(file.fileno(), range(1))  # each user of an environment locks this byte
+    return False
 
 
 def open_handle(

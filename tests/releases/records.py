@@ -416,6 +416,11 @@ SAMPLES = {
         location.read_record,
     ),
     "data.path": files(Path("/data/store"), pairing.write_data_path, pairing.read_data_path),
+    "token of a run": files(
+        "0123456789abcdef",
+        lambda directory, it: (directory / (it + pairing.TOKEN_SUFFIX)).touch(),
+        lambda directory: pairing.find_tokens(directory)[0].stem,
+    ),
     "scrub.state": single(
         (scrubbing.ScrubHistory(1, 2, 3, 4, 5, "repaired"), PLACE, {PLACE: Damage(PLACE, "bad block")}),
         lambda it: scrubbing.encode_state(*it),
