@@ -143,7 +143,12 @@ class ImageDisk:
         shutil.rmtree(self._image.parent, ignore_errors=True)
 
     def _mount(self) -> None:
-        run("mount", "-o", "loop", str(self._image), str(self.path))
+        # `mount -o loop` would reuse the device, and so the dead file system, while another namespace has it mounted.
+        device = run("losetup", "--find", "--show", str(self._image)).strip()
+        try:
+            run("mount", device, str(self.path))
+        finally:
+            run("losetup", "--detach", device)  # takes effect with the last unmount
 
 
 def unmount(mount_point: Path) -> None:

@@ -65,6 +65,16 @@ def test_fsynced_data_survives_several_power_cuts(disk: ImageDisk) -> None:
     assert [(disk.path / str(number)).read_bytes() for number in range(3)] == [b"x"] * 3
 
 
+def test_power_returns_while_another_mount_namespace_has_the_disk_mounted(disk: ImageDisk) -> None:
+    """A namespace that another test creates inherits all mounts of that moment."""
+    command = ["unshare", "--mount", "sh", "-c", "echo; read -r _"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+        other.stdout.readline()
+        disk.cut_power()
+        disk.restore_power()
+        assert (disk.path / "file").write_bytes(b"x") == 1
+
+
 def test_full_disk_refuses_writes_until_freed(disk: ImageDisk) -> None:
     """F10."""
     disk.fill()
