@@ -1,4 +1,4 @@
-# Runs the whole second tier, including what a pull request omits: client libraries, clusters under faults and containers.
+# The full run: the whole second tier at full size, including the platforms and versions that the routine run omits.
 name: Nightly
 
 on:
