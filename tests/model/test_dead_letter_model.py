@@ -16,6 +16,7 @@ from tests.model.poisoned import Scenario, check_scenario, scenarios
 from tests.model.rules import Condition, DisagreementError, Rules
 from tests.model.wishes import wishes
 from tests.support.effort import counts
+from tests.support.tiers import full
 
 UNTIL_FOUND = settings(
     max_examples=1000,
@@ -120,9 +121,14 @@ DEFECTS = {
 }
 
 
+RARELY_HARMFUL = ("trials share a client", "buffered messages count", "later acks do not count")
+"""The defects that take the most random scenarios to find."""
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize(("target", "name", "defect", "run", "finding"), DEFECTS.values(), ids=list(DEFECTS))
-def test_defect_is_found(target, name, defect, run, finding, monkeypatch):
+@pytest.mark.parametrize("label", [*(one for one in DEFECTS if one not in RARELY_HARMFUL), *full(RARELY_HARMFUL)])
+def test_defect_is_found(label, monkeypatch):
+    target, name, defect, run, finding = DEFECTS[label]
     monkeypatch.setattr(target, name, defect)
     with pytest.raises(DisagreementError, match=finding):
         run()

@@ -165,7 +165,7 @@ def explore(scope, **options):
     return model.explore(subscribers, list(map(frozenset, lists)), **options)
 
 
-@pytest.mark.slow
+@pytest.mark.full  # it checks the model alone, and runs none of the server's code
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("scope", SCOPES)
 def test_the_rules_keep_their_promises_in_every_state(scope):

@@ -32,6 +32,7 @@ from tests.simulation.rot import scenarios as rot_scenarios  # noqa: F401
 from tests.simulation.scenarios import SCENARIOS, Scenario
 from tests.simulation.simulation import run_seed
 from tests.simulation.violation import ViolationError
+from tests.support.tiers import full
 
 SEED = 0
 """The seed is arbitrary, because it decides only latencies, timeouts and identities."""
@@ -99,8 +100,14 @@ def test_scenario_violates_no_invariant(name: str) -> None:
         pytest.fail(f"scenario {name} with seed {SEED}: {violation}")
 
 
+HARMFUL_DEFECTS = [name for name, defect in DEFECTS.items() if not defect.harmless]
+SLOW_TO_DETECT = ["final_round_awaits_a_finished_one"]
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("name", [name for name, defect in DEFECTS.items() if not defect.harmless])
+@pytest.mark.parametrize(
+    "name", [*(one for one in HARMFUL_DEFECTS if one not in SLOW_TO_DETECT), *full(SLOW_TO_DETECT)]
+)
 def test_scenario_detects_its_planted_defect(name: str) -> None:
     with planted(name), pytest.raises(ViolationError) as found:
         run_until_it_fails(DEFECTS[name].scenario)

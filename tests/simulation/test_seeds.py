@@ -18,6 +18,7 @@ from tests.simulation.profile import COPY_LIMITS, draw, with_many_copies
 from tests.simulation.rot import world as rot
 from tests.simulation.simulation import run_seed
 from tests.support import speeds
+from tests.support.effort import sized
 
 
 def totals(seeds: range, nodes: str, weather: str = "rough") -> Counter[str]:
@@ -35,7 +36,7 @@ def totals(seeds: range, nodes: str, weather: str = "rough") -> Counter[str]:
 @pytest.mark.slow
 def test_cluster_keeps_every_guarantee_under_random_faults() -> None:
     """The faults include partitions, lost disks, membership changes, and crashes while the store is being compacted."""
-    counts = totals(range(8), "3")
+    counts = totals(sized(routine=range(4, 7), full=range(8)), "3")
     assert all(counts[name] for name in ("crashes", "snapshots", "compactions", "dead letters")), counts
     assert all(counts[f"{action} ok"] for action in ("in_progress", "nak", "term")), counts
     for seed in range(8, 100):
@@ -50,7 +51,7 @@ def test_every_cluster_size_keeps_every_guarantee(nodes: str, seed: int) -> None
     assert totals(range(seed, seed + 1), nodes)["faults"]
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_each_forced_speed_changes_the_course_of_a_seed() -> None:
     """The other two paths need journal files or requests for many messages."""
     profile = replace(draw(0, (3,), "rough"), busy_s=2.0, faults=("crash_leader",), clock_cost_s=0.0)
@@ -64,7 +65,8 @@ def test_each_forced_speed_changes_the_course_of_a_seed() -> None:
 @pytest.mark.slow
 def test_channels_move_between_cluster_groups_under_load() -> None:
     """Every move finishes, and exactly one cluster group then has all messages."""
-    counts = totals(range(2), "3,1") + totals(range(2, 4), "1,3") + totals(range(4, 6), "1,1", "calm")
+    each = sized(routine=1, full=2)
+    counts = totals(range(each), "3,1") + totals(range(2, 2 + each), "1,3") + totals(range(4, 4 + each), "1,1", "calm")
     assert counts["moves"]
 
 
@@ -75,7 +77,7 @@ def test_channels_move_between_cluster_groups_under_load() -> None:
 def test_work_queues_lose_no_job_and_keep_their_order() -> None:
     """Nodes fail at random, and workers start late, unsubscribe, crash and hang."""
     counts: Counter[str] = Counter()
-    for seed in islice((seed for seed in count() if len(draw(seed).settings) >= 3), 8):
+    for seed in islice((seed for seed in count() if len(draw(seed).settings) >= 3), sized(routine=4, full=8)):
         counts += totals(range(seed, seed + 1), "1,1" if seed % 2 else "3")
     events = ("removals by ack", "refusals", "takeovers", "replacements", "worker crashes")
     events += ("jobs", "displacements", "dead viewers", "outdated leaders", "seeds with keep_for")
@@ -96,7 +98,9 @@ def test_services_lose_no_job_when_they_return_as_other_clients() -> None:
 @pytest.mark.slow
 def test_planned_leader_changes_fail_no_request() -> None:
     """Every request succeeds, and no message is redelivered early or after its ack."""
-    assert (totals(range(6), "3", "planned") + totals(range(2), "3,3", "planned"))["planned changes"]
+    counts = totals(range(sized(routine=2, full=6)), "3", "planned")
+    counts += totals(range(sized(routine=1, full=2)), "3,3", "planned")
+    assert counts["planned changes"]
 
 
 @pytest.mark.spec("F16")
@@ -125,7 +129,7 @@ def test_only_the_test_variable_changes_the_memory_budget(variable: str, budget:
     subprocess.run([sys.executable, "-c", program], env={variable: "1MB"}, check=True)
 
 
-@pytest.mark.parametrize("seeds", ["0:2", pytest.param("2:24", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seeds", ["0:2", pytest.param(sized(routine="2:8", full="2:24"), marks=pytest.mark.slow)])
 def test_the_bridge_copies_or_reports_every_message(seeds: str) -> None:
     assert run.main(["--bridge", "--seeds", seeds]) == 0
 
@@ -136,7 +140,7 @@ def test_reversal_repeats_nothing_after_restoring_a_backup_from_before_the_first
 
 
 @pytest.mark.spec("O656")
-@pytest.mark.parametrize("seeds", ["0:1", pytest.param("1:16", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seeds", ["0:1", pytest.param(sized(routine="1:5", full="1:16"), marks=pytest.mark.slow)])
 def test_divergence_after_reverted_disks_is_always_detected(seeds: str) -> None:
     assert run.main(["--reverts", "--seeds", seeds]) == 0
 
@@ -144,7 +148,9 @@ def test_divergence_after_reverted_disks_is_always_detected(seeds: str) -> None:
 @pytest.mark.spec("R21", "B328")
 @pytest.mark.slow
 def test_service_returns_while_traffic_and_expiry_continue() -> None:
-    assert run.main(["--steady", "--seeds", "0:4"]) == 0
+    """Seed 0 has a slow network, and seed 2 has slow disks."""
+    for seeds in sized(routine=["0:1", "2:3"], full=["0:4"]):
+        assert run.main(["--steady", "--seeds", seeds]) == 0
 
 
 @pytest.mark.slow

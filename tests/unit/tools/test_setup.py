@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.server_process import REPOSITORY
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 
 WHEEL_FILES = {
     "tea.py": "",

@@ -17,6 +17,7 @@ from server.errors import OptionError, ServerError
 from server.nats import address
 from store.errors import SourceError
 from store.sql.source import DRIVERS, parse_source
+from tests.support.effort import sized
 
 PARTS = ("qzjx", "wvkq", "jqxz")
 """The fragments from which the test secrets are built. They occur in no other string."""
@@ -84,7 +85,8 @@ def test_sql_password_appears_only_in_the_password_field(driver: str, form: str)
 @pytest.mark.slow
 @pytest.mark.parametrize("line", LINES)
 def test_command_line_secrets_appear_in_no_message_or_server_address(line: str) -> None:
-    for secret in SECRETS:
+    # Every seventh secret still has each character in each of the two places.
+    for secret in sized(routine=SECRETS[::7], full=SECRETS):
         if "nats:" in line and _names_servers(line, secret):
             continue
         seen = " ".join(_texts([word.format(secret) for word in shlex.split(line)]))

@@ -32,6 +32,7 @@ from store.lmdb.environment import read_meta
 from store.lmdb.pages import DATABASE_RECORD
 from store.lmdb.reading.check import check_file
 from store.lmdb.repair import salvage, store_repair
+from tests.support.tiers import full
 from tests.unit.store.builders import START_NS, UNLIMITED, LogEntry, append, connect, log_entry, subscribe
 
 pytestmark = pytest.mark.slow
@@ -168,7 +169,9 @@ def node(request, tmp_path):
 
 
 @pytest.mark.spec("O556", "O1003")
-@pytest.mark.parametrize("node", ["plain", "encrypted", "compressed", "compressed and encrypted"], indirect=True)
+@pytest.mark.parametrize(
+    "node", [*full(["plain"]), "encrypted", "compressed", *full(["compressed and encrypted"])], indirect=True
+)
 def test_any_damaged_page_costs_only_the_messages_in_it(node, caplog):
     _, nodes = node.pages()
     for page in range(node.file.stat().st_size // PAGE):

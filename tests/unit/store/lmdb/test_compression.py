@@ -280,7 +280,7 @@ def test_archive_has_the_plain_messages(tmp_path):
     assert [content(unit) for unit in archived.units] == [list(range(1, 11)), list(range(11, 21))]
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_file_levels_off_over_fifty_overwrites(tmp_path):
     """Blocks take from one to sixteen pages, so the gap that one leaves often does not fit the next."""
     random = Random(0)

@@ -12,6 +12,7 @@ from server.cluster.limits import are_confirmed
 from server.config.channel_limits import EffectiveLimits
 from store.entries.operations import NO_LIMITS
 from store.machine.state import Channel
+from tests.support.effort import sized
 
 pytestmark = pytest.mark.slow
 
@@ -76,7 +77,9 @@ def is_limited(limits):
 @pytest.mark.spec("B478")
 def test_a_combination_keeps_the_jobs_of_both_sides_and_a_limit():
     """That still holds if either side leads next, and with a quorum."""
-    for own, earlier in product(SETTINGS, [one for one in SETTINGS if one.is_work_queue]):
+    pairs = list(product(SETTINGS, [one for one in SETTINGS if one.is_work_queue]))
+    # Every eleventh pair still has each setting on each side.
+    for own, earlier in sized(routine=pairs[::11], full=pairs):
         combined = protection.combine(own, earlier)
         agreed = protection.without_history(own, combined)
         are_comparable = bool(own.max_msgs) == bool(earlier.max_msgs) or not (is_limited(own) and is_limited(earlier))

@@ -122,9 +122,9 @@ def leader():
     [
         ([0.5], 27, 4, False),
         pytest.param([0.1], 68, 2, False, marks=pytest.mark.slow),
-        pytest.param([0.1], 1024, 30, False, marks=pytest.mark.slow),
+        pytest.param([0.1], 1024, 30, False, marks=pytest.mark.full),
         pytest.param([0.1], 1024, 30, True, marks=pytest.mark.slow),
-        pytest.param([0.5, 0.5, 0.5], 40, 6, False, marks=pytest.mark.slow),
+        pytest.param([0.5, 0.5, 0.5], 40, 6, False, marks=pytest.mark.full),
         pytest.param([0.25, 1], 40, 6, False, marks=pytest.mark.slow),
         pytest.param([8], 1, 5, False, marks=pytest.mark.slow),
     ],
@@ -165,7 +165,12 @@ def test_consumer_that_works_through_copies_is_not_stuck_even_if_surveys_are_rar
 @pytest.mark.spec("O850")
 @pytest.mark.parametrize(
     ("job_s", "max_in_flight", "ack_wait_s"),
-    [(0.5, 1, 4), *(pytest.param(*one, 30, marks=pytest.mark.slow) for one in [(0.2, 1), (0.02, 1024), (0.5, 10)])],
+    [
+        (0.5, 1, 4),
+        pytest.param(0.2, 1, 30, marks=pytest.mark.slow),
+        pytest.param(0.02, 1024, 30, marks=pytest.mark.full),
+        pytest.param(0.5, 10, 30, marks=pytest.mark.slow),
+    ],
 )
 @pytest.mark.parametrize("hung", [0, 1])
 def test_hung_member_is_blamed_instead_of_its_message(leader, job_s, max_in_flight, ack_wait_s, hung):

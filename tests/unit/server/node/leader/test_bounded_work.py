@@ -29,6 +29,7 @@ from store.machine.state import Subscription
 from tests.support.effort import examples
 from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
 from tests.support.moved_loop import NS
+from tests.support.tiers import full
 
 SLICE_LINES = 5000
 """Lines that take as long as one time slice."""
@@ -390,7 +391,7 @@ def fill_crowd(world: World, monkeypatch: pytest.MonkeyPatch) -> list[Client]:
 @pytest.mark.spec("B445")
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "meanwhile", [None, World.everything_is_due, World.acks_arrive, World.members_join, World.publishes_arrive]
+    "meanwhile", [None, World.everything_is_due, World.acks_arrive, *full([World.members_join, World.publishes_arrive])]
 )
 def test_closing_a_client_with_many_members_reassigns_their_messages_in_bounded_steps(
     meanwhile: Callable[[World], None] | None, monkeypatch: pytest.MonkeyPatch

@@ -27,6 +27,7 @@ from store.errors import DirectoryInUseError
 from store.machine.owners import mark_restored
 from tests.support.admin_process import in_process
 from tests.support.store_digest import digest_state
+from tests.support.tiers import full
 from tests.unit.server.storage.backup.backups import GENESIS, INDEX, SOURCE, TERM, machine, make_backup
 
 
@@ -128,6 +129,7 @@ def test_corrupt_backup_is_refused_before_anything_is_created(backup, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["standalone", "clustered", "volume"])
+@pytest.mark.parametrize("backup", [*full([1]), 2], indirect=True)
 def test_killed_restore_never_leaves_a_store_without_its_other_files(backup, tmp_path, kind):
     """A restore writes to a temporary directory, and moves the store into place last.
 

@@ -22,6 +22,7 @@ from store.errors import StoreError
 from store.files.directory import STOP_FILE, own_directory
 from store.files.room import NoRoomError
 from store.files.volume import Volume
+from tests.support.effort import sized
 from tests.support.imported_data import QUIET, imported
 from tests.support.original_store import VERSION, OriginalStore
 
@@ -180,7 +181,7 @@ def content(directory):
 @pytest.mark.parametrize(
     "first", [DirectoryStage.EMPTY, DirectoryStage.ORIGINAL, DirectoryStage.COMMITTED, DirectoryStage.FORKED]
 )
-@pytest.mark.parametrize("length", [1, pytest.param(3, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("length", [1, pytest.param(sized(routine=2, full=3), marks=pytest.mark.slow)])
 def test_real_directories_follow_the_table_of_stages(tmp_path, first, length):
     numbers = count()
 

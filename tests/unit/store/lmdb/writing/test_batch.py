@@ -1,7 +1,7 @@
 """The contents of a batch, and how blocks are grouped."""
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from store.constants import BLOCK_MAX_BYTES
@@ -11,6 +11,7 @@ from store.entries.operations import CloseClient, CreateChannel, DeleteChannel, 
 from store.lmdb import layout
 from store.lmdb.writing.batch import PART, REMOVED, Collector, collect
 from store.machine.channel_parts import note_all_changed
+from tests.support.effort import sized
 from tests.unit.store.builders import SETUP, UNLIMITED, Machine, messages, subscribe
 from tests.unit.store.random_log import RandomLog
 
@@ -57,6 +58,7 @@ def test_removed_records_become_deletions():
 
 
 @pytest.mark.slow
+@settings(max_examples=sized(routine=25, full=100))
 @given(st.randoms(use_true_random=False), st.integers(1, 5))
 def test_collecting_in_parts_writes_the_same_records(random, part):
     log, collector, stored = RandomLog(random), Collector(part), {}

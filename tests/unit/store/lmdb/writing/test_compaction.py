@@ -24,6 +24,7 @@ from store.lmdb.reading.tree import Tree
 from store.lmdb.writing import compaction
 from store.lmdb.writing.compaction import TRUNCATE_STEP_BYTES, close_gradually
 from store.lmdb.writing.transaction import write
+from tests.support.effort import sized
 from tests.support.store_digest import digest
 from tests.support.tiers import slow
 from tests.unit.store.builders import IDENTITY, SETUP, UNLIMITED, Machine, fill, messages, opened
@@ -57,7 +58,7 @@ def everything(environment, state):
 
 
 @pytest.mark.spec("O540")
-@pytest.mark.parametrize("seed", [0, *slow(range(1, 12))])
+@pytest.mark.parametrize("seed", [0, *slow(range(1, sized(routine=3, full=12)))])
 def test_compacted_store_equals_an_uncompacted_one_after_each_transaction(tmp_path, seed):
     random = Random(seed)
     history = RandomLog(random, message_max_bytes=3000)

@@ -22,6 +22,7 @@ from store.lmdb.writing.joining import SmallEnd
 from store.lmdb.writing.transaction import Patch
 from store.original.messages import Run
 from store.original.target import TargetStore
+from tests.support.effort import sized
 from tests.support.tiers import slow
 from tests.unit.store.builders import SETUP, START_NS, UNLIMITED, Machine, messages
 
@@ -214,7 +215,7 @@ def test_compaction_joins_the_small_blocks_of_earlier_releases(store):
     store.assert_readable()
 
 
-@pytest.mark.parametrize("seed", [0, *slow(range(1, 8))])
+@pytest.mark.parametrize("seed", [0, *slow(range(1, sized(routine=3, full=8)))])
 def test_compaction_follows_changes_to_the_blocks_that_it_has_joined(store, seed):
     random, state, files = Random(seed), store.state, set()
     for step in range(200):

@@ -13,6 +13,7 @@ from store.lmdb.reading.structure import check_structure
 from store.lmdb.writing import reclaiming
 from store.lmdb.writing.compaction import Compaction
 from store.lmdb.writing.reclaiming import FreePages
+from tests.support.effort import sized
 from tests.support.store_digest import digest
 from tests.support.tiers import slow
 from tests.unit.store.builders import opened
@@ -86,7 +87,7 @@ def test_hole_punching_frees_all_unused_pages_despite_a_concurrent_reader(enviro
     assert allocated_bytes(tmp_path / "data.mdb") < MB
 
 
-@pytest.mark.parametrize("seed", [0, *slow(range(1, 10))])
+@pytest.mark.parametrize("seed", [0, *slow(range(1, sized(routine=3, full=10)))])
 def test_hole_punching_keeps_the_pages_of_readers_and_of_the_previous_commit(environment, tmp_path, monkeypatch, seed):
     """LMDB's recovery may fall back to the previous commit, so its pages must stay intact too."""
     monkeypatch.setattr(reclaiming, "STEP_PAGES", 300)
