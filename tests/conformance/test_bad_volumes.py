@@ -13,6 +13,7 @@ from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, payloads, publish_unless_lost, settle
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
+from tests.support.effort import sized
 from tests.support.failed_starts import fatal_line, refused_start
 from tests.support.ports import HOST, free_port
 from tests.support.server_process import REPOSITORY, ServerProcess
@@ -116,12 +117,13 @@ async def test_acked_messages_survive_a_full_volume(tmp_path: Path, channel: str
 @pytest.mark.spec("O532", "B124", "R8")
 @pytest.mark.asyncio
 async def test_store_limited_by_ulimit_refuses_publishes_but_keeps_serving(tmp_path: Path, channel: str) -> None:
-    limited = ("prlimit", f"--as={1500 * MIB}", *SERVER)
+    limit_mib = sized(routine=1100, full=1500)
+    limited = ("prlimit", f"--as={limit_mib * MIB}", *SERVER)
     server = ServerProcess(directory=tmp_path / "data", command=limited)
     acked = 0
     try:
         server.start()
-        server.wait_for_log("data.mdb can grow to only 750 MiB")
+        server.wait_for_log(f"data.mdb can grow to only {limit_mib // 2} MiB")
         for _ in range(2):
             async with Clients(server.url) as clients:
                 client = await clients.connect()
@@ -153,11 +155,12 @@ async def test_store_limited_by_ulimit_refuses_publishes_but_keeps_serving(tmp_p
 @pytest.mark.asyncio
 @pytest.mark.skipif(Capability.NAMESPACES in capabilities.missing(), reason="mounting a small file system needs root")
 async def test_full_memory_store_does_not_stop_the_server(tmp_path: Path, channel: str) -> None:
+    kept = sized(routine=100, full=200)
     mount = "mount -t tmpfs tmpfs -o"
-    small = f'{mount} size=64m /dev/shm && mkdir -p "$TMPDIR" && {mount} size=400m "$TMPDIR" && exec'
+    small = f'{mount} size=64m /dev/shm && mkdir -p "$TMPDIR" && {mount} size={2 * kept}m "$TMPDIR" && exec'
     command = ("unshare", "-m", "sh", "-c", f'{small} "$@"', "sh", *SERVER)
     server = ServerProcess(
-        store="MEMORY", options=("-mm", "200"), command=command, environment={**os.environ, "TMPDIR": str(tmp_path)}
+        store="MEMORY", options=("-mm", str(kept)), command=command, environment={**os.environ, "TMPDIR": str(tmp_path)}
     )
     try:
         server.start()
@@ -167,7 +170,7 @@ async def test_full_memory_store_does_not_stop_the_server(tmp_path: Path, channe
             async def error(subject: str) -> str:
                 return (await client.publish(subject, bytes(900_000), timeout_s=30)).error
 
-            for _ in range(600):  # 540 MB, of which 180 are kept, so freed pages must be reused
+            for _ in range(3 * kept):  # more than the volume holds, so freed pages must be reused
                 assert await error(channel) == ""
             while not (refusal := await error(f"{channel}.other")):
                 pass

@@ -15,6 +15,7 @@ from server.protocol import stan_pb2 as pb
 from tests.conformance.cluster_steps import make_lead, nobody_answers, publish_again, read_all
 from tests.conformance.steps import Clients, publish_numbered
 from tests.support.cluster.agreement import all_follow, leader_of
+from tests.support.effort import sized
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NoRespondersError
@@ -112,7 +113,9 @@ async def test_stored_node_id_and_peers_override_the_options(
 
 
 @pytest.mark.spec("O413", "O424", "B399")
-@pytest.mark.parametrize("order", list(permutations(NODE_IDS)), ids="".join)
+@pytest.mark.parametrize(
+    "order", sized(routine=[NODE_IDS, NODE_IDS[::-1]], full=list(permutations(NODE_IDS))), ids="".join
+)
 @pytest.mark.asyncio
 @pytest.mark.may_log(NO_QUORUM, "leadership transfer timed out")  # the chosen successor may have just stopped
 async def test_cluster_recovers_when_nodes_restart_in_any_order(

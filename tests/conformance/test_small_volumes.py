@@ -22,6 +22,7 @@ from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
 from tests.support.server_process import INTERPRETER, ServerProcess
 from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
+from tests.support.tiers import full
 from tests.support.volumes import LOW_SPACE, MIB, fill, volume
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
@@ -123,7 +124,7 @@ async def test_large_messages_get_the_space_of_removed_small_ones(tmp_path: Path
 
 
 @pytest.mark.spec("O532", "O600", "O601")
-@pytest.mark.parametrize("verb", ["delete", "purge"])
+@pytest.mark.parametrize("verb", [*full(["delete"]), "purge"])
 async def test_volume_can_be_refilled_after_messages_are_removed(tmp_path: Path, verb: str) -> None:
     with volume(tmp_path / "disk", 64) as disk, ServerProcess(directory=disk / "data", options=OPTIONS) as server:
         async with Clients(server.url) as clients:

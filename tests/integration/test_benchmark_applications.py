@@ -12,6 +12,8 @@ from tests.support import load_programs
 from tests.support.ports import free_port
 from tests.support.server_process import REPOSITORY
 
+pytestmark = pytest.mark.full
+
 LOADS = [*APPLICATIONS, "large", "steady-500", "services-4"]
 
 

@@ -14,7 +14,7 @@ from benchmarks.systems import Streaming
 from benchmarks.volume import latency, main
 from tests.support.cloud_volume import CloudVolume, cloud_volume, missing_prerequisite
 
-pytestmark = pytest.mark.skipif(bool(missing_prerequisite()), reason=missing_prerequisite())
+pytestmark = [pytest.mark.skipif(bool(missing_prerequisite()), reason=missing_prerequisite()), pytest.mark.full]
 
 
 @pytest.fixture

@@ -13,10 +13,9 @@ from tests.support.hosts import Host, create_image, missing_prerequisite, runnin
 from tests.support.jetstream import configure, stream_of
 from tests.support.raw_client import RawClient
 from tests.support.server_process import INTERPRETER, ServerProcess
+from tests.support.tiers import full
 
 pytestmark = [pytest.mark.skipif(bool(missing_prerequisite()), reason=missing_prerequisite()), pytest.mark.asyncio]
-
-plain_and_encrypted = pytest.mark.parametrize("is_encrypted", [False, True], ids=["plain", "encrypted"])
 
 DEADLINE_S = 60
 READ_SHARE = 0.25
@@ -58,7 +57,7 @@ async def test_a_replay_reads_about_its_own_bytes_despite_a_large_read_ahead(hos
     assert 0 < read / (contents.count * len(PAYLOAD)) < 1.5
 
 
-@plain_and_encrypted
+@pytest.mark.parametrize("is_encrypted", [*full([False]), True], ids=["plain", "encrypted"])
 async def test_a_purge_reads_a_small_part_of_what_it_removes(host, is_encrypted):
     contents, removed = Contents(channels=2, count=6000, is_encrypted=is_encrypted), 5003
     channel = contents.names[0]
@@ -72,7 +71,7 @@ async def test_a_purge_reads_a_small_part_of_what_it_removes(host, is_encrypted)
     assert read / (removed * len(PAYLOAD)) < READ_SHARE
 
 
-@plain_and_encrypted
+@pytest.mark.parametrize("is_encrypted", [False, *full([True])], ids=["plain", "encrypted"])
 async def test_publishing_at_the_limits_reads_a_small_part_of_what_it_removes(host, is_encrypted):
     contents, removed = Contents(channels=10, count=800, is_encrypted=is_encrypted), 500
     fill(host.directory / "data", contents)

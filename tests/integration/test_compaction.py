@@ -7,6 +7,7 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, accepted, payloads
 from tests.support.admin_process import stan_admin
+from tests.support.effort import sized
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import ThreeNodes
 
@@ -44,7 +45,7 @@ async def test_every_node_of_an_encrypted_cluster_compacts() -> None:
         async with Clients(nodes.url) as clients:
             client = await clients.connect(cluster_id=nodes.cluster_id)
             await fill(client, "kept", range(100))
-            await fill(client, "deleted", range(900))
+            await fill(client, "deleted", range(sized(routine=500, full=900)))
             await asyncio.to_thread(delete, nodes.url, nodes.cluster_id, "deleted")
             count = 0
             async with asyncio.timeout(60):

@@ -19,11 +19,13 @@ from server.storage.migrate.takeover import Takeover
 from store.files.room import NoRoomError
 from store.original import sampling
 from tests.support.admin_process import in_process, stan_admin
+from tests.support.effort import sized
 from tests.support.original_store import OriginalStore, message
 from tests.support.raw_client import RawClient
 from tests.support.releases import Release, former  # noqa: F401  a fixture
 from tests.support.server_process import REPOSITORY, ServerProcess
 from tests.support.three_nodes import ThreeNodes
+from tests.support.tiers import full
 from tests.support.volumes import LOW_SPACE, MIB, remount, volume
 from tests.support.warm_python import run
 
@@ -158,7 +160,7 @@ async def test_compact_and_export_need_room_for_their_results(tmp_path: Path) ->
 
 
 @pytest.mark.spec("O1012", "O1013")
-@pytest.mark.parametrize("limit", ["0", "60MB"])
+@pytest.mark.parametrize("limit", [*full(["0"]), "60MB"])
 async def test_payloads_stop_compressing_on_a_nearly_full_volume(tmp_path: Path, limit: str) -> None:
     """With a limit, the new messages replace the old ones, whose pages are too few for them."""
     with volume(tmp_path / "disk", 200) as disk:
@@ -182,9 +184,11 @@ async def test_payloads_stop_compressing_on_a_nearly_full_volume(tmp_path: Path,
 
 @pytest.mark.spec("O1012")
 async def test_copy_fits_because_it_is_compressed(tmp_path: Path) -> None:
+    data_mib, size_mib = sized(routine=(60, 90), full=(120, 170))
     with volume(tmp_path / "disk", 400) as disk:
-        payloads = await stored(disk / "data", 120, COMPRESS)
-        remount(disk, f"size={170 * MIB}")  # `leave_free` would add the journal, whose size varies and then shrinks
+        payloads = await stored(disk / "data", data_mib, COMPRESS)
+        # `leave_free` would add the journal, whose size varies and then shrinks.
+        remount(disk, f"size={size_mib * MIB}")
         with ServerProcess(directory=disk / "data") as server:
             copy = ("messages", "copy", "orders", "copy", "--yes", "--server")
             refused = await asyncio.to_thread(stan_admin, *copy, f"local://{server.pid}")
@@ -200,10 +204,11 @@ async def test_compressing_node_catches_up_and_is_rebuilt_on_a_volume_smaller_th
     tmp_path: Path,
 ) -> None:
     nodes = ThreeNodes(options=("-cluster_trailing_logs", "10"), is_patient=True)
-    with volume(tmp_path / "disk", 100) as disk, nodes:
+    size_mib = sized(routine=60, full=100)
+    with volume(tmp_path / "disk", size_mib) as disk, nodes:
         small = nodes.followers()[0]
         small.stop()
-        payloads = await publish(nodes.wait_leader(), orders(105))
+        payloads = await publish(nodes.wait_leader(), orders(size_mib + 5))
         small.directory = shutil.move(small.directory, disk / "data")
         small.options += COMPRESS
         small.spawn()
@@ -211,7 +216,7 @@ async def test_compressing_node_catches_up_and_is_rebuilt_on_a_volume_smaller_th
         small.stop()
 
         # Without the option, the messages that it has compressed need no additional room.
-        payloads += await publish(nodes.wait_leader(), orders(10))
+        payloads += await publish(nodes.wait_leader(), orders(size_mib // 10))
         small.options = small.options[: -len(COMPRESS)]
         small.spawn()
         small.wait_for_log("done restoring from snapshot", timeout_s=60)
@@ -227,7 +232,7 @@ async def test_compressing_node_catches_up_and_is_rebuilt_on_a_volume_smaller_th
 
 
 @pytest.mark.spec("O1011")
-@pytest.mark.parametrize("is_ahead", [False, True])
+@pytest.mark.parametrize("is_ahead", [False, *full([True])])
 async def test_volume_that_is_60_percent_full_of_json_is_taken_over(tmp_path: Path, is_ahead: bool) -> None:
     with volume(tmp_path / "disk", 200) as disk:
         payloads = orders(120)

@@ -19,6 +19,7 @@ from tests.support.pages import fetch as fetch_page
 from tests.support.pages import wait_page
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import ThreeNodes
+from tests.support.tiers import full
 
 CONFIGURATION = 'streaming { allow_data_requests: true, jetstream { mirror: ["orders.>", "bills"] } }'
 ACKED = 2000
@@ -74,7 +75,7 @@ def test_status_and_metrics(server: ServerProcess) -> None:
         assert f"stan_jetstream_up{labels} 1\n" in metrics
 
 
-@pytest.mark.parametrize("language", ["node", "python", "go"])
+@pytest.mark.parametrize("language", [*full(["node"]), "python", *full(["go"])])
 def test_jetstream_example_resumes_at_the_position_of_the_stan_example(language: str, server: ServerProcess) -> None:
     """After `move-durable` converts the STAN example's durable, the JetStream example gets the next message."""
     former = "c" if language == "go" else language  # Debian has no package of stan.go

@@ -15,6 +15,7 @@ from tests.support.jetstream import jetstream_at, stream_of
 from tests.support.nats_process import NatsProcess
 from tests.support.processes import wait_until
 from tests.support.server_process import ServerProcess
+from tests.support.tiers import full
 
 BEFORE = 'streaming { allow_data_requests: true, jetstream { mirror: [">"] } }'
 AFTER = BEFORE.replace("] }", '], source: ["orders.eu=orders-eu"] }')
@@ -87,7 +88,7 @@ async def left(url: str) -> list[int]:
     return [found[name] for name in ("num_pending", "num_ack_pending", "num_redelivered")]
 
 
-@pytest.mark.parametrize("program", ["c", "node", "python"], indirect=True)
+@pytest.mark.parametrize("program", ["c", *full(["node", "python"])], indirect=True)
 def test_applications_migrate_to_jetstream_under_load_without_losing_messages(
     program: ClientProgram, tmp_path: Path
 ) -> None:

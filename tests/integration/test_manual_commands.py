@@ -119,6 +119,7 @@ def test_tutorial(terminal: Terminal, tmp_path: Path) -> None:
     assert set(tmp_path.iterdir()) == before
 
 
+@pytest.mark.full
 def test_backup(terminal: Terminal, tmp_path: Path) -> None:
     page = Page("docs/operate/backup.md")
     (tmp_path / "stan.conf").write_text("streaming { store: file, dir: data }")
@@ -150,6 +151,7 @@ def test_backup(terminal: Terminal, tmp_path: Path) -> None:
 
 @pytest.mark.spec("O1020")
 @pytest.mark.skipif(not shutil.which("borg"), reason="needs borgbackup")
+@pytest.mark.full
 def test_nightly_backup_with_borg(terminal: Terminal, tmp_path: Path) -> None:
     (init,), (nightly,), (extract,) = map(Page("docs/operate/backup.md").take, BORG_BLOCKS)
     (tmp_path / "borg-passphrase").write_text("secret")
@@ -170,6 +172,7 @@ def test_nightly_backup_with_borg(terminal: Terminal, tmp_path: Path) -> None:
     terminal.run("stan-admin verify last-night", "messages 1")
 
 
+@pytest.mark.full
 def test_work_queue(terminal: Terminal, tmp_path: Path) -> None:
     page = Page("docs/operate/work-queues.md")
     for name, part in (("stan.conf", "store_limits"), ("publish.py", "client.publish"), ("worker.py", "job.ack")):
@@ -190,6 +193,7 @@ def test_work_queue(terminal: Terminal, tmp_path: Path) -> None:
             terminal.run(block, *shown)
 
 
+@pytest.mark.full
 def test_migration(terminal: Terminal, tmp_path: Path) -> None:
     page = Page("docs/operate/migrate.md")
     take_over_and_go_back(page, terminal, tmp_path)

@@ -8,6 +8,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from stan_common.memory_budget import LIMIT_MIN_BYTES, LIMIT_VARIABLE, MIB
+from tests.support.effort import sized
 from tests.support.hosts import Host, create_image, missing_prerequisite, running_host
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient
@@ -16,7 +17,8 @@ from tests.support.server_process import INTERPRETER, ServerProcess
 pytestmark = [pytest.mark.skipif(bool(missing_prerequisite()), reason=missing_prerequisite()), pytest.mark.asyncio]
 
 DEADLINE_S = 60
-COUNT, WINDOW, PAYLOAD = 2400, 100, bytes(25_000)
+COUNT = sized(routine=1400, full=2400)
+WINDOW, PAYLOAD = 100, bytes(25_000)
 
 
 @pytest.fixture
@@ -83,7 +85,7 @@ async def read_beside_stalled_clients(url: str, leader: ServerProcess) -> None:
 @pytest.mark.spec("B485")
 @pytest.mark.parametrize("host", [128 * MIB], indirect=True)
 async def test_clients_that_stop_reading_neither_exhaust_the_memory_nor_delay_the_others(host):
-    """The backlogs of the four clients are twice the limit."""
+    """The backlogs of the four clients exceed the limit, and are twice as large at the full size."""
     with ServerProcess(directory=host.directory / "data") as unlimited:
         await fill(unlimited)
     with limited(host) as server:

@@ -60,6 +60,7 @@ def documented() -> set[str]:
 
 
 @pytest.mark.spec("O645")
+@pytest.mark.full
 def test_promtool_accepts_the_alert_rules_and_the_example_configuration() -> None:
     """The alert rules also pass their own promtool tests."""
     for words in (

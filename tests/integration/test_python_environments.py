@@ -92,6 +92,7 @@ def has_system_python() -> bool:
 
 
 @pytest.mark.skipif(not has_system_python(), reason="the system has no Python 3.11 with python3-venv")
+@pytest.mark.full
 def test_recipe_of_the_systemd_unit_works_with_the_pip_of_the_system(tmp_path: Path) -> None:
     """Debian 12's pip installs source archives with `setup.py install`, unless it has cached a wheel of them."""
     unit = (REPOSITORY / "deploy/systemd" / f"{SERVER}.service").read_text()
@@ -108,6 +109,7 @@ def test_recipe_of_the_systemd_unit_works_with_the_pip_of_the_system(tmp_path: P
 
 
 @pytest.mark.skipif(not has_system_python(), reason="the system has no Python 3.11 with python3-venv")
+@pytest.mark.full
 def test_command_of_the_manual_builds_wheels_in_a_new_environment_of_the_system(tmp_path: Path) -> None:
     """By default, Debian 12's pip needs the package `wheel` to build a dependency that has only a `setup.py`."""
     (options,) = re.findall(r"`pip wheel (.*) \.`", (REPOSITORY / "docs/operate/install.md").read_text())
@@ -135,6 +137,7 @@ def test_server_and_client_work_if_the_client_is_installed_last(environment: Env
 
 
 @pytest.mark.spec("O888")
+@pytest.mark.full
 def test_client_prints_a_repair_command_if_the_server_is_installed_last(environment: Environment) -> None:
     """Installing the server into the client's environment overwrites nats-py.
 
@@ -167,6 +170,7 @@ def test_pythonpath_of_the_caller_cannot_shadow_any_module_of_the_server(
         assert environment.attempt(command, "--no-such-option").returncode != 0
 
 
+@pytest.mark.full
 def test_security_policy_replaces_nats_server_and_a_library(environment: Environment, tmp_path: Path) -> None:
     """The commands of SECURITY.md upgrade an installation, and `NATS_SERVER_BINARY` overrides the package."""
     scripts = environment.directory / "bin"

@@ -15,6 +15,7 @@ from server.protocol import stan_pb2 as pb
 from tests.support.databases import HOST, PostgresServer, PostgresStandby, new_pooler, new_server
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
+from tests.support.tiers import full
 
 PUBLISHERS = 200
 WITNESSED = 20
@@ -55,7 +56,7 @@ async def check_under_load(source: str, change: Callable[[], None]) -> None:
 
 
 @pytest.mark.spec("O564", "O565")
-@pytest.mark.parametrize("is_killed", [True, False])
+@pytest.mark.parametrize("is_killed", [True, *full([False])])
 @pytest.mark.asyncio
 async def test_server_continues_when_the_standby_database_is_promoted(is_killed: bool) -> None:
     """No acknowledged message is lost, whether the primary database is killed or stopped gracefully."""

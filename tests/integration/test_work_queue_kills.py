@@ -19,6 +19,7 @@ import pytest
 
 from tests.support.client_builds import CLIENTS, ClientProgram, ToolMissingError, node_client, stan_client
 from tests.support.cluster.agreement import end_alike
+from tests.support.effort import sized
 from tests.support.pages import page, wait_page
 from tests.support.ports import free_port
 from tests.support.processes import LoggedProcess
@@ -259,15 +260,16 @@ def check_deliveries(run: Run) -> None:
 
 @pytest.mark.spec("B470", "B473", "B474")
 def test_bounded_work_queue_loses_no_job_across_kills(tmp_path: Path) -> None:
-    """Acks remove jobs from the channel, so far more than its limit of 10 MB can pass through it.
+    """Acks remove jobs from the channel, so far more than its limit can pass through it.
 
     In a long run (TEST_QUEUE_JOBS of about 840,000 or more), disk use must also stop growing.
     """
-    run = Run(Plan(JOBS, max_bytes=10 * MB, batch=500, max_in_flight=64, kills=max(6, JOBS // 10_000)), tmp_path)
+    jobs, max_bytes = sized(routine=(JOBS // 5, 2 * MB), full=(JOBS, 10 * MB))
+    run = Run(Plan(jobs, max_bytes, batch=500, max_in_flight=64, kills=max(6, jobs // 10_000)), tmp_path)
     run.complete()
     run.report()
     check_deliveries(run)
-    if JOBS * JOB_BYTES >= 2 * LEVEL_AFTER_BYTES:
+    if jobs * JOB_BYTES >= 2 * LEVEL_AFTER_BYTES:
         for name in run.samples:
             assert sum(run.peak(name, 0.5, 1)) <= 1.1 * sum(run.peak(name, 0, 0.5)), name
 
