@@ -44,6 +44,7 @@ from server.storage.crashes import record_failure, recording_crashes
 from server.storage.damaged_files import DamagedNodeError
 from server.storage.file_access import check_relative_paths, check_shared_storage
 from server.storage.lock import StoreLock
+from server.storage.new_directory import check_finished
 from server.storage.opening import NodeStorage, auto_sync, is_synced, open_data
 from server.storage.streams.layout import record_location
 from store.errors import StoreError
@@ -108,6 +109,8 @@ class Server:
     async def _start_components(self, options: Options, nats: NatsAccess) -> None:
         check_relative_paths(options)
         check_shared_storage(options)
+        if options.store == "FILE":
+            check_finished(Path(options.dir))
         if self._stages.takeover.obstacle:
             from server.node.takeover import check_takeover  # noqa: PLC0415  slow to import, and seldom needed
 

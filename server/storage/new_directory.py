@@ -25,12 +25,17 @@ from server.config.cluster import ClusterOptions, check_cluster_id
 from server.errors import DataError
 from server.storage.location import JOURNAL_DIRECTORY, ClusterRecord, random_node_id, write_record
 from server.storage.release import record_release
-from store.files.directory import LOCK_FILE, STORE_DIRECTORY, DataDirectory, stop_original
+from store.files.directory import LOCK_FILE, STORE_DIRECTORY, DataDirectory, own_directory, stop_original
 from store.files.ownership import Owner, create_owned, hand_over, keep_owner, owner_of, usable_owner
 from store.files.system import sync_directory
+from store.lmdb.environment import DATA_FILE
 
 LOST_AND_FOUND: Final = "lost+found"
 """The only entry of a newly created file system. A volume that contains just this entry counts as empty."""
+
+RESTORE_SUFFIX: Final = ".restoring"
+IMPORT_SUFFIX: Final = ".importing"
+"""The suffixes of the staging directories. They remain if the command is killed, until it is repeated."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,7 +98,7 @@ class NewDirectory:
         """Plan a data directory at `directory`, without creating it. Raises DataError unless it is absent or empty."""
         directory = directory.resolve()  # keep a symbolic link and replace its target
         is_volume = os.path.ismount(directory) or (directory.is_dir() and not os.access(directory.parent, os.W_OK))
-        staging = directory / suffix if is_volume else directory.with_name(f".{directory.name}{suffix}")
+        staging = directory / suffix if is_volume else _staging_beside(directory, suffix)
         _check_empty(directory, "data directory", ignore=(staging.name, LOST_AND_FOUND) if is_volume else ())
         return cls(directory, staging, suffix, is_volume, usable_owner(owner_of(directory)))
 
@@ -117,7 +122,7 @@ class NewDirectory:
         """Return where the journal is built. A rename needs it on the file system of its final place."""
         if node.journal.is_relative_to(self.directory):
             return self.staging / node.journal.relative_to(self.directory)
-        return node.journal.with_name(f".{node.journal.name}{self.suffix}")
+        return _staging_beside(node.journal, self.suffix)
 
     def stage_journal(self, node: NewNode, index: int, term: int) -> None:
         """Create the node's journal, which continues after entry `index` of `term`, for `finish` to move into place."""
@@ -159,6 +164,26 @@ class NewDirectory:
             entry.rename(self.directory / entry.name)
             sync_directory(self.directory)
         shutil.rmtree(self.staging)
+
+
+def check_finished(directory: Path) -> None:
+    """Raise DataError if a server would start empty on `directory`, although a restore or import into it has begun."""
+    directory = directory.resolve()
+    # Unlike the methods of `Path`, these functions raise no PermissionError, which the start explains later.
+    if os.path.exists(own_directory(directory) / STORE_DIRECTORY / DATA_FILE):  # noqa: PTH110
+        return
+
+    for command, suffix in (("restore", RESTORE_SUFFIX), ("import", IMPORT_SUFFIX)):
+        for staging in (directory / suffix, _staging_beside(directory, suffix)):
+            if os.path.isdir(staging / STORE_DIRECTORY):  # noqa: PTH112
+                raise DataError(
+                    f'the {command} into "{directory}" has not finished: if it was interrupted, run it again, or'
+                    f' delete "{staging}" to start without its data'
+                )
+
+
+def _staging_beside(directory: Path, suffix: str) -> Path:
+    return directory.parent / f".{directory.name}{suffix}"
 
 
 def _check_empty(directory: Path, purpose: str, *, ignore: tuple[str, ...] = ()) -> None:

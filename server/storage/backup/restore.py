@@ -1,18 +1,16 @@
 """Restores a backup into a data directory for a standalone server or for the only member of a new cluster.
 
 The store and the journal are built and fsynced in staging directories. The restore holds the lock of the store's
-staging directory, which excludes another restore. It does not lock the target, so the operator must not start a
-server on it meanwhile.
+staging directory, which excludes another restore. It does not lock the target, but a server does not start on a target
+without a store while the staging directory has one (`check_finished`).
 
 The rename that puts the store into place commits the restore (`NewDirectory.finish`). Usually it moves the whole data
 directory. A journal outside that directory is moved first, and so are all other files if the target is a mount point.
 What a crash or power failure leaves depends on those renames:
 
-- Before the first one, the target has no data, and a server would start on it as a new, empty node. The next restore
-  clears the staging directories and starts again.
-- Between them, the target has no store. If the journal is in place, a server finds that the entries before it are
-  missing: a standalone one refuses to start, and a cluster node waits for a snapshot. Otherwise it starts as an empty
-  node. The next restore refuses the files that were moved, until the operator has deleted them.
+- Before the first one, the target has no data. The next restore clears the staging directories and starts again.
+- Between them, the target has no store. The next restore refuses the files that were moved, until the operator has
+  deleted them.
 - After the last one, the data is complete, and a server starts with the state of the backup.
 """
 
@@ -33,7 +31,7 @@ from server.storage.backup.source import (
     extract_records,
     open_backup,
 )
-from server.storage.new_directory import Clustered, NewDirectory, NewNode
+from server.storage.new_directory import RESTORE_SUFFIX, Clustered, NewDirectory, NewNode
 from server.storage.phases import BeginPhase, no_phases
 from store.encryption.keyring import open_keyring
 from store.encryption.operator_key import OperatorKey
@@ -45,9 +43,6 @@ from store.lmdb.reading.check import without_keys
 from store.lmdb.snapshots.snapshot import PreparedCopy, prepare_copy
 from store.machine.owners import mark_restored
 from store.machine.state import State
-
-STAGING_SUFFIX: Final = ".restoring"
-"""The suffix of a restore's staging directories. If a restore is killed, the next one removes them."""
 
 MIRROR_KEY: Final = "jetstream.mirror"
 """The extension state key that marks a mirrored channel. It is duplicated, as storage cannot import extensions."""
@@ -64,6 +59,10 @@ class Restored:
     """The value to pass as -cluster_log_path, or None for a standalone node."""
     index: int
     created: str
+    channels: int
+    messages: int
+    subscriptions: int
+    """The number of subscriptions, including offline durables."""
     omitted_streams: int | None = None
     """The number of streams in the node's embedded JetStream, which a backup omits. None if there were none."""
     omitted_consumers: int | None = None
@@ -88,7 +87,7 @@ def restore(
     Raises BackupError, DataError, OptionError, StoreError, RaftError, OSError. In that case the staging directories
     and a journal outside `directory` are removed. Files that were already moved into `directory` remain.
     """
-    target = NewDirectory.at(directory, STAGING_SUFFIX)
+    target = NewDirectory.at(directory, RESTORE_SUFFIX)
     advice = "enlarge the volume, or restore to another one"
     require = partial(
         require_room, target.directory, task="the restore", advice=advice, is_serving=is_served(directory)
@@ -160,6 +159,9 @@ def _result(target: NewDirectory, node: NewNode, manifest: Manifest, state: Stat
         log_path=None if node.log_path is None else str(node.log_path),
         index=manifest.index,
         created=manifest.created,
+        channels=len(state.channels),
+        messages=sum(channel.count for channel in state.channels.values()),
+        subscriptions=len(state.subscriptions),
         omitted_streams=manifest.omitted_streams,
         omitted_consumers=manifest.omitted_consumers,
         warnings=manifest.warnings(),

@@ -17,7 +17,7 @@ from server.storage.location import random_node_id
 from server.storage.migrate.message_import import Progress, copy_messages
 from server.storage.migrate.report import ImportReport, LogReport, channel_reports, check_limits
 from server.storage.migrate.source import OriginalData
-from server.storage.new_directory import Clustered, NewDirectory, NewNode
+from server.storage.new_directory import IMPORT_SUFFIX, Clustered, NewDirectory, NewNode
 from store.entries.operations import CleanStop, ConnectClient, InitCluster, Operation
 from store.files.directory import STORE_DIRECTORY
 from store.files.ownership import keep_owner
@@ -28,8 +28,6 @@ from store.original.recovery import Change, Recovery
 from store.original.sampling import compressed_share
 from store.original.stored import subjects
 from store.original.target import SPACE_FACTOR, TERM, DryRunTarget, TargetStore
-
-STAGING_SUFFIX: Final = ".importing"
 
 PROGRESS_FILE: Final = "import.json"
 """The file in the staging directory that lets an import resume: it has a hash of the source and the new node's IDs."""
@@ -59,7 +57,7 @@ def import_data(
 
     Blocks. Raises DataError, OptionError, StoreError, RaftError, OSError. The next import then resumes the work.
     """
-    destination = NewDirectory.at(target, STAGING_SUFFIX)
+    destination = NewDirectory.at(target, IMPORT_SUFFIX)
     with original as source:
         places = (source.place, *source.compared.values())
         if any(destination.directory.is_relative_to(Path(place).resolve()) for place in places):

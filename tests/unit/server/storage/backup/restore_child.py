@@ -16,7 +16,7 @@ from pathlib import Path
 
 from server.errors import DataError
 from server.storage.backup.restore import restore
-from server.storage.new_directory import Clustered
+from server.storage.new_directory import Clustered, check_finished
 
 CHANGES = ("os.rename", "os.mkdir", "os.remove", "os.rmdir", "open")
 """Audit events. `open` has path, mode and flags, and counts when it may create the file."""
@@ -53,6 +53,13 @@ def main(file: Path, home: Path, *, is_clustered: bool, is_volume: bool) -> None
             directory.mkdir(parents=True)
         was_killed = restore_until(changes, file, directory, clustered)
         names = sorted(path.name for path in directory.iterdir()) if directory.exists() else []
+        try:
+            check_finished(directory)
+            may_start = True
+        except DataError:
+            may_start = False
+        has_data = any(file.is_file() and file.name != "store.lock" for file in home.rglob("*"))
+
         again = ""
         if was_killed:
             try:
@@ -60,7 +67,7 @@ def main(file: Path, home: Path, *, is_clustered: bool, is_volume: bool) -> None
             except DataError as error:
                 again = str(error)
         left = sorted(path.name for path in home.iterdir())
-        print(json.dumps([was_killed, names, again, left]), flush=True)
+        print(json.dumps([was_killed, names, has_data, may_start, again, left]), flush=True)
         shutil.rmtree(home)
         home.mkdir()
         if not was_killed:

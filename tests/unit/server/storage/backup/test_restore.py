@@ -18,14 +18,16 @@ from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.errors import BackupError, DataError, OptionError
 from server.extensions.jetstream.binding import BINDING_KEY
-from server.storage.backup.restore import STAGING_SUFFIX, restore
+from server.storage.backup.restore import restore
 from server.storage.backup.verify import verify
-from server.storage.new_directory import Clustered, NewDirectory
+from server.storage.new_directory import RESTORE_SUFFIX, Clustered, NewDirectory
 from server.storage.opening import open_data
 from store.entries.operations import SetExtensionState
 from store.errors import DirectoryInUseError
 from store.machine.owners import mark_restored
 from tests.support.admin_process import in_process
+from tests.support.failed_starts import fatal_line, refused_start
+from tests.support.server_process import ServerProcess
 from tests.support.store_digest import digest_state
 from tests.support.tiers import full
 from tests.unit.server.storage.backup.backups import GENESIS, INDEX, SOURCE, TERM, machine, make_backup
@@ -134,7 +136,7 @@ def test_killed_restore_never_leaves_a_store_without_its_other_files(backup, tmp
     """A restore writes to a temporary directory, and moves the store into place last.
 
     A separate journal directory or a mount point needs several renames. After a kill between those, the next restore
-    refuses the leftover files. After any earlier kill, it succeeds.
+    refuses the leftover files. After any earlier kill, it succeeds. No server starts empty in the meantime.
     """
     home = tmp_path / "home"
     home.mkdir()
@@ -143,7 +145,9 @@ def test_killed_restore_never_leaves_a_store_without_its_other_files(backup, tmp
     ends = [json.loads(line) for line in output.splitlines()]
     assert len(ends) > 15
     interrupted = 0
-    for was_killed, names, again, left in ends:
+    for was_killed, names, has_data, may_start, again, left in ends:
+        if has_data:
+            assert may_start == ("store" in names)
         if "store" in names:
             assert {"cluster.json" if kind == "clustered" else "journal"} < set(names)
             assert "found" in again or not was_killed
@@ -154,6 +158,31 @@ def test_killed_restore_never_leaves_a_store_without_its_other_files(backup, tmp
             assert names in ([], [".restoring"])
             assert left == (["data", "log"] if kind == "clustered" else ["data"])
     assert interrupted <= {"standalone": 0, "clustered": 1, "volume": 2}[kind]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("staging", ["data/.restoring", ".data.restoring", ".data.importing"])
+def test_server_does_not_start_empty_beside_an_unfinished_restore_or_import(backup, tmp_path, staging):
+    (tmp_path / staging / "store").mkdir(parents=True)
+    before = set(tmp_path.rglob("*"))
+    server = ServerProcess(directory=tmp_path / "data")
+    assert f'run it again, or delete "{tmp_path / staging}"' in fatal_line(refused_start(server))
+    assert set(tmp_path.rglob("*")) == before
+
+    shutil.rmtree(tmp_path / staging)
+    with server:
+        pass
+    (tmp_path / staging / "store").mkdir(parents=True)  # it does not matter beside a store
+    with server:
+        pass
+
+
+def test_restore_counts_what_it_has_restored(backup, tmp_path):
+    verified = in_process("verify", str(backup), "--json").document
+    for words in (["--dry-run"], []):
+        done = in_process("restore", str(backup), "--dir", str(tmp_path / "data"), "--json", *words).document
+        for name in ("channels", "messages", "subscriptions"):
+            assert done[name] == verified[name] > 0
 
 
 def test_restore_warns_of_mirrored_channels(backup, tmp_path, monkeypatch):
@@ -197,7 +226,7 @@ def test_restored_journal_without_its_store_lacks_entries(backup, tmp_path, is_c
 
 @pytest.mark.slow
 def test_unfinished_restore_excludes_another_one_but_not_a_server(backup, tmp_path):
-    target = NewDirectory.at(tmp_path / "data", STAGING_SUFFIX)
+    target = NewDirectory.at(tmp_path / "data", RESTORE_SUFFIX)
     lock = target.lock()
     try:
         with pytest.raises(DirectoryInUseError):
