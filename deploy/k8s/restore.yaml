@@ -37,6 +37,8 @@ spec:
       containers:
         - name: stan-admin
           image: nats-streaming-server:0.13.0
+          resources:
+            requests: {cpu: 50m, memory: 96Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -126,7 +126,7 @@ def test_maintenance_has_the_servers_image_volume_and_key() -> None:
 
 @pytest.mark.skipif(shutil.which("kubectl") is None, reason="no kubectl on this machine")
 def test_documented_maintenance_patch_uses_the_overlays_image(tmp_path: Path) -> None:
-    page = (DEPLOY.parent / "docs/operate/kubernetes.md").read_text()
+    page = (DEPLOY.parent / "docs/operate/kubernetes.md").read_text().partition("## Install with kustomize")[2]
     overlay, *others = re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)
     (patch,) = (block for block in others if "initContainers" in block)
     folder = shutil.copytree(DEPLOY / "k8s", tmp_path / "k8s") / "overlays/mine"

@@ -1,5 +1,6 @@
 # docs/reference/configuration.md describes the server settings that these values map to.
 # In `config` and `limits`, a string of the form $NAME refers to an environment variable. See `env`.
+# Each `merge` changes any field of an object, in Kubernetes format. docs/operate/kubernetes.md explains how lists are merged.
 # A parent chart can use `condition: stan.enabled`.
 
 image:
@@ -116,6 +117,8 @@ store:
     storageSize: 10Gi
     accessModes: ReadWriteOnce
     storageClass: ""
+    # For the data claims, including the one that a restore creates. Like the size, `helm upgrade` alone cannot change it.
+    merge: {}
 
 # Settings of the embedded NATS servers. Ignored if stan.nats.url is set.
 nats:
@@ -152,14 +155,45 @@ backup:
   keep: 7
   # The file name or pattern that the restore Job reads. Set it only for `helm template`.
   restore: ""
+  # The Jobs have the server's `resources`, but request only 50m of CPU and 96Mi of memory. This value is merged into that.
+  # A request above its limit is lowered to the limit.
+  resources: {}
+  # In both objects, the container is called stan-admin.
+  cronJob:
+    merge: {}
+  restoreJob:
+    merge: {}
 
 # A `stan-admin compact` or `encrypt` command that each pod runs before its server starts, such as [compact, --decompress].
 # Remove it afterwards. See docs/operate/kubernetes.md.
 maintenance: []
 
+# The Service for clients.
 service:
   type: ClusterIP
   annotations: {}
+  merge: {}
+# The Service that gives the pods their DNS names.
+headlessService:
+  merge: {}
+statefulSet:
+  merge: {}
+# The server's container. Its env, envFrom, image, imagePullPolicy, securityContext and resources also apply to `maintenance` and,
+# apart from the requests, to the Jobs.
+container:
+  merge: {}
+configMap:
+  merge: {}
+# The Secret for store.sql.source.
+sqlSecret:
+  merge: {}
+# The Secret for the password or token of stan.auth.
+loginSecret:
+  merge: {}
+# Without the budget, draining machines can evict several pods at once and leave a cluster without a quorum.
+podDisruptionBudget:
+  enabled: true
+  merge: {}
 
 # A ServiceMonitor for the Prometheus operator. The server exposes metrics on port 8222, so there is no exporter container.
 exporter:
@@ -170,6 +204,7 @@ exporter:
     annotations: {}
     interval: ""
     scrapeTimeout: ""
+    merge: {}
 
 networkPolicy:
   enabled: true
@@ -181,6 +216,7 @@ networkPolicy:
     - namespaceSelector:
         matchLabels:
           kubernetes.io/metadata.name: monitoring
+  merge: {}
 
 startupProbe:
   httpGet:

@@ -9,18 +9,56 @@ enableServiceLinks: false
 {{- end }}
 {{- end -}}
 
-{{/* The fields that their containers have in common. */}}
+{{/* The fields that their containers have in common. Takes a list of the chart's context and the container's resources. */}}
 {{- define "stan.container" -}}
-image: {{ include "stan.image" . | quote }}
-imagePullPolicy: {{ .Values.stan.pullPolicy | default .Values.image.pullPolicy }}
-{{- with .Values.resources }}
+{{- $root := first . -}}
+image: {{ include "stan.image" $root | quote }}
+imagePullPolicy: {{ $root.Values.stan.pullPolicy | default $root.Values.image.pullPolicy }}
+{{- with last . }}
 resources:
   {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- with .Values.stan.securityContext }}
+{{- with $root.Values.stan.securityContext }}
 securityContext:
   {{- toYaml . | nindent 2 }}
 {{- end }}
+{{- end -}}
+
+{{/* The part of container.merge that also applies to the containers of stan-admin. The server's probes and mounts would break them. */}}
+{{- define "stan.sharedMerge" -}}
+{{- pick ((.Values.container).merge | default dict) "image" "imagePullPolicy" "securityContext" "env" "envFrom" | toJson -}}
+{{- end -}}
+
+{{/* The resources of the server's container, as JSON. */}}
+{{- define "stan.resources" -}}
+{{- $container := dict "resources" (.Values.resources | default dict | deepCopy) -}}
+{{- include "stan.mergeMap" (list $container (pick ((.Values.container).merge | default dict) "resources")) -}}
+{{- toJson $container.resources -}}
+{{- end -}}
+
+{{/* The resources of a job's container, as JSON. The requests are small, because a backup must fit on the first server's machine. */}}
+{{- define "stan.jobResources" -}}
+{{- $resources := include "stan.resources" . | fromJson -}}
+{{- include "stan.mergeMap" (list $resources (dict "requests" (dict "cpu" "50m" "memory" "96Mi"))) -}}
+{{- include "stan.mergeMap" (list $resources (.Values.backup.resources | default dict)) -}}
+{{- /* Kubernetes rejects a request above its limit. */ -}}
+{{- range $name, $request := $resources.requests -}}
+  {{- $limit := dig $name nil ($resources.limits | default dict) -}}
+  {{- if not (kindIs "invalid" $limit) -}}
+    {{- if gt (include "stan.quantity" $request | float64) (include "stan.quantity" $limit | float64) -}}
+      {{- $_ := set $resources.requests $name $limit -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- toJson $resources -}}
+{{- end -}}
+
+{{/* Converts a Kubernetes quantity, such as 50m, 0.5, 1e8 or 96Mi, to a number. */}}
+{{- define "stan.quantity" -}}
+{{- $decimal := dict "n" 1e-9 "u" 1e-6 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "E" 1e18 -}}
+{{- $binary := dict "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 "Ei" 0x1p60 -}}
+{{- $unit := toString . | regexFind "[A-Za-z]*$" -}}
+{{- mulf (toString . | trimSuffix $unit) (get (merge $decimal $binary) $unit | default 1) -}}
 {{- end -}}
 
 {{/* The operator's environment variables and the encryption key. */}}
@@ -55,22 +93,27 @@ left out if stan.config overrides the cluster ID.
 {{/* The init container that rewrites the store while the pod's server is stopped. */}}
 {{- define "stan.maintenance" -}}
 - name: maintenance
-  {{- include "stan.container" . | nindent 2 }}
-  command: ["stan-admin"]
-  args: {{ append .Values.maintenance (printf "--dir=%s" .Values.store.file.path) | toJson }}
-  {{- with include "stan.env" . | trim }}
-  env:
-    {{- . | nindent 4 }}
-  {{- end }}
-  volumeMounts:
-    - name: {{ include "stan.volume" . }}
-      mountPath: {{ .Values.store.volume.mount }}
-    - name: tmp
-      mountPath: /tmp
-    {{- with .Values.extraVolumeMounts }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "stan.merged" (list (include "stan.maintenanceFields" .) (include "stan.sharedMerge" . | fromJson)) | nindent 2 }}
 {{- end -}}
+
+{{/* That container, without its name. */}}
+{{- define "stan.maintenanceFields" -}}
+{{ include "stan.container" (list . (include "stan.resources" . | fromJson)) }}
+command: ["stan-admin"]
+args: {{ append .Values.maintenance (printf "--dir=%s" .Values.store.file.path) | toJson }}
+{{- with include "stan.env" . | trim }}
+env:
+  {{- . | nindent 2 }}
+{{- end }}
+volumeMounts:
+  - name: {{ include "stan.volume" . }}
+    mountPath: {{ .Values.store.volume.mount }}
+  - name: tmp
+    mountPath: /tmp
+  {{- with .Values.extraVolumeMounts }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- end }}
 
 {{/* The labels of the backup and restore jobs. The servers' selector must not match them. */}}
 {{- define "stan.jobSelector" -}}
@@ -94,15 +137,20 @@ volumes:
       claimName: {{ required "backup.claimName: name the claim that holds the backups" .Values.backup.claimName | quote }}
 containers:
   - name: stan-admin
-    {{- include "stan.container" . | nindent 4 }}
-    {{- with include "stan.env" . | trim }}
-    env:
-      {{- . | nindent 6 }}
-    {{- end }}
-    workingDir: /backups
-    volumeMounts:
-      - name: data
-        mountPath: {{ .Values.store.volume.mount }}
-      - name: backups
-        mountPath: /backups
+    {{- include "stan.merged" (list (include "stan.jobFields" .) (include "stan.sharedMerge" . | fromJson)) | nindent 4 }}
 {{- end -}}
+
+{{/* A job's container, without its name and command. */}}
+{{- define "stan.jobFields" -}}
+{{ include "stan.container" (list . (include "stan.jobResources" . | fromJson)) }}
+{{- with include "stan.env" . | trim }}
+env:
+  {{- . | nindent 2 }}
+{{- end }}
+workingDir: /backups
+volumeMounts:
+  - name: data
+    mountPath: {{ .Values.store.volume.mount }}
+  - name: backups
+    mountPath: /backups
+{{- end }}

@@ -1,4 +1,8 @@
 {{- if (.Values.backup).schedule -}}
+{{ include "stan.merged" (list (include "stan.cronJob" .) (.Values.backup.cronJob).merge) }}
+{{- end }}
+
+{{- define "stan.cronJob" -}}
 {{- $name := include "stan.name" . -}}
 apiVersion: batch/v1
 kind: CronJob

@@ -1,4 +1,7 @@
 {{- include "stan.refuse" . -}}
+{{ include "stan.merged" (list (include "stan.configMap" .) (.Values.configMap).merge) }}
+
+{{- define "stan.configMap" -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -12,3 +15,4 @@ data:
   archive: |
     {{- .Values.store.backup.backupScript | nindent 4 }}
   {{- end }}
+{{- end }}

@@ -1,3 +1,9 @@
+{{- /* The value is absent after `helm upgrade --reuse-values` from a chart without it. */ -}}
+{{- if dig "enabled" true (.Values.podDisruptionBudget | default dict) -}}
+{{ include "stan.merged" (list (include "stan.disruptionBudget" .) (.Values.podDisruptionBudget).merge) }}
+{{- end }}
+
+{{- define "stan.disruptionBudget" -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -9,3 +15,4 @@ spec:
   selector:
     matchLabels:
       {{- include "stan.selector" . | nindent 6 }}
+{{- end }}

@@ -1,4 +1,8 @@
 {{- if .Values.networkPolicy.enabled -}}
+{{ include "stan.merged" (list (include "stan.networkPolicy" .) .Values.networkPolicy.merge) }}
+{{- end }}
+
+{{- define "stan.networkPolicy" -}}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,7 +1,13 @@
 {{- /* These objects are for `helm template --show-only`: see docs/operate/kubernetes.md. */ -}}
 {{- if (.Values.backup).restore -}}
-{{- $name := include "stan.name" . -}}
 {{- if not .Values.store.volume.persistentVolumeClaim -}}
+{{ include "stan.merged" (list (include "stan.restoreClaim" .) .Values.store.volume.merge) }}
+---
+{{ end -}}
+{{ include "stan.merged" (list (include "stan.restoreJob" .) (.Values.backup.restoreJob).merge) }}
+{{- end }}
+
+{{- define "stan.restoreClaim" -}}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -12,8 +18,10 @@ metadata:
     helm.sh/resource-policy: keep
 spec:
   {{- include "stan.claimSpec" . | nindent 2 }}
----
-{{ end -}}
+{{- end }}
+
+{{- define "stan.restoreJob" -}}
+{{- $name := include "stan.name" . -}}
 apiVersion: batch/v1
 kind: Job
 metadata:

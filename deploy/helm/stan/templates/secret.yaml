@@ -1,4 +1,12 @@
 {{- if and (eq .Values.store.type "sql") .Values.store.sql.source -}}
+{{ include "stan.merged" (list (include "stan.sqlSecret" .) (.Values.sqlSecret).merge) }}
+{{- end }}
+{{- if include "stan.login" . | fromJson }}
+---
+{{ include "stan.merged" (list (include "stan.loginSecret" .) (.Values.loginSecret).merge) }}
+{{- end }}
+
+{{- define "stan.sqlSecret" -}}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -10,17 +18,17 @@ stringData:
   {{ $number | quote }}: {{ toRawJson $part }}
   {{- end }}
 {{- end }}
-{{- with include "stan.login" . | fromJson }}
----
+
+{{- define "stan.loginSecret" -}}
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ include "stan.name" $ }}-nats-login
+  name: {{ include "stan.name" . }}-nats-login
   labels:
-    {{- include "stan.labels" $ | nindent 4 }}
+    {{- include "stan.labels" . | nindent 4 }}
 stringData:
   # The values are quoted twice, because the configuration file parses the variables that it refers to.
-  {{- range $key, $value := . }}
+  {{- range $key, $value := include "stan.login" . | fromJson }}
   {{ $key }}: {{ toRawJson $value | toRawJson }}
   {{- end }}
 {{- end }}

@@ -1,5 +1,9 @@
-{{- with .Values.exporter.serviceMonitor }}
-{{- if .enabled -}}
+{{- if (.Values.exporter.serviceMonitor).enabled -}}
+{{ include "stan.merged" (list (include "stan.serviceMonitor" .) .Values.exporter.serviceMonitor.merge) }}
+{{- end }}
+
+{{- define "stan.serviceMonitor" -}}
+{{- with .Values.exporter.serviceMonitor -}}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:

@@ -1,3 +1,10 @@
+{{ include "stan.merged" (list (include "stan.headlessService" .) (.Values.headlessService).merge) }}
+{{- if not .Values.stan.nats.url }}
+---
+{{ include "stan.merged" (list (include "stan.service" .) .Values.service.merge) }}
+{{- end }}
+
+{{- define "stan.headlessService" -}}
 # DNS names for the pods. They resolve before the pods are ready, so that the nodes can connect to each other.
 apiVersion: v1
 kind: Service
@@ -25,8 +32,9 @@ spec:
     - name: monitor
       port: 8222
       targetPort: monitor
-{{- if not .Values.stan.nats.url }}
----
+{{- end }}
+
+{{- define "stan.service" -}}
 apiVersion: v1
 kind: Service
 metadata:

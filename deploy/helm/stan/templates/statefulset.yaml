@@ -1,5 +1,10 @@
+{{ include "stan.merged" (list (include "stan.statefulSet" .) (.Values.statefulSet).merge) }}
+
+{{- define "stan.statefulSet" -}}
 {{- $name := include "stan.name" . -}}
 {{- $secrets := (include "stan.secrets" . | fromJson).list -}}
+{{- $settings := cat (include "stan.configuration" .) .Values.store.sql.source (include "stan.login" .) -}}
+{{- with ((.Values.configMap).merge).data -}}{{- $settings = cat $settings (toJson .) -}}{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -33,7 +38,7 @@ spec:
         {{- merge (include "stan.podLabels" . | fromYaml) (.Values.podLabels | default dict) (include "stan.commonLabels" . | fromYaml) | toYaml | nindent 8 }}
       annotations:
         # A configuration change alters this checksum, which triggers a rolling restart.
-        checksum/config: {{ cat (include "stan.configuration" .) .Values.store.sql.source (include "stan.login" .) | sha256sum }}
+        checksum/config: {{ sha256sum $settings }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -71,68 +76,7 @@ spec:
       {{- end }}
       containers:
         - name: stan
-          {{- include "stan.container" . | nindent 10 }}
-          args: ["-c", "/etc/stan-config/stan.conf"]
-          env:
-            - name: POD_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            - name: POD_NAMESPACE
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.namespace
-            - name: POD_HOST
-              value: $(POD_NAME).{{ $name }}.$(POD_NAMESPACE).svc
-            {{- with include "stan.env" . | trim }}{{ nindent 12 . }}{{ end }}
-            {{- with include "stan.adminEnv" . | trim }}{{ nindent 12 . }}{{ end }}
-            {{- with include "stan.routeEnv" . | trim }}{{ nindent 12 . }}{{ end }}
-            {{- if eq .Values.store.type "sql" }}
-            {{- include "stan.database" . | trim | nindent 12 }}
-            {{- end }}
-            {{- range $key, $_ := include "stan.login" . | fromJson }}
-            - name: STAN_AUTH_{{ upper $key }}
-              valueFrom:
-                secretKeyRef:
-                  name: {{ $name }}-nats-login
-                  key: {{ $key }}
-            {{- end }}
-          ports:
-            {{- if not .Values.stan.nats.url }}
-            - name: client
-              containerPort: 4222
-            - name: routes
-              containerPort: 6222
-            {{- end }}
-            - name: monitor
-              containerPort: 8222
-          startupProbe:
-            {{- toYaml .Values.startupProbe | nindent 12 }}
-          {{- with .Values.livenessProbe }}
-          {{- if dig "enabled" true . }}
-          livenessProbe:
-            {{- .probe | default (omit . "enabled" "probe") | toYaml | nindent 12 }}
-          {{- end }}
-          {{- end }}
-          readinessProbe:
-            {{- toYaml .Values.readinessProbe | nindent 12 }}
-          volumeMounts:
-            {{- if include "stan.disk" . }}
-            - name: {{ include "stan.volume" . }}
-              mountPath: {{ .Values.store.volume.mount }}
-            {{- end }}
-            - name: config
-              mountPath: /etc/stan-config
-            - name: tmp
-              mountPath: /tmp
-            {{- range $secrets }}
-            - name: {{ .volume }}
-              mountPath: {{ .path }}
-              readOnly: true
-            {{- end }}
-            {{- with .Values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+          {{- include "stan.merged" (list (include "stan.server" .) (omit ((.Values.container).merge | default dict) "name")) | nindent 10 }}
       volumes:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
@@ -162,8 +106,81 @@ spec:
         {{- end }}
   {{- if and (include "stan.disk" .) .Values.store.volume.enabled (not .Values.store.volume.persistentVolumeClaim) }}
   volumeClaimTemplates:
-    - metadata:
-        name: {{ include "stan.volume" . }}
-      spec:
-        {{- include "stan.claimSpec" . | nindent 8 }}
+    - {{ include "stan.merged" (list (include "stan.claimTemplate" .) .Values.store.volume.merge) | indent 6 | trim }}
   {{- end }}
+{{- end }}
+
+{{- /* The server's container, without its name. */}}
+{{- define "stan.server" -}}
+{{- $name := include "stan.name" . -}}
+{{- $secrets := (include "stan.secrets" . | fromJson).list -}}
+{{ include "stan.container" (list . .Values.resources) }}
+args: ["-c", "/etc/stan-config/stan.conf"]
+env:
+  - name: POD_NAME
+    valueFrom:
+      fieldRef:
+        fieldPath: metadata.name
+  - name: POD_NAMESPACE
+    valueFrom:
+      fieldRef:
+        fieldPath: metadata.namespace
+  - name: POD_HOST
+    value: $(POD_NAME).{{ $name }}.$(POD_NAMESPACE).svc
+  {{- with include "stan.env" . | trim }}{{ nindent 2 . }}{{ end }}
+  {{- with include "stan.adminEnv" . | trim }}{{ nindent 2 . }}{{ end }}
+  {{- with include "stan.routeEnv" . | trim }}{{ nindent 2 . }}{{ end }}
+  {{- if eq .Values.store.type "sql" }}
+  {{- include "stan.database" . | trim | nindent 2 }}
+  {{- end }}
+  {{- range $key, $_ := include "stan.login" . | fromJson }}
+  - name: STAN_AUTH_{{ upper $key }}
+    valueFrom:
+      secretKeyRef:
+        name: {{ $name }}-nats-login
+        key: {{ $key }}
+  {{- end }}
+ports:
+  {{- if not .Values.stan.nats.url }}
+  - name: client
+    containerPort: 4222
+  - name: routes
+    containerPort: 6222
+  {{- end }}
+  - name: monitor
+    containerPort: 8222
+startupProbe:
+  {{- toYaml .Values.startupProbe | nindent 2 }}
+{{- with .Values.livenessProbe }}
+{{- if dig "enabled" true . }}
+livenessProbe:
+  {{- .probe | default (omit . "enabled" "probe") | toYaml | nindent 2 }}
+{{- end }}
+{{- end }}
+readinessProbe:
+  {{- toYaml .Values.readinessProbe | nindent 2 }}
+volumeMounts:
+  {{- if include "stan.disk" . }}
+  - name: {{ include "stan.volume" . }}
+    mountPath: {{ .Values.store.volume.mount }}
+  {{- end }}
+  - name: config
+    mountPath: /etc/stan-config
+  - name: tmp
+    mountPath: /tmp
+  {{- range $secrets }}
+  - name: {{ .volume }}
+    mountPath: {{ .path }}
+    readOnly: true
+  {{- end }}
+  {{- with .Values.extraVolumeMounts }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- end }}
+
+{{- define "stan.claimTemplate" -}}
+metadata:
+  name: {{ include "stan.volume" . }}
+spec:
+  {{- include "stan.claimSpec" . | nindent 2 }}
+{{- end }}
