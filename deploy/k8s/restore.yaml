@@ -1,5 +1,5 @@
 # Restores stan-0 from the claim `stan-backups` into a new volume. See docs/operate/kubernetes.md.
-# Give the claim the size and storage class of your StatefulSet's claims, and the Job your image.
+# Give the claim the size and storage class of your StatefulSet's claims, and the Job the same image and key as verify.yaml.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

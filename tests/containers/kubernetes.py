@@ -112,6 +112,10 @@ class Kubernetes:
         """Run helm from the checkout and return its output."""
         return self._command("helm", *arguments)
 
+    def shell(self, script: str) -> str:
+        """Run a script that calls kubectl and helm, and return its output. Raises AssertionError if it fails."""
+        return self._run(["env", f"PATH={PROGRAMS}:{os.environ['PATH']}", "sh", "-c", script], timeout_s=3 * TIMEOUT_S)
+
     def apply(self, *objects: Mapping[str, Any]) -> None:
         """Run `kubectl apply` on objects that are not in a file."""
         self.kubectl("apply", "-f", "-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
@@ -142,17 +146,20 @@ class Kubernetes:
         return "\n".join("\n".join([f"--- {program.name} has ended", *program.lines[-60:]]) for program in ended)
 
     def _command(self, program: str, *arguments: str, stdin: str = "") -> str:
+        return self._run([f"{PROGRAMS}/{program}", *arguments], stdin=stdin)
+
+    def _run(self, command: list[str], *, stdin: str = "", timeout_s: float = TIMEOUT_S) -> str:
         done = subprocess.run(
-            [*entering(self.clients_namespace), f"{PROGRAMS}/{program}", *arguments],
+            [*entering(self.clients_namespace), *command],
             cwd=ROOT,
             env=os.environ | {"KUBECONFIG": str(self._login), "HOME": str(self._folder)},
             input=stdin,
             capture_output=True,
             text=True,
             check=False,
-            timeout=TIMEOUT_S,
+            timeout=timeout_s,
         )
-        assert done.returncode == 0, f"{program} {' '.join(arguments)}: {done.returncode}\n{done.stdout}{done.stderr}"
+        assert done.returncode == 0, f"{' '.join(command)}: {done.returncode}\n{done.stdout}{done.stderr}"
         return done.stdout
 
     def _containerd(self, machine: str, *arguments: str) -> None:

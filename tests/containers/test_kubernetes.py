@@ -4,6 +4,7 @@ The commands are those of docs/operate/kubernetes.md.
 """
 
 import json
+import re
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
@@ -13,6 +14,7 @@ from typing import Final
 import pytest
 import trustme
 
+from server.protocol import stan_pb2 as pb
 from server.version import VERSION
 from tests.containers.kubernetes import PROGRAMS, Kubernetes
 from tests.containers.podman import ROOT, retry, run
@@ -22,6 +24,7 @@ from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.steady_load import CHANNEL, SteadyLoad
 from tests.support.divided_channels import publish_to_all
 from tests.support.history import check
+from tests.support.raw_client import RawClient
 
 pytestmark = [
     pytest.mark.skipif(not PROGRAMS, reason="the programs of Kubernetes are not there"),
@@ -145,18 +148,28 @@ class Installation:
         self.kubectl("create", "job", job, "--from=cronjob/stan-backup")
         return self._wait_job(job)
 
-    def check_restore(self, manifest: str) -> None:
-        """Delete all data and run the restore Job. All nodes must rejoin, and serve what `check_messages` read."""
-        self.kubectl("scale", "statefulset/stan", "--replicas=0")
-        self.kubectl("delete", "job", "--selector=app.kubernetes.io/name=stan-backup")
-        self.kubectl("delete", "pvc", *(f"data-{node}" for node in NODES))
-        self.cluster.kubectl("--namespace", NAMESPACE, "create", "-f", "-", stdin=manifest)
-        self._wait_job("stan-restore")
-        self.kubectl("delete", "job", "stan-restore")
-        self.kubectl("scale", "statefulset/stan", "--replicas=3")
+    def check_restore(self, procedure: "RestoreProcedure", file: str) -> None:
+        """Delete all data and restore `file`. All nodes must rejoin, and serve what `check_messages` read."""
+        assert f"Verified {file}" in procedure.verify(file)
+        assert re.search(r"(?m)^messages +[1-9]", procedure.restore(file))
         self.wait_rollout()
         self.wait_members()
         self.check_earlier_messages()
+
+    def consume(self, count: int) -> list[int]:
+        """Let a durable acknowledge its next `count` messages, and return their sequences."""
+        host = self.kubectl("get", "service", "stan-client", "--output=jsonpath={.spec.clusterIP}")
+
+        async def work() -> list[int]:
+            async with await RawClient.connect(f"nats://{host}:4222", "worker", cluster_id=CLUSTER_ID) as worker:
+                jobs = await worker.subscribe(CHANNEL, start=pb.First, durable_name="d", auto_ack=False)
+                sequences = [message.sequence for message in await jobs.take(count)]
+                for sequence in sequences:
+                    jobs.ack(sequence)
+                await worker.close_subscription(jobs)
+                return sequences
+
+        return self._clients.call(work(), timeout_s=TIMEOUT_S)
 
     def check_earlier_messages(self) -> None:
         """Check that the cluster accepts messages, and still has those that `check_messages` read."""
@@ -170,6 +183,27 @@ class Installation:
         log = self.kubectl("logs", f"job/{job}")
         assert "Fail" not in self.kubectl("get", f"job/{job}", "--output=jsonpath={.status.conditions[*].type}"), log
         return log
+
+
+class RestoreProcedure:
+    """The commands of the manual's section "Restore a backup", after its first step."""
+
+    def __init__(self, cluster: Kubernetes, *, is_helm: bool) -> None:
+        section = (ROOT / "docs/operate/kubernetes.md").read_text().partition("### Restore a backup\n")[2]
+        blocks = re.findall(r"```sh\n(.*?)```", section.partition("\n## ")[0], re.DOTALL)
+        preparation, with_kustomize, self._verify, self._restore = blocks
+        self._preparation = preparation if is_helm else preparation + with_kustomize
+        self._cluster = cluster
+
+    def verify(self, file: str) -> str:
+        return self._cluster.shell(f"{self._preparation}\nfile={file}\n{self._verify}")
+
+    def restore(self, file: str) -> str:
+        return self._cluster.shell(f"{self._preparation}\nfile={file}\n{self._restore}")
+
+
+def listed_backups(log: str) -> list[str]:
+    return re.findall(r"(?m)^(\S+) \d+ bytes", log.partition("Backups:\n")[2])
 
 
 @pytest.fixture(scope="module")
@@ -229,8 +263,8 @@ def test_cluster_survives_a_restart_a_kill_a_drain_a_lost_volume_and_a_restore(i
     installation.check_messages()
 
     kubectl("apply", "-f", "deploy/k8s/components/backup/cron-job.yaml")
-    installation.back_up("first")
-    installation.check_restore((ROOT / "deploy/k8s/restore.yaml").read_text())
+    (file,) = listed_backups(installation.back_up("first"))
+    installation.check_restore(RestoreProcedure(installation.cluster, is_helm=False), file)
 
 
 @pytest.mark.spec("O842")
@@ -250,10 +284,65 @@ def test_helm_release_scaled_to_three_nodes_survives_a_lost_volume_and_a_restore
     installation.back_up("under-load")
     installation.check_messages()
 
-    listing = installation.back_up("last").partition("Backups:\n")[2]
-    assert listing.count(".backup") == 1
-    restore = ("--set=stan.replicas=3,backup.restore=stan.*Z.backup", "--show-only=templates/restore.yaml")
-    installation.check_restore(installation.cluster.helm("template", *place, backups, *restore))
+    (file,) = listed_backups(installation.back_up("last"))
+    installation.check_restore(RestoreProcedure(installation.cluster, is_helm=True), file)
+
+
+@pytest.mark.spec("O842")
+def test_encrypted_cluster_that_has_lost_every_volume_is_restored_from_the_manual(installation: Installation) -> None:
+    cluster, kubectl = installation.cluster, installation.kubectl
+    claims = [f"data-{node}" for node in NODES]
+
+    def set_key(key: str) -> None:
+        metadata = {"name": "keys", "namespace": NAMESPACE}
+        cluster.apply({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"store": key}})
+
+    def install() -> None:
+        encryption = {"enabled": True, "secret": {"name": "keys", "key": "store"}}
+        backups = "--set=stan.replicas=3,backup.claimName=stan-backups,backup.schedule=@yearly,backup.keep=1"
+        options = (backups, f"--set-json=store.encryption={json.dumps(encryption)}")
+        cluster.helm("install", "stan", "deploy/helm/stan", "--namespace", NAMESPACE, *options)
+        installation.wait_rollout()
+        installation.wait_members()
+
+    set_key("k3y")
+    install()
+    installation.publish()
+    installation.check_messages()
+    assert installation.consume(40) == list(range(1, 41))
+    (good,) = listed_backups(installation.back_up("before"))
+
+    kubectl("delete", "job", "before")
+    cluster.helm("uninstall", "stan", "--namespace", NAMESPACE)
+    kubectl("delete", "pvc", *claims)
+    install()
+    installation.back_up("empty")
+    assert re.search(rf"{good} .* earlier store", installation.back_up("empty-again"))
+
+    procedure = RestoreProcedure(cluster, is_helm=True)
+    listed, empty = listed_backups(procedure.verify("list"))
+    assert listed == good
+
+    def assert_nothing_is_deleted(file: str) -> None:
+        before = kubectl("get", "pvc", *claims, "--output=jsonpath={.items[*].metadata.uid}")
+        with pytest.raises(AssertionError):
+            procedure.restore(file)
+        assert kubectl("get", "pvc", *claims, "--output=jsonpath={.items[*].metadata.uid}") == before
+        assert kubectl("get", "statefulset/stan", "--output=jsonpath={.status.readyReplicas}") == "3"
+
+    volume = kubectl("get", "pvc", "stan-backups", "--output=jsonpath={.spec.volumeName}")
+    damaged = Path(kubectl("get", "pv", volume, "--output=jsonpath={.spec.local.path}"), empty)
+    damaged.write_bytes(damaged.read_bytes().replace(b"identity", b"IDENTITY"))
+    assert "damaged" in procedure.verify(empty)
+    assert_nothing_is_deleted(empty)
+
+    set_key("mistyped")
+    assert "encryption key" in procedure.verify(good)
+    assert_nothing_is_deleted(good)
+
+    set_key("k3y")
+    installation.check_restore(procedure, good)
+    assert installation.consume(10) == list(range(41, 51))
 
 
 def test_tls_overlay_forms_a_cluster_with_certificates_from_a_kubernetes_secret(

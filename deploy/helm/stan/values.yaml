@@ -151,14 +151,15 @@ backup:
   claimName: ""
   # The schedule of the CronJob, such as "0 3 * * *". If empty, there is no CronJob.
   schedule: ""
-  # The number of backups to keep.
+  # The number of backups to keep, besides the last one of each earlier store.
   keep: 7
-  # The file name or pattern that the restore Job reads. Set it only for `helm template`.
+  # The file that the verify Job checks, and the file or pattern that the restore Job reads. Set them only for `helm template`.
+  verify: ""
   restore: ""
   # The Jobs have the server's `resources`, but request only 50m of CPU and 96Mi of memory. This value is merged into that.
   # A request above its limit is lowered to the limit.
   resources: {}
-  # In both objects, the container is called stan-admin.
+  # In these objects, the container is called stan-admin. restoreJob also applies to the verify Job.
   cronJob:
     merge: {}
   restoreJob:

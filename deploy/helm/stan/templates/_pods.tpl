@@ -129,9 +129,11 @@ app.kubernetes.io/name: {{ include "stan.name" . }}-backup
 {{ include "stan.pod" . }}
 restartPolicy: Never
 volumes:
+  {{- if not .withoutData }}
   - name: data
     persistentVolumeClaim:
       claimName: {{ include "stan.claim" . | quote }}
+  {{- end }}
   - name: backups
     persistentVolumeClaim:
       claimName: {{ required "backup.claimName: name the claim that holds the backups" .Values.backup.claimName | quote }}
@@ -149,8 +151,10 @@ env:
 {{- end }}
 workingDir: /backups
 volumeMounts:
+  {{- if not .withoutData }}
   - name: data
     mountPath: {{ .Values.store.volume.mount }}
+  {{- end }}
   - name: backups
     mountPath: /backups
 {{- end }}

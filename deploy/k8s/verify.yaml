@@ -1,0 +1,54 @@
+# Lists the backups in the claim `stan-backups`, and verifies one. See docs/operate/kubernetes.md.
+# Give the Job your image, and NATS_STREAMING_ENCRYPTION_KEY if the data is encrypted.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: stan-verify
+  labels:
+    app.kubernetes.io/name: stan-backup
+spec:
+  backoffLimit: 0
+  template:
+    spec:
+      automountServiceAccountToken: false
+      restartPolicy: Never
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      volumes:
+        - {name: backups, persistentVolumeClaim: {claimName: stan-backups}}
+      containers:
+        - name: stan-admin
+          image: nats-streaming-server:0.13.0
+          resources:
+            requests: {cpu: 50m, memory: 96Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: ["ALL"]}
+          workingDir: /backups
+          volumeMounts:
+            - {name: backups, mountPath: /backups}
+          command:
+            - python3
+            - -Ic
+            - |
+              import glob, os, subprocess, sys
+
+              print("Backups:")
+              for file in sorted(glob.glob("*.backup")):
+                  print(file, os.path.getsize(file), "bytes", flush=True)
+
+              file = sys.argv[1]
+              if not os.path.isfile(file):
+                  sys.exit(f"Nothing was verified, because there is no file {file!r}: name one of the backups above.")
+              status = subprocess.call(["stan-admin", "verify", file])
+              if status == 0:
+                  print("Verified", file)
+              sys.exit(status)
+          args:
+            - stan.*Z.backup
