@@ -36,10 +36,6 @@ tests:
         values: "1"
       - series: kube_cronjob_spec_suspend{namespace="n", cronjob="suspended-backup"}
         values: "1x99"
-      - series: stan_build_info{namespace="n", pod="unscheduled-0", instance="unscheduled"}
-        values: "1"
-      - series: kube_cronjob_next_schedule_time{namespace="n", cronjob="unscheduled-backup"}
-        values: "0x99"
     promql_expr_test:
       - expr: count by (cronjob) (ALERTS{alertname=~"StanBackupFailing", alertstate="firing"})
         eval_time: 5h59m
@@ -50,4 +46,19 @@ tests:
           - {labels: '{cronjob="failing-backup"}', value: 1}
           - {labels: '{cronjob="never-backup"}', value: 1}
           - {labels: '{cronjob="suspended-backup"}', value: 1}
+
+  - name: a CronJob that starts no Job raises an alert only when a time zone cannot explain the delay
+    interval: 4m
+    input_series:
+      - series: stan_build_info{namespace="n", pod="unscheduled-0", instance="unscheduled"}
+        values: "1x460"
+      - series: kube_cronjob_next_schedule_time{namespace="n", cronjob="unscheduled-backup"}
+        values: "0x460"
+    promql_expr_test:
+      - expr: count by (cronjob) (ALERTS{alertname=~"StanBackupFailing", alertstate="firing"})
+        eval_time: 29h59m
+        exp_samples: []
+      - expr: count by (cronjob) (ALERTS{alertname=~"StanBackupFailing", alertstate="firing"})
+        eval_time: 30h20m
+        exp_samples:
           - {labels: '{cronjob="unscheduled-backup"}', value: 1}

@@ -400,13 +400,14 @@ groups:
           description: "The old certificates stay in use, but a restart may fail. Run `stan-admin status` to see the reason."
 
       - alert: StanBackupFailing
-        # Needs kube-state-metrics, and works with any schedule. The pods NAME-0, NAME-1, … have the CronJob NAME-backup.
+        # Needs kube-state-metrics. The pods NAME-0, NAME-1, … have the CronJob NAME-backup.
         # A recent success resets the alert, even if the next Job has begun. Raise `for` if a backup takes longer.
+        # Without spec.timeZone, kube-state-metrics and Kubernetes can use different zones, so the next time may be a day early.
         expr: >-
           (
             max by (namespace, cronjob) (kube_cronjob_status_last_schedule_time)
             unless on (namespace, cronjob) kube_cronjob_status_last_successful_time >= kube_cronjob_status_last_schedule_time
-            or max by (namespace, cronjob) (kube_cronjob_spec_suspend == 1 or kube_cronjob_next_schedule_time < time())
+            or max by (namespace, cronjob) (kube_cronjob_spec_suspend == 1 or kube_cronjob_next_schedule_time < time() - 86400)
           )
           unless on (namespace, cronjob) time() - kube_cronjob_status_last_successful_time < 600
           and on (namespace, cronjob)
@@ -416,7 +417,7 @@ groups:
           severity: warning
         annotations:
           summary: "The CronJob {{ $labels.namespace }}/{{ $labels.cronjob }} has stopped making backups"
-          description: "For 6 hours, it has been suspended or a due backup has not succeeded. See its events, and the log of its last Job."
+          description: "For 6 hours, it has been suspended or a due backup has not succeeded, or it is 30 hours late. See its events, and the log of its last Job."
 
   - name: nats-streaming-watchdog
     rules:
