@@ -49,8 +49,8 @@ def without_violations(**options):
     assert "Violation" not in nats.log
 
 
-async def admin(nats, *words):
-    url = nats.url.replace("//", "//operator:p@")
+async def admin(nats, *words, user="operator"):
+    url = nats.url.replace("//", f"//{user}:p@")
     done = await asyncio.to_thread(stan_admin, *words, "--server", url, "--cluster", "C")
     assert done.status == 0, done
 
@@ -68,6 +68,14 @@ async def test_listed_permissions_are_enough_for_a_standalone_server(tmp_path, s
     with without_violations(publish=publish) as nats, server_with(nats, tmp_path / "conf", settings):
         await use_everything(nats.url, "C")
         await admin(nats, "channels", "purge", "foo", "--yes")
+
+
+@pytest.mark.spec("O247")
+async def test_listed_permissions_are_enough_for_data_commands_with_the_servers_credentials(tmp_path):
+    """That is how stan-admin connects in a pod."""
+    with without_violations() as nats, server_with(nats, tmp_path / "conf", ""):
+        await use_everything(nats.url, "C")
+        await admin(nats, "channels", "purge", "foo", "--yes", user="stan")
 
 
 @pytest.mark.spec("O247")

@@ -104,7 +104,8 @@ _PERMISSIONS: Final = f"""\
 
 If your NATS server enforces permissions, grant the following to this server's user (`--user`, `credentials`, …).
 Replace `{CLUSTER_ID}` with your cluster ID. You can omit `_STAN.raft`, `_STAN.ft` and `_STAN.part` if you do not use
-clustering, fault tolerance or partitioning, respectively.
+clustering, fault tolerance or partitioning, respectively. Only `stan-admin` publishes to `_STAN.data`: in
+[a pod](../operate/kubernetes.md#operate), it uses the server's credentials.
 The user of a [leaf node](../operate/secure.md#leaf-nodes) must also allow queue groups.
 """
 
@@ -173,10 +174,11 @@ def permissions(cluster_id: str) -> str:
     clients = client_subjects(cluster_id)
     nodes = f"{node_subjects(cluster_id, '').pop('node')}>"
     servers = [nodes, group_subject(cluster_id, ">"), f"{PREFIX}.{cluster_id}"]
-    listens = [*clients.values(), *servers, data_subject(cluster_id, ">"), INBOXES]
+    data = data_subject(cluster_id, ">")
+    listens = [*clients.values(), *servers, data, INBOXES]
     # At startup the server sends a connect request to detect another server with its cluster ID. If one replies, it
     # closes that connection again. A cluster's leader sends pings to detect the original.
-    sends = [clients["connect"], clients["ping"], clients["close"], *servers, INBOXES, CLIENT_ACKS]
+    sends = [clients["connect"], clients["ping"], clients["close"], *servers, data, INBOXES, CLIENT_ACKS]
     lists = (("publish", sends), ("subscribe", listens))
     lines = [f"      {verb}: [{', '.join(map(json.dumps, subjects))}]" for verb, subjects in lists]
     return "\n".join(
