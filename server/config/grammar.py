@@ -14,6 +14,7 @@ from typing import Final, TypeAlias
 
 from .lexer import (
     END,
+    HIDDEN,
     NEW_LINES,
     FilePosition,
     GrammarError,
@@ -48,6 +49,11 @@ _BCRYPT: Final = "2a$"
 
 _SECRET_KEY: Final = re.compile("pass|token|secret|seed|key", re.IGNORECASE)
 """Matches the keys whose values must not appear in errors or warnings."""
+
+_USUAL_VARIABLE: Final = re.compile("[A-Z][A-Z0-9_]*")
+"""Matches the names that errors show even as the value of a secret key. Any other may be an unquoted password."""
+
+_QUOTE_VARIABLE: Final = "if the variable holds a password or other text, its value must include quotes, as in 'text'"
 
 PlainValue: TypeAlias = "Scalar | list[PlainValue] | dict[str, PlainValue]"
 
@@ -264,7 +270,7 @@ class _Document:
         scalar = scanner.scalar(is_secret=is_secret)
         match scalar:
             case VariableReference():
-                return self._reference(scalar.name, position)
+                return self._reference(scalar.name, position, is_secret=is_secret)
             case IgnoredNumber():
                 of_key = f" of {excerpt(key)!r}" if key else ""
                 self.session.warn(
@@ -327,9 +333,9 @@ class _Document:
 
     def _include(self, block: ConfigBlock, position: FilePosition) -> None:
         value = self.scanner.include_path()
-        prefix = f"error parsing include file '{excerpt(value)}', "
         if not self.paths:
-            raise GrammarError(position, prefix + "an environment variable cannot include a file")
+            raise GrammarError(position, "an environment variable cannot include a file")
+        prefix = f"error parsing include file '{excerpt(value)}', "
         # As with Go's filepath.Join, a path with a leading slash is still relative to the including file's directory.
         # The path stays a string, because only `read` decides what it refers to.
         path = os.path.normpath(os.path.join(os.path.dirname(self.paths[-1]), value.lstrip("/")))  # noqa: PTH118, PTH120
@@ -347,7 +353,7 @@ class _Document:
         for key, node in included.entries.items():
             _define(block, key, included.key_positions[key], node)
 
-    def _reference(self, name: str, position: FilePosition) -> ConfigValue:
+    def _reference(self, name: str, position: FilePosition, *, is_secret: bool) -> ConfigValue:
         if name.startswith(_BCRYPT):
             return ConfigValue("$" + name, position)
         for block in reversed(self.scopes):
@@ -356,11 +362,11 @@ class _Document:
                 variable.is_referenced = True
                 break
         else:
-            variable = self._environment(name, position)
+            variable = self._environment(name, position, is_secret=is_secret)
         self._count_reference(variable, position)
         return ConfigValue(variable.value, position)
 
-    def _environment(self, name: str, position: FilePosition) -> ConfigValue:
+    def _environment(self, name: str, position: FilePosition, *, is_secret: bool) -> ConfigValue:
         """Parse and return the value of the environment variable `name`.
 
         The value may be a secret, so errors show neither it nor the name of an undefined variable that it refers to.
@@ -371,13 +377,10 @@ class _Document:
         shown = excerpt(name)
         if name in self.variables:
             raise GrammarError(position, f"variable reference cycle for '{shown}'")
-        prefix = f"variable reference for '{shown}' on line {position.line} "
         text = self.session.environ.get(name)
         if text is None:
-            raise GrammarError(
-                position, "a variable can not be found" if self.variables else prefix + "can not be found"
-            )
-        prefix += "could not be parsed: "
+            raise self._undefined(name, position, is_secret=is_secret)
+        prefix = f"variable reference for '{shown}' on line {position.line} could not be parsed: "
         if len(self.variables) == ENVIRONMENT_MAX:
             raise GrammarError(position, prefix + f"more than {ENVIRONMENT_MAX} variables refer to one another")
         variables = (*self.variables, name)
@@ -386,11 +389,23 @@ class _Document:
                 self.session, Scanner("", text, position), self.depth, variables=variables
             ).single_value()
         except GrammarError as error:
-            raise GrammarError(position, prefix + error.reason) from error
+            raise GrammarError(position, prefix + error.reason, _QUOTE_VARIABLE) from error
         if parsed is None:
-            raise GrammarError(position, prefix + "a number with an unknown suffix")
+            raise GrammarError(position, prefix + "a number with an unknown suffix", _QUOTE_VARIABLE)
         self.session.from_environ[name] = parsed
         return parsed
+
+    def _undefined(self, name: str, position: FilePosition, *, is_secret: bool) -> GrammarError:
+        """Return the error for an undefined variable, without its name if that may be the rest of a password."""
+        if self.variables:
+            return GrammarError(position, "a variable can not be found")
+        shown = excerpt(name)
+        advice = ""
+        if is_secret and not _USUAL_VARIABLE.fullmatch(name):
+            shown = HIDDEN
+            advice = "a password that begins with $ needs quotes"
+        reason = f"variable reference for '{shown}' on line {position.line} can not be found"
+        return GrammarError(position, reason, advice)
 
     def _count_reference(self, target: ConfigValue, position: FilePosition) -> None:
         """Count the values that a `$name` reference to `target` expands to, and check the total and the nesting depth.

@@ -56,7 +56,7 @@ _FACTORS: Final = {"": 1000, "b": 1024, "i": 1024, "ib": 1024}
 _INTEGER_LENGTH_MAX: Final = 4000
 """The number of digits at which an integer is rejected unparsed, because Python's `int` fails on very long input."""
 
-_HIDDEN: Final = "[hidden]"
+HIDDEN: Final = "[hidden]"
 _EXCERPT_MAX: Final = 80
 
 _INVALID_INCLUDE_STARTS: Final = {
@@ -174,7 +174,11 @@ class Scanner:
 
     def format_char(self) -> str:
         """Return the next character, escaped for use in a one-line error message, or `EOF`."""
-        return quote(self.char)[1:-1] if self.char else "EOF"
+        if self.char == END:
+            return "EOF"
+        if self._origin is not None:  # an environment variable may hold a password
+            return HIDDEN
+        return quote(self.char)[1:-1]
 
     def skip_spaces(self) -> None:
         self.offset = self._end(_SPACES_AND_TABS)
@@ -393,4 +397,4 @@ class Scanner:
 
 
 def _format_word(text: str, *, is_secret: bool) -> str:
-    return _HIDDEN if is_secret else excerpt(text)
+    return HIDDEN if is_secret else excerpt(text)

@@ -96,6 +96,16 @@ def test_routes_send_the_password_that_the_route_port_requires(given: object, pa
     assert "without effect" not in notes(values)
 
 
+@pytest.mark.parametrize("password", ["12345678-1234-4321-8765-123456789abc", '$a b;"c\\d#', "0123"])
+def test_documented_quoting_keeps_a_password_from_a_secret(password: str, tmp_path: Path) -> None:
+    section = (DEPLOY.parent / "docs/operate/kubernetes.md").read_text().partition("## Passwords from Secrets")[2]
+    values = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", section, re.DOTALL)[0])
+    values["nats"] = {"config": {"authorization": {"user": "shop", "password": "$SHOP_PASSWORD"}}}
+    (pod,) = prepare(render(values), tmp_path, hosts={}, secrets={"shop": {"password": password.encode()}})
+    settings = read_files(pod.arguments[1], "", pod.environment).nats.child
+    assert settings["authorization"] == {"user": "shop", "password": password}
+
+
 def test_notes_list_the_route_settings_that_the_chart_cannot_apply() -> None:
     """A route cannot log in with the hash of a password."""
     values = {"nats": {"config": {"cluster": {"port": 1, "authorization": {"user": "a", "password": "$2a$11$x"}}}}}

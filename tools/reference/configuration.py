@@ -72,8 +72,8 @@ Files use the NATS configuration syntax:
 - Typographic characters in text pasted from a web page, such as curly quotes and non-breaking spaces, are read as their
   plain equivalents. Inside straight quotes, invisible characters and curly quotes are kept, with a warning.
 - `$NAME` expands to the value of an earlier key `NAME` in the same map or an enclosing map, or else to the environment
-  variable `NAME`. The result is parsed like any value in the file. To keep a number as a string, include quotes in the
-  variable: `NAME='"0123"'`. Variables are not expanded inside quotes.
+  variable `NAME`. The result is parsed like any value in the file. To keep a password or a number as a string,
+  include quotes in the variable: `NAME='"0123"'`. Variables are not expanded inside quotes.
 - `include PATH` inserts another file. The path is relative to the including file. The included file can use only its
   own variables and environment variables.
 - A configuration is limited to {grammar.NESTING_MAX} levels of maps and arrays, {grammar.INCLUDES_MAX} levels of

@@ -352,7 +352,7 @@ def test_references_resolve_to_the_innermost_definition_or_else_the_environment(
         (
             "a: $WORDS",
             "f.conf:1:4",
-            f"variable reference for 'WORDS' on line 1 could not be parsed: {TOP_END.format('b')}",
+            f"variable reference for 'WORDS' on line 1 could not be parsed: {TOP_END.format('[hidden]')}",
         ),
         (
             "a: $LINES",
@@ -368,7 +368,7 @@ def test_references_resolve_to_the_innermost_definition_or_else_the_environment(
             "a: $INCLUDES",
             "f.conf:1:4",
             "variable reference for 'INCLUDES' on line 1 could not be parsed: "  # noqa: ISC004  one text
-            "error parsing include file 'x.conf', an environment variable cannot include a file",
+            "an environment variable cannot include a file",
         ),
     ],
 )
@@ -386,6 +386,21 @@ def test_errors_do_not_reveal_the_value_of_an_environment_variable(secret: str) 
     assert "variable reference for 'PASSWORD'" in reason
     assert "ecret" not in reason
     assert "999" not in reason
+
+
+@pytest.mark.spec("O142")
+@pytest.mark.parametrize("secret", ["$Z", "a Z", "a\\Z", "-Z", "1.Z", "1234-Z", "{include Z}", '"a"Z', "1kbb"])
+def test_error_says_how_to_quote_a_password_in_a_variable_and_shows_no_part_of_it(secret: str) -> None:
+    with pytest.raises(GrammarError, match="must include quotes, as in 'text'") as caught:
+        parse("password: $PASSWORD", {"PASSWORD": secret})
+    assert "Z" not in str(caught.value).replace("Zulu", "")
+    assert plain(parse("password: $PASSWORD", {"PASSWORD": f"'{secret}'"}).root) == {"password": secret}
+
+
+@pytest.mark.spec("O142")
+@pytest.mark.parametrize(("name", "shown"), [("abc", "[hidden]"), ("2y$11$A", "[hidden]"), ("SHOP_2", "SHOP_2")])
+def test_unquoted_password_is_not_shown_as_an_undefined_variable(name: str, shown: str) -> None:
+    assert refusal(f"password: ${name}")[1] == f"variable reference for '{shown}' on line 1 can not be found"
 
 
 @pytest.mark.spec("O112")
