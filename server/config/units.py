@@ -51,7 +51,8 @@ SIZE_ALLOWED: Final = "expected a size such as 500, 10k or 10MB"
 
 DURATION_ALLOWED: Final = "expected a duration such as 30s, 1h30m or 7d"
 _GAP = re.compile(r"(?<=[0-9]) +(?=[^\W\d])|(?<=[^\W\d]) +(?=[0-9])")
-_DAYS = re.compile(r"([0-9]+(?:\.[0-9]+)?)d")
+_DAYS = re.compile(r"([0-9]+(?:\.[0-9]+)?|\.[0-9]+)d(?=[0-9.]|\Z)")
+"""A number of days. As in Go, a unit extends to the next number, so `30days` does not match."""
 
 
 def parse_integer(text: str) -> int:
