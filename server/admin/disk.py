@@ -64,7 +64,7 @@ def disk(
 def _read(monitor: Monitor, *, channel: str, limit: int) -> Entry:
     try:
         document = monitor.get_optional_json(DISK, attempts=ATTEMPTS, channel=channel, limit=limit)
-        if document is None:
+        if document is None or "channels" not in document:  # another service may answer every path
             version = monitor.get_json(SERVER_PATH).get("version")
             reason = "only releases of this server after 0.9.0 do, and the original does not"
             document = {"error": f"{monitor.url} (version {version}) does not report its disk use: {reason}"}

@@ -39,6 +39,9 @@ PAGE_ENTRIES: Final = 1000
 
 SERVER_PATH: Final = "/streaming/serverz"
 
+SERVER_FIELDS: Final = frozenset(("state", "version", "uptime"))
+"""Fields of `SERVER_PATH` that both this server and the original always report, unlike another service."""
+
 NATS_GREETING: Final = "INFO {"
 
 Entry = dict[str, Any]
@@ -125,7 +128,11 @@ class Monitor:
             raise self._not_streaming()
         if status != HTTPStatus.OK:
             raise MonitorError(f"{self.url}{path}: {text[:200].strip()}")
-        return self._document(text)
+
+        document = self._document(text)
+        if path == SERVER_PATH and not SERVER_FIELDS.issubset(document):
+            raise self._not_streaming()
+        return document
 
     def get_optional_json(self, path: str, *, attempts: int = 1, **parameters: str | int) -> Entry | None:
         """Return the JSON document at `path`, or None if the node's release has no such endpoint.

@@ -4,7 +4,9 @@ import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
+from typer.testing import CliRunner
 
+from server.admin.main import app
 from server.admin.monitoring_client import Monitor, MonitorError, split_urls
 from tests.support.ports import HOST, free_port
 from tests.unit.server.admin.web_server import web_server
@@ -74,6 +76,17 @@ def test_another_service_on_the_port_is_reported_as_not_a_streaming_server():
         finally:
             server.shutdown()
             thread.join()
+
+
+@pytest.mark.parametrize("document", ["{}", '{"status": "ok", "version": "1.2"}'])
+@pytest.mark.parametrize(
+    "command", ["status", "pending", "disk", "channels ls", "channels info orders", "subs ls", "clients ls"]
+)
+def test_commands_report_another_service_that_answers_with_json(command, document):
+    with web_server(lambda _: (200, {}, document)) as address:
+        result = CliRunner().invoke(app, [*command.split(), "--monitor", address], catch_exceptions=False)
+    assert result.exit_code == 1
+    assert "is not the monitoring port of a streaming server" in " ".join(result.output.split())
 
 
 def require_password(request):
