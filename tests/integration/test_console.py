@@ -191,8 +191,8 @@ async def test_console_and_status_command_list_the_same_cluster_problems(
         await check_status(leader.monitoring_url, shown)
         consumers = {
             ("slow", "1", "0", "0", "offline, behind, see problems"),
-            ("graphs", "0", "0", "1", "idle, gave up 1"),
-            ("bill\\u202egnp\\n", "0", "1", "0", "idle, gave up 1"),
+            ("graphs", "0", "0", "1", "caught up, gave up 1"),
+            ("bill\\u202egnp\\n", "0", "1", "0", "caught up, gave up 1"),
         }
         await page.until(ROWS.format("consumers"), lambda found: consumers == {(r[0], *r[5:8], r[-1]) for r in found})
         assert await page.run(FAINT) == []
@@ -363,7 +363,7 @@ async def test_console_lists_the_busiest_channel_first_and_labels_lagging_or_off
         await page.until(ROWS.format("channels"), is_on_top)
         await page.until(ROWS.format("consumers"), lambda found: "busy" in [row[-1] for row in found])
         shown = {(row[0], row[-1]) for row in await page.run(ROWS.format("consumers"))}
-        assert {("d\norders", "offline, behind"), ("idle\naudit", "idle")} <= shown
+        assert {("d\norders", "offline, behind"), ("idle\naudit", "caught up")} <= shown
         assert ("d:late\n2 lost in invoices", "offline") in shown
 
 

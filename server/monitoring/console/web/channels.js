@@ -110,6 +110,7 @@ function stateKey(activity) {
 // The server sends no state for a consumer that it could not check.
 function stateName({ state, isStalled, noProgressS, clients = [] }) {
   if (state === "unresponsive" && clients.length > 1) return "member unresponsive"
+  if (state === "idle") return "caught up" // it has no backlog, but may well be acknowledging messages
   if (state === "busy" && noProgressS >= QUIET_S) return `busy ${duration(noProgressS)}`
   return PROBLEM_STATES[state] ?? state ?? (isStalled ? "stalled" : "online")
 }
