@@ -37,26 +37,37 @@ def rescue(channels: Iterable[Channel], unapplied: Sequence[LogEntry], salvage: 
     ends = _ChannelEnds(channels)
     for entry in _decoded(unapplied):
         ends.reduce(entry, None)
-    index, term = unapplied[-1][1:] if unapplied else (salvage.applied_index, salvage.applied_term)
+
+    index = unapplied[-1].index if unapplied else salvage.applied_index
+    term = unapplied[-1].term if unapplied else salvage.applied_term
     if not index:  # the log has lost its first entry, and starts again
         return []
-    rescued = []
+
     # Another leader may have replaced some of the earlier entries in the lost write.
-    for entry in _decoded(one for one in salvage.stranded if one.term == term and one.index > index):
+    same_term = (one for one in salvage.stranded if one.term == term and one.index > index)
+    rescued = []
+    for entry in _decoded(same_term):
         operations, blocks = ends.reduce(entry, salvage.losses)
         if operations:
             rescued.append((operations, blocks, entry.time_ns))
-    salvage.losses += (
-        f"messages 1 to {last} of channel {name} are lost, because its creation could not be saved"
-        for name, last in ends.unknown.items()
-    )
+
+    for name, last in ends.unknown.items():
+        salvage.losses.append(
+            f"messages 1 to {last} of channel {name} are lost, because its creation could not be saved"
+        )
     if rescued:
         salvage.losses.append(
             f"saved the messages and channel changes of {len(rescued)} dropped entries, but no acks or subscriptions"
         )
-    operations, blocks, time_ns = rescued.pop() if rescued else ([], [], 0)
-    rescued.append(([*operations, FLAG_ALL], blocks, time_ns))
-    return [LogEntry(REGULAR + b"".join(encode(*one)), number, term) for number, one in enumerate(rescued, index + 1)]
+
+    # The flag comes last, so that it covers the saved messages. It is needed even if nothing was saved.
+    if not rescued:
+        rescued.append(([], [], 0))
+    last_operations, _, _ = rescued[-1]
+    last_operations.append(FLAG_ALL)
+
+    commands = [REGULAR + b"".join(encode(*one)) for one in rescued]
+    return [LogEntry(command, number, term) for number, command in enumerate(commands, index + 1)]
 
 
 def _decoded(entries: Iterable[LogEntry]) -> Iterator[Entry]:
@@ -71,19 +82,26 @@ class _ChannelEnds:
 
     def __init__(self, channels: Iterable[Channel]) -> None:
         self._ends = {one.channel_id: (one.name, one.last_seq + 1) for one in channels}
+        """The name and the next sequence of each channel that exists, by channel ID."""
         self._names = {name for name, _ in self._ends.values()}
         self.unknown: dict[str, int] = {}
         """The last sequence of each channel that has stranded messages but does not exist, by name."""
 
     def _follow(self, operation: Operation) -> None:
+        """Track the creation or deletion of a channel. A name is still taken if its deletion was in the lost entry."""
         if isinstance(operation, CreateChannel) and operation.name not in self._names:
             self._names.add(operation.name)
             self._ends.setdefault(operation.channel_id, (operation.name, 1))
         elif isinstance(operation, DeleteChannel) and operation.channel_id in self._ends:
-            self._names.discard(self._ends.pop(operation.channel_id)[0])
+            name, _ = self._ends.pop(operation.channel_id)
+            self._names.discard(name)
 
     def reduce(self, entry: Entry, losses: list[str] | None) -> tuple[list[Operation], list[bytes]]:
-        """Return the operations and blocks to save. With `losses`, placeholders fill the gap before a block."""
+        """Move the channels' ends past `entry`, and return its operations and blocks to save.
+
+        `losses` receives a line for each gap before a block. It is None for an entry that precedes the lost one, which
+        is only followed: nothing is reported for it, and no gap is filled.
+        """
         operations: list[Operation] = []
         blocks: list[bytes] = []
         offset = 0
@@ -91,21 +109,36 @@ class _ChannelEnds:
             if isinstance(operation, SAVED_KINDS):
                 operations.append(operation)
                 self._follow(operation)
-            if not isinstance(operation, Append):
-                continue
-            data, offset = bytes(entry.blocks[offset : offset + operation.size]), offset + operation.size
-            name, seq = self._ends.get(operation.channel_id, ("", 0))
-            if not seq and losses is not None:
-                self.unknown[message.subject(block.split(data)[0])] = operation.first_seq + operation.count - 1
-            if 0 < seq < operation.first_seq and losses is not None:
-                losses.append(f"messages {seq} to {operation.first_seq - 1} of channel {name} are lost")
-                time_ns = message.timestamp_ns(block.split(data)[0])
-                for lost in block.fill([message.lost(time_ns)] * (operation.first_seq - seq)):
-                    blocks.append(block.encode(lost))
-                    operations.append(Append(operation.channel_id, seq, len(lost), len(blocks[-1]), time_ns))
-                    seq += len(lost)
-            if seq == operation.first_seq:
-                operations.append(operation)
-                blocks.append(data)
-                self._ends[operation.channel_id] = name, seq + operation.count
+            elif isinstance(operation, Append):
+                data = bytes(entry.blocks[offset : offset + operation.size])
+                offset += operation.size
+                for append, saved_block in self._continue_channel(operation, data, losses):
+                    operations.append(append)
+                    blocks.append(saved_block)
         return operations, blocks
+
+    def _continue_channel(self, append: Append, data: bytes, losses: list[str] | None) -> list[tuple[Append, bytes]]:
+        """Return `append` and its block, after placeholders for any gap, or nothing if the channel cannot take it."""
+        last_seq = append.first_seq + append.count - 1
+        if append.channel_id not in self._ends:
+            if losses is not None:
+                # The operation has only the channel's ID, but each message has its name.
+                self.unknown[message.subject(block.split(data)[0])] = last_seq
+            return []
+
+        name, next_seq = self._ends[append.channel_id]
+        saved = []
+        if next_seq < append.first_seq and losses is not None:
+            # A channel's sequences have no gaps, so placeholders take those of the lost messages.
+            losses.append(f"messages {next_seq} to {append.first_seq - 1} of channel {name} are lost")
+            time_ns = message.timestamp_ns(block.split(data)[0])
+            placeholders = [message.lost(time_ns)] * (append.first_seq - next_seq)
+            for lost in block.fill(placeholders):
+                filler = block.encode(lost)
+                saved.append((Append(append.channel_id, next_seq, len(lost), len(filler), time_ns), filler))
+                next_seq += len(lost)
+
+        if next_seq == append.first_seq:
+            saved.append((append, data))
+            self._ends[append.channel_id] = (name, last_seq + 1)
+        return saved
