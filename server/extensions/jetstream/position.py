@@ -56,7 +56,9 @@ class StreamState:
 
     def count_after(self, sequence: int) -> int:
         """Return how many messages after `sequence` remain to be copied or counted as lost, as a lower bound."""
-        return max(self.last - sequence - self.holes, int(self.last > sequence))
+        # All holes may lie after `sequence`, but work remains until the source has passed the last sequence.
+        at_least = 1 if self.last > sequence else 0
+        return max(self.last - sequence - self.holes, at_least)
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,24 +89,48 @@ class SourcePosition:
         return message.sequence <= self.highest and message.timestamp_ns <= self.newest_ns
 
     def encode(self) -> bytes:
-        numbers = (*self.anchor, self.passed, self.highest, self.newest_ns, self.holes, self.holes_to)
-        fixed = _FIXED.pack(*numbers, self.copied_to, self.losses.count, self.is_exact, len(self.losses.ranges))
-        return b"".join((fixed, *(_RANGE.pack(*span) for span in self.losses.ranges), self.stream.encode()))
+        header = _FIXED.pack(
+            *self.anchor,
+            self.passed,
+            self.highest,
+            self.newest_ns,
+            self.holes,
+            self.holes_to,
+            self.copied_to,
+            self.losses.count,
+            self.is_exact,
+            len(self.losses.ranges),
+        )
+        ranges = b"".join(_RANGE.pack(*span) for span in self.losses.ranges)
+        return header + ranges + self.stream.encode()
 
 
 def decode(record: bytes) -> SourcePosition:
-    seq, time_ns, passed, highest, newest, holes, holes_to, copied_to, lost, is_exact, count = _FIXED.unpack_from(
-        record
+    header = _FIXED.unpack_from(record)
+    seq, time_ns, passed, highest, newest_ns, holes, holes_to, copied_to, lost_count, is_exact, range_count = header
+    ranges_end = _FIXED.size + range_count * _RANGE.size
+    return SourcePosition(
+        stream=record[ranges_end:].decode(),
+        anchor=(seq, time_ns),
+        passed=passed,
+        highest=highest,
+        newest_ns=newest_ns,
+        is_exact=is_exact,
+        holes=holes,
+        holes_to=holes_to,
+        losses=Losses(lost_count, tuple(_RANGE.iter_unpack(record[_FIXED.size : ranges_end]))),
+        copied_to=copied_to,
     )
-    end = _FIXED.size + count * _RANGE.size
-    stream, losses = record[end:].decode(), Losses(lost, tuple(_RANGE.iter_unpack(record[_FIXED.size : end])))
-    return SourcePosition(stream, (seq, time_ns), passed, highest, newest, is_exact, holes, holes_to, losses, copied_to)
 
 
 def position_in(values: Mapping[str, bytes], stream: str) -> SourcePosition:
     """Return the position in a channel's extension state if `stream` was its last source, or else an empty one."""
     record = values.get(POSITION_KEY)
-    return position if record and (position := decode(record)).stream == stream else SourcePosition(stream)
+    if record:
+        position = decode(record)
+        if position.stream == stream:
+            return position
+    return SourcePosition(stream)
 
 
 def anchor_of(message: StreamMessage | None) -> Anchor:
@@ -123,29 +149,49 @@ def beginning(stream: str, state: StreamState) -> SourcePosition:
 
 def is_renumbered(position: SourcePosition, state: StreamState, new: Anchor) -> bool:
     """Return whether the stream lost its newest messages or was recreated. `new` is a new message, or NO_ANCHOR."""
-    return state.last < position.passed or 0 < new[0] <= position.passed
+    new_sequence, _ = new
+    has_shrunk = state.last < position.passed
+    has_reused_sequence = 0 < new_sequence <= position.passed
+    return has_shrunk or has_reused_sequence
 
 
 def is_recreated(position: SourcePosition, state: StreamState, last_old: Anchor, first_new: Anchor) -> bool:
     """Return whether a stream that lacks the anchor is another one than that in which `position` was reached."""
-    if last_old != NO_ANCHOR or state.created_ns <= position.newest_ns:
+    if not _may_be_recreated(position, state, last_old):
         return False
-    was_written_earlier = 0 < (first_new[1] or state.last_ns) < state.created_ns  # as in a restored stream
-    return is_renumbered(position, state, first_new) or (state.is_created_exact and not was_written_earlier)
+    if is_renumbered(position, state, first_new):
+        return True
+
+    # The sequences fit the former stream too, so only the creation time can decide. A restored stream also has a new
+    # creation time, but its messages are older than that.
+    _, first_new_ns = first_new
+    written_ns = first_new_ns or state.last_ns
+    is_restored = 0 < written_ns < state.created_ns
+    return state.is_created_exact and not is_restored
+
+
+def _may_be_recreated(position: SourcePosition, state: StreamState, last_old: Anchor) -> bool:
+    """Return whether the stream has no old message, and reports a creation after all that the source has taken."""
+    return last_old == NO_ANCHOR and state.created_ns > position.newest_ns
 
 
 def relocated(position: SourcePosition, state: StreamState, last_old: Anchor, first_new: Anchor) -> SourcePosition:
     """Return the position in a stream that lacks the anchor, given its last old and its first new message, if any."""
+    last_old_sequence, _ = last_old
     moved = replace(position, anchor=last_old, is_exact=False)
     if not is_renumbered(position, state, first_new):
-        return replace(moved, passed=max(position.passed, last_old[0]))
-    if last_old == NO_ANCHOR and state.created_ns > position.newest_ns:
+        # The anchor was only deleted or has expired, so the sequences keep their meaning.
+        return replace(moved, passed=max(position.passed, last_old_sequence))
+
+    has_nothing_new = first_new == NO_ANCHOR and state.last_ns <= position.newest_ns
+    if _may_be_recreated(position, state, last_old):
         passed = 0  # the stream was recreated, so whatever it has already removed is lost
-    elif first_new == NO_ANCHOR and state.last_ns <= position.newest_ns:
-        passed = state.last
+    elif has_nothing_new:
+        passed = state.last  # the stream has lost its end, and the source has taken all the rest
     else:
-        passed = max(last_old[0], state.removed_to)
-    return replace(moved, passed=passed, holes=0)
+        # New messages reuse sequences. Those that the stream has removed from its start may all have been old ones.
+        passed = max(last_old_sequence, state.removed_to)
+    return replace(moved, passed=passed, holes=0)  # the holes were counted in the former numbering
 
 
 # ---- moving forward
@@ -165,13 +211,20 @@ class SourceStep:
         """Move the position past messages that the stream no longer has, if `first` to `last` is not empty."""
         if first > last:
             return
+
+        # Only the number of the holes that preceded the source is known, so the first missing messages use them up.
         position = self.position
-        excused = min(position.holes, max(min(last, position.holes_to) - first + 1, 0))
-        losses = position.losses
-        if first + excused <= last:
-            self.removed.append((first + excused, last))
-            losses = losses.plus(first + excused, last)
-        self.position = replace(position, passed=last, holes=position.holes - excused, losses=losses)
+        preceding_source = max(min(last, position.holes_to) - first + 1, 0)
+        excused = min(position.holes, preceding_source)
+        self.position = replace(position, passed=last, holes=position.holes - excused)
+
+        first_lost = first + excused
+        if first_lost <= last:
+            self.removed.append((first_lost, last))
+            self.count_lost(first_lost, last)
+
+    def count_lost(self, first: int, last: int) -> None:
+        self.position = replace(self.position, losses=self.position.losses.plus(first, last))
 
 
 def take(
@@ -187,30 +240,49 @@ def take(
     wherever they are, because they can be interleaved with those of other publishers. So are those whose subject fails
     `is_selected`, which move the position as if they had been copied.
     """
-    step, is_exact = SourceStep(position), position.is_exact
-    passed, highest, newest_ns = position.passed, position.highest, position.newest_ns
+    step = SourceStep(position)
+    # These fields change with every message, so they are written to the frozen position only once, at the end.
+    is_exact = position.is_exact
+    passed = position.passed
+    highest = position.highest
+    newest_ns = position.newest_ns
+
     for message in messages:
         sequence, timestamp_ns, subject, headers, payload = message
-        if (not is_exact and position.has_taken(message)) or (headers and is_mirrored(message)):
+        is_old = not is_exact and position.has_taken(message)
+        if is_old or (headers and is_mirrored(message)):
             passed = max(passed, sequence)
             continue
+
         step.pass_missing(passed + 1, sequence - 1)
-        passed, highest, newest_ns = sequence, max(highest, sequence), max(newest_ns, timestamp_ns)
+        passed = sequence
+        highest = max(highest, sequence)
+        newest_ns = max(newest_ns, timestamp_ns)
         if not payload and _is_delete_marker(headers):
             continue
-        is_exact = True
+
+        is_exact = True  # every message after a new one is new too, whatever its timestamp
         if is_selected is not None and not is_selected(subject):
             continue
-        if not payload and header_value(headers, b"Stan-Lost") is not None:  # a mirror's placeholder
+
+        is_mirror_placeholder = not payload and header_value(headers, b"Stan-Lost") is not None
+        if is_mirror_placeholder:
             step.removed.append((sequence, sequence))
-            step.position = replace(step.position, losses=step.position.losses.plus(sequence, sequence))
+            step.count_lost(sequence, sequence)
         elif len(payload) <= max_bytes:
             step.payloads.append(payload)
         else:
             step.too_large.append(sequence)
-            step.position = replace(step.position, losses=step.position.losses.plus(sequence, sequence))
-    anchored = replace(step.position, anchor=anchor_of(messages[-1]), is_exact=is_exact)
-    step.position = replace(anchored, passed=passed, highest=highest, newest_ns=newest_ns)
+            step.count_lost(sequence, sequence)
+
+    step.position = replace(
+        step.position,
+        anchor=anchor_of(messages[-1]),
+        is_exact=is_exact,
+        passed=passed,
+        highest=highest,
+        newest_ns=newest_ns,
+    )
     return step
 
 
