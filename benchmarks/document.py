@@ -13,7 +13,7 @@ import statistics
 import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
@@ -39,8 +39,8 @@ it. The original does so with `--cluster_sync`. Disk operations are counted
 
 {table}
 
-At full load, this server is faster in {wins} of [{cells} combinations](docs/benchmarks.md#default-options) of program
-and store, and slower in {losses}.
+At full load, this server is faster in {faster} of [{cells} combinations](docs/benchmarks.md#default-options) of program
+and store, level in {level} and slower in {slower}. Level means that neither server was ahead in every round.
 
 """
 
@@ -192,8 +192,8 @@ DEFAULT_OPTIONS: Final = """
 ## Default options
 
 A ratio is this server's figure divided by the original's in the same round. The tables show its median and range, so it
-can differ from the quotient of the two medians beside it. It is bold where this server is faster. If a range includes
-1, the rounds disagree about which server is ahead. With 50 subscribers, each delivery counts as a message.
+can differ from the quotient of the two medians beside it. It is bold where this server is faster in every round.
+If a range includes 1, the servers are level. With 50 subscribers, each delivery counts as a message.
 
 ![The rate of this server divided by the original's, for each load and set-up](images/benchmarks.svg)
 
@@ -274,10 +274,23 @@ def _table(head: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(cells)} |" for cells in (head, rule, *lines))
 
 
-def _speedup(load: Row, base: str = "original") -> float:
-    """The median ratio of the rates, rounded as it is printed, so that a bold cell never reads 1.00."""
-    ratio = statistics.median(ratios(load["runs"]["ours"], load["runs"][base], "messages_per_s"))
+def _as_printed(ratio: float) -> float:
     return float(ratio_text(ratio).replace(",", ""))
+
+
+def _speedup(load: Row, base: str = "original") -> float:
+    """The median ratio of the rates."""
+    return _as_printed(statistics.median(ratios(load["runs"]["ours"], load["runs"][base], "messages_per_s")))
+
+
+def _standing(load: Row, base: str = "original") -> Literal["faster", "level", "slower"]:
+    """How this server's rate compares with the base's. They are level if the printed range of ratios includes 1."""
+    rounds = ratios(load["runs"]["ours"], load["runs"][base], "messages_per_s")
+    if _as_printed(min(rounds)) > 1:
+        return "faster"
+    if _as_printed(max(rounds)) < 1:
+        return "slower"
+    return "level"
 
 
 def _compared(load: Row, figure: str, bases: Sequence[str] = ("original",)) -> list[str]:
@@ -288,7 +301,7 @@ def _compared(load: Row, figure: str, bases: Sequence[str] = ("original",)) -> l
     cells = [significant(median(runs["ours"], figure), digits)]
     for base in bases:
         ratio = spread(ratios(runs["ours"], runs[base], figure))
-        if is_rate and _speedup(load, base) > 1:
+        if is_rate and _standing(load, base) == "faster":
             ratio = re.sub(r"^(\S+)", r"**\1**", ratio)
         cells += [significant(median(runs[base], figure), digits), ratio]
     return cells
@@ -405,9 +418,9 @@ def suites_of(run: Row) -> dict[str, Row]:
 
 def _readme(run: Row, loads: Row) -> str:
     """The README, with "Speed" replaced up to the paragraph that begins "See"."""
-    cells = [_speedup(loads[f"{setup}/{name}"]) for setup in DEFAULTS for name in APPLICATIONS]
-    wins, losses = sum(ratio > 1 for ratio in cells), sum(ratio < 1 for ratio in cells)
-    speed = README.format(**run, table=_headlines(loads), wins=wins, losses=losses, cells=len(cells))
+    standings = [_standing(loads[f"{setup}/{name}"]) for setup in DEFAULTS for name in APPLICATIONS]
+    counts = {standing: standings.count(standing) for standing in ("faster", "level", "slower")}
+    speed = README.format(**run, **counts, table=_headlines(loads), cells=len(standings))
     readme, found = re.subn(r"(?ms)^## Speed\n.*?(?=^See )", lambda _: speed, (REPOSITORY / "README.md").read_text())
     if not found:
         raise ValueError('README.md has no section "Speed" with a paragraph that begins "See"')

@@ -28,6 +28,11 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
     part["loads"]["cluster/sync"]["runs"]["original-sync"] = [{"messages_per_s": 250, "total_us": 20}] * 3
     for name, rate in (("file/sync", 1200), ("sql/sync", 1001)):
         whole["loads"][name]["runs"]["ours"] = [{"messages_per_s": rate, "total_us": 5}] * 3
+    for name, rates in (
+        ("memory/sync", (900, 1200, 1300)),
+        ("memory/burst", (700, 800, 1100)),
+    ):  # ranges that include 1
+        whole["loads"][name]["runs"]["ours"] = [{"messages_per_s": rate, "total_us": 5} for rate in rates]
     del part["loads"]["file/beside-bulk"]["runs"]["original-sync"]
     page, chart = document.documents(document.suites_of(whole) | document.suites_of(part)).values()
     assert re.findall(r"Version (\w+) \(commit", page) == ["first", "second"]
@@ -42,7 +47,8 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
     assert "| 5.0 | 10 | 0.50 (0.50 to 0.50) | 20 | 0.25 (0.25 to 0.25) |" in page
     assert re.search(r"(?s)--cluster_sync<.*>2\.00<", chart)
     single = result("third", "readme")
-    single["loads"] |= part["loads"] | {name: whole["loads"][name] for name in ("file/sync", "sql/sync")}
+    changed = ("file/sync", "sql/sync", "memory/sync", "memory/burst")
+    single["loads"] |= part["loads"] | {name: whole["loads"][name] for name in changed}
     page, _, readme = document.documents(document.suites_of(whole) | document.suites_of(single)).values()
     assert "**Services at full load; Many clients and channels.**" in page
     assert re.findall(r"of version (\w+)", readme) == ["third"]
@@ -51,7 +57,7 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
     assert "three nodes (operations/s) | 40 | 80 (120 with `--cluster_sync`) |" in readme
     assert "beside a bulk import (ms) | 2.0 | 4.0 |" in readme
     assert "three nodes (% of a core) | 4.0 | 8.0 (12 with `--cluster_sync`) |" in readme
-    assert re.search(r"(?s)faster in 1 of \[24 .* slower in 22\.", readme)
+    assert re.search(r"(?s)faster in 1 of \[24 .* level in 3 and slower in 20\.", readme)
     part["loads"]["file/alone"]["errors"] = {"original": "no reply"}
     with pytest.raises(ValueError, match="file/alone failed"):
         document.suites_of(part)
