@@ -228,6 +228,8 @@ class Driver:
 
     def _on_written(self, group: WriteGroup) -> None:
         if not self.is_closed:
+            if self._peers is not None:
+                self._spares.note_written()
             self._log.done(group)
             if not self._is_step_pending:
                 self._follow_ups.run(self._step)
