@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from stan_common.memory_budget import scaled
+from stan_common.memory_budget import BUDGET_BYTES, BUDGET_MAX_BYTES, scaled
 
 ENTRY_FORMAT_VERSION: Final = 1
 """The format version of Raft log entries, stored in the `version` field of each entry's protobuf header."""
@@ -59,8 +59,14 @@ TAIL_MAX_BLOCKS: Final = 16 * 1024
 SPLIT_MAX_BYTES: Final = scaled(8 * 1024 * 1024)
 """The total size of the newest blocks that are also cached as lists of messages, so delivery need not split them."""
 
-READ_CACHE_MAX_BYTES: Final = scaled(8 * 1024 * 1024, at_least=512 * 1024)
-"""The size limit of the cache of older messages that were read from the backend for slow subscribers."""
+READ_CACHE_MAX_BYTES: Final = (
+    32 * 1024 * 1024 if BUDGET_BYTES == BUDGET_MAX_BYTES else scaled(8 * 1024 * 1024, at_least=512 * 1024)
+)
+"""The size limit of the cache of older messages that were read from the backend for slow subscribers.
+
+Thousands of subscribers with backlogs evict each other's blocks from the smaller size, but under a memory limit below
+1 GiB, their deliveries need that memory more.
+"""
 
 READ_AHEAD_BYTES: Final = scaled(512 * 1024, at_least=128 * 1024)
 """How much of a channel the file store requests from the disk at a time, for a sequential reader."""
