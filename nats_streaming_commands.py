@@ -6,6 +6,7 @@ or `store/` there would replace this project's package, so the path is reordered
 
 # ruff: noqa: PLC0415  the imports must follow the reordering
 
+import gc
 import os
 import sys
 
@@ -18,6 +19,7 @@ def server() -> None:
 
 
 def admin() -> None:
+    gc.disable()  # imports make hardly any garbage, and `server.admin.main` enables it once the command is loaded
     with _PythonPathGuard():
         from server.admin.main import main
 

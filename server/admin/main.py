@@ -3,6 +3,7 @@
 A command's module is imported only when the command is looked up, so no command pays for the imports of another.
 """
 
+import gc
 import pkgutil
 import sys
 from collections.abc import Iterator, Mapping
@@ -141,6 +142,9 @@ class LazyCommands(Mapping[str, Any]):
             )
         single = typer.Typer(add_completion=False, rich_markup_mode=None)
         single.command(word)(pkgutil.resolve_name(f"server.admin.{COMMANDS[name]}"))
+        if not gc.isenabled():  # the entry point has disabled it for the imports
+            gc.freeze()  # neither later collections nor the exit need to visit the imported modules
+            gc.enable()
         return typer.main.get_command(single)
 
 

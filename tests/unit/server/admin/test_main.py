@@ -83,3 +83,19 @@ def test_synonyms_replace_command_words_but_not_arguments():
 def test_monitoring_option_has_the_same_names_everywhere():
     names = {"--monitor", "--monitoring", "-m"}
     assert {len(found & names) for _, found in commands(typer.main.get_command(app))} == {0, 3}
+
+
+@pytest.mark.slow
+def test_garbage_is_collected_while_a_command_runs_but_not_during_its_imports() -> None:
+    program = """
+import gc, sys
+import nats_streaming_commands
+def report(event, arguments):
+    if event == "import" and arguments[0] == "typer" or event == "open" and str(arguments[0]) == "missing.backup":
+        print(event, gc.isenabled())
+sys.addaudithook(report)
+nats_streaming_commands.admin()
+"""
+    command = [sys.executable, "-c", program, "verify", "missing.backup"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.stdout.splitlines() == ["import False", "open True"], done.stderr
