@@ -6,6 +6,7 @@ from a production cluster in two respects: network policies have no effect, and 
 
 import json
 import os
+import secrets
 import shutil
 import subprocess
 from collections.abc import Mapping
@@ -119,6 +120,20 @@ class Kubernetes:
     def apply(self, *objects: Mapping[str, Any]) -> None:
         """Run `kubectl apply` on objects that are not in a file."""
         self.kubectl("apply", "-f", "-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+
+    def create_shared_claim(self, namespace: str, name: str) -> Path:
+        """Create a claim that every machine can mount, like a network share, and return its directory."""
+        path = self._folder / f"shared-{secrets.token_hex(4)}"
+        path.mkdir()
+        volume = _volume(path.name, list(self.network.places), path, storage_class="shared")
+        spec = {
+            "accessModes": ["ReadWriteOnce"],
+            "storageClassName": "shared",
+            "resources": {"requests": {"storage": "1Gi"}},
+        }
+        metadata = {"name": name, "namespace": namespace}
+        self.apply(volume, {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec})
+        return path
 
     def kill(self, namespace: str, pod: str) -> None:
         """Kill the pod's only container with SIGKILL."""
@@ -259,7 +274,7 @@ class Kubernetes:
         names = [f"{machine}-{volume}" for volume in range(VOLUMES)]
         for name in names:
             (self._folder / name).mkdir()
-        self.apply(*(_volume(name, machine, self._folder / name) for name in names))
+        self.apply(*(_volume(name, [machine], self._folder / name) for name in names))
 
 
 def _login(api: str) -> dict[str, Any]:
@@ -331,9 +346,9 @@ def _storage_class() -> dict[str, Any]:
     }
 
 
-def _volume(name: str, machine: str, path: Path) -> dict[str, Any]:
-    """Define a persistent volume that is a directory on one machine."""
-    here = {"key": "kubernetes.io/hostname", "operator": "In", "values": [machine]}
+def _volume(name: str, machines: list[str], path: Path, storage_class: str = "local") -> dict[str, Any]:
+    """Define a persistent volume that is a directory on these machines."""
+    here = {"key": "kubernetes.io/hostname", "operator": "In", "values": machines}
     return {
         "apiVersion": "v1",
         "kind": "PersistentVolume",
@@ -341,7 +356,7 @@ def _volume(name: str, machine: str, path: Path) -> dict[str, Any]:
         "spec": {
             "capacity": {"storage": "10Gi"},
             "accessModes": ["ReadWriteOnce"],
-            "storageClassName": "local",
+            "storageClassName": storage_class,
             "local": {"path": str(path)},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}},
         },

@@ -47,6 +47,7 @@ class Installation:
         self.cluster, self._clients = cluster, clients
         self._load: SteadyLoad | None = None
         self._checked: list[tuple[int, str]] = []
+        self.backups = cluster.create_shared_claim(NAMESPACE, "stan-backups")
 
     def kubectl(self, *words: str) -> str:
         """Run kubectl in the namespace."""
@@ -142,9 +143,6 @@ class Installation:
 
     def back_up(self, job: str) -> str:
         """Run the backup CronJob now, and return its log."""
-        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-        metadata = {"name": "stan-backups", "namespace": NAMESPACE}
-        self.cluster.apply({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec})
         self.kubectl("create", "job", job, "--from=cronjob/stan-backup")
         return self._wait_job(job)
 
@@ -330,8 +328,7 @@ def test_encrypted_cluster_that_has_lost_every_volume_is_restored_from_the_manua
         assert kubectl("get", "pvc", *claims, "--output=jsonpath={.items[*].metadata.uid}") == before
         assert kubectl("get", "statefulset/stan", "--output=jsonpath={.status.readyReplicas}") == "3"
 
-    volume = kubectl("get", "pvc", "stan-backups", "--output=jsonpath={.spec.volumeName}")
-    damaged = Path(kubectl("get", "pv", volume, "--output=jsonpath={.spec.local.path}"), empty)
+    damaged = installation.backups / empty
     damaged.write_bytes(damaged.read_bytes().replace(b"identity", b"IDENTITY"))
     assert "damaged" in procedure.verify(empty)
     assert_nothing_is_deleted(empty)
