@@ -330,7 +330,7 @@ def test_encrypted_cluster_that_has_lost_every_volume_is_restored_from_the_manua
 
     damaged = installation.backups / empty
     damaged.write_bytes(damaged.read_bytes().replace(b"identity", b"IDENTITY"))
-    assert "damaged" in procedure.verify(empty)
+    assert "expected checksum" in procedure.verify(empty)
     assert_nothing_is_deleted(empty)
 
     set_key("mistyped")
