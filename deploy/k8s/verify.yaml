@@ -51,4 +51,5 @@ spec:
                   print("Verified", file)
               sys.exit(status)
           args:
+            # Replace this with the name of one file. A pattern only lists the backups.
             - stan.*Z.backup

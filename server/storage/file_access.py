@@ -17,7 +17,7 @@ from typing import Final
 from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
-from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY, TOKEN_SUFFIX, own_directory
+from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, RUN_TOKEN_SUFFIX, STORE_DIRECTORY, own_directory
 from store.files.durable import sync_if_possible
 from store.files.system import is_owned_by_user
 from store.files.volume import fencing_obstacle, mount_of
@@ -75,7 +75,7 @@ def _chown_advice(blocker: Path) -> str:
 def check_files(directory: Path) -> None:
     """Raise PermissionError if a file in `directory` is not readable and writable. LMDB's error would not name it."""
     for file in directory.iterdir():
-        if file.suffix != TOKEN_SUFFIX and not os.access(file, os.R_OK | os.W_OK):  # a token is never opened
+        if file.suffix != RUN_TOKEN_SUFFIX and not os.access(file, os.R_OK | os.W_OK):  # a token is never opened
             raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(file))
 
 

@@ -47,7 +47,7 @@ from store.entries.holders import Holders
 from store.entries.operations import Append, LeaderLimits, Limits
 from store.entries.ranges import Ranges
 from store.entries.tallies import Delays, Tallies, TallyPages
-from store.files.directory import TOKEN_SUFFIX
+from store.files.directory import RUN_TOKEN_SUFFIX
 from store.files.fence import NO_FENCE
 from store.lmdb import layout, records, stored
 from store.lmdb.digest_file import DigestFile, DigestRecorder
@@ -419,7 +419,7 @@ SAMPLES = {
     "data.path": files(Path("/data/store"), pairing.write_data_path, pairing.read_data_path),
     "token of a run": files(
         "0123456789abcdef",
-        lambda directory, it: (directory / (it + TOKEN_SUFFIX)).touch(),
+        lambda directory, it: (directory / (it + RUN_TOKEN_SUFFIX)).touch(),
         lambda directory: pairing.find_tokens(directory)[0].stem,
     ),
     "scrub.state": single(

@@ -367,7 +367,7 @@ class Leadership:
         self._parser.set_max_payload(min(allowed, MESSAGE_MAX_BYTES, self._services.store.message_max_bytes))
 
     def on_writable(self) -> None:
-        """Resume delivering messages to subscribers, because the NATS connection's write buffer has drained."""
+        """Resume delivering messages to subscribers, because the connection to NATS has become writable."""
         if self._is_delivering and not self.shell.is_suspended:
             self._delivery.resume_all()
 
