@@ -15,9 +15,11 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 from types import FrameType
+from unittest.mock import patch
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from raft.node import spares
 from tests.simulation.client import Client, Subscription
 from tests.simulation.profile import Profile
 from tests.simulation.scenarios import Scenario
@@ -94,7 +96,8 @@ def measure(node_count: int) -> Iterator[tuple[str, float, float]]:
             world.wait(0.003)  # for the response of the slower follower
 
         publish()
-        samples = [count_calls(publish) for _ in range(PUBLISHES)]
+        with patch.object(spares, "BUSY_S", 0):  # as under light traffic, each entry goes to both followers at once
+            samples = [count_calls(publish) for _ in range(PUBLISHES)]
         for node_id in world.hosts:
             calls, callbacks = (median(counts[node_id] for counts in kind) for kind in zip(*samples, strict=True))
             yield "leader" if node_id == leader_id else "follower", calls, callbacks

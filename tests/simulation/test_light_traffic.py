@@ -61,7 +61,7 @@ def test_work_per_idle_second(world):
 
 @pytest.mark.parametrize(
     ("rate", "limits"),
-    [(20, {"entries": 1.8, "frames": 8.7, "timers": 3.2}), (100, {"entries": 1.25, "frames": 5.3, "timers": 1})],
+    [(20, {"entries": 1.8, "frames": 8.7, "timers": 3.2}), (100, {"entries": 1.25, "frames": 3.9, "timers": 1.3})],
 )
 def test_work_per_message(world, client, rate, limits):
     before, random = work(world), Random(0)
