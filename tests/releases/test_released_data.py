@@ -151,7 +151,8 @@ async def test_cluster_resumes_and_all_nodes_reach_the_same_state(release: str, 
     with nodes:
         await check_served(nodes.url)
         await end_alike(nodes, tmp_path)
-        assert bad_lines(nodes.nodes.values(), allowed=('Reached limits for store "limited"',)) == []
+        allowed = ('Reached limits for store "limited"', "taking over")  # the data was written at another path
+        assert bad_lines(nodes.nodes.values(), allowed=allowed) == []
 
 
 @pytest.mark.slow

@@ -33,7 +33,7 @@ def test_name_has_the_pid_and_content_has_the_nats_server_format(
 ) -> None:
     file.write(nats=NATS, monitoring=monitoring)
     assert (tmp_path / "nats-streaming-server_4711.ports").read_text() == text
-    assert parse_ports(text) == ChildPorts(4222, 8222 if monitoring else 0)
+    assert parse_ports(text, logged_port=0) == ChildPorts(4222, 8222 if monitoring else 0)
 
 
 @pytest.mark.spec("O121")
@@ -63,7 +63,7 @@ def test_leftover_files_are_replaced_without_following_links(file: PortsFile, tm
     file.path.write_text("old")
     file.path.with_name(file.path.name + ".tmp").symlink_to(other)
     file.write(nats=NATS, monitoring=[])
-    assert parse_ports(file.path.read_text()) == ChildPorts(4222)
+    assert parse_ports(file.path.read_text(), logged_port=0) == ChildPorts(4222)
     assert other.read_text() == "untouched"
     assert sorted(tmp_path.iterdir()) == sorted([file.path, other])
 
