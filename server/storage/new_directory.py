@@ -178,7 +178,8 @@ def check_finished(directory: Path) -> None:
             if os.path.isdir(staging / STORE_DIRECTORY):  # noqa: PTH112
                 raise DataError(
                     f'the {command} into "{directory}" has not finished: if it was interrupted, run it again, or'
-                    f' delete "{staging}" to start without its data'
+                    f' delete "{staging}" to start without its data. In both cases, first delete any files that it has'
+                    " already moved into that directory or the Raft log's"
                 )
 
 
