@@ -11,7 +11,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from server.storage.location import read_record
-from tests.support.pages import fetch
+from tests.support.pages import fetch, wait_page
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
@@ -59,7 +59,8 @@ async def use(url: str, servers: list[ServerProcess]) -> None:
             await subscription.take(number + 1, timeout_s=60)
             for server in servers:
                 for path in PATHS:
-                    assert (await asyncio.to_thread(fetch, f"{server.monitoring_url}{path}")).status < 300
+                    reply = await asyncio.to_thread(fetch, f"{server.monitoring_url}{path}")
+                    assert reply.status < 300, reply
             await asyncio.sleep(1)
 
 
@@ -78,6 +79,7 @@ async def test_event_loops_of_a_cluster_do_not_use_their_files(tmp_path: Path) -
         # A node records once, on its event loop, that it has joined. The last one can do so after the election.
         nodes.wait_until(lambda: all(has_joined(nodes[name]) for name in "abc"), "all nodes to join")
         for name in "abc":
-            await asyncio.to_thread(fetch, f"{nodes[name].monitoring_url}/metrics")  # it responds after that write
+            # It becomes ready after that write, and up to one heartbeat later.
+            await asyncio.to_thread(wait_page, f"{nodes[name].monitoring_url}/healthz", bool)
             stack.enter_context(forbidding_calls(nodes[name], nodes[name].home, tmp_path / name))
         await use(nodes.url, [nodes[name] for name in "abc"])
