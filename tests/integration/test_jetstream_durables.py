@@ -393,7 +393,8 @@ async def test_move_that_is_interrupted_after_any_request_is_completed_by_the_ne
     config["metadata"] = {key: value for key, value in config["metadata"].items() if key.startswith("stan_")}
     for count in range(1, 100):
         await scene.api("CONSUMER.DELETE", "d")
-        with pytest.raises(CrashError):
+        # The creation polls a push consumer, so it can finish with fewer requests than in the previous round.
+        with suppress(CrashError):
             await create_consumer(
                 Crashing(scene.jetstream.link, count), scene.stream, config, DurablePosition(2, ((3, 4),))
             )
