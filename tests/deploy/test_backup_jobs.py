@@ -114,6 +114,16 @@ def test_file_that_cannot_be_opened_is_kept_and_named(backups):
     assert "cannot be read: Is a directory" in done.stdout
 
 
+def test_file_that_cannot_be_deleted_fails_the_job_only_after_the_backup(backups):
+    files = add_daily(backups, "current", "current")
+    job = chart_job("stan-backup", schedule="@daily", keep=1)
+    command_of(job)[-1] = "import os; os.remove = os.rmdir\n" + command_of(job)[-1]  # permissions would not stop root
+    done = run(job, backups, f"--dir={backups.parent / 'current'}")
+    assert done.returncode != 0
+    assert files[0].name in done.stderr
+    assert len(list(backups.iterdir())) == 3
+
+
 def test_lower_number_takes_effect_before_the_backup_and_failures_delete_no_more(backups):
     files = add_daily(backups, *["current"] * 4)
     for _ in range(2):

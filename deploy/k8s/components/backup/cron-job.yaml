@@ -52,7 +52,7 @@ spec:
                 - python3
                 - -Ic
                 - |
-                  import glob, os, struct, subprocess, sys, time
+                  import contextlib, glob, os, struct, subprocess, sys, time
 
                   keep = 7
                   name = "stan"
@@ -100,7 +100,8 @@ spec:
                               os.remove(file)
                       return notes
 
-                  prune()  # after `keep` was lowered, this makes room
+                  with contextlib.suppress(OSError):  # the second call reports it, once the backup exists
+                      prune()  # after `keep` was lowered, this makes room
                   file = time.strftime(f"{name}.%Y%m%dT%H%M%SZ.backup", time.gmtime())
                   status = subprocess.call(["stan-admin", "backup", file, *sys.argv[1:]])
                   print("Backups:")
