@@ -101,8 +101,23 @@ class TestPreVote:
         c = three["c"]
         three.now += TIMING.election_min_s + 0.01
         c.receive("b", request_)
-        assert c.take() == ([("b", PreVoteResponse(request_.term))] if is_granted else [])
+        responses = [(to, message) for to, message in c.take() if isinstance(message, PreVoteResponse)]
+        assert responses == ([("b", PreVoteResponse(request_.term))] if is_granted else [])
         assert c.consensus.term == 1
+
+    @pytest.mark.parametrize(
+        ("names", "requester", "is_leader_silent", "stands"),
+        [("abc", "b", True, True), ("abc", "b", False, False), ("abc", "x", True, False), ("abcde", "b", True, False)],
+    )
+    def test_member_stands_at_once_if_a_lagging_one_can_elect_it(self, names, requester, is_leader_silent, stands):
+        replicas = Replicas(names)
+        replicas.elect("a")
+        replicas.move(0.5)
+        if is_leader_silent:
+            replicas.now += TIMING.election_min_s
+        c = replicas["c"]
+        c.receive(requester, PreVoteRequest(1, 2, 1))
+        assert kinds(c.take()) == ([("a", "PreVoteRequest"), ("b", "PreVoteRequest")] if stands else [])
 
     def test_pre_vote_request_from_an_earlier_term_is_answered_with_the_current_term(self, three):
         three["c"].receive("b", PreVoteRequest(0, 9, 9))

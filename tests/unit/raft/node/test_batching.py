@@ -94,6 +94,23 @@ def test_commit_does_not_wait_for_one_slow_node(loop, names, delay, slow, pause_
     assert max(commit_times_s(nodes, leader, pause_s=pause_s, count=40)) < 0.002
 
 
+@pytest.mark.parametrize("seed", range(10))
+def test_lagging_spare_does_not_prolong_a_failover(loop, seed):
+    nodes = Nodes(loop, "abc", seed=seed)
+    leader = nodes.leader()
+    nodes.move(1)
+    for _ in range(11):
+        leader.propose("x")
+        nodes.move(0.002)
+    followers = nodes.followers(leader)
+    assert len({len(node.log) for node in followers}) == 2
+
+    nodes.stop(leader.me.node_id)
+    first_timeout_s = min(node.node._replica.next_deadline_s for node in followers)
+    nodes.move(first_timeout_s - loop.time() + 0.005)
+    assert any(node.node.is_serving for node in followers)
+
+
 def test_busy_followers_apply_small_entries_together(three):
     leader = three.leader()
     followers = three.followers(leader)
