@@ -119,6 +119,14 @@ class TestPreVote:
         c.receive(requester, PreVoteRequest(1, 2, 1))
         assert kinds(c.take()) == ([("a", "PreVoteRequest"), ("b", "PreVoteRequest")] if stands else [])
 
+    def test_lagging_member_does_not_postpone_the_election_of_one_that_may_not_stand_yet(self, three):
+        c = three["c"]
+        three.now += TIMING.election_min_s + 0.01
+        c.replica.is_withdrawn = True
+        deadline_s = c.consensus.election_deadline_s
+        c.receive("b", PreVoteRequest(1, 2, 1))
+        assert (c.take(), c.consensus.election_deadline_s) == ([], deadline_s)
+
     def test_pre_vote_request_from_an_earlier_term_is_answered_with_the_current_term(self, three):
         three["c"].receive("b", PreVoteRequest(0, 9, 9))
         assert three["c"].take() == [("b", TermNotice(1))]
