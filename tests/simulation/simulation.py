@@ -236,9 +236,9 @@ class Simulation:
 
         killed_at = self.time.now
         text = f"after the leader {host.node_id} died, no publish succeeded"
-        self.do(self._probe(prober), text, FAILOVER_S + Timing().election_max_s)
+        answered_at = self.do(self._probe(prober), text, FAILOVER_S + Timing().election_max_s)
         was_vote_split = any(one.node.term > term + 1 for one in group.running())
-        if not was_vote_split and self.time.now > killed_at + FAILOVER_S:
+        if not was_vote_split and answered_at > killed_at + FAILOVER_S:
             raise ViolationError("R19", f"{text} within {FAILOVER_S} s")
         host.is_wanted = True
 
@@ -282,8 +282,11 @@ class Simulation:
             self.retention.drain()
         self.finish()
 
-    async def _probe(self, client: Client) -> None:
-        """Publish until every channel has acknowledged a message, or has refused it because it is full."""
+    async def _probe(self, client: Client) -> float:
+        """Publish until every channel has acknowledged a message, or has refused it because it is full.
+
+        Returns the time of the last response, which the probe notices only after its pause.
+        """
         latest, refused = dict.fromkeys(JUDGED, ""), self.retention.refused
         while waiting := [
             name
@@ -293,6 +296,7 @@ class Simulation:
             await client.connect()
             latest |= {name: client.publish(name) for name in waiting}
             await asyncio.sleep(0.5)
+        return max(self.history.publishes[guid].returned_ns or self.time.now_ns for guid in latest.values()) / 1e9
 
     # ---- final checks
 

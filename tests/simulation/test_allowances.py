@@ -25,11 +25,19 @@ def test_only_a_second_election_extends_the_limit_for_a_failover(elections, puba
                 leader = world.serving()
                 leader.loop.call_soon(leader.give_way, *world.others("n1", leader.host.node_id))
             await asyncio.sleep(puback_s - 4)
+            return world.time.now
 
         monkeypatch.setattr(world, "_probe", probe)
         with nullcontext() if is_allowed else pytest.raises(ViolationError, match="no publish succeeded"):
             world._fail_over(Client(world, "me"))
         assert world.serving().node.term == term + elections
+
+
+def test_probe_reports_the_time_of_the_last_puback():
+    with Scenario(0, Profile()) as world:
+        world.begin("n1")
+        started_at = world.time.now
+        assert started_at < world.do(world._probe(Client(world, "me"))) < world.time.now
 
 
 @pytest.mark.parametrize(
