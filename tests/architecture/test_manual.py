@@ -1,13 +1,11 @@
 """The users' manual describes the current release, and does not depend on the pages for contributors."""
 
-import json
 import re
 
 from server.version import VERSION
 from tests.architecture.checkout import ROOT, files, relative
 
 UPGRADE_PAGES = ("docs/operate/upgrade.md", "docs/reference/earlier-releases.md")
-MEASUREMENT_PAGES = ("README.md", "docs/benchmarks.md")
 
 
 def pages() -> dict[str, str]:
@@ -16,9 +14,6 @@ def pages() -> dict[str, str]:
 
 
 def test_old_releases_are_named_only_on_the_upgrade_pages() -> None:
-    """Measurements are the exception: they name the version that was measured until they are repeated."""
-    results = json.loads((ROOT / "benchmarks/results.json").read_text(encoding="utf-8"))
-    measured = {(name, run["version"]) for name in MEASUREMENT_PAGES for run in results.values()}
     changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
     old_releases = set(re.findall(r"(?m)^## ([\d.]+)", changelog)) - {VERSION}
     assert "0.1.0" in old_releases
@@ -26,7 +21,7 @@ def test_old_releases_are_named_only_on_the_upgrade_pages() -> None:
         f"{name}: {number}"
         for name, text in pages().items()
         for number in re.findall(r"\d+(?:\.\d+)+", text)
-        if number in old_releases and name not in UPGRADE_PAGES and (name, number) not in measured
+        if number in old_releases and name not in UPGRADE_PAGES
     ]
     assert named == []
 
