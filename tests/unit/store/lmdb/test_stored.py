@@ -107,7 +107,7 @@ def test_damaged_encrypted_block_is_reported_with_channel_and_sequence(tmp_path)
     with store.environment.handle.begin(write=True) as transaction:
         cursor = transaction.cursor(store.environment.databases[layout.MESSAGES])
         cursor.first()
-        cursor.put(cursor.key(), cursor.value()[:-1] + b"?")
+        cursor.put(cursor.key(), cursor.value()[:-1] + bytes([cursor.value()[-1] ^ 1]))
     with pytest.raises(CorruptionError, match="channel 1, sequence 5 is damaged"):
         store.read(5)
     store.environment.close()
@@ -203,7 +203,7 @@ def test_repair_of_an_encrypted_store_needs_the_key_and_drops_only_damage(tmp_pa
     with store.environment.handle.begin(write=True) as transaction:
         cursor = transaction.cursor(store.environment.databases[layout.MESSAGES])
         cursor.first()
-        cursor.put(cursor.key(), cursor.value()[:-1] + b"?")
+        cursor.put(cursor.key(), cursor.value()[:-1] + bytes([cursor.value()[-1] ^ 1]))
     store.environment.close()
     for key in (None, OperatorKey(b"wrong", cipher=Cipher.AES)):
         with pytest.raises(EncryptionKeyError):
