@@ -101,8 +101,8 @@ class TestPreVote:
         c = three["c"]
         three.now += TIMING.election_min_s + 0.01
         c.receive("b", request_)
-        responses = [(to, message) for to, message in c.take() if isinstance(message, PreVoteResponse)]
-        assert responses == ([("b", PreVoteResponse(request_.term))] if is_granted else [])
+        own_requests = [(name, PreVoteRequest(1, 3, 1)) for name in "ab"]
+        assert c.take() == ([("b", PreVoteResponse(request_.term))] if is_granted else own_requests)
         assert c.consensus.term == 1
 
     @pytest.mark.parametrize(
