@@ -1,7 +1,7 @@
 """Sends the same generated HTTP requests to the real original and to this server, and compares the responses.
 
 A request is a plain GET in which some parts are replaced by variants. Each variant is tried alone, and then in random
-combinations. The variants in the `INVALID`, `OVER_LIMIT` and `BODIES` tables cause the only allowed differences,
+combinations. The variants in the `INVALID`, `REFUSED` and `BODIES` tables cause the only allowed differences,
 apart from the endpoints that replace those of an external NATS server.
 """
 
@@ -78,7 +78,7 @@ VARIANTS = {
         *(headers(1, size) for size in (4096, 8191, 12_000, 65_536, 1_000_000, HEAD_MAX)),
         *(headers(100, 10_000), headers(110, 10_000), "x" * 20_000 + ": y\r\n"),
         *("X:\r\n", "X: é\udcff\r\n", "X: a\tb \r\n", "X: a\r\n\tb\r\n c\r\n", "X: a\r\n \r\n", "x_y.z!: 1\r\n"),
-        *("X : y\r\n", "X\r\n", ": y\r\n", "é: y\r\n", "X: \x00\r\n", "X: \x7f\r\n", "X: a\rb\r\n"),
+        *("X : y\r\n", "X\r\n", "é: y\r\n", "X: \x00\r\n", "X: \x7f\r\n", "X: a\rb\r\n"),
         *("Accept-Encoding: gzip\r\n", "Range: bytes=0-1\r\n", "If-None-Match: *\r\n", "Authorization: Basic eDp5\r\n"),
         *("Expect: 100-continue\r\n", "Origin: http://h\r\nAccess-Control-Request-Method: GET\r\n"),
     ],
@@ -110,10 +110,11 @@ INVALID = {
 }
 """The original rejects these, and this server may answer them (O312)."""
 
-OVER_LIMIT = {
+REFUSED = {
     "method": ["CONNECT"],
     "query": ["?a=" + "x" * 9000, "?a=" + "x" * 20_000, "?" + "a&" * 100],
     "host": [f"Host: {'h' * 20_000}\r\n"],
+    "headers": [": y\r\n"],  # whether the original accepts it depends on the version of Go
 }
 """This server may reject these (O305, O312)."""
 
@@ -158,7 +159,7 @@ def requests() -> Iterator[Request]:
     yield from (Request(origin=origin, path="") for origin in ("", "http://h", "varz"))
     for size in (HEAD_MAX, HEAD_MAX + 1):
         yield Request(headers=headers(1, size - len(Request(headers=headers(1, 0)).encode())))
-    for table in (VARIANTS, BODIES, INVALID, OVER_LIMIT):
+    for table in (VARIANTS, BODIES, INVALID, REFUSED):
         yield from (Request(**{part: value}) for part, values in table.items() for value in values)
     choice, parts = random.Random(SEED), {**VARIANTS, "body": VARIANTS["body"] + BODIES["body"]}
     for _ in range(COMBINATIONS):
@@ -206,7 +207,7 @@ def outcome(port: int, request: Request) -> Outcome:
 def is_allowed(request: Request, original: Outcome, ours: Outcome) -> bool:
     if request.has(INVALID):
         return original.status >= 400 and ours.status < 500
-    if request.has(OVER_LIMIT):
+    if request.has(REFUSED):
         return ours.status in (400, 405, 414, 431)
     if request.has(BODIES):
         original = replace(original, is_reusable=False)
