@@ -7,10 +7,13 @@ import pytest
 
 from benchmarks.cold_rows import QUIET, first_message
 from server.protocol import stan_pb2 as pb
+from store.files.directory import STORE_DIRECTORY
+from store.lmdb.snapshots.live import used_bytes
 from tests.support.cold_stores import PAYLOAD, Contents, fill
 from tests.support.encryption import admin
 from tests.support.hosts import Host, create_image, missing_prerequisite, running_host
 from tests.support.jetstream import configure, stream_of
+from tests.support.processes import wait_until
 from tests.support.raw_client import RawClient
 from tests.support.server_process import INTERPRETER, ServerProcess
 from tests.support.tiers import full
@@ -93,7 +96,10 @@ async def test_limits_and_compaction_read_the_small_blocks_of_many_channels_toge
     with server:
         async with await RawClient.connect(server.url, "reader") as client:
             assert (await first_message(client, contents.names[-1])).sequence == contents.count - kept + 1
-        await read_bytes(host)
+
+        # The deletion continues from the page cache while the volume is idle, and a restart would read the rest again.
+        store, kept_bytes = host.directory / "data" / STORE_DIRECTORY, contents.channels * kept * len(PAYLOAD)
+        wait_until(lambda: used_bytes(store) < 1.1 * kept_bytes, "the deletion", server, timeout_s=DEADLINE_S)
     assert (host.reads() - before).operations < contents.channels * (contents.count - kept) / 2
     server, before = rebooted(host, contents, "-file_compact_enabled=true"), host.reads()
     with server:
