@@ -147,7 +147,7 @@ def test_upgrade_replaces_a_broken_pod_first_and_pauses_whenever_a_pod_is_not_re
         pods.set_ready("stan-0")
         pods.wait_replaced(*PODS)
         pods.set_ready("stan-1")
-        assert script.wait_end(SCRIPT_DEADLINE_S) == 0
+        assert script.wait_end() == 0
     assert pods.strategy() == rolling_update()
 
 
@@ -251,7 +251,7 @@ def test_script_installs_into_a_new_namespace_but_refuses_a_mistyped_name(plane:
     with upgrading(plane, "first", install) as script:
         script.wait_for_log("0 of 1 pods")
         set_ready(plane, "first", "stan-0")
-        assert script.wait_end(SCRIPT_DEADLINE_S) == 0
+        assert script.wait_end() == 0
     statefulset = "/apis/apps/v1/namespaces/first/statefulsets/stan"
     assert plane.request(statefulset)["spec"]["updateStrategy"] == rolling_update()
     assert 'Helm release "stan" has "stan"' in plane.run(f"{SCRIPT} first typo -- {install} -n first", status=1)
@@ -274,7 +274,7 @@ def test_upgrade_without_a_quorum_waits_for_the_operator_and_resumes_after_an_in
         pods.set_ready("stan-0", "stan-1")
         pods.wait_replaced(*PODS)
         pods.set_ready("stan-2")
-        assert script.wait_end(SCRIPT_DEADLINE_S) == 0
+        assert script.wait_end() == 0
 
 
 @pytest.mark.parametrize(
