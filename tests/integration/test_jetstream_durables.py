@@ -393,15 +393,17 @@ async def test_move_that_is_interrupted_after_any_request_is_completed_by_the_ne
     config["metadata"] = {key: value for key, value in config["metadata"].items() if key.startswith("stan_")}
     for count in range(1, 100):
         await scene.api("CONSUMER.DELETE", "d")
-        # The creation polls a push consumer, so it can finish with fewer requests than in the previous round.
+        crashing = Crashing(scene.jetstream.link, count)
         with suppress(CrashError):
-            await create_consumer(
-                Crashing(scene.jetstream.link, count), scene.stream, config, DurablePosition(2, ((3, 4),))
-            )
+            await create_consumer(crashing, scene.stream, config, DurablePosition(2, ((3, 4),)))
+            # The creation polls a push consumer, so it can finish with fewer requests than in the previous round.
+            assert kind == "push", "the creation of a pull consumer was not interrupted"
+            assert crashing.count > 0, "the creation continued after the crash"
         moved = await scene.moved(*words)
         assert await scene.drain("d") == [2, 5]
         if moved.get("existed"):
             break
+    assert moved.get("existed"), "no round finished the consumer"
     assert count > 3
 
 
