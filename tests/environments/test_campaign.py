@@ -7,7 +7,6 @@ as applications must: they repeat requests that were not answered, and accept re
 import asyncio
 import itertools
 import math
-import os
 import tempfile
 import time
 from collections.abc import Awaitable, Callable
@@ -28,6 +27,7 @@ from tests.support.cluster.cluster import NODES, Cluster
 from tests.support.cluster.disks import PlainDisk
 from tests.support.cluster.node import SIGTERM_STATUS, Node, NodeSettings
 from tests.support.compression import compressible_bytes, has_compressed_blocks
+from tests.support.hosts import empty_page_cache
 from tests.support.ledger import Ledger, duplicated
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.raw_nats import NoRespondersError
@@ -241,9 +241,7 @@ class Campaign:
         """Restart all nodes without their pages in the page cache."""
         for node in self._cluster.nodes.values():
             stop(node)
-            for path in filter(Path.is_file, node.data_directory.rglob("*")):
-                with path.open("rb") as file:
-                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            empty_page_cache(node.data_directory)
         self._cluster.start()
 
     def _read_bytes(self) -> int:

@@ -109,13 +109,25 @@ class Host:
         return last_s
 
     def reboot(self) -> None:
-        """Empty the volume's page cache by mounting it again. The caller must have stopped its processes."""
+        """Empty the volume's page cache. The caller must have stopped its processes.
+
+        Mounting the volume again drops nothing while a concurrent test's mount namespace has it too. The contents of
+        the files are therefore dropped explicitly, and only the file system's metadata stays cached in that case.
+        """
         if self.overlay:
             _run("umount", self.overlay)
+        empty_page_cache(self.directory)
         _run("umount", self.directory)
         _run(*MOUNT, self.device, self.directory)
         if self.overlay:
             _mount_overlay(self.directory)
+
+
+def empty_page_cache(directory: Path) -> None:
+    for path in filter(Path.is_file, directory.rglob("*")):
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            os.fsync(file.fileno())  # the kernel does not drop dirty pages
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def missing_prerequisite(controllers: Iterable[str] = CONTROLLERS) -> str:

@@ -43,6 +43,16 @@ def volume(directory: Path, size_mib: int) -> Iterator[Path]:
         subprocess.run(["umount", str(directory)], check=True)
 
 
+@contextmanager
+def other_mount_namespace() -> Iterator[None]:
+    """Keep the file systems that are mounted now alive, as a namespace that a concurrent test creates does."""
+    command = ["unshare", "--mount", "sh", "-c", "echo; read -r _"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+        assert other.stdout is not None
+        assert other.stdout.readline(), "unshare could not create a mount namespace"
+        yield
+
+
 def fill(disk: Path) -> None:
     """Use up all free space, even while other processes are writing."""
     with (disk / "filler").open("wb") as filler:

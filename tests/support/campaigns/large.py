@@ -17,12 +17,12 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from itertools import count, pairwise
 from pathlib import Path
 
 from server.protocol import stan_pb2 as pb
-from tests.support.hosts import command_in, missing_prerequisite, new_cgroup
+from tests.support.hosts import command_in, empty_page_cache, missing_prerequisite, new_cgroup
 from tests.support.nats_process import NatsProcess
 from tests.support.original_rounds.site import VARIABLE
 from tests.support.original_store import OriginalStore
@@ -122,13 +122,6 @@ def add_old_messages(nodes: list[Node], scratch: Path, slices: int) -> int:
         for file in channel.directory.glob("msgs.*"):
             file.replace(node.directory / CHANNELS[0] / file.name)
     return planted_seq
-
-
-def empty_page_cache(directory: Path) -> None:
-    for path in filter(Path.is_file, directory.rglob("*")):
-        with suppress(FileNotFoundError), path.open("rb") as file:
-            os.fsync(file.fileno())
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 async def pipe(*commands: list[str]) -> None:

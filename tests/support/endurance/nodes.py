@@ -1,6 +1,5 @@
 """An installed cluster node with its embedded NATS server, on a host with a memory limit and its own volume."""
 
-import os
 import re
 import shutil
 from collections.abc import Iterator, Mapping
@@ -66,13 +65,6 @@ class InstalledNode(ClusterNode):
     def cached_bytes(self) -> int:
         """Return how much of the store is in the page cache, whichever cgroup is charged for it."""
         return int(run("fincore", "--bytes", "--noheadings", "--output=RES", str(self._store_file)))
-
-    def reboot(self) -> None:
-        """Empty the page cache. Remounting is not enough while another test's mount namespace has the volume too."""
-        with self._store_file.open("rb") as file:
-            os.fsync(file)
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-        self.host.reboot()
 
     @contextmanager
     def frozen(self) -> Iterator[None]:

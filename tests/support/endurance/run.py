@@ -269,7 +269,7 @@ class Endurance(ClusterBase[InstalledNode]):
 
     def _empty_cache(self, node: InstalledNode) -> None:
         self._await(lambda: not node.has_processes(), f"the NATS server of {node.name} is still running")
-        node.reboot()
+        node.host.reboot()
         self.say(f"{node.name} has {node.cached_bytes() >> 20} MiB of its store cached")
 
     def _upgrade(self) -> None:

@@ -12,6 +12,7 @@ import pytest
 from tests.support.cluster import disks
 from tests.support.cluster.capabilities import Capability, require
 from tests.support.cluster.disks import ImageDisk, PlainDisk
+from tests.support.volumes import other_mount_namespace
 
 pytestmark = pytest.mark.slow
 
@@ -66,10 +67,7 @@ def test_fsynced_data_survives_several_power_cuts(disk: ImageDisk) -> None:
 
 
 def test_power_returns_while_another_mount_namespace_has_the_disk_mounted(disk: ImageDisk) -> None:
-    """A namespace that another test creates inherits all mounts of that moment."""
-    command = ["unshare", "--mount", "sh", "-c", "echo; read -r _"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
-        other.stdout.readline()
+    with other_mount_namespace():
         disk.cut_power()
         disk.restore_power()
         assert (disk.path / "file").write_bytes(b"x") == 1
