@@ -15,7 +15,6 @@ from tests.conformance.cluster_steps import make_lead, read_all
 from tests.conformance.steps import Clients
 from tests.support.admin_process import in_process
 from tests.support.pages import fetch
-from tests.support.ports import free_port
 from tests.support.releases import Release, former  # noqa: F401  a fixture
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
@@ -34,9 +33,8 @@ async def test_incomplete_store_is_reported_salvaged_and_refused_until_it_is_com
     tmp_path: Path,
 ) -> None:
     """A small volume prevents the copy, and the test then flags the intact store."""
-    nodes = ThreeNodes(options=("-cluster_trailing_logs", "5"))
+    nodes = ThreeNodes(options=("-cluster_trailing_logs", "5"), monitoring=True)
     node, backup = nodes["c"], str(tmp_path / "backup")
-    node.monitoring_port = free_port()
     with ExitStack() as stack:
         stack.callback(nodes.close)
         stack.enter_context(volume(node.home, 32))
@@ -53,6 +51,8 @@ async def test_incomplete_store_is_reported_salvaged_and_refused_until_it_is_com
             await asyncio.to_thread(nodes.wait_leader)
             for body in [BODY] * 70 + [b"last"]:
                 assert (await client.publish("new", body, timeout_s=30)).error == ""
+            for other in nodes.running:
+                await asyncio.to_thread(other.wait_stored)
             node.spawn()
             await asyncio.to_thread(node.wait_for_log, "because its volume has no room for them")
 

@@ -99,7 +99,8 @@ def test_previous_release_refuses_a_whole_snapshot(former: Release, tmp_path: Pa
 @pytest.mark.timeout(300)
 async def test_mixed_nodes_stay_equal_through_kills_and_catch_ups(former: Release, tmp_path: Path) -> None:  # noqa: F811
     """Each node is killed while it leads, and catches up from the next one, which also serves all messages."""
-    nodes = ThreeNodes(options=("-cluster_trailing_logs", "1", "-cluster_allow_add_remove_node"), is_patient=True)
+    options = ("-cluster_trailing_logs", "1", "-cluster_allow_add_remove_node")
+    nodes = ThreeNodes(options=options, is_patient=True, monitoring=True)
     compressing, previous, plain = nodes.nodes.values()
     compressing.options += ("-file_compress",)
     previous.fork_host = former.host
@@ -129,6 +130,7 @@ async def test_mixed_nodes_stay_equal_through_kills_and_catch_ups(former: Releas
         for killed, successor in ((previous, compressing), (compressing, plain), (plain, previous)):
             killed.kill()
             await publish_through(successor)
+            await asyncio.to_thread(successor.wait_stored)
             killed.spawn()
             await asyncio.to_thread(killed.wait_for_log, "done restoring from snapshot", timeout_s=RECOVERY_S)
         await end_alike(nodes, tmp_path)

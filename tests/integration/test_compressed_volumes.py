@@ -19,6 +19,7 @@ from server.storage.migrate.takeover import Takeover
 from store.files.room import NoRoomError
 from store.original import sampling
 from tests.support.admin_process import in_process, stan_admin
+from tests.support.cluster.agreement import all_follow
 from tests.support.effort import sized
 from tests.support.original_store import OriginalStore, message
 from tests.support.raw_client import RawClient
@@ -203,7 +204,7 @@ async def test_copy_fits_because_it_is_compressed(tmp_path: Path) -> None:
 async def test_compressing_node_catches_up_and_is_rebuilt_on_a_volume_smaller_than_the_leaders_store(
     tmp_path: Path,
 ) -> None:
-    nodes = ThreeNodes(options=("-cluster_trailing_logs", "10"), is_patient=True)
+    nodes = ThreeNodes(options=("-cluster_trailing_logs", "10"), is_patient=True, monitoring=True)
     size_mib = sized(routine=60, full=100)
     with volume(tmp_path / "disk", size_mib) as disk, nodes:
         small = nodes.followers()[0]
@@ -213,10 +214,16 @@ async def test_compressing_node_catches_up_and_is_rebuilt_on_a_volume_smaller_th
         small.options += COMPRESS
         small.spawn()
         small.wait_for_log("done restoring from snapshot", timeout_s=60)
+
+        # The leader keeps its log for this node until a write of its store finds that the node has caught up.
+        async with await RawClient.connect(nodes.url, "observer", cluster_id=nodes.cluster_id) as client:
+            leader = await all_follow(nodes, client.nats)
+        leader.wait_stored()
         small.stop()
 
         # Without the option, the messages that it has compressed need no additional room.
-        payloads += await publish(nodes.wait_leader(), orders(size_mib // 10))
+        payloads += await publish(leader, orders(size_mib // 10))
+        leader.wait_stored()
         small.options = small.options[: -len(COMPRESS)]
         small.spawn()
         small.wait_for_log("done restoring from snapshot", timeout_s=60)

@@ -1,6 +1,6 @@
 """Runs cluster nodes as processes on one nats-server: starts, kills, pauses, stops and wipes them.
 
-All information about a node, including whether it leads, comes from its log, as an operator would see it.
+Whether a node leads is read from its log, as an operator would see it.
 """
 
 import os
@@ -9,7 +9,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Iterable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final, Self
 
@@ -17,6 +17,9 @@ from tests.support import log_allowances
 from tests.support.cluster import leadership
 from tests.support.cluster.base import ClusterBase
 from tests.support.nats_process import NatsProcess
+from tests.support.pages import fetch
+from tests.support.ports import free_port
+from tests.support.processes import wait_until
 from tests.support.server_process import ServerProcess
 
 CLUSTER_ID: Final = "three"
@@ -73,6 +76,22 @@ class ClusterNode(ServerProcess):
         """The term in which this node leads, or 0 if it does not lead or is paused."""
         return leadership.leads_in(self.lines) if self.is_running and not self.is_paused else 0
 
+    def metric(self, name: str) -> float:
+        """Return the value of a metric, or 0 if the node does not report it now."""
+        with suppress(OSError):
+            if found := re.search(rf"^{name}\b.* (\S+)$", fetch(f"{self.monitoring_url}/metrics").text, re.MULTILINE):
+                return float(found[1])
+        return 0
+
+    def wait_stored(self) -> None:
+        """Wait until the store has written the whole log, which also trims the log. The node needs a monitoring port.
+
+        Until then, a member that rejoins can catch up from the log, or copy a store that lacks the newest messages.
+        """
+        last_index = self.metric("stan_raft_last_index")
+        assert last_index, f"{self.name} does not report its log"
+        wait_until(lambda: self.metric("stan_store_durable_index") >= last_index, "the store's write", self)
+
     def wipe(self) -> None:
         assert self._process is None
         shutil.rmtree(self.home, ignore_errors=True)
@@ -83,7 +102,7 @@ class ThreeNodes(ClusterBase[ClusterNode]):
 
     With `peers`, the nodes form a cluster through --cluster_peers. Otherwise, each node's `extra` options determine how
     it joins one. `directory`, a temporary one by default, holds the data of all nodes and is removed at the end.
-    `is_patient` selects the PATIENT timeouts.
+    `is_patient` selects the PATIENT timeouts, and `monitoring` gives each node a monitoring port.
     """
 
     def __init__(
@@ -94,6 +113,7 @@ class ThreeNodes(ClusterBase[ClusterNode]):
         options: Sequence[str] = (),
         peers: bool = True,
         is_patient: bool = False,
+        monitoring: bool = False,
         nats: NatsProcess | None = None,
         directory: Path | None = None,
     ) -> None:
@@ -103,6 +123,7 @@ class ThreeNodes(ClusterBase[ClusterNode]):
         if is_patient:
             (self._directory / "stan.conf").write_text(f"streaming {{ {PATIENT} }}")
             self.options = ("-sc", str(self._directory / "stan.conf"), *self.options)
+        self._monitoring = monitoring
         self._owns_nats = nats is None
         self.nats = NatsProcess() if nats is None else nats
         self.nodes = {}
@@ -136,6 +157,8 @@ class ThreeNodes(ClusterBase[ClusterNode]):
             cluster_id=self.cluster_id,
             options=(*self.options, *extra),
         )
+        if self._monitoring:
+            node.monitoring_port = free_port()
         self.nodes[name or node_id] = node
         return node
 

@@ -3,7 +3,7 @@
 import re
 import shutil
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from server.storage.scrubbing import STATE_FILE, decode_state
@@ -43,13 +43,6 @@ class InstalledNode(ClusterNode):
             return fetch(f"{self.monitoring_url}/healthz?kind=ready&leader=1").status == 200
         except OSError:
             return False
-
-    def metric(self, name: str) -> float:
-        """Return the value of a metric, or 0 if the node does not report it now."""
-        with suppress(OSError):
-            if found := re.search(rf"^{name}\b.* (\S+)$", fetch(f"{self.monitoring_url}/metrics").text, re.MULTILINE):
-                return float(found[1])
-        return 0
 
     def saved_scrub(self) -> verdicts.ScrubState:
         """Return the progress that the node's scrub has saved, which no endpoint shows."""
