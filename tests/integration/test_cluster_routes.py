@@ -22,10 +22,13 @@ from tests.conformance.steps import until
 from tests.support.admin_process import in_process
 from tests.support.compose_file import read_nodes
 from tests.support.nats_process import NatsProcess
+from tests.support.pages import page
 from tests.support.ports import HOST, free_port
+from tests.support.processes import wait_until
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.raw_nats import NoRespondersError
 from tests.support.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.tcp_line import TcpLine
 from tests.support.three_nodes import ClusterNode, ThreeNodes
 
 NODES = ("node-1", "node-2", "node-3")
@@ -192,6 +195,43 @@ def test_route_credentials_are_required_and_never_logged(nodes: ThreeNodes) -> N
     finally:
         stranger.kill()
         stranger.remove()
+
+
+def bus_member(name: str, port: int, route: int, *options: str) -> ServerProcess:
+    """A standalone server whose NATS server listens for routes on `port`, and opens its own to `route`."""
+    routing = ("-cluster", f"nats://{HOST}:{port}", "-routes", f"nats://{HOST}:{route}", "-cluster_name", "bus")
+    return ServerProcess(store="MEMORY", cluster_id=name, monitoring=True, options=(*routing, "-n", name, *options))
+
+
+def routes_of(server: ServerProcess) -> list[str]:
+    """The name of the other NATS server for each route."""
+    return sorted(route["remote_name"] for route in page(f"{server.monitoring_url}/routez")["routes"])
+
+
+@pytest.mark.spec("O102")
+def test_route_to_a_load_balancer_connects_the_node_to_every_other() -> None:
+    """With a pool, the connections would reach different nodes, and the pool to one of them could stay incomplete."""
+    first, second, third = (free_port() for _ in range(3))
+    with (
+        bus_member("a", first, second),
+        bus_member("b", second, first),
+        TcpLine(first, first, second) as balancer,
+        bus_member("c", third, balancer.entrance) as server,
+    ):
+        wait_until(lambda: routes_of(server) == ["a", "b"], "one route to each other node")
+
+
+@pytest.mark.spec("O102")
+@pytest.mark.parametrize(("setting", "routes"), [("jetstream: true", 4), ("jetstream { enabled: false }", 1)])
+def test_routes_are_pooled_only_while_jetstream_is_on(setting: str, routes: int, tmp_path: Path) -> None:
+    """The other NATS server has a pool, like that of release 0.13.0."""
+    own, other = free_port(), free_port()
+    (tmp_path / "stan.conf").write_text(setting)
+    with (
+        NatsProcess(options=("--cluster_name", "bus", "--cluster", f"nats://{HOST}:{other}", "-n", "other")),
+        bus_member("a", own, other, "-c", str(tmp_path / "stan.conf")) as server,
+    ):
+        wait_until(lambda: routes_of(server) == ["other"] * routes, f"{routes} routes")
 
 
 @pytest.mark.asyncio

@@ -4,6 +4,7 @@ import socket
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import cycle
 from types import TracebackType
 from typing import Self
 
@@ -13,10 +14,10 @@ READ_BYTES = 65536
 
 
 class TcpLine:
-    """A proxy to `port`. Clients connect to `entrance`."""
+    """A proxy that leads each new connection to the next of `ports`. Clients connect to `entrance`."""
 
-    def __init__(self, port: int) -> None:
-        self._port = port
+    def __init__(self, *ports: int) -> None:
+        self._ports = cycle(ports)
         self._listener = socket.create_server((HOST, 0))
         self.entrance = int(self._listener.getsockname()[1])
         self._sockets: list[socket.socket] = []
@@ -101,7 +102,7 @@ class TcpLine:
     def _connect(self) -> socket.socket | None:
         """Connect to the server. Return None if it is down or the line is blocked."""
         with suppress(ConnectionError):
-            return None if self._is_blocked else socket.create_connection((HOST, self._port))
+            return None if self._is_blocked else socket.create_connection((HOST, next(self._ports)))
         return None
 
     def _lead(self, source: socket.socket, target: socket.socket, is_servers: bool) -> None:
