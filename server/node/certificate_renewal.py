@@ -13,7 +13,8 @@ from server import clock
 from server.config.units import SECOND_NS, quote
 from server.monitoring.certificates import why_invalid
 from server.monitoring.periodic import Periodic
-from server.nats.pem_files import PemFile, named_files, read_all
+from server.nats.pem_files import PemFile, read_all
+from server.node.own_certificates import chain_paths
 from server.node.reloader import Reloader
 from server.runtime.background import start_in_thread
 
@@ -107,8 +108,7 @@ def renewals_for(reloader: Reloader) -> list[CertificateRenewal]:
     port = reloader.monitoring
 
     def chains() -> list[str]:
-        of_nats = [file.path for file in named_files(reloader.options.nats_settings) if file.key == "cert_file"]
-        return [*of_nats, reloader.options.https_cert]
+        return chain_paths(reloader.options)
 
     renewals = []
     if child is not None:

@@ -483,11 +483,21 @@ def test_expiring_certificate_is_reported_until_a_complete_pair_is_loaded_automa
 def test_server_starts_with_its_own_expired_certificate_and_reports_an_error(tmp_path: Path) -> None:
     files = write_certificate(trustme.CA(), tmp_path, "server", HOST, not_after=datetime(2020, 1, 1, tzinfo=UTC))
     made = Configured(tmp_path / "stan.conf")
-    made.write(f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 30 }}')
+    tls = f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 30 }}'
+    made.write(tls)
+    error = f'[ERR] STREAM: Clients will reject the certificate in "{files.cert}": it expired at 2020-01-01T00:00:00Z'
     with made.server as server:
         wait_problems(server, "certificate_expiring")
         problems = page(f"{server.monitoring_url}/streaming/statusz")["problems"]
         assert [one["severity"] for one in problems if one["kind"] == "certificate_expiring"] == ["error"]
+        assert server.log.count(error) == 1
+
+        made.reload(tls)
+        assert server.log.count(error) == 2
+
+        write_certificate(trustme.CA(), tmp_path, "server", HOST)
+        made.reload(tls)
+        assert server.log.count("Clients will reject") == 2
 
 
 @pytest.mark.linux

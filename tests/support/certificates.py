@@ -29,10 +29,13 @@ def write_authority(authority: trustme.CA, path: Path) -> str:
 
 
 def write_certificate(
-    authority: trustme.CA, folder: Path, stem: str, *names: str, not_after: dt.datetime | None = None
+    authority: trustme.CA, folder: Path, stem: str, *names: str, **dates: dt.datetime | None
 ) -> CertificateFiles:
-    """Write a certificate for `names` to files whose names begin with `stem`, replacing existing files."""
-    issued = authority.issue_cert(*names, not_after=not_after)
+    """Write a certificate for `names` to files whose names begin with `stem`, replacing existing files.
+
+    `dates` may set `not_before` and `not_after`.
+    """
+    issued = authority.issue_cert(*names, **dates)
     cert, key = folder / f"{stem}.crt", folder / f"{stem}.key"
     cert.write_bytes(b"".join(blob.bytes() for blob in issued.cert_chain_pems))
     issued.private_key_pem.write_to_path(key)

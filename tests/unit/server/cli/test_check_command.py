@@ -1,13 +1,16 @@
 """The configuration check (`-t`), with the real nats-server (O622)."""
 
 import socket
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+import trustme
 
 from server.cli.check_command import run
 from server.cli.evaluate import evaluate
 from store.lmdb import compression
+from tests.support.certificates import write_certificate
 from tests.support.original_store import OriginalStore
 from tests.support.ports import HOST
 from tests.unit.server.config.nats_judge import judge
@@ -52,6 +55,24 @@ def test_missing_tls_and_credential_files_cause_only_a_warning(
     missing = tmp_path / "missing"
     assert check(f"streaming {{ {keys.format(missing)} }}", tmp_path) == 0
     assert f'"{missing}" cannot be read' in capfd.readouterr().err
+
+
+@pytest.mark.spec("O1102")
+@pytest.mark.parametrize(
+    ("first_hour", "last_hour", "reason"),
+    [(-9, -1, "expired at {end}, and was valid from {start}"), (1, 9, "is not valid before {start}"), (-1, 1, "")],
+)
+@pytest.mark.parametrize("listener", ["{tls}", "cluster {{ port: 6222, {tls} }}"])
+def test_certificate_outside_its_dates_causes_a_warning(first_hour, last_hour, reason, listener, tmp_path, capfd):
+    start, end = (datetime.now(UTC) + timedelta(hours=hours) for hours in (first_hour, last_hour))
+    files = write_certificate(trustme.CA(), tmp_path, "server", HOST, not_before=start, not_after=end)
+    tls = f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}" }}'
+    assert check(listener.format(tls=tls), tmp_path) == 0
+
+    warnings = [line for line in capfd.readouterr().err.splitlines() if "warning" in line]
+    reason = reason.format(start=f"{start:%Y-%m-%dT%H:%M:%SZ}", end=f"{end:%Y-%m-%dT%H:%M:%SZ}")
+    assert len(warnings) == bool(reason)
+    assert all(f'Clients will reject the certificate in "{files.cert}": it {reason}' in line for line in warnings)
 
 
 @pytest.mark.spec("O622")
