@@ -65,6 +65,21 @@ async def test_encrypted_cluster_survives_a_stop_right_after_a_cleanup() -> None
         await read(nodes.url, 20)
 
 
+@pytest.mark.spec("O922")
+async def test_stop_right_after_the_lock_files_were_deleted_is_orderly(tmp_path: Path) -> None:
+    with ServerProcess(directory=tmp_path) as server:
+        await publish(server.url, 1, 5)
+        server.pause()  # so that the shutdown's check finds the deletion, and not the periodic one
+        for file in list(tmp_path.rglob("*.lock")):
+            file.unlink()
+        assert await asyncio.to_thread(server.stop) == SIGTERM_STATUS, server.log
+        assert "rewrote" in server.log
+        assert "Traceback" not in server.log
+
+        await asyncio.to_thread(server.start)
+        await read(server.url, 5)
+
+
 @pytest.mark.spec("O920", "O923")
 async def test_active_ft_server_keeps_its_lock_and_rewrites_the_files_for_its_standby(tmp_path: Path) -> None:
     with NatsProcess() as nats, FtPair(nats.url, tmp_path, cluster_id="test-cluster") as pair:
