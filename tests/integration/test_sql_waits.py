@@ -2,35 +2,20 @@
 
 import asyncio
 import json
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
-import psycopg
 import pytest
 
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import subject
 from tests.support.databases import created, pause_all_threads, shared_server
-from tests.support.lock_conflicts import wait_until
+from tests.support.lock_conflicts import locked_table, sessions, wait_until
 from tests.support.pages import page
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 from tests.support.sql_servers import sql_options
 
 HOUR_NS = 3600 * 10**9
-
-
-@contextmanager
-def locked_table(source: str, table: str) -> Iterator[None]:
-    with psycopg.connect(source) as connection:
-        connection.execute(f"LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE")
-        yield
-
-
-def sessions(source: str, condition: str) -> list[int]:
-    with psycopg.connect(source) as connection:
-        query = f"SELECT pid FROM pg_stat_activity WHERE datname=current_database() AND {condition}"
-        return [pid for (pid,) in connection.execute(query)]
 
 
 @pytest.mark.spec("O565")

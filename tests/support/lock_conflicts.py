@@ -7,6 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, nullcontext
 from typing import Final
 
+import psycopg
+
 from store.sql.database import Database
 from store.sql.source import parse_source
 from tests.support.databases import MYSQLD
@@ -94,3 +96,16 @@ def deadlocked(driver: str, source: str, table: str, condition: str, *, victims:
 def _waits_for_table(database: Database) -> bool:
     with database.transaction() as connection:
         return bool(connection.rows("SELECT 1 FROM pg_locks WHERE locktype='relation' AND NOT granted"))
+
+
+@contextmanager
+def locked_table(source: str, table: str) -> Iterator[None]:
+    with psycopg.connect(source) as connection:
+        connection.execute(f"LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE")
+        yield
+
+
+def sessions(source: str, condition: str) -> list[int]:
+    with psycopg.connect(source) as connection:
+        query = f"SELECT pid FROM pg_stat_activity WHERE datname=current_database() AND {condition}"
+        return [pid for (pid,) in connection.execute(query)]
