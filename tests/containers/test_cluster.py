@@ -215,7 +215,8 @@ async def test_rolling_upgrade_of_the_manual_keeps_the_quorum_and_loses_no_acked
         for number, node in enumerate(NODES, 1):
             others = [container(one) for one in NODES if one != node]
             started = engine("inspect", "--format", "{{.State.StartedAt}}", *others)
-            await asyncio.to_thread(run, "sh", "-c", upgrade_commands().replace("in 1 2 3", f"in {number}"))
+            commands = upgrade_commands().replace("in 1 2 3", f"in {number}").replace("|| break", "|| exit")
+            await asyncio.to_thread(run, "sh", "-c", commands)
             assert is_ready(node)
             assert engine("inspect", "--format", "{{.Config.Labels.release}}", container(node)) == "next"
             assert engine("inspect", "--format", "{{.State.StartedAt}}", *others) == started
