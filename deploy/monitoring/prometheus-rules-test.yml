@@ -69,6 +69,8 @@ tests:
         values: "1x240"
       - series: stan_nats_server_starts_total{job="stan", instance="a"}
         values: "1x240"
+      - series: stan_nats_server_jetstream_stopped{job="stan", instance="a"}
+        values: "0x240"
       - series: stan_event_loop_lag_seconds{job="stan", instance="a"}
         values: "0.001x100 0.9x3 0.001x137"
       # The leader is busy for a few minutes, and a follower is busy catching up.
@@ -593,6 +595,28 @@ tests:
             exp_annotations:
               summary: "The disk of a is slow"
               description: "An fsync of the journal takes 250ms on average. Every publish waits for an fsync. Check the volume's IOPS limit and burst credits. See `stan-admin manual troubleshoot a-slow-disk`."
+
+  - name: JetStream stays off after a full disk, until the server restarts
+    interval: 15s
+    input_series:
+      - series: stan_nats_server_jetstream_stopped{job="stan", instance="a"}
+        values: "0x3 1x20 0x20"
+      - series: stan_nats_server_jetstream_stopped{job="stan", instance="b"}
+        values: "0x45"
+    alert_rule_test:
+      - alertname: StanJetStreamWriteFailed
+        eval_time: 1m45s
+        exp_alerts: []
+      - alertname: StanJetStreamWriteFailed
+        eval_time: 2m15s
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stan, instance: a}
+            exp_annotations:
+              summary: "The embedded JetStream of a has stopped storing messages"
+              description: "A write has failed, as on a full disk, and NATS keeps JetStream or a stream stopped even once there is room. Free or add space, or repair the disk, and then restart this server. See `stan-admin manual jetstream/storage after-a-full-disk`."
+      - alertname: StanJetStreamWriteFailed
+        eval_time: 7m
+        exp_alerts: []
 
   - name: the process and its NATS server
     interval: 15s

@@ -159,6 +159,26 @@ def test_configured_jetstream_key_takes_precedence_over_the_generated_one() -> N
     assert is_encrypted_with(stream, ours)
 
 
+@pytest.mark.spec("O1172")
+@pytest.mark.parametrize("place", ["$G/streams/s", "$SYS/_js_/S-R3F-x"])
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [(b"", "has an empty key file"), (bytes(72), "has an empty key file"), (bytes(71) + b"x", "an unknown key")],
+)
+def test_refusal_tells_an_empty_key_file_from_an_unknown_key(place: str, content: bytes, cause: str) -> None:
+    store = STREAMS / "jetstream" / place
+    store.mkdir(parents=True)
+    (store / "meta.inf").touch()
+    (store / "meta.key").write_bytes(content)
+    with pytest.raises(DataError, match=cause) as refusal:
+        prepared(f"{FILE} -encrypt", key="one")
+    assert place in str(refusal.value)
+    assert (store / "meta.key").read_bytes() == content
+
+    # A key from the NATS settings is the operator's business, so the server starts.
+    assert prepared(f"{FILE} -encrypt", MIRROR + "jetstream { key: theirs }", key="one") == StreamStorage(STREAMS)
+
+
 @pytest.mark.spec("O757")
 @pytest.mark.linux
 def test_stream_stays_readable_if_its_encryption_is_killed_at_any_fsync(monkeypatch: pytest.MonkeyPatch) -> None:

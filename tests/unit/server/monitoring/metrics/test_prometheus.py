@@ -396,6 +396,7 @@ def test_unlabelled_metrics_have_the_expected_values(source):
         "stan_nats_server_up": 1,
         "stan_certificate_reload_failed": 0,
         "stan_nats_server_starts_total": 3,
+        "stan_nats_server_jetstream_stopped": 0,
         "process_start_time_seconds": 1_932_362_420.0,
         "process_cpu_seconds_total": 12.5,
         "process_resident_memory_bytes": 90_000_000,

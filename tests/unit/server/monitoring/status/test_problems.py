@@ -6,6 +6,7 @@ import pytest
 
 from server.admin.status import sentence
 from server.cluster.catch_up.progress import NO_SPACE, CatchUpProgress
+from server.extensions.jetstream.reports import TIMED_OUT
 from server.extensions.jetstream.status import STARTING
 from server.monitoring.node_status import NO_LEADER, SnapshotSpace
 from server.monitoring.status.facts import (
@@ -67,6 +68,26 @@ def test_advice_for_a_node_that_copies_messages(copy, advice):
     assert problem.advice.startswith(advice)
 
 
+@pytest.mark.parametrize(
+    ("trouble", "ending"),
+    [
+        ("insufficient resources", "after-a-full-disk`"),
+        ("insufficient storage resources available", "after-a-full-disk`"),
+        ("the stream has no leader", "after-a-power-failure`"),
+        ("JetStream did not respond within 5 s: it may be disabled or have no leader", "after-a-power-failure`"),
+        ("JetStream system temporarily unavailable", "after-a-power-failure`"),
+        (TIMED_OUT, "after-a-power-failure`"),
+        ("the channel was deleted or has moved", "`stan-admin jetstream status` and the log"),
+    ],
+)
+def test_advice_for_a_stopped_mirror_depends_on_its_error(trouble, ending):
+    mirror = BridgeStatus(channel="x", stream="X", direction="to", last_sequence=0, lag=0, trouble=trouble)
+    leader = LeaderFacts(copies=[mirror])
+    (problem,), _ = find_problems(Facts(own=A, leader=leader))
+    assert problem.kind == "copy_stopped"
+    assert problem.advice.endswith(ending)
+
+
 @pytest.mark.spec("O350")
 def test_lag_old_losses_and_running_moves_are_not_problems():
     assert found() == []
@@ -79,6 +100,7 @@ def test_lag_old_losses_and_running_moves_are_not_problems():
         ({"a": replace(A, shortage="full")}, "publishes_refused", 'node "a"'),
         ({"a": replace(A, is_backlog_full=True)}, "publishes_refused", 'node "a"'),
         ({"a": replace(A, is_nats_unresponsive=True)}, "nats_unresponsive", 'node "a"'),
+        ({"b": replace(B, jetstream_fault="out of space")}, "jetstream_stopped", 'node "b"'),
         ({"a": replace(A, are_queue_groups_blocked=True)}, "requests_blocked", 'node "a"'),
         ({"a": replace(A, slow_write_ms=50)}, "disk_slow", 'node "a"'),
         ({"b": replace(B, slow_write_ms=50)}, "disk_slow", 'node "b"'),

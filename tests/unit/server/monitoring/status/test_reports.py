@@ -56,6 +56,16 @@ def test_a_report_never_exceeds_max_payload():
     assert 0 < len(problems) == 50 - omitted
 
 
+@pytest.mark.spec("O1171")
+@pytest.mark.parametrize("fault", ["", "JetStream out of space, will be DISABLED"])
+def test_jetstream_fault_is_sent_only_if_there_is_one(fault):
+    reports = NodeReports(b"", "subject")
+    message = reports.encode(NodeReport(NodeFacts(id="a", version="1", jetstream_fault=fault)), 1000)
+    assert (b"jetstream_fault" in message) == bool(fault)
+    reports.receive(message, 0)
+    assert reports.current(0)["a"].node.jetstream_fault == fault
+
+
 def test_mirrors_keep_the_keys_of_release_0_5_0():
     sent = {"channel": "x", "stream": "X", "direction": "to", "lag": None, "lost": 3, "error": "no /\udcff"}
     reports = NodeReports(b"", "subject")

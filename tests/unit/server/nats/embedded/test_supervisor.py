@@ -618,3 +618,32 @@ def test_stable_run_resets_the_backoff() -> None:
     backoff = Backoff(failures=QUICK_FAILURES_MAX)
     assert backoff.next_delay_ns(STABLE_NS) == DELAY_MIN_NS
     assert backoff.next_delay_ns(STABLE_NS - 1) == 2 * DELAY_MIN_NS
+
+
+@pytest.mark.spec("O1171")
+@pytest.mark.parametrize(
+    ("level", "text", "is_fault"),
+    [
+        ("ERR", "JetStream out of space, will be DISABLED", True),
+        ("ERR", "JetStream out of resources, will be DISABLED", True),
+        ("ERR", "JetStream out of File resources, will be DISABLED", True),
+        ("ERR", "JetStream stream '$G > s' critical write error: no space left on device", True),
+        ("ERR", "JetStream resource limits exceeded for server", False),
+        ("ERR", 'cid:5 - Publish Violation - Subject "JetStream out of space, will be DISABLED"', False),
+        ("TRC", "JetStream out of space, will be DISABLED", False),
+    ],
+)
+def test_jetstream_fault_lasts_until_jetstream_starts_again(level: str, text: str, is_fault: bool) -> None:
+    child = Watched(CONFIG).supervisor
+    child._relay_line(f"[7] [{level}] {text}")
+    child._relay_line("[7] [INF] Starting JetStream cluster")
+    assert child.statistics().jetstream_fault == (text if is_fault else "")
+    child._relay_line("[8] [INF] Starting JetStream")
+    assert child.statistics().jetstream_fault == ""
+
+
+def test_first_jetstream_fault_is_kept_because_it_names_the_cause() -> None:
+    child = Watched(CONFIG).supervisor
+    for reason in ("no space left on device", "expected sequence does not match store"):
+        child._relay_line(f"[7] [ERR] JetStream stream '$G > s' critical write error: {reason}")
+    assert child.statistics().jetstream_fault.endswith("no space left on device")
