@@ -8,6 +8,7 @@ from server.protocol.dead_letter import DeadLetter
 from tests.support.admin_process import Done, Terminal, in_process
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
+from tests.support.work_queues import served
 
 
 @pytest.fixture(scope="module")
@@ -194,6 +195,20 @@ def test_removals_name_the_consumers_that_need_the_messages(server, channel, lin
         assert warning in done.err
         document = done.document[0] if line.startswith("channels") else done.document
         assert document["backlog"] == {"consumers": 1, "largest": [consumer]}
+
+
+@pytest.mark.spec("O947")
+def test_replay_from_a_work_queue_warns_only_of_a_durable_that_keep_for_lists(tmp_path):
+    channels = 'any { refuse_when_full: true }, listed { refuse_when_full: true, keep_for: ["audit"] }'
+    with served(tmp_path, channels) as server:
+        publish(server, "any", 2)
+        publish(server, "listed", 2)
+        assert "the next durable" in run(server, "channels purge any --dry-run").err
+        for mode in ("--dry-run", "--yes"):
+            done = run(server, f"dead-letters replay any {mode} --json")
+            assert (done.err, "backlog" in done.document) == ("", False)
+            done = run(server, f"dead-letters replay listed {mode}")
+            assert 'durable "audit" (awaited by the work queue) would lose 2' in done.err
 
 
 @pytest.mark.spec("O949")
