@@ -89,17 +89,25 @@ class LeaderRetries(Generic[Leader]):
         except TimeoutError as error:
             raise NoLeaderError(self._no_leader_error) from error
 
-    async def request(self, send: Callable[[Leader], Awaitable[Reply]], effect: Effect) -> Reply:
+    async def request(
+        self,
+        send: Callable[[Leader], Awaitable[Reply]],
+        effect: Effect,
+        check: Callable[[Leader], Awaitable[None]] | None = None,
+    ) -> Reply:
         """Call `send` until it succeeds, as far as `effect` allows retries, and return its result.
 
         `send` raises AttemptFailedError for an inconclusive reply, and ServerError for a refusal. This method raises
-        NoLeaderError, UnknownOutcomeError, or the refusal.
+        NoLeaderError, UnknownOutcomeError, or the refusal. `check` runs before each attempt, and raises ServerError if
+        the request must not be sent to that leader.
         """
         reason, is_uncertain, is_open = self._no_leader_error, False, False
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 while True:
                     leader = await self._find(lambda _leader: True)
+                    if check is not None:
+                        await check(leader)
                     try:
                         is_open = True
                         return await self._attempt(send, leader, None if effect is Effect.ONCE else ATTEMPT_TIMEOUT_S)
