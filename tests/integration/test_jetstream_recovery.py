@@ -58,6 +58,11 @@ def is_alerting(server: ServerProcess) -> bool:
     return "\nstan_nats_server_jetstream_stopped 1\n" in fetch(f"{server.monitoring_url}/metrics").text
 
 
+def create_consumer(app: Application, stream: str) -> Any:
+    config = {"durable_name": "billing", "ack_policy": "explicit"}
+    return app.api(f"CONSUMER.CREATE.{stream}.billing", stream_name=stream, config=config)
+
+
 def refused_directory(server: ServerProcess) -> Path:
     """Start the server, and return the directory that its error about an empty key file names."""
     before = stream_files(server)
@@ -136,6 +141,24 @@ def test_streams_with_empty_key_files_are_named_and_recovered(tmp_path: Path) ->
         assert (payloads(app, "orders"), payloads(app, "own")) == ("a b", "c d")
 
 
+def test_consumer_with_an_empty_key_file_can_be_created_again_without_its_directory(tmp_path: Path) -> None:
+    consumer = tmp_path / "data/jetstream/jetstream/$G/streams/own/obs/billing"
+    with mirroring_server(tmp_path, settings=ENCRYPTED) as server:
+        app = Application(server.url)
+        app.create("own", "a", "b")
+        create_consumer(app, "own")
+        server.stop()
+        (consumer / "meta.key").write_bytes(b"")
+
+        server.start()
+        assert app.api("STREAM.INFO.own")["state"]["consumer_count"] == 0
+        server.stop()
+        consumer.rename(tmp_path / "aside")
+
+        server.start()
+        assert create_consumer(app, "own")["num_pending"] == 2
+
+
 def mirroring_nodes(directory: Path, settings: str = "") -> ThreeNodes:
     """Return three nodes with embedded NATS servers that mirror `orders`."""
     options = mirror_options(directory, f"{PATIENT}\n{settings}", "replicas: 3")
@@ -201,6 +224,7 @@ def test_stream_without_a_leader_is_explained_and_recovers_without_its_raft_logs
     with mirroring_nodes(tmp_path) as nodes:
         publish_orders(nodes, range(1, 6))
         assert stored(nodes, "orders", 5) == [1, 2, 3, 4, 5]
+        create_consumer(Application(nodes.wait_leader().url), "orders")
         stop_all(nodes)
         for node in nodes.nodes.values():
             for file in node.directory.glob("jetstream/jetstream/$G/streams/orders/msgs/*"):
@@ -209,11 +233,14 @@ def test_stream_without_a_leader_is_explained_and_recovers_without_its_raft_logs
         nodes.start()
         publish_orders(nodes, [6])
         wait_advice(nodes.wait_leader(), "copy_stopped", "after-a-power-failure")
-        nodes.wait_leader().wait_for_log("catchup aborted, no leader")
+        leader = nodes.wait_leader()
+        named = re.compile(r"catchup aborted, no leader.*\n.*(S-R3F-\w+)")
+        wait_until(lambda: bool(named.search(leader.log)), "the Raft group's name", leader, timeout_s=TIMEOUT_S)
+        group = named.findall(leader.log)[0]
 
         stop_all(nodes)
         for node in nodes.nodes.values():
-            (log,) = (node.directory / RAFT_LOGS).glob("S-*")
-            log.rename(tmp_path / node.node_id)
+            (node.directory / RAFT_LOGS / group).rename(tmp_path / node.node_id)
         nodes.start()
         assert stored(nodes, "orders", 6) == [1, 2, 3, 4, 5, 6]
+        assert Application(nodes.wait_leader().url).api("CONSUMER.INFO.orders.billing")["name"] == "billing"
