@@ -3,6 +3,7 @@
     StoreError
     ├── DirectoryInUseError           operator: another process is using the data directory
     │   └── OriginalRunningError      operator: the original is using the database
+    ├── ProcessIdInUseError           retry in another process: a reader in another container has this one's ID
     ├── LockLostError                 operator: the lock was lost, so this process must exit
     │   └── LostCommitsError          operator: the database reverted to an earlier state
     ├── ForeignDirectoryError         operator: the directory contains the original's data
@@ -64,6 +65,10 @@ class OriginalRunningError(DirectoryInUseError):
         super().__init__(place)
         self.args = (f"store {_quoted(place)} is in use by another process: the original server as {session}",)
         self.session = session
+
+
+class ProcessIdInUseError(StoreError):
+    """A process in another container reads the store with this process's ID, by which LMDB identifies readers."""
 
 
 class LockLostError(StoreError):

@@ -37,7 +37,7 @@ KEEPING_DATA: Final = frozenset(
 )
 """The commands that accept `--yes` but destroy no data, so empty or ambiguous arguments stay allowed, as in 0.2.0.
 
-Listing the exemptions means that a new command with `--yes` is checked by default.
+Listing the exemptions means that a new command with `--yes` is checked by default. `backup --keep` is checked too.
 """
 
 UNCHECKED: Final = frozenset(
@@ -105,7 +105,9 @@ def check_arguments(ctx: Any, args: list[str]) -> None:
             path.append(word)
     if command is not None:
         parameters = command.get_params(ctx)
-        if " ".join(path) not in KEEPING_DATA and any("--yes" in parameter.opts for parameter in parameters):
+        removes_backups = path == ["backup"] and any(word.partition("=")[0] == "--keep" for word in words)
+        keeps_data = " ".join(path) in KEEPING_DATA and not removes_backups
+        if not keeps_data and any("--yes" in parameter.opts for parameter in parameters):
             # From Python 3.14 on, Typer's wrapper lacks the annotations that were assigned to the function.
             _check(parameters, get_type_hints(inspect.unwrap(command.callback)), words)
 

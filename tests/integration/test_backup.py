@@ -2,7 +2,12 @@
 
 import asyncio
 import json
-from contextlib import ExitStack
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import lmdb
@@ -19,7 +24,7 @@ from tests.support.load import Worker, id_of
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.server_process import REPOSITORY, SIGTERM_STATUS, ServerProcess
 from tests.support.three_nodes import CLUSTER_ID, ThreeNodes, bad_lines
 from tests.support.warm_python import run
 from tests.unit.server.storage.backup.backups import make_backup
@@ -209,3 +214,63 @@ async def test_survivor_backup_of_the_last_node_contains_every_acked_message(tmp
         found = await read(restored.url, CLUSTER_ID, made["messages"])
     assert list(found) == list(range(1, made["messages"] + 1))
     assert acked <= set(found.values())
+
+
+def in_container(process_id: int) -> tuple[str, ...]:
+    """The beginning of a command that runs Python in a new PID namespace, as process 1 or 2."""
+    shell = ("sh", "-c", '"$@"; exit $?', "sh") if process_id == 2 else ()
+    return ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc", *shell, sys.executable, "-m")
+
+
+@contextmanager
+def server_in_container(directory: Path, process_id: int) -> Iterator[ServerProcess]:
+    server = ServerProcess(directory=directory, command=(*in_container(process_id), "server"))
+    try:
+        server.start()
+        yield server
+    finally:
+        server.kill()  # `unshare` does not pass SIGTERM on
+
+
+needs_namespaces = pytest.mark.skipif(
+    sys.platform != "linux" or os.geteuid() != 0, reason="namespaces of processes need Linux and root"
+)
+
+
+@needs_namespaces
+@pytest.mark.spec("O1185")
+@pytest.mark.asyncio
+@pytest.mark.parametrize("server_id", [1, 2])
+async def test_backup_works_beside_a_server_with_the_same_process_id(tmp_path: Path, server_id: int) -> None:
+    """A server is process 2 below an init process, which is also the ID of the first child of a backup."""
+    with server_in_container(tmp_path / "data", server_id) as server:
+        async with await RawClient.connect(server.url, "shop") as client:
+            assert not (await client.publish("orders", b"one tea")).error
+
+        for own_id in {1, server_id}:
+            words = ("backup", "--dir", server.directory, "--into", tmp_path, "--prefix", str(own_id), "--json")
+            command = [*in_container(own_id), "server.admin", *words]
+            done = await asyncio.to_thread(subprocess.run, command, cwd=REPOSITORY, capture_output=True, check=False)
+            assert done.returncode == 0, done.stderr
+            assert json.loads(done.stdout)["messages"] == 1
+
+
+@needs_namespaces
+@pytest.mark.spec("O1185")
+@pytest.mark.asyncio
+async def test_backup_as_process_1_lets_its_server_start_and_obeys_sigterm(tmp_path: Path) -> None:
+    directory = tmp_path / "data"
+    with ServerProcess(directory=directory) as first:
+        async with await RawClient.connect(first.url, "shop") as client:
+            for _ in range(6):  # more than the backup buffers
+                assert not (await client.publish("orders", bytes(500_000))).error
+
+    command = [*in_container(1), "server.admin", "backup", "--dir", directory, "-"]
+    with subprocess.Popen(command, cwd=REPOSITORY, stdout=subprocess.PIPE) as backup:
+        assert await asyncio.to_thread(backup.stdout.read, 1)
+        with server_in_container(directory, 1) as server:
+            assert "Recovered 1 channel(s)" in server.log
+
+        (process_1,) = Path(f"/proc/{backup.pid}/task/{backup.pid}/children").read_text().split()
+        os.kill(int(process_1), signal.SIGTERM)
+        assert await asyncio.to_thread(backup.wait, DEADLINE_S) == SIGTERM_STATUS

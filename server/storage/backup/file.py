@@ -95,8 +95,23 @@ def read_trailer(trailer: bytes, *, path: str, file_bytes: int) -> tuple[int, in
     return length, checksum
 
 
+def ends_like_backup(file: BinaryIO) -> bool:
+    """Return whether a seekable file ends with the magic that backups of every format have."""
+    file.seek(max(file.seek(0, os.SEEK_END) - len(MAGIC), 0))
+    return file.read() == MAGIC
+
+
+def peek_manifest(file: BinaryIO, path: str) -> Manifest:
+    """Return the manifest of a seekable file without verifying its checksum. Raises BackupError."""
+    size = file.seek(0, os.SEEK_END)
+    file.seek(max(size - TRAILER_BYTES, 0))
+    length, _ = read_trailer(file.read(), path=path, file_bytes=size)
+    file.seek(size - TRAILER_BYTES - length)
+    return decode(file.read(length), path=path)
+
+
 def decode(text: bytes, *, path: str) -> Manifest:
-    """Parse the manifest of the file `path`, whose checksum has already been verified. Raises BackupError."""
+    """Parse the manifest of the file `path`. Raises BackupError."""
     names = [field.name for field in fields(Manifest) if field.default is MISSING]
     try:
         document = json.loads(text)

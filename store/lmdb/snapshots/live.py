@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 
 import lmdb
 
-from store.errors import CorruptionError, StoreError
+from store.errors import CorruptionError, ProcessIdInUseError, StoreError
 from store.files.ownership import keep_owner, owner_of
 from store.files.random_reads import RandomReads
 from store.lmdb import layout, records
@@ -147,7 +147,7 @@ def _opened(directory: Path) -> "Iterator[Environment]":
 def _open_shared(directory: Path) -> lmdb.Environment:
     """Open the store read-only with LMDB's locks, alongside a running server.
 
-    Raises StoreError if a reader in another container has the same process ID, by which LMDB identifies readers.
+    Raises ProcessIdInUseError if a reader in another container has the same process ID.
     """
     lock_file = directory / "lock.mdb"  # even a reader creates it
     try:
@@ -156,7 +156,7 @@ def _open_shared(directory: Path) -> lmdb.Environment:
     except lmdb.Error as error:
         if getattr(error, "code", 0) != errno.EAGAIN:
             raise
-        raise StoreError(
+        raise ProcessIdInUseError(
             f"{directory / DATA_FILE} is in use by a process in another container that has the same process ID"
             f" ({os.getpid()}): run this command in the server's container"
         ) from error

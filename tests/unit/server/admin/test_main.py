@@ -12,6 +12,7 @@ from server.admin.main import COMMANDS, SUMMARIES, app, canonical
 from tests.support.admin_process import in_process
 
 READING = {
+    "backups",
     "channels info",
     "channels ls",
     "clients ls",

@@ -1,0 +1,256 @@
+"""Series of backups in a directory: `backup --into`, `backups`, `verify --list` and `restore --last-match`."""
+
+import errno
+import json
+import os
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from server.storage.backup import create, output
+from server.storage.backup.file import TRAILER_BYTES
+from server.storage.backup.restore import restore
+from store.files.room import NoRoomError
+from tests.support.admin_process import in_process
+from tests.support.server_process import ServerProcess
+from tests.unit.server.storage.backup.backups import make_backup
+
+
+def admin(*words):
+    return in_process(*map(str, words))
+
+
+@pytest.fixture(scope="module")
+def stores(tmp_path_factory):
+    """A directory with the stores `lost` and `current`, a backup of each, and `old.backup` in format 1."""
+    home = tmp_path_factory.mktemp("stores")
+    source = make_backup(home)
+    for name in ("lost", "current"):
+        restore(source, home / name)
+        assert admin("backup", "--dir", home / name, home / f"{name}.backup").status == 0
+    make_backup(tmp_path_factory.mktemp("old"), version=1).rename(home / "old.backup")
+    return home
+
+
+@pytest.fixture
+def add(stores, tmp_path):
+    """A function that copies backups to the names of consecutive days, and returns the copies."""
+
+    def copy(*names, prefix="stan", year=2020):
+        files = [tmp_path / f"{prefix}.{year}01{day:02}T030000Z.backup" for day in range(1, len(names) + 1)]
+        for name, file in zip(names, files, strict=True):
+            shutil.copy(stores / f"{name}.backup", file)
+        return files
+
+    return copy
+
+
+@pytest.fixture
+def back_up(stores, tmp_path):
+    return lambda *options, store="current": admin("backup", "--dir", stores / store, "--into", tmp_path, *options)
+
+
+def files_in(folder):
+    return sorted(folder.iterdir())
+
+
+@pytest.mark.parametrize(("options", "left"), [((), 3), (("--keep", 4), 3), (("--keep", 3), 2), (("--keep", 1), 0)])
+@pytest.mark.spec("O1183")
+def test_keep_counts_the_new_backup(add, back_up, tmp_path, options, left):
+    files = add(*["current"] * 3)
+    document = back_up(*options, "--json").document
+    *earlier, new = files_in(tmp_path)
+    assert earlier == files[3 - left :]
+    assert re.fullmatch(r"stan\.\d{8}T\d{6}Z\.backup", new.name)
+    assert (document["path"], document["messages"]) == (str(new), 30)
+    assert [one["name"] for one in document["removed"]] == [file.name for file in files[: 3 - left]]
+    assert [one["name"] for one in document["kept"]] == [file.name for file in (*earlier, new)]
+
+
+@pytest.mark.spec("O1183")
+def test_last_backup_of_each_earlier_store_is_kept_and_named(add, back_up, tmp_path):
+    files = add("old", "old", "lost", "lost", "current", "current", "current")
+    done = back_up("--keep", 2)
+    assert files_in(tmp_path)[:-1] == [files[1], files[3], files[6]]
+
+    def named(note):
+        return [tmp_path / line.split()[0] for line in done.out.splitlines() if line.rstrip().endswith(note)]
+
+    assert named("the last backup of an earlier store") == [files[1], files[3]]
+    assert named("removed") == [files[0], files[2], files[4], files[5]]
+
+
+@pytest.mark.spec("O1183")
+def test_files_without_a_trailer_are_removed_and_do_not_displace_a_backup(add, back_up, tmp_path):
+    good, truncated, empty, other = add(*["lost"] * 4)
+    truncated.write_bytes(good.read_bytes()[:-1])
+    empty.write_bytes(b"")
+    other.write_text("notes")
+    assert back_up("--keep", 1).status == 0
+    assert files_in(tmp_path)[:-1] == [good]
+
+
+@pytest.mark.spec("O1183")
+def test_files_that_cannot_be_read_are_kept_and_do_not_displace_a_backup(add, back_up, tmp_path):
+    files = add(*["lost"] * 5)
+    good, zeroed, newer, directory, pipe = files
+    content = good.read_bytes()
+    zeroed.write_bytes(content[:20] + bytes(200) + content[220:])
+    version_at = len(content) - TRAILER_BYTES + 4
+    newer.write_bytes(content[:version_at] + b"\x09" + content[version_at + 1 :])
+    for file, make in ((directory, os.mkdir), (pipe, os.mkfifo)):
+        file.unlink()
+        make(file)
+
+    kept = back_up("--keep", 1, "--json").document["kept"]
+    assert files_in(tmp_path)[:-1] == files
+    assert [one["reason"] for one in kept] == ["earlier_store", *["unreadable"] * 4, "newest"]
+    assert "version 9" in kept[2]["error"]
+
+
+@pytest.mark.parametrize("prefix", ["stan", "a[b]*", "é .x"])
+@pytest.mark.spec("O1183")
+def test_only_files_of_the_series_are_touched(add, back_up, tmp_path, prefix):
+    add("current", "current", prefix=prefix)
+    others = [file for other in (f"{prefix}.eu", f"my{prefix}", "ab") for file in add(*["current"] * 2, prefix=other)]
+    for name in (f"{prefix}.beforeZ.backup", f"{prefix}.20200101T030000Z.backup.gz", "notes.txt"):
+        others.append(tmp_path / name)
+        others[-1].write_text("mine")
+    new = Path(back_up("--keep", 1, "--prefix", prefix, "--json").document["path"])
+    assert files_in(tmp_path) == sorted([*others, new])
+
+
+def test_new_backup_is_kept_although_others_have_later_names(add, back_up, tmp_path):
+    add("current", "current", year=2999)
+    new = Path(back_up("--keep", 1, "--json").document["path"])
+    assert files_in(tmp_path) == [new]
+
+
+@pytest.mark.spec("O1183")
+def test_failed_run_removes_nothing(add, back_up, tmp_path):
+    files = add(*["current"] * 4)
+    assert back_up("--keep", 1, store="missing").status == 1
+    assert files_in(tmp_path) == files
+
+
+@pytest.mark.parametrize(("room_for", "status", "earlier"), [(3, 0, 1), (2, 1, 2)])
+@pytest.mark.spec("O1183")
+def test_surplus_is_removed_first_only_if_the_backup_does_not_fit(
+    add, back_up, tmp_path, monkeypatch, room_for, status, earlier
+):
+    def require_room(*_, **__):
+        if len(list(tmp_path.glob("*.backup"))) >= room_for:
+            raise NoRoomError("no room", 1)
+
+    monkeypatch.setattr(output, "require_room", require_room)
+    files = add(*["current"] * 4)
+    done = back_up("--keep", 2)
+    assert done.status == status
+    assert [file for file in files if file.exists()] == files[-earlier:]
+    assert f"files beyond --keep were removed: {files[0].name}, {files[1].name}\n" in done.err
+
+
+def test_file_that_cannot_be_removed_fails_the_run_after_the_backup(add, back_up, tmp_path, monkeypatch):
+    stuck, _ = add("current", "current")
+    unlink = os.unlink
+
+    def refuse(path, **options):  # permissions would not stop root
+        if path == stuck:
+            raise PermissionError(errno.EACCES, "Permission denied")
+        unlink(path, **options)
+
+    monkeypatch.setattr(Path, "unlink", lambda path, **_: refuse(path))
+    done = back_up("--keep", 1)
+    assert done.status == 1
+    assert f"the backup is complete, but older ones cannot be removed: {stuck.name}: permission denied" in done.err
+    assert files_in(tmp_path)[:-1] == [stuck]
+
+
+def test_backup_of_the_same_second_is_not_replaced(add, back_up, monkeypatch):
+    (file,) = add("lost")
+    before = file.read_bytes()
+    monkeypatch.setattr(create, "current_timestamp", lambda: "2020-01-01T03:00:00Z")
+    assert "already exists" in back_up("--yes").err
+    assert file.read_bytes() == before
+
+
+def test_dry_run_names_what_a_run_removes(add, back_up, tmp_path):
+    files = add("lost", "lost", "current")
+    planned = back_up("--keep", 1, "--dry-run", "--json").document["removes"]
+    assert files_in(tmp_path) == files
+    assert planned == [one["name"] for one in back_up("--keep", 1, "--json").document["removed"]]
+    assert planned == [files[0].name, files[2].name]
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("", "pass either FILE or --into"),
+        ("file --into .", "pass either FILE or --into"),
+        ("file --keep 2", "require --into"),
+        ("--into missing", '--into "missing" is not a directory'),
+        ("--into . --keep 0", "Invalid value for '--keep'"),
+        ("--into . --keep 1.000", "--keep cannot be '1.000'"),
+        ("--into= --keep 2", "--into cannot be ''"),
+        ("--into . --prefix ../up", "--prefix cannot be '../up'"),
+    ],
+)
+def test_bad_arguments_are_refused(stores, tmp_path, monkeypatch, line, error):
+    monkeypatch.chdir(tmp_path)
+    done = admin("backup", "--dir", stores / "current", *line.split())
+    assert done.status != 0
+    assert error in done.err
+    assert not files_in(tmp_path)
+
+
+@pytest.mark.spec("O1184")
+def test_listing_shows_times_sizes_and_stores(add, stores, tmp_path):
+    files = add("lost", "current", "current", "old")
+    (tmp_path / "z.backup").write_text("notes")
+    *listed, notes = admin("backups", tmp_path, "--json").document
+    assert [(one["name"], one["bytes"]) for one in listed] == [(file.name, file.stat().st_size) for file in files]
+    assert listed[0]["created"] == admin("verify", files[0], "--json").document["created"]
+    assert listed[0]["store"] != listed[1]["store"] == listed[2]["store"] != listed[3]["store"] == "unknown"
+    assert notes["store"] is None
+    assert "not a backup" in admin("backups", tmp_path).out.splitlines()[-1]
+    assert "no such file" in admin("backups", stores / "missing").err
+
+
+@pytest.mark.spec("O1184")
+def test_verify_with_list_confirms_only_an_intact_named_file(add, tmp_path, monkeypatch):
+    damaged, intact = add("lost", "current")
+    content = bytearray(damaged.read_bytes())
+    content[len(content) // 2] ^= 1
+    damaged.write_bytes(content)
+    monkeypatch.chdir(tmp_path)
+    for argument in ("list", "stan.*Z.backup", damaged.name):
+        done = admin("verify", "--list", argument)
+        assert done.status == 1
+        assert intact.name in done.out
+        assert "Verified" not in done.out
+    assert admin("verify", "--list", "--fail-if-empty", intact.name).out.endswith(f"\nVerified {intact.name}\n")
+
+
+@pytest.mark.slow
+@pytest.mark.spec("O1184")
+def test_verify_fails_for_an_empty_backup_only_on_request(tmp_path):
+    with ServerProcess(directory=tmp_path / "data"):
+        pass
+    file = admin("backup", "--dir", tmp_path / "data", "--into", tmp_path, "--json").document["path"]
+    assert admin("verify", file).status == 0
+    done = admin("verify", file, "--list", "--fail-if-empty")
+    assert done.status == 1
+    assert "has no messages" in done.err
+    assert "Verified" not in done.out
+
+
+def test_restore_expands_a_pattern_only_on_request(add, tmp_path):
+    _, newest = add("old", "current")
+    pattern = tmp_path / "stan.*Z.backup"
+    assert "no such file" in admin("restore", pattern, "--dir", tmp_path / "data").err
+    assert "no such file" in admin("restore", "none*", "--last-match", "--dir", tmp_path / "data").err
+    done = admin("restore", pattern, "--last-match", "--dir", tmp_path / "data", "--json")
+    assert f"Restoring {newest}\n" in done.err
+    assert json.loads(done.out)["created"] == admin("verify", newest, "--json").document["created"]
