@@ -9,8 +9,8 @@ from typing import Annotated
 
 import typer
 
-from server.admin.backup import exit_on_error
 from server.admin.output import AsJson, DryRun, Yes, confirm, counted, finish_dry_run, show_result, warn
+from server.admin.summaries import exit_on_error
 from server.config.pasted_text import check_path
 from server.storage.migrate import separation
 from server.storage.migrate.separation import Separated
