@@ -485,7 +485,7 @@ def test_server_starts_with_its_own_expired_certificate_and_reports_an_error(tmp
     made = Configured(tmp_path / "stan.conf")
     tls = f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 30 }}'
     made.write(tls)
-    error = f'[ERR] STREAM: Clients will reject the certificate in "{files.cert}": it expired at 2020-01-01T00:00:00Z'
+    error = f'[ERR] STREAM: The certificate in "{files.cert}" will be rejected: it expired at 2020-01-01T00:00:00Z'
     with made.server as server:
         wait_problems(server, "certificate_expiring")
         problems = page(f"{server.monitoring_url}/streaming/statusz")["problems"]
@@ -497,7 +497,7 @@ def test_server_starts_with_its_own_expired_certificate_and_reports_an_error(tmp
 
         write_certificate(trustme.CA(), tmp_path, "server", HOST)
         made.reload(tls)
-        assert server.log.count("Clients will reject") == 2
+        assert server.log.count("will be rejected") == 2
 
 
 @pytest.mark.linux

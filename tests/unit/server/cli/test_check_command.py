@@ -72,7 +72,7 @@ def test_certificate_outside_its_dates_causes_a_warning(first_hour, last_hour, r
     warnings = [line for line in capfd.readouterr().err.splitlines() if "warning" in line]
     reason = reason.format(start=f"{start:%Y-%m-%dT%H:%M:%SZ}", end=f"{end:%Y-%m-%dT%H:%M:%SZ}")
     assert len(warnings) == bool(reason)
-    assert all(f'Clients will reject the certificate in "{files.cert}": it {reason}' in line for line in warnings)
+    assert all(f'The certificate in "{files.cert}" will be rejected: it {reason}' in line for line in warnings)
 
 
 @pytest.mark.spec("O622")
