@@ -48,13 +48,7 @@ spec:
             - {name: data, mountPath: /data}
             - {name: backups, mountPath: /backups}
           # The first argument is a file name or a pattern, of which the last match is restored.
-          command:
-            - python3
-            - -Ic
-            - |
-              import glob, os, sys
-              file = max(glob.glob(sys.argv[1]), default=sys.argv[1])
-              os.execvp("stan-admin", ["stan-admin", "restore", file, *sys.argv[2:]])
+          command: [stan-admin, restore, --last-match]
           args:
             - stan.*Z.backup
             - --dir=/data/store

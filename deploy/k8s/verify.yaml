@@ -33,23 +33,7 @@ spec:
           workingDir: /backups
           volumeMounts:
             - {name: backups, mountPath: /backups}
-          command:
-            - python3
-            - -Ic
-            - |
-              import glob, os, subprocess, sys
-
-              print("Backups:")
-              for file in sorted(glob.glob("*.backup")):
-                  print(file, os.path.getsize(file), "bytes", flush=True)
-
-              file = sys.argv[1]
-              if not os.path.isfile(file):
-                  sys.exit(f"Nothing was verified, because there is no file {file!r}: name one of the backups above.")
-              status = subprocess.call(["stan-admin", "verify", file])
-              if status == 0:
-                  print("Verified", file)
-              sys.exit(status)
+          command: [stan-admin, verify, --list]
           args:
             # Replace this with the name of one file. A pattern only lists the backups.
             - stan.*Z.backup

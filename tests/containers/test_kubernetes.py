@@ -201,7 +201,7 @@ class RestoreProcedure:
 
 
 def listed_backups(log: str) -> list[str]:
-    return re.findall(r"(?m)^(\S+) \d+ bytes", log.partition("Backups:\n")[2])
+    return re.findall(r"(?m)^(\S+\.backup) +(?!.*removed)\d{4}-", log)
 
 
 @pytest.fixture(scope="module")

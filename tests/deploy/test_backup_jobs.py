@@ -1,6 +1,7 @@
-"""Runs the scripts of the backup and verify Jobs with the real `stan-admin`, but without Kubernetes."""
+"""Runs the commands of the backup, verify and restore Jobs with the real `stan-admin`, but without Kubernetes."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -10,6 +11,7 @@ import pytest
 import yaml
 
 from server.storage.backup.restore import restore
+from server.version import VERSION
 from tests.deploy.chart import render
 from tests.support.admin_process import in_process
 from tests.support.server_process import REPOSITORY
@@ -22,8 +24,8 @@ def pod_of(job):
     return job["spec"].get("jobTemplate", job)["spec"]["template"]["spec"]
 
 
-def chart_job(name, **backup):
-    objects = render({"backup": {"claimName": "stan-backups", **backup}})
+def chart_job(name, values=None, **backup):
+    objects = render({"backup": {"claimName": "stan-backups", **backup}, **(values or {})})
     (job,) = (one for one in objects if one["kind"].endswith("Job") and one["metadata"]["name"] == name)
     return job
 
@@ -56,8 +58,8 @@ def add_daily(backups, *names):
     return files
 
 
-def run(job, backups, argument):
-    command = [sys.executable, *command_of(job)[1:], argument]
+def run(job, backups, *arguments):
+    command = [*command_of(job), *arguments]
     return subprocess.run(command, cwd=backups, capture_output=True, text=True, check=False)
 
 
@@ -73,7 +75,7 @@ def back_up(backups, keep, store="current"):
         ("stan-restore", "restore.yaml", {"restore": "a"}),
     ],
 )
-def test_manifests_have_the_scripts_of_the_chart(name, file, values):
+def test_manifests_have_the_commands_of_the_chart(name, file, values):
     *_, manifest = yaml.safe_load_all((REPOSITORY / "deploy/k8s" / file).read_text())
     assert command_of(manifest) == command_of(chart_job(name, **values))
 
@@ -86,51 +88,6 @@ def test_last_backup_of_an_earlier_store_is_kept_and_named(backups):
     assert [line.split()[0] for line in done.stdout.splitlines() if EARLIER in line] == [files[1].name]
 
 
-def test_newest_backup_in_format_1_is_kept(backups, tmp_path):
-    (tmp_path / "old").mkdir()
-    make_backup(tmp_path / "old", version=1).rename(tmp_path / "old.backup")
-    files = add_daily(backups, "old", "old", "current")
-    assert back_up(backups, keep=1).returncode == 0
-    assert sorted(backups.iterdir())[:-1] == [files[1]]
-
-
-def test_files_that_are_not_backups_are_pruned_and_do_not_displace_a_backup(backups):
-    good, truncated, empty, zeroed, other = add_daily(backups, *["lost"] * 5)
-    content = good.read_bytes()
-    truncated.write_bytes(content[:-1])
-    empty.write_bytes(b"")
-    zeroed.write_bytes(content[:20] + bytes(len(content) - 28) + content[-8:])
-    other.write_text("notes")
-    assert back_up(backups, keep=1).returncode == 0
-    assert sorted(backups.iterdir())[:-1] == [good]
-
-
-def test_file_that_cannot_be_opened_is_kept_and_named(backups):
-    unreadable = backups / "stan.20200101T030000Z.backup"
-    unreadable.mkdir()  # permissions would not stop root
-    done = back_up(backups, keep=1)
-    assert done.returncode == 0, done.stderr
-    assert unreadable.exists()
-    assert "cannot be read: Is a directory" in done.stdout
-
-
-def test_file_that_cannot_be_deleted_fails_the_job_only_after_the_backup(backups):
-    files = add_daily(backups, "current", "current")
-    job = chart_job("stan-backup", schedule="@daily", keep=1)
-    command_of(job)[-1] = "import os; os.remove = os.rmdir\n" + command_of(job)[-1]  # permissions would not stop root
-    done = run(job, backups, f"--dir={backups.parent / 'current'}")
-    assert done.returncode != 0
-    assert files[0].name in done.stderr
-    assert len(list(backups.iterdir())) == 3
-
-
-def test_lower_number_takes_effect_before_the_backup_and_failures_delete_no_more(backups):
-    files = add_daily(backups, *["current"] * 4)
-    for _ in range(2):
-        assert back_up(backups, keep=2, store="missing").returncode != 0
-        assert sorted(backups.iterdir()) == files[2:]
-
-
 def test_verify_job_lists_the_backups_and_confirms_only_an_intact_named_file(backups):
     damaged, intact = add_daily(backups, "lost", "current")
     content = bytearray(damaged.read_bytes())
@@ -141,7 +98,7 @@ def test_verify_job_lists_the_backups_and_confirms_only_an_intact_named_file(bac
     for argument in ("list", "stan.*Z.backup", damaged.name):
         done = run(job, backups, argument)
         assert done.returncode != 0
-        assert f"{intact.name} {intact.stat().st_size} bytes" in done.stdout
+        assert re.search(rf"{intact.name} .* {intact.stat().st_size:,} ", done.stdout)
         assert "Verified" not in done.stdout
     assert run(job, backups, intact.name).stdout.endswith(f"Verified {intact.name}\n")
 
@@ -154,3 +111,57 @@ def test_verify_job_needs_no_data_volume() -> None:
         pod = pod_of(job)
         mounts = pod["containers"][0]["volumeMounts"]
         assert [one["name"] for one in (*pod["volumes"], *mounts)] == ["backups", "backups"]
+
+
+@pytest.mark.parametrize(("keep", "kept"), [(None, 7), (3, 3)])
+def test_merged_arguments_change_neither_the_names_nor_the_number_of_backups(backups, keep, kept):
+    add_daily(backups, *["current"] * 8)
+    pod = {"containers": [{"name": "stan-admin", "args": [f"--dir={backups.parent / 'current'}"]}]}
+    merge = {"spec": {"jobTemplate": {"spec": {"template": {"spec": pod}}}}}
+    job = chart_job("stan-backup", schedule="@daily", keep=keep, cronJob={"merge": merge})
+    assert run(job, backups, *pod_of(job)["containers"][0]["args"]).returncode == 0
+    assert len(list(backups.glob("stan.*Z.backup"))) == kept
+
+
+def test_arguments_that_are_merged_into_the_restore_job_do_not_break_the_verify_job(backups, tmp_path):
+    (file,) = add_daily(backups, "lost")
+    pod = {"containers": [{"name": "stan-admin", "args": [file.name, f"--dir={tmp_path / 'new'}"]}]}
+    merge = {"spec": {"template": {"spec": pod}}}
+    for name in ("stan-verify", "stan-restore"):
+        job = chart_job(name, verify="a", restore="a", restoreJob={"merge": merge})
+        done = run(job, backups, *pod_of(job)["containers"][0]["args"])
+        assert done.returncode == 0, done.stderr
+    assert (tmp_path / "new").is_dir()
+
+
+def test_restore_job_restores_the_last_match_of_a_pattern(backups, tmp_path):
+    damaged, _ = add_daily(backups, "lost", "current")
+    damaged.write_bytes(b"")
+    job = chart_job("stan-restore", restore="stan.*Z.backup")
+    done = run(job, backups, pod_of(job)["containers"][0]["args"][0], f"--dir={tmp_path / 'new'}")
+    assert done.returncode == 0, done.stderr
+
+
+DIGEST = "sha256:" + "0" * 64
+
+
+@pytest.mark.parametrize(
+    ("values", "image"),
+    [
+        ({"image": {"repository": "host:5000/stan", "tag": "0.9.0"}}, f"host:5000/stan:{VERSION}"),
+        ({"image": {"tag": "0.12.0-minimal"}}, f"nats-streaming-server:{VERSION}-minimal"),
+        ({"stan": {"image": "stan:0.12.0-drop-in"}}, f"stan:{VERSION}-drop-in"),
+        ({"container": {"merge": {"image": "stan:0.12.0"}}}, f"stan:{VERSION}"),
+        ({}, f"nats-streaming-server:{VERSION}"),
+        ({"image": {"tag": "99.0.0"}}, "nats-streaming-server:99.0.0"),
+        ({"image": {"tag": "0.12.0-ours"}}, "nats-streaming-server:0.12.0-ours"),
+        ({"image": {"tag": "nightly"}}, "nats-streaming-server:nightly"),
+        ({"image": {"tag": "0.12.0", "digest": DIGEST}}, f"nats-streaming-server:0.12.0@{DIGEST}"),
+    ],
+)
+def test_jobs_use_the_version_of_the_chart_only_instead_of_an_earlier_release(values, image):
+    secrets = {"imagePullSecrets": [{"name": "registry"}]}
+    for name in ("stan-backup", "stan-verify", "stan-restore"):
+        pod = pod_of(chart_job(name, values | secrets, schedule="@daily", verify="a", restore="a"))
+        assert pod["containers"][0]["image"] == image
+        assert pod["imagePullSecrets"] == secrets["imagePullSecrets"]

@@ -139,7 +139,23 @@ volumes:
       claimName: {{ required "backup.claimName: name the claim that holds the backups" .Values.backup.claimName | quote }}
 containers:
   - name: stan-admin
-    {{- include "stan.merged" (list (include "stan.jobFields" .) (include "stan.sharedMerge" . | fromJson)) | nindent 4 }}
+    {{- $changes := set (include "stan.sharedMerge" . | fromJson) "image" (include "stan.jobImage" .) }}
+    {{- include "stan.merged" (list (include "stan.jobFields" .) $changes) | nindent 4 }}
+{{- end -}}
+
+{{/*
+The image of the jobs. It is the server's, unless that has the tag of an earlier release, whose stan-admin may lack the jobs' options.
+Any other tag, or a digest, does not tell which version the image has, or which other tags exist.
+*/}}
+{{- define "stan.jobImage" -}}
+{{- $image := ((.Values.container).merge).image | default (include "stan.image" .) -}}
+{{- $release := `^([^@]+):([0-9]+\.[0-9]+\.[0-9]+)(-minimal|-drop-in)?$` -}}
+{{- if regexMatch $release $image -}}
+  {{- if semverCompare (printf "<%s" .Chart.AppVersion) (regexReplaceAll $release $image "${2}") -}}
+    {{- $image = regexReplaceAll $release $image (printf "${1}:%s${3}" .Chart.AppVersion) -}}
+  {{- end -}}
+{{- end -}}
+{{- $image -}}
 {{- end -}}
 
 {{/* A job's container, without its name and command. */}}

@@ -43,13 +43,7 @@ spec:
       {{- end }}
       {{- include "stan.job" . | nindent 6 }}
           # The first argument is a file name or a pattern, of which the last match is restored.
-          command:
-            - python3
-            - -Ic
-            - |
-              import glob, os, sys
-              file = max(glob.glob(sys.argv[1]), default=sys.argv[1])
-              os.execvp("stan-admin", ["stan-admin", "restore", file, *sys.argv[2:]])
+          command: [stan-admin, restore, --last-match]
           args:
             - {{ quote .Values.backup.restore }}
             - --dir={{ .Values.store.file.path }}

@@ -1,6 +1,12 @@
 {{- /* This Job is for `helm template --show-only`: see docs/operate/kubernetes.md. */ -}}
 {{- if (.Values.backup).verify -}}
-{{ include "stan.merged" (list (include "stan.verifyJob" .) (.Values.backup.restoreJob).merge) }}
+{{- $job := include "stan.merged" (list (include "stan.verifyJob" .) (.Values.backup.restoreJob).merge) | fromYaml -}}
+{{- /* Merged `args` are those of the restore Job. Only the first one, the file, applies here. */ -}}
+{{- $container := first $job.spec.template.spec.containers -}}
+{{- if and $container.args (eq (first $container.command) "stan-admin") -}}
+{{- $_ := set $container "args" (slice $container.args 0 1) -}}
+{{- end -}}
+{{ toYaml $job }}
 {{- end }}
 
 {{- define "stan.verifyJob" -}}
@@ -19,23 +25,7 @@ spec:
     spec:
       {{- /* The data claim may be lost, or attached to another machine. */}}
       {{- include "stan.job" (merge (dict "withoutData" true) .) | nindent 6 }}
-          command:
-            - python3
-            - -Ic
-            - |
-              import glob, os, subprocess, sys
-
-              print("Backups:")
-              for file in sorted(glob.glob("*.backup")):
-                  print(file, os.path.getsize(file), "bytes", flush=True)
-
-              file = sys.argv[1]
-              if not os.path.isfile(file):
-                  sys.exit(f"Nothing was verified, because there is no file {file!r}: name one of the backups above.")
-              status = subprocess.call(["stan-admin", "verify", file])
-              if status == 0:
-                  print("Verified", file)
-              sys.exit(status)
+          command: [stan-admin, verify, --list]
           args:
             - {{ quote .Values.backup.verify }}
 {{- end }}
