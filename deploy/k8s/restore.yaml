@@ -1,4 +1,4 @@
-# Restores stan-0 from the claim `stan-backups` into a new volume. See docs/operate/kubernetes.md.
+# Restores stan-0 from the claim `stan-backups` into a new volume. restore.sh does this without a manifest.
 # Give the claim the size and storage class of your StatefulSet's claims, and the Job the same image and key as verify.yaml.
 apiVersion: v1
 kind: PersistentVolumeClaim

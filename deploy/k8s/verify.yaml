@@ -1,4 +1,4 @@
-# Lists the backups in the claim `stan-backups`, and verifies one. See docs/operate/kubernetes.md.
+# Lists the backups in the claim `stan-backups`, and verifies one. restore.sh does this without a manifest.
 # Give the Job your image, and NATS_STREAMING_ENCRYPTION_KEY if the data is encrypted.
 apiVersion: batch/v1
 kind: Job

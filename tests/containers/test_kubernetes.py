@@ -5,6 +5,7 @@ The commands are those of docs/operate/kubernetes.md.
 
 import json
 import re
+import shlex
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
@@ -33,6 +34,7 @@ pytestmark = [
 
 NAMESPACE: Final = "nats-streaming"
 CLUSTER_ID: Final = "stan"
+MANUAL: Final = "docs/operate/kubernetes.md"
 NODES: Final = ("stan-0", "stan-1", "stan-2")
 GROUPS: Final = ("eu", "us", "asia")
 SERVED: Final = 100
@@ -71,9 +73,9 @@ class Installation:
         retry(look)
 
     def lose_volume(self, node: str) -> None:
-        """Replace the node's pod with one that has an empty volume."""
-        self.kubectl("delete", "pvc", f"data-{node}", "--wait=false")
-        self.kubectl("delete", "pod", node)
+        """Replace the node's pod with one that has an empty volume, as the manual does."""
+        _, commands = manual_blocks("Operate")
+        self.cluster.shell(commands.replace("stan-1", node))
         self.wait_rollout()
 
     def page(self, node: str, path: str) -> str:
@@ -146,10 +148,9 @@ class Installation:
         self.kubectl("create", "job", job, "--from=cronjob/stan-backup")
         return self._wait_job(job)
 
-    def check_restore(self, procedure: "RestoreProcedure", file: str) -> None:
-        """Delete all data and restore `file`. All nodes must rejoin, and serve what `check_messages` read."""
-        assert f"Verified {file}" in procedure.verify(file)
-        assert re.search(r"(?m)^messages +[1-9]", procedure.restore(file))
+    def check_restore(self, commands: str) -> None:
+        """Run the commands of a restore. All nodes must rejoin, and serve what `check_messages` read."""
+        assert re.search(r"(?m)^messages +[1-9]", self.cluster.shell(commands))
         self.wait_rollout()
         self.wait_members()
         self.check_earlier_messages()
@@ -183,21 +184,23 @@ class Installation:
         return log
 
 
-class RestoreProcedure:
-    """The commands of the manual's section "Restore a backup", after its first step."""
+def manual_blocks(heading: str, commit: str = "") -> list[str]:
+    """Return the shell blocks in a section of the manual, as of `commit` if one is given."""
+    text = run("git", "show", f"{commit}:{MANUAL}").stdout if commit else (ROOT / MANUAL).read_text()
+    section = text.partition(f"## {heading}\n")[2].partition("\n## ")[0]
+    return re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
 
-    def __init__(self, cluster: Kubernetes, *, is_helm: bool) -> None:
-        section = (ROOT / "docs/operate/kubernetes.md").read_text().partition("### Restore a backup\n")[2]
-        blocks = re.findall(r"```sh\n(.*?)```", section.partition("\n## ")[0], re.DOTALL)
-        preparation, with_kustomize, self._verify, self._restore = blocks
-        self._preparation = preparation if is_helm else preparation + with_kustomize
-        self._cluster = cluster
 
-    def verify(self, file: str) -> str:
-        return self._cluster.shell(f"{self._preparation}\nfile={file}\n{self._verify}")
+def restore_command(file: str) -> str:
+    """Return the manual's command for `file`, with the option that it needs without a terminal."""
+    _, command = manual_blocks("Restore a backup")
+    return re.sub(r"\S+\.backup", file, command).replace("restore.sh", "restore.sh --yes")
 
-    def restore(self, file: str) -> str:
-        return self._cluster.shell(f"{self._preparation}\nfile={file}\n{self._restore}")
+
+def runbook(file: str, *, is_helm: bool) -> str:
+    """Return the restore steps in the manual of 0.13.0, which operators have copied."""
+    preparation, with_kustomize, verify, restore = manual_blocks("Restore a backup", "be0a78b")
+    return "\n".join([preparation, "" if is_helm else with_kustomize, f"file={file}", verify, restore])
 
 
 def listed_backups(log: str) -> list[str]:
@@ -262,7 +265,7 @@ def test_cluster_survives_a_restart_a_kill_a_drain_a_lost_volume_and_a_restore(i
 
     kubectl("apply", "-f", "deploy/k8s/components/backup/cron-job.yaml")
     (file,) = listed_backups(installation.back_up("first"))
-    installation.check_restore(RestoreProcedure(installation.cluster, is_helm=False), file)
+    installation.check_restore(runbook(file, is_helm=False))
 
 
 @pytest.mark.spec("O842")
@@ -283,10 +286,10 @@ def test_helm_release_scaled_to_three_nodes_survives_a_lost_volume_and_a_restore
     installation.check_messages()
 
     (file,) = listed_backups(installation.back_up("last"))
-    installation.check_restore(RestoreProcedure(installation.cluster, is_helm=True), file)
+    installation.check_restore(runbook(file, is_helm=True))
 
 
-@pytest.mark.spec("O842")
+@pytest.mark.spec("O842", "O1195", "O1196")
 def test_encrypted_cluster_that_has_lost_every_volume_is_restored_from_the_manual(installation: Installation) -> None:
     cluster, kubectl = installation.cluster, installation.kubectl
     claims = [f"data-{node}" for node in NODES]
@@ -317,29 +320,75 @@ def test_encrypted_cluster_that_has_lost_every_volume_is_restored_from_the_manua
     installation.back_up("empty")
     assert re.search(rf"{good} .* earlier store", installation.back_up("empty-again"))
 
-    procedure = RestoreProcedure(cluster, is_helm=True)
-    listed, empty = listed_backups(procedure.verify("list"))
+    listed, empty = listed_backups(cluster.shell(manual_blocks("Restore a backup")[0]))
     assert listed == good
 
-    def assert_nothing_is_deleted(file: str) -> None:
+    def assert_nothing_is_deleted(file: str, reason: str) -> None:
         before = kubectl("get", "pvc", *claims, "--output=jsonpath={.items[*].metadata.uid}")
-        with pytest.raises(AssertionError):
-            procedure.restore(file)
+        with pytest.raises(AssertionError, match=reason):
+            cluster.shell(restore_command(file))
         assert kubectl("get", "pvc", *claims, "--output=jsonpath={.items[*].metadata.uid}") == before
         assert kubectl("get", "statefulset/stan", "--output=jsonpath={.status.readyReplicas}") == "3"
 
     damaged = installation.backups / empty
     damaged.write_bytes(damaged.read_bytes().replace(b"identity", b"IDENTITY"))
-    assert "expected checksum" in procedure.verify(empty)
-    assert_nothing_is_deleted(empty)
+    assert_nothing_is_deleted(empty, "expected checksum")
 
     set_key("mistyped")
-    assert "encryption key" in procedure.verify(good)
-    assert_nothing_is_deleted(good)
+    assert_nothing_is_deleted(good, "encryption key")
 
     set_key("k3y")
-    installation.check_restore(procedure, good)
+    # The shell kills its process group, which setsid has created, once the claims are gone.
+    killed = f"{restore_command(good).strip()} | {{ grep -m1 'persistentvolumeclaim.* created' && kill -KILL 0; }}"
+    assert "created" in cluster.shell(f"setsid --wait sh -c {shlex.quote(killed)} || true")
+    assert kubectl("get", "statefulset/stan", "--output=jsonpath={.spec.replicas}") == "0"
+    installation.check_restore(restore_command(good))
     assert installation.consume(10) == list(range(41, 51))
+    assert kubectl("get", "cronjob/stan-backup", "--output=jsonpath={.spec.suspend}") == "false"
+
+
+@pytest.mark.spec("O842", "O1195")
+@pytest.mark.full
+@pytest.mark.parametrize("has_existing_claim", [False, True])
+def test_standalone_server_that_has_lost_its_volume_is_restored_from_the_manual(
+    installation: Installation, *, has_existing_claim: bool
+) -> None:
+    cluster, kubectl = installation.cluster, installation.kubectl
+
+    def install(claim: str) -> None:
+        values = "store.cluster.enabled=false,backup.claimName=stan-backups,backup.schedule=@yearly,backup.keep=1"
+        if has_existing_claim:
+            cluster.create_shared_claim(NAMESPACE, claim)
+            existing = "store.volume.persistentVolumeClaim"
+            values += f",formerChart=true,{existing}.existingClaim=true,{existing}.claimName={claim}"
+        cluster.helm("install", "stan", "deploy/helm/stan", "--namespace", NAMESPACE, f"--set={values}")
+        installation.wait_rollout()
+
+    install("lost")
+    installation.publish()
+    installation.check_messages()
+    assert installation.consume(40) == list(range(1, 41))
+    (good,) = listed_backups(installation.back_up("before"))
+
+    kubectl("delete", "job", "before")
+    cluster.helm("uninstall", "stan", "--namespace", NAMESPACE)
+    kubectl("delete", "pvc", "lost" if has_existing_claim else "data-stan-0")
+    install("new")
+    installation.back_up("empty")
+    _, empty = listed_backups(installation.back_up("empty-again"))
+    with pytest.raises(AssertionError, match="has no messages"):
+        cluster.shell(restore_command(empty))
+
+    cluster.shell(restore_command(good))
+    installation.wait_rollout()
+    assert kubectl("get", "statefulset/stan", "--output=jsonpath={.spec.replicas}") == "1"
+    installation.check_earlier_messages()
+    assert installation.consume(10) == list(range(41, 51))
+
+    if not has_existing_claim:
+        (compact,) = manual_blocks("Compact or encrypt the stores")
+        cluster.shell(f"set -e\n{compact}")
+        installation.check_earlier_messages()
 
 
 def test_tls_overlay_forms_a_cluster_with_certificates_from_a_kubernetes_secret(

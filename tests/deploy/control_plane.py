@@ -67,7 +67,7 @@ class ControlPlane:
             start(
                 "kube-controller-manager",
                 "--kubeconfig=kubeconfig",
-                "--controllers=statefulset,disruption,garbagecollector",
+                "--controllers=statefulset,disruption,garbagecollector,pvc-protection",
                 "--kube-api-qps=500",
                 "--leader-elect=false",
                 "--secure-port=0",

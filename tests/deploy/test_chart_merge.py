@@ -69,6 +69,8 @@ def job_containers(objects: list[Manifest]) -> list[Manifest]:
 def test_merge_changes_only_the_given_field(path: str, kind: str, name: str, values: dict[str, Any]) -> None:
     objects = render(with_merge(values, path, {"metadata": {"labels": {"team": "orders"}}}))
     assert the(kind, objects, name)["metadata"]["labels"].pop("team") == "orders"
+    if path == "backup.restoreJob":
+        assert the("StatefulSet", objects)["metadata"]["annotations"].pop("stan/restore-job")
     assert objects == render(values)
 
 

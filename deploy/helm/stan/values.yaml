@@ -157,12 +157,14 @@ backup:
   # The number of backups to keep, besides the last one of each earlier store.
   keep: 7
   # The file that the verify Job checks, and the file or pattern that the restore Job reads. Set them only for `helm template`.
+  # deploy/k8s/restore.sh needs neither.
   verify: ""
   restore: ""
   # The Jobs have the server's `resources`, but request only 50m of CPU and 96Mi of memory. This value is merged into that.
   # A request above its limit is lowered to the limit.
   resources: {}
-  # In these objects, the container is called stan-admin. restoreJob also applies to the verify Job.
+  # In these objects, the container is called stan-admin. restoreJob also applies to the verify Job, and as a strategic
+  # merge patch to the Jobs of restore.sh, which sets their commands itself.
   cronJob:
     merge: {}
   restoreJob:

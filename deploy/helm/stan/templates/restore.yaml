@@ -1,4 +1,4 @@
-{{- /* These objects are for `helm template --show-only`: see docs/operate/kubernetes.md. */ -}}
+{{- /* These objects are for `helm template --show-only`, in runbooks that do not use deploy/k8s/restore.sh. */ -}}
 {{- if (.Values.backup).restore -}}
 {{- if not .Values.store.volume.persistentVolumeClaim -}}
 {{ include "stan.merged" (list (include "stan.restoreClaim" .) .Values.store.volume.merge) }}

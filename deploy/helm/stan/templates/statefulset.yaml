@@ -11,10 +11,17 @@ metadata:
   name: {{ $name }}
   labels:
     {{- include "stan.labels" . | nindent 4 }}
-  {{- if include "stan.onDelete" . }}
+  {{- $restoreJob := ((.Values.backup).restoreJob).merge }}
+  {{- if or (include "stan.onDelete" .) $restoreJob }}
   annotations:
+    {{- if include "stan.onDelete" . }}
     # This lets upgrade.sh tell your OnDelete from the one that it sets temporarily.
     stan/update-strategy: OnDelete
+    {{- end }}
+    {{- with $restoreJob }}
+    # restore.sh applies this to its Jobs.
+    stan/restore-job: {{ toJson . | quote }}
+    {{- end }}
   {{- end }}
 spec:
   serviceName: {{ $name }}

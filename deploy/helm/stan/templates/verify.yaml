@@ -1,4 +1,4 @@
-{{- /* This Job is for `helm template --show-only`: see docs/operate/kubernetes.md. */ -}}
+{{- /* This Job is for `helm template --show-only`, in runbooks that do not use deploy/k8s/restore.sh. */ -}}
 {{- if (.Values.backup).verify -}}
 {{- $job := include "stan.merged" (list (include "stan.verifyJob" .) (.Values.backup.restoreJob).merge) | fromYaml -}}
 {{- /* Merged `args` are those of the restore Job. Only the first one, the file, applies here. */ -}}
