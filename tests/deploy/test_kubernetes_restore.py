@@ -13,7 +13,7 @@ from server.storage.new_directory import Clustered
 from tests.deploy.control_plane import PROGRAMS, ControlPlane
 from tests.deploy.restore_scene import Scene
 from tests.support.admin_process import in_process
-from tests.support.server_process import REPOSITORY
+from tests.support.server_process import REPOSITORY, ServerProcess
 from tests.unit.server.storage.backup.backups import make_backup
 
 pytestmark = pytest.mark.skipif(
@@ -227,6 +227,18 @@ def test_missing_or_damaged_file_is_refused(scene):
     file = scene.backups / FILE
     file.write_bytes(file.read_bytes().replace(b"identity", b"IDENTITY"))
     assert_refuses(scene, UNATTENDED, "checksum")
+
+
+@pytest.mark.spec("O1195")
+@pytest.mark.full
+def test_empty_backup_is_restored_only_on_request(scene, tmp_path):
+    with ServerProcess(directory=tmp_path / "empty"):
+        pass
+    assert in_process("backup", "--yes", f"--dir={tmp_path}/empty", str(scene.backups / FILE)).status == 0
+    install(scene)
+    assert_refuses(scene, UNATTENDED, "has no messages")
+    scene.restore(UNATTENDED.replace("--yes", "--yes --allow-empty"))
+    assert with_old_data(scene) == set()
 
 
 @pytest.mark.full
