@@ -1,4 +1,4 @@
-"""The cluster of docker-compose.yml loses no acknowledged message when a node fails or is upgraded.
+"""The cluster of docker-compose.yml loses no acknowledged message when a node fails, is upgraded or is restored.
 
 The file also tests the Prometheus service that scrapes the nodes. It runs on podman and on Docker, with any image
 that STREAMING_IMAGE names, so it must not rely on a shell in the containers.
@@ -9,6 +9,7 @@ import os
 import random
 import re
 import shutil
+import subprocess
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
@@ -16,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from server.protocol import stan_pb2 as pb
 from tests.containers.podman import ENGINE, IMAGE, POLL_S, ROOT, engine, log_of, retry, run
 from tests.support.cluster.publishers import Publisher
 from tests.support.cluster.sessions import FAILURES, Session
@@ -193,10 +195,10 @@ async def test_docker_compose_cluster_loses_no_acked_message_under_node_faults()
     print(f"{history.count(Outcome.OK)} of {len(history.publishes)} publishes were acknowledged, all are there")
 
 
-def upgrade_commands() -> str:
-    """Return the manual's loop that replaces the nodes, for the engine under test."""
-    manual = (ROOT / "docs/operate/upgrade.md").read_text(encoding="utf-8")
-    (commands,) = [block for block in re.findall(r"(?s)```sh\n(.*?)```", manual) if "docker compose up" in block]
+def from_manual(page_name: str, part: str) -> str:
+    """Return the block of a page that contains `part`, for the engine under test."""
+    manual = (ROOT / "docs/operate" / page_name).read_text(encoding="utf-8")
+    (commands,) = [block for block in re.findall(r"(?s)```sh\n(.*?)```", manual) if part in block]
     return commands.replace("docker compose", COMPOSE)
 
 
@@ -208,6 +210,7 @@ async def test_rolling_upgrade_of_the_manual_keeps_the_quorum_and_loses_no_acked
     """The loop is run one node at a time, so that the test can check the cluster after each step."""
     (tmp_path / "Dockerfile").write_text(f"FROM {IMAGE}\nLABEL release=next\n")
     engine("build", "--pull=false", "--tag", TAG, str(tmp_path))
+    loop = from_manual("upgrade.md", "docker compose up")
     history = History()
     await leader()
     async with publishing(history):
@@ -215,7 +218,7 @@ async def test_rolling_upgrade_of_the_manual_keeps_the_quorum_and_loses_no_acked
         for number, node in enumerate(NODES, 1):
             others = [container(one) for one in NODES if one != node]
             started = engine("inspect", "--format", "{{.State.StartedAt}}", *others)
-            commands = upgrade_commands().replace("in 1 2 3", f"in {number}").replace("|| break", "|| exit")
+            commands = loop.replace("in 1 2 3", f"in {number}").replace("|| break", "|| exit")
             await asyncio.to_thread(run, "sh", "-c", commands)
             assert is_ready(node)
             assert engine("inspect", "--format", "{{.Config.Labels.release}}", container(node)) == "next"
@@ -224,6 +227,133 @@ async def test_rolling_upgrade_of_the_manual_keeps_the_quorum_and_loses_no_acked
     for number, node in enumerate(NODES):
         assert check(history, await read_at(node, history, f"reader-{number}")) == []
     print(f"{history.count(Outcome.OK)} of {len(history.publishes)} publishes were acknowledged, all are there")
+
+
+KEEP = 7
+"""The number of backups that the manual's command keeps."""
+
+ACKNOWLEDGED = {"orders": 400, "payments": 25}
+"""The last sequence that the durable of each channel acknowledges."""
+
+PAYLOADS = [b"message %d" % number for number in range(1, 1201)]
+
+
+class Operator:
+    """Pastes the manual's blocks into new shells, in a directory that has only the compose file and the backups."""
+
+    def __init__(self, directory: Path) -> None:
+        shutil.copy(ROOT / "docker-compose.yml", directory)
+        self._directory = directory
+        self.folder = directory / "backups"
+
+    def paste(self, commands: str, *, check: bool = True) -> subprocess.CompletedProcess[str]:
+        return run("env", f"--chdir={self._directory}", "USER=ann", "sh", "-c", commands, check=check)
+
+    def backups(self) -> list[str]:
+        return sorted(file.name for file in self.folder.glob("*"))
+
+    def back_up(self, *, check: bool = True) -> subprocess.CompletedProcess[str]:
+        def is_another_second() -> None:
+            assert time.strftime("stan.%Y%m%dT%H%M%SZ.backup", time.gmtime()) not in self.backups()
+
+        retry(is_another_second)
+        return self.paste(from_manual("backup.md", "--into /backups"), check=check)
+
+    def restore(self, name: str, *, check: bool = True) -> subprocess.CompletedProcess[str]:
+        return self.paste(from_manual("backup.md", "down --volumes").replace("stan.TIME.backup", name), check=check)
+
+
+def starts() -> str:
+    """Return the ID, state and start time of each node's container."""
+    return engine("inspect", "--format", "{{.Id}} {{.State.Status}} {{.State.StartedAt}}", *map(container, NODES))
+
+
+async def all_ready() -> None:
+    await until(lambda: all(map(is_ready, NODES)), "all nodes are ready")
+
+
+async def fill_channels() -> None:
+    """Publish PAYLOADS to each channel, and leave an offline durable at its position in ACKNOWLEDGED."""
+    async with await RawClient.connect(URLS[NODES[0]], "billing") as client:
+        for channel, position in ACKNOWLEDGED.items():
+            acks = await asyncio.gather(*(client.publish(channel, payload) for payload in PAYLOADS))
+            assert not any(ack.error for ack in acks)
+            durable = await client.subscribe(channel, start=pb.First, durable_name="invoices", auto_ack=False)
+            for message in await durable.take(position):
+                durable.ack(message.sequence)
+            assert not (await client.close_subscription(durable)).error
+
+
+async def check_channels(node: str) -> None:
+    """Check every message, and that each durable resumes where `fill_channels` left it."""
+    async with await RawClient.connect(URLS[node], "billing") as client:
+        for channel, position in ACKNOWLEDGED.items():
+            reader = await client.subscribe(channel, start=pb.First)
+            messages = await reader.take(len(PAYLOADS))
+            assert [(one.sequence, one.data) for one in messages] == list(enumerate(PAYLOADS, 1))
+            durable = await client.subscribe(channel, durable_name="invoices", auto_ack=False)
+            assert (await durable.next()).sequence == position + 1
+
+
+@pytest.mark.full
+@pytest.mark.asyncio
+@pytest.mark.timeout(600)
+@pytest.mark.usefixtures("cluster")
+async def test_nightly_backups_of_the_manual_outlive_the_loss_of_all_volumes(tmp_path: Path) -> None:
+    operator = Operator(tmp_path)
+    await all_ready()
+    running = starts()
+    operator.back_up()
+    await fill_channels()
+    for _ in range(KEEP):
+        operator.back_up()
+    before_the_loss = operator.backups()
+    assert len(before_the_loss) == KEEP
+    assert starts() == running
+
+    # The node is down, and lacks a message that the others have acknowledged.
+    compose("stop", "node-2")
+    await until(lambda: is_leader("node-1") or is_leader("node-3"), "another node leads")
+    async with await RawClient.connect(URLS["node-1"], "late") as client:
+        assert not (await client.publish("late", b"not in any backup")).error
+    stopped = starts()
+    assert_fails(operator.back_up(check=False), "had not stored when it stopped")
+    assert starts() == stopped
+
+    compose("down", "--volumes")
+    assert_fails(operator.back_up(check=False), "is not the data directory")
+    assert operator.backups() == before_the_loss
+
+    compose("up", "--detach", "--no-build")
+    await all_ready()
+    for _ in range(KEEP + 1):
+        operator.back_up()
+    good, *empty = operator.backups()
+    assert good == before_the_loss[-1]
+    assert len(empty) == KEEP
+
+    damaged = bytearray((operator.folder / good).read_bytes())
+    damaged[len(damaged) // 2] ^= 1
+    (operator.folder / "damaged.backup").write_bytes(damaged)
+    running = starts()
+    assert_fails(operator.restore(empty[-1], check=False), "has no messages")
+    assert_fails(operator.restore("damaged.backup", check=False), "damaged.backup")
+    assert_fails(operator.restore("missing.backup", check=False), "missing.backup")
+    assert starts() == running
+
+    operator.restore(good)
+    await all_ready()
+    await check_channels("node-3")
+
+    # The restored files belong to the server's user, and the next night's backup works.
+    operator.paste(from_manual("admin.md", "docker compose exec"))
+    assert re.search(r"(?m)^messages +2,200 *$", operator.back_up().stdout)
+    assert good in operator.backups()
+
+
+def assert_fails(done: subprocess.CompletedProcess[str], reason: str) -> None:
+    assert done.returncode != 0, done.stdout
+    assert reason in " ".join(done.stderr.split())
 
 
 PROMETHEUS = "http://127.0.0.1:9090/api/v1"

@@ -1,10 +1,12 @@
-"""Runs the code blocks of the README, the tutorial, and the pages on migration, backups and work queues.
+"""Runs the code blocks of the README and the manual, above all those that delete or replace data.
 
-A `text` block is the output of the block before it. Every other block must be run, or be listed in NOT_RUN.
+A `text` block is the output of the block before it. A test of a whole page runs every other block that NOT_RUN omits.
 """
 
 import re
+import shlex
 import shutil
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing
@@ -21,6 +23,7 @@ from tests.support.original_cluster import PUBLISH, OriginalLog, field, operatio
 from tests.support.original_store import OriginalStore, message
 from tests.support.original_tables import OriginalTables
 from tests.support.ports import HOST
+from tests.support.releases import NEWEST
 from tests.support.server_process import REPOSITORY
 from tests.support.terminal import Terminal, open_terminal
 
@@ -28,11 +31,24 @@ pytestmark = pytest.mark.timeout(400)
 
 NOT_RUN = {
     "README.md": ["tools/check"],  # it runs the tests
-    "docs/operate/backup.md": ["docker compose exec", "docker compose down"],  # they need Docker
+    "docs/operate/backup.md": ["--into /backups", "docker compose down"],  # tests/containers runs them
 }
 BORG_BLOCKS = ("borg init", "borg create", "borg extract")
 READY = "… Streaming Server is ready"
 IMPORTED = "cluster test-cluster: 1 channel…, 3 messages, 0 clients"
+NEVER_ACKNOWLEDGES = """
+import asyncio
+from server.protocol import stan_pb2 as pb
+from tests.support.raw_client import RawClient
+
+async def main():
+    async with await RawClient.connect("nats://127.0.0.1:4222", "billing") as client:
+        dead = await client.subscribe("dead.orders")
+        await client.subscribe("orders", start=pb.First, ack_wait_s=1, auto_ack=False)
+        await dead.next()
+
+asyncio.run(main())
+"""
 
 
 class Page:
@@ -42,10 +58,10 @@ class Page:
         self.text = (REPOSITORY / name).read_text(encoding="utf-8")
         self.blocks: list[list[str]] = []
         for kind, block in re.findall(r"^ *```(\w*)\n(.*?)\n *```$", self.text, re.MULTILINE | re.DOTALL):
-            if kind == "text":
-                self.blocks[-1].extend(block.splitlines())
-            else:
+            if kind != "text":
                 self.blocks.append([block])
+            elif self.blocks:
+                self.blocks[-1].extend(block.splitlines())
         for part in NOT_RUN.get(name, ()):
             self.take(part)
 
@@ -72,6 +88,24 @@ def read_and_stop(terminal: Terminal, last_seq: int) -> None:
     terminal.start("stan-sub -all orders", f'[#{last_seq}] Received: sequence:{last_seq} subject:"orders" …')
     terminal.run("kill $!; wait $!")
     terminal.stop()
+
+
+def alone(commands: str) -> str:
+    """Run a block in a shell without the session's variables and functions, and answer its questions with yes."""
+    shell = shlex.quote(f"bash -euc {shlex.quote(commands)}")
+    script = f"TERM=dumb COLUMNS=200 LINES=50 script --quiet --return --command {shell} /dev/null"
+    return f"printf 'y\\ny\\ny\\n' | {script}"
+
+
+def run_alone(terminal: Terminal, page: str, part: str, *expected: str) -> None:
+    """Run the first block of a page in docs/operate whose commands contain `part`."""
+    commands, *_ = Page(f"docs/operate/{page}").take(part)
+    terminal.run(alone(commands), *expected)
+
+
+def below(root: Path, commands: str) -> str:
+    """Move the system directories that the commands name to `root`."""
+    return re.sub(r"(?<=[ =])/(?=(etc|opt|var)/)", f"{root}/", commands)
 
 
 def test_readme(terminal: Terminal) -> None:
@@ -132,7 +166,7 @@ def test_backup(terminal: Terminal, tmp_path: Path) -> None:
 
     terminal.run("stan-admin channels purge orders --keep 0 --server local:// --yes")
     terminal.run(*page.take("--dir rescue"), READY)
-    terminal.run(*page.take("messages publish"))
+    terminal.run(alone(*page.take("messages publish")))
     terminal.start("stan-sub -all orders", '[#1] Received: sequence:2 subject:"orders" data:"tea" …')
     terminal.run("kill $!; wait $!")
     terminal.stop()
@@ -144,9 +178,30 @@ def test_backup(terminal: Terminal, tmp_path: Path) -> None:
     start_three_nodes(terminal)
     joined = [f'… node "node-{n}" has caught up and becomes a member' for n in (2, 3)]
     terminal.start("tail -qF -n +1 cluster/node-{1,2,3}.txt", READY, "… Recovered 1 channel(s)", *joined)
-    for part in BORG_BLOCKS:  # the next test runs them
+    for part in ("--into /var/backups", *BORG_BLOCKS):  # the next tests run them
         page.take(part)
     assert page.blocks == []
+
+
+@pytest.mark.full
+def test_nightly_backup_with_cron_outlives_a_loss(terminal: Terminal, tmp_path: Path) -> None:
+    (line,) = Page("docs/operate/backup.md").take("--into /var/backups")
+    nightly = below(tmp_path, line).split(maxsplit=5)[5]
+    assert "%" not in nightly  # cron would end the command there
+    data = "var/lib/nats-streaming-server/data"
+    terminal.run("mkdir -p var/backups/stan opt/nats-streaming-server; ln -s $PWD/bin opt/nats-streaming-server")
+    terminal.start(f"nats-streaming-server -st FILE -dir {data}", READY)
+    terminal.run("stan-pub orders tea")
+    terminal.run(alone(nightly))
+    (good,) = (tmp_path / "var/backups/stan").iterdir()
+    terminal.stop()
+
+    terminal.run(f"rm -r {data}; {nightly} || echo status $?", "status 1")
+    terminal.start(f"nats-streaming-server -st FILE -dir {data}", READY)
+    # The names of the files have whole seconds.
+    terminal.run(f"for night in 1 2 3 4 5 6 7 8; do sleep 1; {nightly}; done")
+    assert len(list(good.parent.iterdir())) == 7 + 1
+    terminal.run(f"stan-admin verify {good}", "messages 1")
 
 
 @pytest.mark.spec("O1020")
@@ -158,18 +213,188 @@ def test_nightly_backup_with_borg(terminal: Terminal, tmp_path: Path) -> None:
     terminal.start("nats-streaming-server -st FILE -dir data", READY)
     terminal.run("stan-pub orders darjeeling")
     terminal.stop()
-    terminal.run(f"export BORG_BASE_DIR=$PWD; {init}")
-    terminal.run(f"{nightly}; echo status $?", "status 0")
-    terminal.run("borg list >archives")
+    terminal.run("export BORG_BASE_DIR=$PWD")
+    terminal.run(alone(init))
+    terminal.run(alone(nightly))
+    listing = "BORG_PASSPHRASE=secret borg list borg-orders"
+    terminal.run(f"{listing} >archives")
 
     # A backup that fails neither adds an archive nor displaces the good one.
     file = tmp_path / "data/store/data.mdb"
     file.write_bytes(file.read_bytes().replace(b"darjeeling", b"DARJEELING"))
-    terminal.run(f"{nightly.replace('{utcnow}', 'next')}; echo status $?", "… is damaged: …", "status 2")
-    terminal.run("borg list | cmp - archives")
+    terminal.run(f"{alone(nightly.replace('{utcnow}', 'next'))} || echo status $?", "… is damaged: …", "status 2")
+    terminal.run(f"{listing} | cmp - archives")
 
-    terminal.run(extract)
+    (archive,) = re.findall(r"(?m)^orders-\S+", (tmp_path / "archives").read_text())
+    terminal.run(alone(extract.replace("orders-TIME", archive)))
     terminal.run("stan-admin verify last-night", "messages 1")
+
+
+def start_last_release(terminal: Terminal, directory: Path, config: str) -> None:
+    """Start the last release, as the command `old-server`, and give the new commands their suffix."""
+    archive = subprocess.run(["git", "archive", "-o", directory / "old.tar", NEWEST], cwd=REPOSITORY, check=False)
+    if archive.returncode:
+        pytest.skip(f"the Git history lacks {NEWEST}")
+    terminal.run("mkdir old; tar -xf old.tar -C old")
+    server = directory / "bin/old-server"
+    server.write_text(f'#!/bin/sh\nPYTHONPATH={directory}/old exec {sys.executable} -P -m server "$@"\n')
+    server.chmod(0o755)
+    for name in ("nats-streaming-server", "stan-admin"):
+        (directory / f"bin/{name}-X.Y.Z").symlink_to(name)
+    terminal.start(f"old-server -c {config} -P stan.pid", READY)
+
+
+def go_back_to_the_backup(terminal: Terminal, state: str, config: Path, last_seq: int) -> None:
+    """Check that the old release continues after `last_seq`, and that the newer directory keeps a later message."""
+    terminal.run("stan-pub orders later")
+    terminal.stop()
+    (restore,) = Page("docs/operate/upgrade.md").take("data.restored")
+    terminal.run(f"(cd {state} && {alone(restore)})")
+    terminal.run(f"stan-admin verify {state}/data.newer", f"messages {last_seq + 1}")
+    terminal.start(f"old-server -c {config}", READY)
+    terminal.run("stan-pub orders again")
+    again = f'[#{last_seq + 1}] Received: sequence:{last_seq + 1} subject:"orders" data:"again" …'
+    terminal.start("stan-sub -all orders", again)
+
+
+@pytest.mark.full
+def test_upgrade_of_a_taken_over_directory_with_pipx_and_its_restore(terminal: Terminal, tmp_path: Path) -> None:
+    (upgrade,) = Page("docs/operate/upgrade.md").take("stan.pid")
+    config = tmp_path / "stan.conf"
+    config.write_text("streaming { store: file, dir: data }")
+    OriginalStore(tmp_path / "data").channel("orders").slice(1, seqs=range(1, 3))
+    start_last_release(terminal, tmp_path, "stan.conf")
+
+    # A backup that cannot succeed does not stop the server.
+    terminal.run(f"mkdir before-X.Y.Z.backup; {upgrade} || echo status $?", "status 1")
+    terminal.run("rmdir before-X.Y.Z.backup; stan-pub orders tea")
+
+    terminal.run(upgrade, READY)
+    go_back_to_the_backup(terminal, ".", config, 3)
+
+
+SYSTEMCTL = """systemctl() {
+  case $1 in
+    stop) kill "$(cat stan.pid)"; wait ;;
+    start) $(sed -n 's/^ExecStart=//p' etc/systemd/system/nats-streaming-server.service.d/release.conf) & ;;
+  esac
+}"""
+VENV = 'python3() { mkdir -p "$3"; cp -R bin "$3"; ln -s /bin/true "$3/bin/pip"; }'
+"""Stand-ins for systemd, and for an installation, which needs a package index."""
+
+
+@pytest.mark.full
+def test_upgrade_with_systemd_and_its_restore(terminal: Terminal, tmp_path: Path) -> None:
+    (upgrade,) = Page("docs/operate/upgrade.md").take("systemctl")
+    state = "var/lib/nats-streaming-server"
+    config = tmp_path / "etc/nats-streaming-server.conf"
+    config.parent.mkdir()
+    config.write_text(f"streaming {{ store: file, dir: {state}/data }}")
+    start_last_release(terminal, tmp_path, str(config))
+    terminal.run(f"{SYSTEMCTL}\n{VENV}\nstan-pub orders tea")
+    terminal.run(below(tmp_path, upgrade), READY)
+    go_back_to_the_backup(terminal, state, config, 1)
+
+
+def leave_a_durable(terminal: Terminal, channel: str, name: str) -> None:
+    """Leave an offline durable on a channel that has messages."""
+    terminal.start(f"stan-sub -id billing -durable {name} -all {channel}", "[#1] Received: …")
+    terminal.run("kill $!; wait $!")
+
+
+def publish(terminal: Terminal, channel: str, count: int) -> None:
+    terminal.run(f"stan-bench -np 1 -ns 0 -n {count} {channel}")
+
+
+@pytest.mark.full
+def test_data_commands(terminal: Terminal) -> None:
+    terminal.start("nats-streaming-server -st FILE -dir data -m 8222", READY)
+    terminal.run("stan-pub orders tea; stan-pub tmp.1 tea")
+    leave_a_durable(terminal, "orders", "invoices")
+    leave_a_durable(terminal, "orders", "recently-used")
+    publish(terminal, "orders", 5000)
+
+    run_alone(terminal, "replay.md", "durables reset", "…reset: … resumes at message 1…")
+    run_alone(terminal, "admin.md", "durables reset", "…reset: … resumes at message 4711…")
+    run_alone(terminal, "admin.md", "durables rm")
+    run_alone(terminal, "repair.md", "channels purge")
+    publish(terminal, "orders", 5)
+    run_alone(terminal, "admin.md", "channels delete")
+    terminal.stop()
+
+    run_alone(terminal, "run.md", "--compress")
+    run_alone(terminal, "../reference/earlier-releases.md", "--decompress")
+    run_alone(terminal, "secure.md", "stan-admin compact")
+    terminal.run("stan-admin verify data", "channels 1", "messages 1,000", "subscriptions 1")
+
+
+@pytest.mark.full
+def test_replay_of_dead_letters(terminal: Terminal, tmp_path: Path) -> None:
+    limits = 'store_limits { max_deliveries: 1, dead_letters: "dead.{channel}" }'
+    (tmp_path / "stan.conf").write_text(f"streaming {{ {limits} }}")
+    terminal.start("nats-streaming-server -c stan.conf", READY)
+    terminal.run("stan-pub orders tea")
+    (tmp_path / "fail.py").write_text(NEVER_ACKNOWLEDGES)
+    terminal.run(f"PYTHONPATH={REPOSITORY} .venv/bin/python fail.py")
+    run_alone(terminal, "dead-letters.md", "dead-letters replay")
+    terminal.start("stan-sub -all orders", '[#2] Received: sequence:2 subject:"orders" data:"tea" …')
+
+
+@pytest.mark.full
+def test_move_of_a_durable_to_jetstream(terminal: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "stan.conf").write_text(*Page("docs/operate/jetstream/README.md").take("mirror:"))
+    terminal.start("nats-streaming-server -c stan.conf -st FILE -dir data", READY)
+    publish(terminal, "orders.eu", 1)
+    leave_a_durable(terminal, "orders.eu", "billing")
+    terminal.run("until stan-admin jetstream verify orders.eu; do sleep 0.2; done")
+    moved = '…consumer "billing" of stream "orders-eu" resumes at message …'
+    run_alone(terminal, "jetstream/applications.md", "move-durable", moved)
+
+
+@pytest.mark.full
+def test_encryption_of_a_database(terminal: Terminal, tmp_path: Path) -> None:
+    """A Unix socket replaces the page's connection string, because of the network namespace."""
+    source = created("postgres").replace(HOST, str(shared_server("postgres").folder))
+    server = f"nats-streaming-server -st SQL --sql_driver postgres --sql_source {shlex.quote(source)}"
+    (tmp_path / "key").write_text("secret")
+    terminal.start(server, READY)
+    terminal.run("stan-pub orders tea")
+    terminal.stop()
+    (commands,) = Page("docs/operate/sql.md").take("stan-admin encrypt")
+    terminal.run(alone(re.sub(r'"host=db[^"]+"', shlex.quote(source), commands)))
+    terminal.start(f"NATS_STREAMING_ENCRYPTION_KEY=secret {server} --encrypt", READY)
+    read_and_stop(terminal, 1)
+
+
+GROUP = """streaming {{
+  allow_data_requests: true, partitioning: true, store: file, dir: {0}/store, ns: "nats://127.0.0.1:4222"
+  store_limits {{ channels {{ "{1}": {{}} }} }}
+  cluster {{ group: {0}, node_id: {0}, bootstrap: true, log_path: {0}/log, allow_add_remove_node: true }}
+}}"""
+
+
+@pytest.mark.full
+def test_move_of_a_channel_and_restores_of_both_cluster_groups(terminal: Terminal, tmp_path: Path) -> None:
+    def start(group: str) -> None:
+        terminal.start(f"nats-streaming-server -c {group}.conf -P {group}.pid", READY)
+
+    def restore(group: str) -> None:
+        terminal.run(f"pid=$(cat {group}.pid); kill $pid; wait $pid; rm -r {group}")
+        terminal.run(f"stan-admin restore {group}.backup --dir {group}/store --clustered --log-path {group}/log")
+        start(group)
+
+    terminal.start("nats-streaming-server -cid only-for-nats", READY)
+    for group, channels in {"eu": "eu.>", "us": "orders.>"}.items():
+        (tmp_path / f"{group}.conf").write_text(GROUP.format(group, channels))
+        start(group)
+    publish(terminal, "orders.eu", 1)
+    terminal.run("for group in eu us; do stan-admin backup --dir $group/store $group.backup; done")
+
+    run_alone(terminal, "groups/move.md", "channels move")
+    restore("eu")
+    run_alone(terminal, "groups/restore.md", "channels assign", '…Channel "orders.eu" now belongs to group "eu". …')
+    restore("us")
+    run_alone(terminal, "groups/restore.md", "channels discard")
 
 
 @pytest.mark.full
@@ -186,6 +411,8 @@ def test_work_queue(terminal: Terminal, tmp_path: Path) -> None:
     for block, *shown in page.blocks:
         if block == "stan-admin status":  # the server looks for problems periodically
             terminal.run("until stan-admin status | grep 'laundry.* 2 messages .* offline'; do sleep 0.2; done")
+        if "durables rm jobs invoices" in block:
+            terminal.run("kill $invoices; wait $invoices")
         if block.startswith("jobs:"):
             config.write_text(re.sub(r"jobs:.*", block, config.read_text()))
             terminal.run(*reload, *shown)
