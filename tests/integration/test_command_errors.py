@@ -191,7 +191,8 @@ def test_syntax_errors_print_a_message_and_the_usage_text() -> None:
     assert usage.startswith("\nUsage: nats-streaming-server [options]\n")
     for words, text in SYNTAX:
         done = run(words.split())
-        assert (words, done.stderr, done.stdout == usage, done.returncode) == (words, f"{text}\n", True, 1)
+        is_repeated = done.stdout == f"{usage}\n{text}\n"
+        assert (words, done.stderr, is_repeated, done.returncode) == (words, f"{text}\n", True, 1)
 
 
 @pytest.mark.spec("O5", "O8", "O10", "O17", "O20-O33", "O90", "O229-O230", "O240")

@@ -84,7 +84,7 @@ def test_malformed_options_print_an_error_and_the_usage_and_exit_with_1(
 ) -> None:
     """nats-streaming-server exits with 0 in this case."""
     assert main(argv) == 1
-    assert capsys.readouterr() == (usage_text(), f"{message}\n")
+    assert capsys.readouterr() == (f"{usage_text()}\n{message}\n", f"{message}\n")
     assert served == []
 
 
