@@ -6,6 +6,7 @@ stopped responding. The session survives a reconnection to NATS.
 
 import asyncio
 import secrets
+import unicodedata
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -17,7 +18,7 @@ from server.config.units import quote
 from server.nats.dial import Security
 from server.nats.link import Link, new_inbox
 from server.nats.reader import Received
-from server.protocol.names import is_channel, is_inbox
+from server.protocol.names import NAME_MAX_BYTES, SUBJECT_MAX_BYTES, is_channel, is_inbox
 from server.protocol.stan_pb2 import (
     CloseRequest,
     CloseResponse,
@@ -91,9 +92,9 @@ class StanClient:
         """
         subject = Subjects(options.cluster_id).connect
         if not is_inbox(subject):
-            raise ClientError(
-                f'invalid cluster ID "{options.cluster_id}": it must not contain spaces, wildcards or empty tokens'
-            )
+            max_bytes = SUBJECT_MAX_BYTES - len(subject.removesuffix(options.cluster_id))
+            reason = _name_error(options.cluster_id, max_bytes, "spaces, wildcards or empty tokens")
+            raise ClientError(f'invalid cluster ID "{options.cluster_id}": {reason}')
         client = cls(options)
         await client.link.connect()
         try:
@@ -267,9 +268,18 @@ class StanClient:
 def check_channel(name: str) -> None:
     """Raise ClientError unless `name` is a valid channel name (B61, B62)."""
     if not is_channel(name):
-        raise ClientError(
-            f"stan: invalid subject {quote(name)}: it must not contain wildcards, slashes, spaces or empty tokens"
-        )
+        reason = _name_error(name, NAME_MAX_BYTES, "wildcards, slashes, spaces or empty tokens")
+        raise ClientError(f"stan: invalid subject {quote(name)}: {reason}")
+
+
+def _name_error(name: str, max_bytes: int, forbidden: str) -> str:
+    """Return the likely reason why `name` is invalid. `forbidden` lists the printable things that it must not have."""
+    size_bytes = len(name.encode(errors="replace"))
+    if size_bytes > max_bytes:
+        return f"it has {size_bytes} bytes, and the maximum is {max_bytes}"
+    if any(unicodedata.category(character) in ("Cc", "Cs") for character in name):
+        return "it must be UTF-8 without control characters"
+    return f"it must not contain {forbidden}"
 
 
 def _decoded(payload: bytes | None, kind: type[_Reply], on_timeout: str) -> _Reply:

@@ -15,7 +15,7 @@ from typing import Self
 import pytest
 import trustme
 
-from server.commands import bench, pub
+from server.commands import bench, pub, sub
 from tests.support.certificates import write_authority, write_certificate
 from tests.support.client_worker import ClientWorker, data_of, publish_all
 from tests.support.log_reader import LogReader
@@ -180,10 +180,12 @@ def test_stan_pub_failures_print_one_line_without_credentials_and_exit_with_stat
         (
             [],
             "a\udcff",
-            (
-                'Error during publish: stan: invalid subject "a\\xff": '
-                "it must not contain wildcards, slashes, spaces or empty tokens"
-            ),
+            'Error during publish: stan: invalid subject "a\\xff": it must be UTF-8 without control characters',
+        ),
+        (
+            ["-c", "c" * 1010],
+            names,
+            f'Can\'t connect: invalid cluster ID "{"c" * 1010}": it has 1010 bytes, and the maximum is 1009.',
         ),
         (
             [],
@@ -287,3 +289,12 @@ def test_stan_bench_shows_progress_on_a_terminal_and_exits_on_ctrl_c(server: Ser
         assert process.wait(TIMEOUT_S) == 128 + signal.SIGINT
     os.close(main)
     assert b"Starting benchmark [msgs=100000, msgsize=128, pubs=0, subs=1]" in shown
+
+
+def test_every_command_names_the_length_of_a_channel_name_that_is_too_long(server, capfd) -> None:
+    longest = "é" * 127 + "x"
+    assert pub.main(["-s", server.url, longest, "x"]) == 0
+    for main, words in ((pub.main, ["x"]), (sub.main, []), (bench.main, [])):
+        capfd.readouterr()
+        assert main(["-s", server.url, f"{longest}x", *words]) == 1
+        assert "it has 256 bytes, and the maximum is 255" in capfd.readouterr().err
