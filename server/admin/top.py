@@ -74,12 +74,13 @@ class TopRefresh:
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         """Yield the tables, shortened to fit a terminal's height. Other output gets `ROWS_MAX` rows of each."""
+        nodes = nodes_table(self.nodes, truncate=True)
         available_rows = (
-            (options.height or console.height) - len(self.nodes) - 5 if console.is_terminal else 2 * ROWS_MAX
+            (options.height or console.height) - len(nodes.rows) - 5 if console.is_terminal else 2 * ROWS_MAX
         )
         lagging = self.subscriptions[: min(max(available_rows // 2, 1), ROWS_MAX)]
         busy = self.channels[: min(max(available_rows - len(lagging), 1), ROWS_MAX)]
-        yield nodes_table(self.nodes, truncate=True)
+        yield nodes
         yield Text(clean(self.warning))  # otherwise an empty line
         if self.error:
             yield Text(clean(self.error))

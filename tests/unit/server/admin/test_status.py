@@ -159,7 +159,7 @@ def test_feature_level_is_shown_with_the_nodes_that_need_an_upgrade():
     node.peers, node.awaited = {"b": 1, "c": 0}, {"b": 1, "c": 1}
     node.status = None
     head, row, _down, warning, _unchecked = lines(node)
-    assert dict(zip(head.split(), row.split(), strict=True))["LEVEL"] == "2"
+    assert row[: head.index("  UPTIME")].endswith(" 2 (member down)")
     assert 'the next feature level is waiting for "b" to be upgraded' in warning
     assert [(one.feature_level_used, one.is_ready) for one in read_nodes([node, Node("b", "Follower")])] == [
         (0, True),
@@ -322,3 +322,93 @@ def test_row_describes_one_node_behind_a_load_balancer(order, expected):
     with web_server(balance) as address:
         (row,) = read_nodes([Monitor(address)])
     assert (row.node_id, row.health) == (order[0], expected)
+
+
+def member(node_id, role="Follower", **fields):
+    """Return an entry of `nodes` in `statusz`."""
+    return {"id": node_id, "role": role, "is_up": True, "lag": 3, "version": "1", "load": 0.25} | fields
+
+
+def knowing(node, *members):
+    node.status["nodes"] = list(members)
+    return node
+
+
+def table(*monitors):
+    return [" ".join(filter(None, row)) for row in nodes_table(read_nodes(monitors)).rows]
+
+
+@pytest.mark.spec("O1190")
+def test_other_members_get_a_row_with_only_current_values():
+    node = knowing(Node("b", "Follower"), member("a", "Leader"), member("b"), member("c", is_up=False))
+    node.metrics["stan_feature_level"] = 1
+    node.status["problems"] = [vars(Problem("node_down", "error", 'node "c"', "text", "advice", node="c"))]
+    assert table(node) == [
+        "b follower - 0 1 - - 1 (member down) 5s 1 2 4 -",
+        "a leader - 3 1 - - - - - - - 25%",
+        "c unreachable - - - - - - - - - - -",
+    ]
+    (row,) = read_nodes([node])
+    assert [(one.node_id, one.health) for one in row.other_members] == [("a", "ready"), ("c", "unreachable")]
+
+
+@pytest.mark.spec("O1190")
+@pytest.mark.parametrize(
+    ("fields", "kind", "state"),
+    [
+        ({}, "not_ready", "follower, not ready"),
+        ({}, "disk_low", "follower, degraded"),
+        ({}, "load", "follower"),
+        ({"version": None}, "load", "follower, unknown"),
+    ],
+)
+def test_other_member_is_ready_only_if_its_report_says_so(fields, kind, state):
+    node = knowing(Node("a"), member("b", **fields))
+    node.status["problems"] = [vars(Problem(kind, "error", 'node "b"', "text", "advice", node="b"))]
+    assert table(node)[1].startswith(f"b {state} - ")
+
+
+@pytest.mark.spec("O1190")
+def test_node_without_a_leader_does_not_show_the_former_roles():
+    node = knowing(without_leader(Node("b", "Follower")), member("a", "Leader"))
+    node.status["problems"] = [vars(cut_off_node("b", "a"))]
+    assert table(node)[1] == "a unknown - - 1 - - - - - - - 25%"
+
+
+@pytest.mark.spec("O1190")
+def test_last_report_is_not_shown_while_the_leader_has_not_said_whether_the_member_is_up():
+    node = knowing(Node("b", "Follower"), member("c", "", is_up=None))
+    assert table(node)[1] == "c unknown - - - - - - - - - - -"
+
+
+@pytest.mark.spec("O1190")
+def test_each_member_of_each_cluster_group_is_listed_once_as_its_leader_sees_it():
+    follower = knowing(Node("b", "Follower", group="us"), member("a"), member("b"), member("c", is_up=False))
+    leader = knowing(Node("a", group="us"), member("a"), member("b"), member("c"))
+    other = knowing(Node("c", group="eu"), member("a"), member("c"))
+    assert [row.split()[:3] for row in table(follower, leader, other)] == [
+        ["eu", "c", "leader"], ["eu", "a", "follower"],
+        ["us", "b", "follower"], ["us", "a", "leader"], ["us", "c", "follower"],
+    ]  # fmt: skip
+
+
+@pytest.mark.spec("O1190")
+def test_removed_node_does_not_list_its_former_cluster():
+    removed = knowing(Node("c", "Follower"), member("a"), member("b"))
+    removed.metrics["stan_raft_is_member"] = 0
+    assert len(table(removed)) == 1
+
+
+@pytest.mark.spec("O1191")
+@pytest.mark.parametrize(
+    ("urls", "names"),
+    [
+        (("http://a:1", "http://x:1", "http://y:1"), ["a", "b (x:1)", "c"]),
+        (("http://a:1", "http://x:1", "http://x:1"), ["a", "x:1", "b", "c"]),
+        (("http://elsewhere:1", "http://x:1", ""), ["a", "x:1", "b", "c"]),
+        (("", "", ""), ["a", "x:1", "b", "c"]),
+    ],
+)
+def test_unreachable_address_stands_for_a_member_only_if_that_is_certain(urls, names):
+    node = knowing(Node("a"), *(member(name, last_monitoring_url=url) for name, url in zip("abc", urls, strict=True)))
+    assert [row[0] for row in nodes_table(read_nodes([node, Gone("x:1")])).rows] == names
