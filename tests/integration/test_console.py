@@ -157,7 +157,7 @@ def troubled(tmp_path: Path) -> Iterator[ThreeNodes]:
             yield nodes
 
 
-@pytest.mark.spec("O350")
+@pytest.mark.spec("O350", "O1192")
 async def test_console_and_status_command_list_the_same_cluster_problems(
     chromium: Browser, troubled: ThreeNodes
 ) -> None:
@@ -167,6 +167,7 @@ async def test_console_and_status_command_list_the_same_cluster_problems(
     await page.until(ROWS.format("nodes"), lambda found: len(found) == 3 and all("\u2013" not in row for row in found))
     await page.until("problems.hidden || problems.innerText.includes('event loop was busy')")
     await banner(page)
+    assert await page.run(STATUS) == "Live"
 
     async with await RawClient.connect(troubled.url, "shop", cluster_id=CLUSTER_ID) as client:
         slow = await client.subscribe("short", durable_name="slow")
@@ -189,6 +190,7 @@ async def test_console_and_status_command_list_the_same_cluster_problems(
             (f'node "{first.node_id}"', "cannot reach"),
         )
         await check_status(leader.monitoring_url, shown)
+        assert await page.run(STATUS) == "Live"
         consumers = {
             ("slow", "1", "0", "0", "offline, behind, see problems"),
             ("graphs", "0", "0", "1", "caught up, gave up 1"),
@@ -204,6 +206,7 @@ async def test_console_and_status_command_list_the_same_cluster_problems(
     await page.until(BANNER, lambda found: "not connected" in found[0][1])
     page = await chromium.open(second.monitoring_url + PATH, features={"prefers-color-scheme": "dark"})
     shown = await page.until(BANNER, lambda found: any("no leader" in text for _, text, _ in found))
+    assert await page.run(STATUS) == "No leader"
     assert await page.run(FAINT) == []
     await check_status(second.monitoring_url, [row for row in shown if "no leader" in row[1]])
     await page.until(ROWS.format("nodes"), lambda found: [row[2] for row in found].count("unreachable") == 2)

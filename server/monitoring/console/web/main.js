@@ -97,11 +97,12 @@ function announceResults() {
   )
 }
 
-function setLive(now, reason = "") {
-  if (isLive === now && !reason) return
+// `alert` replaces "Live". It says why the page is not connected, or that the node knows of nobody who serves clients.
+function setLive(now, alert) {
   isLive = now
   document.body.classList.toggle("is-lost", !now)
-  setText(byId("status"), now ? "Live" : reason)
+  byId("status").classList.toggle("alert", now && Boolean(alert))
+  setText(byId("status"), alert || "Live")
 }
 
 function handleEvent(event) {
@@ -113,7 +114,10 @@ function handleEvent(event) {
   overview.show({ ...traffic.complete(event), disk_bytes: diskBytes }, sums())
   banner.show(event)
   clusterTables.show(event)
-  setLive(true)
+  const alert = event.state === "FT_STANDBY" ? "No active server" : "No leader"
+  const ignoresLeader = (one) => one.kind === "diverged" && one.node === event.node_id
+  const lacksLeader = event.problems.some((one) => one.kind === "no_quorum" || ignoresLeader(one))
+  setLive(true, lacksLeader ? alert : "")
 }
 
 // Handles the events of one connection. Always throws in the end, because the response never finishes normally.
