@@ -8,7 +8,8 @@ import typer
 
 from server.admin.columns import Column, Columns, rate, short, uptime
 from server.admin.listings import OFFLINE, Limit, Offset, listable_server, read_from_best
-from server.admin.monitoring_client import DEFAULT_URLS, Entry, Monitor, Urls, open_monitors
+from server.admin.monitoring_client import Entry, Monitor
+from server.admin.monitors import LocalServer, Urls, open_monitors
 from server.admin.output import AsJson, fail, show, warn
 from server.config.units import SECOND_NS
 from server.monitoring import json_text
@@ -41,7 +42,8 @@ class Order(StrEnum):
 
 
 def list_clients(
-    urls: Urls = DEFAULT_URLS,
+    urls: Urls = None,
+    server: LocalServer = None,
     sort: Annotated[Order, typer.Option(help="Sort by ID, or by messages or bytes per second or in total.")] = Order.ID,
     offset: Offset = 0,
     limit: Limit = 0,
@@ -62,7 +64,7 @@ def list_clients(
         page = monitor.get_json(CLIENTS_PATH, rates=1, leader=1, offset=offset, limit=limit or ALL, **by_rate)
         return monitor, serverz, page
 
-    with open_monitors(urls) as monitors:
+    with open_monitors(urls, server) as monitors:
         monitor, serverz, page = read_from_best(monitors, read)
     url = monitor.url
     is_follower = serverz.get("role") in ("Follower", "Candidate")

@@ -1,12 +1,15 @@
-"""Finds the leader among the nodes' monitoring ports, and reads the commit index that a backup must reach (O643)."""
+"""Asks the leader for the commit index that a backup must reach, by monitoring ports or the local socket (O643)."""
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import as_completed
 from functools import partial
 from typing import Final
 
+from server.admin.arguments import USAGE_STATUS
 from server.admin.monitoring_client import Monitor, MonitorError, split_urls
+from server.admin.monitors import require_local
+from server.admin.output import fail
 from server.errors import UnavailableError
 from server.runtime.background import start_in_thread
 
@@ -18,6 +21,28 @@ LEADER_TIMEOUT_S: Final = 5.0
 
 LEADER_POLLS: Final = 20
 """The maximum number of times that each node is queried while the backup looks for the leader."""
+
+
+def leader_query(urls: Sequence[str] | None, server: str | None) -> Callable[[], int] | None:
+    """Return the function that reads the commit index as `--monitor` or `--server` asks, or None without either."""
+    if server is None:
+        return partial(committed_index, urls) if urls else None
+    if urls:
+        fail("pass either --server or --monitor, not both", USAGE_STATUS)
+    require_local(server)
+    return partial(_through_socket, server)
+
+
+def _through_socket(server: str) -> int:
+    from server.admin.connection import ClusterAddress  # noqa: PLC0415  slow to import
+    from server.admin.data_requests import DataLink, if_unsupported, run_requests  # noqa: PLC0415
+    from server.protocol.data_requests import ReadCommitIndex  # noqa: PLC0415
+
+    async def read(data: DataLink) -> int:
+        with if_unsupported("the leader runs release 0.13.0 or earlier: upgrade it, or pass --monitor instead"):
+            return await data.request(ReadCommitIndex())
+
+    return run_requests(ClusterAddress(server), read)
 
 
 def committed_index(urls: Sequence[str]) -> int:

@@ -9,7 +9,8 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from server.admin.columns import ALARMING, HEADING, Column, Columns, uptime
-from server.admin.monitoring_client import DEFAULT_URLS, SERVER_PATH, Entry, Monitor, MonitorError, Urls, open_monitors
+from server.admin.monitoring_client import SERVER_PATH, Entry, Monitor, MonitorError
+from server.admin.monitors import LocalServer, Urls, open_monitors
 from server.admin.output import AsJson, clean, counted, fail, show, warn
 from server.config.units import SECOND_NS, quote
 from server.monitoring import json_text
@@ -38,7 +39,8 @@ CHANNEL_COLUMNS: Final = (
 
 
 def disk(
-    urls: Urls = DEFAULT_URLS,
+    urls: Urls = None,
+    server: LocalServer = None,
     channel: Annotated[str, typer.Option(metavar="NAME", help="List only this channel.", show_default=False)] = "",
     limit: Annotated[int, typer.Option(min=1, max=1000, metavar="N", help="List the N fastest channels.")] = 10,
     as_json: AsJson = False,
@@ -47,7 +49,7 @@ def disk(
 
     The exit status is 1 if a node cannot be queried.
     """
-    with open_monitors(urls) as monitors:
+    with open_monitors(urls, server) as monitors:
         nodes = map_in_threads(partial(_read, channel=channel, limit=limit), monitors)
     answered = [node for node in nodes if "error" not in node]
     if answered or as_json:

@@ -19,16 +19,8 @@ from rich.style import Style
 
 from server.admin import original
 from server.admin.columns import ALARMING, Column, Columns, rate, short
-from server.admin.monitoring_client import (
-    DEFAULT_URLS,
-    SERVER_PATH,
-    Entry,
-    Monitor,
-    MonitorError,
-    UnknownNameError,
-    Urls,
-    open_monitors,
-)
+from server.admin.monitoring_client import SERVER_PATH, Entry, Monitor, MonitorError, UnknownNameError
+from server.admin.monitors import LocalServer, Urls, open_monitors
 from server.admin.output import AsJson, fail, show, warn
 from server.admin.status import role_name
 from server.config.units import SECOND_NS, format_duration
@@ -90,11 +82,17 @@ OFFLINE: Final = Style(dim=True)
 
 
 def list_channels(
-    name: OnlyChannel = "", urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_json: AsJson = False
+    name: OnlyChannel = "",
+    urls: Urls = None,
+    server: LocalServer = None,
+    offset: Offset = 0,
+    limit: Limit = 0,
+    as_json: AsJson = False,
 ) -> None:
     """List channels, sorted by name."""
     channels = _read(
         urls,
+        server,
         lambda monitor: (
             [read_channel(monitor, name)][offset:] if name else list(read_channels(monitor, offset=offset, limit=limit))
         ),
@@ -106,11 +104,12 @@ def list_channels(
 
 def show_channel(
     name: Annotated[str, typer.Argument(help="Name of the channel.")],
-    urls: Urls = DEFAULT_URLS,
+    urls: Urls = None,
+    server: LocalServer = None,
     as_json: AsJson = False,
 ) -> None:
     """Show one channel with its subscriptions."""
-    channel = _read(urls, lambda monitor: read_channel(monitor, name))
+    channel = _read(urls, server, lambda monitor: read_channel(monitor, name))
     subscriptions = subscriptions_of(channel)
 
     def render() -> Group:
@@ -124,7 +123,8 @@ def show_channel(
 
 def list_subscriptions(
     name: OnlyChannel = "",
-    urls: Urls = DEFAULT_URLS,
+    urls: Urls = None,
+    server: LocalServer = None,
     channel: ChannelOption = "",
     offset: Offset = 0,
     limit: Limit = 0,
@@ -137,27 +137,29 @@ def list_subscriptions(
         every = (subscription for entry in channels for subscription in subscriptions_of(entry))
         return list(islice(every, offset, offset + limit if limit else None))
 
-    subscriptions = _read(urls, read)
+    subscriptions = _read(urls, server, read)
     show(subscriptions, as_json=as_json, render=lambda: subscriptions_table(subscriptions))
 
 
 def list_durables(
     name: OnlyChannel = "",
-    urls: Urls = DEFAULT_URLS,
+    urls: Urls = None,
+    server: LocalServer = None,
     channel: ChannelOption = "",
     offset: Offset = 0,
     limit: Limit = 0,
     as_json: AsJson = False,
 ) -> None:
     """List online and offline durables, sorted by channel. A durable queue group has one row."""
-    every = _read(urls, lambda monitor: consumers_of(_selected(monitor, name, channel)))
+    every = _read(urls, server, lambda monitor: consumers_of(_selected(monitor, name, channel)))
     durables = [consumer for consumer in every if consumer["is_durable"]][offset:][: limit or None]
     show(durables, as_json=as_json, render=lambda: durables_table(durables))
 
 
 def pending(
     name: OnlyChannel = "",
-    urls: Urls = DEFAULT_URLS,
+    urls: Urls = None,
+    server: LocalServer = None,
     channel: ChannelOption = "",
     offset: Offset = 0,
     limit: Limit = 0,
@@ -174,7 +176,7 @@ def pending(
         every = pending_of(_selected(monitor, name, channel, leader=1))
         return every[offset:][: limit or None], monitor.take_fallback()
 
-    rows, fallback = _read(urls, read)
+    rows, fallback = _read(urls, server, read)
     show(rows, as_json=as_json, render=lambda: subscriptions_table(rows, has_rates=True))
     if fallback and not as_json:
         warn(fallback)
@@ -189,8 +191,8 @@ def _selected(monitor: Monitor, argument: str, option: str, **parameters: int) -
     return read_channels(monitor, **parameters)
 
 
-def _read(urls: list[str], read: Callable[[Monitor], Result]) -> Result:
-    with open_monitors(urls) as monitors:
+def _read(urls: list[str] | None, server: str | None, read: Callable[[Monitor], Result]) -> Result:
+    with open_monitors(urls, server) as monitors:
         return read_from_best(monitors, read)
 
 

@@ -1,4 +1,4 @@
-"""Reads the monitoring endpoints of one node over HTTP or HTTPS."""
+"""Reads the monitoring endpoints of one node over HTTP, HTTPS or its local socket."""
 
 import base64
 import copy
@@ -6,16 +6,16 @@ import http.client
 import json
 import os
 import re
+import socket
+import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from http import HTTPStatus
-from typing import Annotated, Any, Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Self
 from urllib.parse import SplitResult, unquote_to_bytes, urlencode, urljoin, urlsplit
 
-import typer
-
 from server.admin.arguments import addresses
-from server.admin.output import fail
+from server.admin.local import NO_ACCESS
 from server.config.nats_urls import redact_url
 from server.errors import ServerError
 from server.monitoring.routes import FALLBACK_HEADER, SERVER_HEADER
@@ -49,20 +49,6 @@ Entry = dict[str, Any]
 
 
 _LABEL: Final = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
-
-Urls = Annotated[
-    list[str],
-    typer.Option(
-        "--monitor",
-        "--monitoring",
-        "-m",
-        metavar="URL[,URL]",
-        envvar="STAN_MONITOR",
-        help="Monitoring URLs of the nodes, separated by commas or spaces.",
-    ),
-]
-
-DEFAULT_URLS = ["http://127.0.0.1:8222"]
 
 
 class MetricSample(NamedTuple):
@@ -253,6 +239,32 @@ class Monitor:
         return MonitorError(f"{self.url} is not the monitoring port of a streaming server")
 
 
+class LocalMonitor(Monitor):
+    """A client for the local socket `name` of the server that `url` selects. `name` is None if it has none."""
+
+    def __init__(self, url: str, name: str | None) -> None:
+        super().__init__("http://localhost")
+        self.url = url
+        self._name = name
+
+    @contextmanager
+    def _get(self, url: str, timeout_s: float) -> Iterator[http.client.HTTPResponse]:
+        if self._name is None or sys.platform != "linux":
+            advice = "upgrade it, or pass its monitoring port to --monitor"
+            raise MonitorError(f"{self.url}: release 0.13.0 or earlier cannot answer this through its socket: {advice}")
+        with closing(http.client.HTTPConnection("localhost")) as connection:
+            connection.sock = socket.socket(socket.AF_UNIX)
+            connection.sock.settimeout(timeout_s)
+            connection.sock.connect(f"\0{self._name}")
+            try:
+                connection.request("GET", url.removeprefix(self.url))
+                response = connection.getresponse()
+            except ConnectionError as error:
+                raise MonitorError(f"{self.url}: {NO_ACCESS}, unless it has just stopped") from error
+            with response:
+                yield response
+
+
 def _connection(url: SplitResult, timeout_s: float) -> http.client.HTTPConnection:
     address = url.netloc.rpartition("@")[2]
     if url.scheme == "https" and address:
@@ -287,12 +299,3 @@ def split_urls(values: Iterable[str]) -> list[str]:
         if "@" in url and not url.lower().startswith(("http://", "https://")):
             raise MonitorError(f"the credentials in a monitoring URL cannot be used, allowed: {CREDENTIALS_FORM}")
     return urls
-
-
-@contextmanager
-def open_monitors(urls: list[str]) -> Iterator[list[Monitor]]:
-    """Yield a client for each monitoring URL. A MonitorError within the block exits the command."""
-    try:
-        yield [Monitor(url) for url in split_urls(urls)]
-    except MonitorError as error:
-        fail(str(error))

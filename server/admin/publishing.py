@@ -14,7 +14,7 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Final
 
 import typer
@@ -24,11 +24,13 @@ from rich.live import Live
 from server.admin.arguments import Channel
 from server.admin.connection import ClusterAddress, with_connection_options
 from server.admin.message_lines import ChangedInputError, ListedMessage, MessageLines, Place
+from server.admin.monitors import SERVER_VARIABLE, open_monitors
 from server.admin.output import AsJson, DryRun, IgnoredYes, counted, fail, finish_dry_run, show_result, warn
 from server.client.client import ClientOptions, StanClient, check_channel
 from server.client.errors import ClientError
 from server.config.units import quote
 from server.errors import ServerError
+from server.monitoring.routes import ADDRESS
 from server.nats.address import parse
 from server.protocol import local_socket, responses
 
@@ -74,10 +76,7 @@ def publish_messages(
     A dry run checks the input without connecting.
     """
     if address.server.startswith(local_socket.URL):
-        fail(
-            f"--server or STAN_SERVER cannot be {address.server!r}, because this command publishes as a client:"
-            " pass the target's NATS URL, as in --server nats://host:4222"
-        )
+        address = _client_address(address)
     copy = OrderedPublisher(channel, _parse_place(resume_after))
     try:
         check_channel(channel)
@@ -103,6 +102,21 @@ def publish_messages(
     if dry_run:
         finish_dry_run(f"This publishes {messages}", document, as_json=as_json)
     show_result(document, f"published: {messages}", as_json=as_json)
+
+
+def _client_address(address: ClusterAddress) -> ClusterAddress:
+    """Replace `local://` with the NATS URL and the cluster ID that the local server gives its clients."""
+    # With the variable, `messages ls` in the same pipe reads from that server, whose messages would be duplicated.
+    if address.server == os.environ.get(SERVER_VARIABLE):
+        fail(
+            f"{SERVER_VARIABLE} cannot be {address.server!r} for this command, because it usually names the source:"
+            " pass the target's NATS URL to --server, or unset the variable and pass --server local://"
+        )
+    with open_monitors(None, address.server) as (monitor, *_):
+        found = monitor.get_json(ADDRESS)
+    if address.cluster_id not in (ClusterAddress().cluster_id, found["cluster_id"]):
+        fail(f"the local server belongs to cluster {quote(found['cluster_id'])}, not {quote(address.cluster_id)}")
+    return replace(address, server=found["nats_urls"], cluster_id=found["cluster_id"])
 
 
 def _parse_place(text: str | None) -> Place:

@@ -12,7 +12,8 @@ from rich.text import Text
 
 from server.admin.columns import Column, Columns, rate, short
 from server.admin.listings import pending_of, read_channels, read_from_best, subscriptions_of, subscriptions_table
-from server.admin.monitoring_client import DEFAULT_URLS, Entry, Monitor, MonitorError, Urls, open_monitors
+from server.admin.monitoring_client import Entry, Monitor, MonitorError
+from server.admin.monitors import LocalServer, Urls, open_monitors
 from server.admin.output import AsJson, clean, show
 from server.admin.status import NodeRow, nodes_table, read_nodes
 from server.runtime.background import start_in_thread
@@ -33,13 +34,14 @@ Sent = dict[tuple[str, ...], int]
 
 
 def top(
-    urls: Urls = DEFAULT_URLS,
+    urls: Urls = None,
+    server: LocalServer = None,
     interval: Annotated[float, typer.Option(min=0.1, help="Seconds between refreshes.")] = 2.0,
     count: Annotated[int, typer.Option(min=0, help="Exit after this many refreshes. 0 runs until q or Ctrl-C.")] = 0,
     as_json: AsJson = False,
 ) -> None:
     """Watch nodes, busy channels and lagging subscriptions."""
-    with open_monitors(urls) as monitors:
+    with open_monitors(urls, server) as monitors:
         sampler = RateSampler(monitors)
         if sys.platform != "win32" and sys.stdin.isatty() and sys.stdout.isatty() and not as_json:
             from server.admin.screen import show_live  # noqa: PLC0415  cannot be imported on Windows

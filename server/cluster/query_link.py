@@ -12,7 +12,7 @@ import asyncio
 import logging
 import secrets
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -62,7 +62,7 @@ class Step(NamedTuple):
 class QueryLink:
     """Sends this node's queries, and answers those of the other members while `is_serving` returns True.
 
-    `answer` generates the answer to a query in short pieces. It may raise NoAnswerError.
+    `answer` returns a generator of the answer to a query, in short pieces. Both may raise NoAnswerError.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class QueryLink:
         link: RaftConnection,
         raft: RaftNode,
         secret: bytes,
-        answer: Callable[[bytes], Iterator[bytes]],
+        answer: Callable[[bytes], Awaitable[Iterator[bytes]]],
         is_serving: Callable[[], bool],
     ) -> None:
         self._link = link
@@ -139,7 +139,7 @@ class QueryLink:
 
     async def _serve(self, sender: str, request: Step, query: bytes) -> None:
         try:
-            pieces = self._answer(query)
+            pieces = await self._answer(query)
             unsent = bytearray()
             with suppress(TimeoutError):  # the follower has abandoned the query
                 while True:

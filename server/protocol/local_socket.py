@@ -17,6 +17,12 @@ NAME_PREFIX: Final = "stan-admin."
 Once a server knows its genesis, it also listens on that name followed by `.<tag of the genesis>.<tag of its node ID>`.
 """
 
+MONITORING_PREFIX: Final = "stan-monitor."
+"""The start of the name of a second socket, which serves the monitoring endpoints over HTTP (O1193).
+
+It opens before the store does, so a standby has it too. Releases up to 0.13.0 have none, and their tools ignore it.
+"""
+
 REPLY_TIMEOUT_S: Final = 30.0
 
 NO_LEADER: Final = b"no leader"

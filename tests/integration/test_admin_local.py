@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from server.admin.connection import ClusterAddress, run_connected
-from server.admin.monitoring_client import open_monitors
+from server.admin.monitors import open_monitors
 from server.monitoring.console.details import DETAILS, MESSAGES
 from server.protocol.data_api import subject
 from tests.support.admin_process import in_process

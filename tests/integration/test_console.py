@@ -96,7 +96,8 @@ async def serving(
     options = Options(cluster_id="orders", host=HOST, http_port=port, nats_urls=("nats://h:1",))
     monitoring = Monitoring(options, source or MonitoringSource(state, shown or options), None)
     opened, accepting = await open_port(HOST, port)
-    monitoring.start(opened, accepting)
+    monitoring.start()
+    monitoring.serve(opened, accepting)
     try:
         yield opened.url + PATH
     finally:

@@ -30,7 +30,7 @@ For tasks and examples, see [the guide](../operate/admin.md). Every command acce
 """
 
 _CONNECTION_TITLE: Final = "Connection options"
-_CONNECTION_MARKER: Final = "--server"
+_CONNECTION_MARKER: Final = "--actor"
 """A command with this option connects to NATS. The options that all such commands share are listed only once."""
 
 _GENERAL_OPTIONS: Final = frozenset({"--json"})

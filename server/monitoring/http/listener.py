@@ -7,6 +7,7 @@ import ssl
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
+from socket import socket as Socket  # noqa: N812  a field below hides the module
 from typing import Final, Self
 
 from server.config.nats_urls import PORT_RANDOM
@@ -112,6 +113,10 @@ class MonitoringPort:
     @property
     def _scheme(self) -> str:
         return "http" if self.ssl_context is None else "https"
+
+    def admits(self, accepted: Socket) -> bool:  # noqa: ARG002  a TCP port is open to everyone
+        """Return whether the peer of an accepted connection may send requests."""
+        return True
 
     def listen(self) -> None:
         """Start listening. Raises MonitorPortError if another socket has started listening on the port since `bind`."""

@@ -53,22 +53,43 @@ def test_local_url_may_match_several_nodes_of_the_same_cluster(tmp_path, monkeyp
 
 @pytest.mark.spec("O870")
 @pytest.mark.parametrize(
-    ("table", "url", "problem"),
+    ("name", "url", "problem"),
     [
-        ("", "local://", "no server here accepts local://"),
-        ("", "local://8", "no server here accepts local://8"),
-        ("01 5 @stan-admin.7.A\n", "local://8", "no server here accepts local://8, available: local://7"),
+        ("other", "local://", "no server here accepts local://: start the server, or run this command on its"),
+        ("stan-admin.7.A", "local://8", "no server here accepts local://8, available: local://7"),
+        ("stan-monitor.7.A", "local://8", "no server here accepts local://8, available: local://7"),
+        ("stan-monitor.7.A", "local://", "the server at local:// is an FT standby, or is still starting"),
     ],
 )
-def test_missing_socket_error_explains_which_servers_have_none(tmp_path, monkeypatch, table, url, problem):
-    """An FT standby and a server of release 0.5.0 have no local socket."""
+def test_missing_socket_error_names_the_likely_cause(tmp_path, monkeypatch, name, url, problem):
     monkeypatch.setattr(local, "SOCKETS", tmp_path / "unix")
-    local.SOCKETS.write_text(table)
+    local.SOCKETS.write_text(f"01 5 @{name}\n")
     with pytest.raises(ServerError) as caught:
         local.find_sockets(url)
-    assert str(caught.value).startswith(f"{problem}. ")
-    assert caught.match("FT standby.* active server")
-    assert caught.match(r"0\.5\.0.* NATS URL .*-allow_data_requests")
+    assert str(caught.value).startswith(problem)
+    assert "release" not in str(caught.value)
+
+
+@pytest.mark.spec("O1193")
+def test_monitoring_selects_the_servers_that_data_commands_select_or_else_a_standby(tmp_path, monkeypatch):
+    monkeypatch.setattr(local, "SOCKETS", tmp_path / "unix")
+
+    def listen(*names):
+        local.SOCKETS.write_text("".join(f"01 5 @stan-{name}\n" for name in names))
+
+    listen("admin.7.A.eu.a", "monitor.7.A", "admin.8.B.eu.b", "monitor.9.C")
+    assert local.find_monitoring_sockets("local://") == [("local://7", "stan-monitor.7.A"), ("local://8", None)]
+    assert local.find_monitoring_sockets("local://9") == [("local://9", "stan-monitor.9.C")]
+    assert local.server_options() == "--server local://"
+
+    for names in (("monitor.7.A", "monitor.9.C"), ("admin.7.A.eu.a", "admin.9.C.us.c")):
+        listen(*names)
+        with pytest.raises(ServerError, match="select one by process ID: local://7, local://9"):
+            local.find_monitoring_sockets("local://")
+        assert local.server_options() == "--server local://7 or --server local://9"
+
+    listen()
+    assert local.server_options() == ""
 
 
 @pytest.mark.spec("O870")

@@ -46,7 +46,11 @@ class Bus:
             configuration=SimpleNamespace(genesis=genesis),
             statistics=lambda: SimpleNamespace(members=["a", "b"]),
         )
-        return QueryLink(self, raft, secret, pieces, lambda: self.is_serving)
+        return QueryLink(self, raft, secret, answer, lambda: self.is_serving)
+
+
+async def answer(query):
+    return pieces(query)
 
 
 def pieces(_query):

@@ -20,7 +20,8 @@ async def test_streaming_endpoints_metrics_and_health_share_one_port() -> None:
     options = Options(host=HOST, http_port=-1, nats_urls=("nats://h:1",))
     monitoring = Monitoring(options, MonitoringSource(busy().state, options), None)
     opened, accepting = await open_port()
-    monitoring.start(opened, accepting)
+    monitoring.start()
+    monitoring.serve(opened, accepting)
     try:
         port = int(opened.url.rpartition(":")[2])
         assert opened.url == f"http://{HOST}:{port}"

@@ -1,0 +1,172 @@
+"""`stan-admin --server local://` reaches servers that have neither a monitoring port nor any `allow` option."""
+
+import asyncio
+import os
+import subprocess
+import sys
+
+import pytest
+import typer
+
+from server.admin import local, monitors
+from server.admin.main import COMMANDS, app
+from tests.support.admin_process import in_process
+from tests.support.nats_process import NatsProcess
+from tests.support.ports import HOST, free_port
+from tests.support.processes import wait_until
+from tests.support.raw_client import RawClient
+from tests.support.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.three_nodes import ThreeNodes, bad_lines
+
+pytestmark = pytest.mark.linux
+
+WITHOUT_A_SERVER = {
+    *("backups", "verify", "restore", "encrypt", "compact", "tables", "manual"),
+    *("migrate finish", "migrate undo", "jetstream key"),
+}
+"""The commands that work only on files, or print a text."""
+
+EXAMPLES = {
+    "backup": ("--dir {directory} {scratch}/orders.backup", "messages"),
+    "scrub": ("", "scrub started"),
+    "status": ("", "follower"),
+    "pending": ("", "billing"),
+    "top": ("--count 1", "orders"),
+    "disk": ("", "orders"),
+    "channels ls": ("", "orders"),
+    "channels info": ("orders", "billing"),
+    "channels delete": ("orders --dry-run", "Dry run"),
+    "channels purge": ("orders --dry-run", "Dry run"),
+    "subs ls": ("", "billing"),
+    "clients ls": ("--sort msgs", "CLIENT"),
+    "clients close": ("nobody --yes", "nobody"),
+    "messages ls": ("orders", "one tea"),
+    "messages get": ("orders 1", "one tea"),
+    "messages copy": ("orders copies --yes", "1 copied"),
+    "messages publish": ("orders {scratch}/messages.json", "published: 1 message"),
+    "messages skip": ("orders 1 --consumer 999 --yes", "999"),
+    "dead-letters ls": ("missing", 'there is no channel "missing"'),
+    "dead-letters replay": ("missing", 'there is no channel "missing"'),
+    "durables ls": ("", "billing"),
+    "durables rm": ("orders billing --dry-run", "Dry run"),
+    "durables reset": ("orders billing --to first --yes", "resumes at message 1"),
+}
+"""For each other command: its arguments, and a text of its output that only the server's answer can cause."""
+
+
+def fill(url, cluster_id="test-cluster"):
+    """Leave a message that the offline durable `billing` has not acknowledged."""
+
+    async def run():
+        async with await RawClient.connect(url, "shop", cluster_id=cluster_id) as client:
+            await client.subscribe("orders", durable_name="billing")
+        async with await RawClient.connect(url, "till", cluster_id=cluster_id) as client:
+            assert not (await client.publish("orders", b"one tea")).error
+
+    asyncio.run(run())
+
+
+def at(server, line, **variables):
+    return in_process(*line.split(), "--server", f"local://{server.pid}", **variables)
+
+
+def kinds(row):
+    return [problem["kind"] for problem in row["problems"]]
+
+
+@pytest.mark.spec("O870", "O1193")
+def test_every_command_that_talks_to_a_server_works_through_a_follower(tmp_path):
+    assert EXAMPLES.keys() <= COMMANDS.keys() - WITHOUT_A_SERVER
+    with ThreeNodes(cluster_id="test-cluster", is_patient=True) as cluster:
+        follower, _ = cluster.followers()
+        fill(cluster.url)
+        wait_until(lambda: '"msgs": 1' in at(follower, "channels ls --json").out, "the follower has the message")
+        wait_until(lambda: "unchecked" not in at(follower, "status --json").out, "the leader's report")
+        (tmp_path / "messages.json").write_text(at(follower, "messages ls orders --json").out)
+        assert "names the source" in at(follower, "messages publish orders", STAN_SERVER=f"local://{follower.pid}").err
+
+        for name, (arguments, expected) in EXAMPLES.items():
+            done = at(follower, f"{name} {arguments.format(directory=follower.directory, scratch=tmp_path)}")
+            assert expected in done.out + done.err, (name, done)
+            assert "shows only what it knows itself" not in done.err, name
+        assert bad_lines(cluster.nodes.values()) == []
+
+        for node in cluster.running:
+            if node is not follower:
+                node.kill()
+        wait_until(lambda: '"no_quorum"' in at(follower, "status --json").out, "the lost quorum")
+        assert at(follower, "status").status == 1
+
+
+def test_commands_without_a_server_take_no_address():
+    for name in WITHOUT_A_SERVER:
+        command = typer.main.get_command(app)
+        for word in name.split():
+            command = command.commands[word]
+        assert {"--server", "--monitor"}.isdisjoint(option for one in command.params for option in one.opts), name
+
+
+@pytest.mark.spec("O1193")
+def test_status_of_a_standalone_server_says_that_its_watch_has_just_begun():
+    with ServerProcess() as server:
+        assert kinds(at(server, "status --json").document[0]) == []
+        fill(server.url)
+        assert kinds(at(server, "status --json").document[0]) == ["unchecked"]
+        assert server.stop() == SIGTERM_STATUS
+        assert "[ERR]" not in server.log
+
+    with ServerProcess(monitoring=True) as server:
+        fill(server.url)
+        assert kinds(at(server, "status --json").document[0]) == []
+
+
+@pytest.mark.spec("O1193")
+def test_status_works_on_an_ft_standby(tmp_path):
+    with NatsProcess() as nats:
+        options = {"directory": tmp_path, "nats_url": nats.url, "options": ("-ft_group", "pair")}
+        with ServerProcess(**options) as active, ServerProcess(**options).spawned() as standby:
+            standby.wait_for_log("Starting in standby mode")
+            assert at(active, "status --json").document[0]["role"] == "ft_active"
+            wait_until(lambda: at(standby, "status").status == 0, "the standby has heard the active server")
+            assert at(standby, "status --json").document[0]["role"] == "ft_standby"
+            assert "is an FT standby" in at(standby, "messages ls orders").err
+
+
+@pytest.mark.spec("O1193")
+@pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="changing the user needs root")
+def test_monitoring_socket_answers_only_root_and_the_server_user():
+    program = """import contextlib, os, socket, sys
+os.seteuid(int(sys.argv[2]))
+peer = socket.socket(socket.AF_UNIX)
+peer.connect("\\0" + sys.argv[1])
+with contextlib.suppress(ConnectionError):
+    peer.sendall(b"GET /streaming/serverz HTTP/1.0\\r\\n\\r\\n")
+    print(peer.recv(4).decode(), end="")"""
+    with ServerProcess(store="MEMORY") as server:
+        ((_, name),) = local.find_monitoring_sockets(f"local://{server.pid}")
+        for user, answer in (("65534", ""), ("0", "HTTP")):
+            assert subprocess.check_output([sys.executable, "-c", program, name, user], text=True) == answer
+
+
+@pytest.mark.spec("O1194")
+def test_no_command_guesses_its_server(monkeypatch):
+    down = f"http://{HOST}:{free_port()}"
+    with ServerProcess(store="MEMORY") as here, ServerProcess(store="MEMORY", monitoring=True) as default:
+        url = f"local://{here.pid}"
+
+        def queried(*options, **variables):
+            done = in_process("disk", "--json", *options, **variables)
+            return done.status, done.out.split('"url": "')[1].partition('"')[0]
+
+        monkeypatch.setattr(monitors, "DEFAULT_URL", default.monitoring_url)
+        assert queried() == queried(STAN_SERVER=url) == (0, default.monitoring_url)
+        assert queried("--server", url, STAN_MONITOR=default.monitoring_url) == (0, url)
+
+        monkeypatch.setattr(monitors, "DEFAULT_URL", down)
+        assert queried(STAN_SERVER=url) == (0, url)
+        assert queried() == queried(STAN_SERVER=here.url) == (1, down)
+        assert queried(STAN_SERVER=url, STAN_MONITOR=down) == queried("-m", down, STAN_SERVER=url) == (1, down)
+        assert f"--server {url}" in in_process("status").err
+
+        assert "not both" in at(here, f"status --monitor {down}").err
+        assert "allowed: local://" in in_process("status", "--server", here.url).err
