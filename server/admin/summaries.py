@@ -9,6 +9,7 @@ from typing import Final
 
 import typer
 from rich.table import Table
+from rich.text import Text
 
 from raft.errors import RaftError
 from server.admin.output import clean, fail, show
@@ -43,7 +44,8 @@ def summary_table(value: object) -> Table:
     for field in dataclasses.fields(value):
         content = getattr(value, field.name)
         if content is not None and field.name not in ("warnings", "losses"):  # those go to stderr
-            table.add_row(field.name.replace("_", " "), f"{content:,}" if isinstance(content, int) else str(content))
+            text = f"{content:,}" if isinstance(content, int) else clean(str(content))
+            table.add_row(field.name.replace("_", " "), Text(text))  # Text, unlike str, is not parsed as markup
     return table
 
 

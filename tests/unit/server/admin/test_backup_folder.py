@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -135,21 +136,43 @@ def test_failed_run_removes_nothing(add, back_up, tmp_path):
     assert files_in(tmp_path) == files
 
 
-@pytest.mark.parametrize(("room_for", "status", "earlier"), [(3, 0, 1), (2, 1, 2)])
+@pytest.mark.parametrize(("is_enough", "left"), [(True, 1), (False, 4)])
 @pytest.mark.spec("O1183")
-def test_surplus_is_removed_first_only_if_the_backup_does_not_fit(
-    add, back_up, tmp_path, monkeypatch, room_for, status, earlier
-):
+def test_surplus_is_removed_first_only_if_that_makes_room(add, back_up, tmp_path, monkeypatch, is_enough, left):
+    files = add(*["current"] * 4)
+    surplus_bytes = 2 * files[0].stat().st_size
+
     def require_room(*_, **__):
-        if len(list(tmp_path.glob("*.backup"))) >= room_for:
-            raise NoRoomError("no room", 1)
+        if files[0].exists():
+            raise NoRoomError("no room", surplus_bytes if is_enough else surplus_bytes + 1)
 
     monkeypatch.setattr(output, "require_room", require_room)
-    files = add(*["current"] * 4)
     done = back_up("--keep", 2)
-    assert done.status == status
-    assert [file for file in files if file.exists()] == files[-earlier:]
-    assert f"files beyond --keep were removed: {files[0].name}, {files[1].name}\n" in done.err
+    assert done.status == (0 if is_enough else 1)
+    assert [file for file in files if file.exists()] == files[-left:]
+    assert (f"files beyond --keep were removed: {files[0].name}, {files[1].name}\n" in done.err) == is_enough
+
+
+def test_truncated_file_does_not_count_towards_keep(add, back_up, tmp_path):
+    files = _, truncated = add("current", "current")
+    truncated.write_bytes(b"")
+    assert back_up("--keep", 2).status == 0
+    assert files_in(tmp_path)[:-1] == files
+
+
+def finish_meanwhile(monkeypatch, other_run):
+    """Let another run finish while the next one writes its backup."""
+    make = create.make_backup
+    monkeypatch.setattr(create, "make_backup", lambda *words, **options: (other_run(), make(*words, **options))[1])
+
+
+@pytest.mark.spec("O1183")
+def test_backup_that_another_run_writes_meanwhile_is_not_removed(add, back_up, tmp_path, monkeypatch):
+    """Otherwise two runs could remove each other's file, and leave none."""
+    add("current")
+    finish_meanwhile(monkeypatch, lambda: add("current", year=2021))
+    assert back_up("--keep", 1).status == 0
+    assert [file.name for file in files_in(tmp_path)[:-1]] == ["stan.20210101T030000Z.backup"]
 
 
 def test_file_that_cannot_be_removed_fails_the_run_after_the_backup(add, back_up, tmp_path, monkeypatch):
@@ -168,12 +191,23 @@ def test_file_that_cannot_be_removed_fails_the_run_after_the_backup(add, back_up
     assert files_in(tmp_path)[:-1] == [stuck]
 
 
-def test_backup_of_the_same_second_is_not_replaced(add, back_up, monkeypatch):
-    (file,) = add("lost")
-    before = file.read_bytes()
+@pytest.mark.parametrize("has_links", [True, False])
+def test_backup_of_the_same_second_is_not_replaced(add, back_up, stores, tmp_path, monkeypatch, has_links):
+    if not has_links:
+        monkeypatch.setattr(os, "link", Mock(side_effect=PermissionError))
+    assert back_up("--prefix", "other").status == 0
+
     monkeypatch.setattr(create, "current_timestamp", lambda: "2020-01-01T03:00:00Z")
-    assert "already exists" in back_up("--yes").err
-    assert file.read_bytes() == before
+    finish_meanwhile(monkeypatch, lambda: add("lost"))
+    for _ in ("the file appears during the run", "it exists before"):
+        assert "already exists" in back_up("--yes").err
+        _, file = files_in(tmp_path)
+        assert file.read_bytes() == (stores / "lost.backup").read_bytes()
+
+
+@pytest.mark.parametrize("prefix", ["[eu]", "x[b]y"])
+def test_brackets_in_a_path_are_printed(back_up, tmp_path, prefix):
+    assert back_up("--prefix", prefix).out.split()[1].startswith(str(tmp_path / prefix))
 
 
 def test_dry_run_names_what_a_run_removes(add, back_up, tmp_path):
