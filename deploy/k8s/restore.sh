@@ -106,7 +106,8 @@ read_volume() {
     if [ -n "$has_template" ]; then
         existing_claim=""
         first_claim=$volume-$name-0
-        claims="$volume-$name-[0-9]+"
+        # A longer number is no ordinal. It may be the date in the name of an operator's copy.
+        claims="$volume-$name-[1-9]?[0-9]"
     else
         existing_claim=$(field "{$pod_spec.volumes[?(@.name==\"$volume\")].persistentVolumeClaim.claimName}")
         [ -n "$existing_claim" ] || fail "Cannot restore $name: \"$directory\" is not on a volume claim"
@@ -239,7 +240,7 @@ verify() {
 }
 
 # Set $sizes to a word "CLAIM/SIZE/CLASS" for each claim that the restore creates. A claim keeps its class and its
-# size, unless the template has a larger one. Those of an unfinished restore come first, because they may be deleted.
+# size, unless the template has a larger one. The sizes that an unfinished restore has saved count too.
 plan_claims() {
     sizes=""
     [ -z "$existing_claim" ] || return 0
@@ -256,7 +257,7 @@ plan_claims() {
             if (unit ~ /i/) return size * 1024 ^ index("KMGTPE", substr(unit, 1, 1))
             return unit == "" ? size + 0 : size * 1000 ^ index("kMGTPE", unit)
         }
-        !($1 in size) { size[$1] = $2; class[$1] = $3 }
+        !($1 in size) || bytes($2) > bytes(size[$1]) { size[$1] = $2; class[$1] = $3 }
         END {
             split(new, template, "/")
             # If the servers were scaled to zero beforehand, only their claims tell how many there are.

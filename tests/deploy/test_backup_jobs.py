@@ -12,7 +12,7 @@ import yaml
 
 from server.storage.backup.restore import restore
 from server.version import VERSION
-from tests.deploy.chart import render
+from tests.deploy.chart import notes, render
 from tests.support.admin_process import in_process
 from tests.support.server_process import REPOSITORY
 from tests.unit.server.storage.backup.backups import make_backup
@@ -156,7 +156,9 @@ DIGEST = "sha256:" + "0" * 64
         ({"image": {"tag": "99.0.0"}}, "nats-streaming-server:99.0.0"),
         ({"image": {"tag": "0.12.0-ours"}}, "nats-streaming-server:0.12.0-ours"),
         ({"image": {"tag": "nightly"}}, "nats-streaming-server:nightly"),
-        ({"image": {"tag": "0.12.0", "digest": DIGEST}}, f"nats-streaming-server:0.12.0@{DIGEST}"),
+        ({"image": {"tag": "0.12.0", "digest": DIGEST}}, f"nats-streaming-server:{VERSION}"),
+        ({"image": {"tag": "v0.12.0"}}, f"nats-streaming-server:v{VERSION}"),
+        ({"image": {"digest": DIGEST}}, f"nats-streaming-server:{VERSION}@{DIGEST}"),
     ],
 )
 def test_jobs_use_the_version_of_the_chart_only_instead_of_an_earlier_release(values, image):
@@ -165,3 +167,12 @@ def test_jobs_use_the_version_of_the_chart_only_instead_of_an_earlier_release(va
         pod = pod_of(chart_job(name, values | secrets, schedule="@daily", verify="a", restore="a"))
         assert pod["containers"][0]["image"] == image
         assert pod["imagePullSecrets"] == secrets["imagePullSecrets"]
+
+
+@pytest.mark.parametrize(
+    ("image", "warns"), [({}, False), ({"tag": "0.9.0"}, False), ({"tag": "ours"}, True), ({"digest": DIGEST}, True)]
+)
+def test_notes_warn_if_the_version_of_the_backup_image_is_unknown(image, warns):
+    backup = {"claimName": "stan-backups", "schedule": "@daily"}
+    assert ("Backups fail unless" in notes({"image": image, "backup": backup})) == warns
+    assert "Backups fail" not in notes({"image": image})

@@ -318,3 +318,18 @@ def test_stopped_servers_stay_stopped_and_their_claims_grow_to_the_template(scen
     scene.restore(UNATTENDED)
     assert scene.get("statefulsets/stan")["spec"]["replicas"] == 0
     assert [one["spec"]["resources"]["requests"]["storage"] for one in scene.claims().values()] == ["10Gi"] * 3
+
+
+@pytest.mark.full
+def test_later_restore_keeps_an_enlarged_claim_and_a_dated_copy(scene):
+    install(scene, "stan.replicas=3,store.volume.storageClass=fast")
+    scene.create_claim("data-stan-20270102")
+    copy = scene.claims()["data-stan-20270102"]["metadata"]["uid"]
+    scene.restore(UNATTENDED, status=KILLED, after_change='[ "$3" != patch ] || kill -KILL 0')
+    assert "data-stan-1/10Gi" in scene.get("statefulsets/stan")["metadata"]["annotations"]["stan/restore-claims"]
+
+    scene.get("persistentvolumeclaims/data-stan-1/status", {"status": {"phase": "Bound"}})
+    scene.get("persistentvolumeclaims/data-stan-1", {"spec": {"resources": {"requests": {"storage": "1Ti"}}}})
+    scene.restore(UNATTENDED)
+    assert scene.claims()["data-stan-1"]["spec"]["resources"]["requests"]["storage"] == "1Ti"
+    assert scene.claims()["data-stan-20270102"]["metadata"]["uid"] == copy

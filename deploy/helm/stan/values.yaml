@@ -147,8 +147,8 @@ env: []
 
 # Backups of a file store. See docs/operate/kubernetes.md.
 # The Jobs need the stan-admin of this chart's version. If the servers' tag is an earlier X.Y.Z, X.Y.Z-minimal or X.Y.Z-drop-in, they
-# use the chart's version with the same repository and suffix, so your registry must have it. With any other tag or a digest, they use
-# the servers' image. If that is older than the chart, set another one in cronJob.merge and restoreJob.merge.
+# use the chart's version with the same repository and suffix, and without a digest, so your registry must have it. With any other
+# tag, they use the servers' image. If that is older than the chart, set another one in cronJob.merge and restoreJob.merge.
 backup:
   # An existing claim for the backup files. The first server's machine must be able to mount it.
   claimName: ""

@@ -145,14 +145,14 @@ containers:
 
 {{/*
 The image of the jobs. It is the server's, unless that has the tag of an earlier release, whose stan-admin may lack the jobs' options.
-Any other tag, or a digest, does not tell which version the image has, or which other tags exist.
+Any other tag does not tell which version the image has, or which other tags exist.
 */}}
 {{- define "stan.jobImage" -}}
 {{- $image := ((.Values.container).merge).image | default (include "stan.image" .) -}}
-{{- $release := `^([^@]+):([0-9]+\.[0-9]+\.[0-9]+)(-minimal|-drop-in)?$` -}}
+{{- $release := `^([^@]+):(v?)([0-9]+\.[0-9]+\.[0-9]+)(-minimal|-drop-in)?(@.+)?$` -}}
 {{- if regexMatch $release $image -}}
-  {{- if semverCompare (printf "<%s" .Chart.AppVersion) (regexReplaceAll $release $image "${2}") -}}
-    {{- $image = regexReplaceAll $release $image (printf "${1}:%s${3}" .Chart.AppVersion) -}}
+  {{- if semverCompare (printf "<%s" .Chart.AppVersion) (regexReplaceAll $release $image "${3}") -}}
+    {{- $image = regexReplaceAll $release $image (printf "${1}:${2}%s${4}" .Chart.AppVersion) -}}
   {{- end -}}
 {{- end -}}
 {{- $image -}}
