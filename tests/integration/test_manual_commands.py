@@ -266,8 +266,8 @@ def test_upgrade_of_a_taken_over_directory_with_pipx_and_its_restore(terminal: T
     start_last_release(terminal, tmp_path, "stan.conf")
 
     # A backup that cannot succeed does not stop the server.
-    terminal.run(f"mkdir before-X.Y.Z.backup; {upgrade} || echo status $?", "status 1")
-    terminal.run("rmdir before-X.Y.Z.backup; stan-pub orders tea")
+    terminal.run(f"touch before-X.Y.Z.backup; {upgrade} || echo status $?", "status 1")
+    terminal.run("rm before-X.Y.Z.backup; stan-pub orders tea")
 
     terminal.run(upgrade, READY)
     go_back_to_the_backup(terminal, ".", config, 3)
