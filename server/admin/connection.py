@@ -6,14 +6,14 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
-from typing import Annotated, Any, Concatenate, ParamSpec, TypeVar
+from typing import Annotated, Any, Concatenate, Final, ParamSpec, TypeVar
 
 import typer
 
-from server.admin import original
+from server.admin import local, original
 from server.admin.arguments import addresses
 from server.admin.output import fail
-from server.admin.retries import REQUEST_TIMEOUT_S
+from server.admin.retries import REQUEST_TIMEOUT_S, NoLeaderError
 from server.admin.server_config import ServerConfig, read_server_config
 from server.config.client_tls import ClientTls
 from server.errors import NatsUnavailableError, ServerError
@@ -38,6 +38,8 @@ Groups = Annotated[
 
 Result = TypeVar("Result")
 
+LOCAL_ADVICE: Final = ". On a server's machine or in its container, --server local:// works without that option"
+
 
 def _option(name: str, text: str, *, metavar: str = "TEXT", variable: str | None = None) -> Any:
     return typer.Option(name, metavar=metavar, envvar=variable, help=text)
@@ -52,7 +54,7 @@ class ClusterAddress:
         _option(
             "--server",
             "URLs of the cluster's NATS servers, separated by commas. At least one must be reachable."
-            " Use local:// or local://PID for the data of a server on this machine, without NATS.",
+            " Use local:// or local://PID for a server on this machine, without NATS.",
             metavar="URL[,URL]",
             variable="STAN_SERVER",
         ),
@@ -121,10 +123,21 @@ class ClusterAddress:
         return replace(address, server=config.urls, server_config=config)
 
     @property
+    def is_local(self) -> bool:
+        return self.server.startswith(local_socket.URL)
+
+    @property
+    def required_id(self) -> str:
+        """The ID that the cluster must have, or "" for any, as with `local://` and the default ID."""
+        return "" if self.is_local and self.cluster_id == ClusterAddress().cluster_id else self.cluster_id
+
+    @property
+    def name(self) -> str:
+        return describe_cluster(self.required_id)
+
+    @property
     def urls(self) -> tuple[str, ...]:
         """The URLs in --server. Raises ServerError if one is not a valid NATS URL."""
-        if self.server.startswith(local_socket.URL):
-            raise ServerError(local_socket.NEEDS_NATS)
         urls = addresses(self.server)
         try:
             for url in urls:
@@ -157,7 +170,7 @@ def with_connection_options(
 
     def run(**values: Any) -> None:
         address = ClusterAddress(**{parameter.name: values.pop(parameter.name) for parameter in common})
-        if not address.server.startswith(local_socket.URL) and (config := read_server_config()):
+        if not address.is_local and (config := read_server_config()):
             address = address.with_defaults_of(config)
         command(address, **values)  # type: ignore[call-arg]  # the remaining values are its own options
 
@@ -262,5 +275,15 @@ def run_connected(address: ClusterAddress, work: Callable[[Link], Awaitable[Resu
 
     try:
         return asyncio.run(run())
+    except (NatsUnavailableError, NoLeaderError) as error:
+        text = str(error)
+        if address.server == ClusterAddress().server and (options := local.server_options()):
+            text = f"{text.removesuffix(LOCAL_ADVICE)}. To use a server on this machine, add {options}"
+        fail(text)
     except ServerError as error:
         fail(str(error))
+
+
+def describe_cluster(cluster_id: str) -> str:
+    """Name the cluster that has this `required_id`, for a message."""
+    return f'cluster "{cluster_id}"' if cluster_id else "the local cluster"

@@ -24,6 +24,7 @@ from server.cluster.step_down import StepDown
 from server.config.cluster import ClusterOptions
 from server.config.units import quote
 from server.errors import OptionError
+from server.protocol.local_socket import NO_LEADER, encode_reply
 
 logger = logging.getLogger(__name__)
 
@@ -50,7 +51,12 @@ class MemberRequests:
         self._node = node
         self._level = level
         self._allows_changes = allows_changes
-        self._step_down = step_down
+        self._changes: dict[str, tuple[str, Change]] = {
+            "add": ("adding", node.add_node),
+            "remove": ("removing", node.remove_node),
+            "transfer": ("transferring leadership to", step_down.request),
+        }
+        """For each kind of change, the words for it in an error, and the function that carries it out."""
         self._sids: list[int] = []
 
     def open(self) -> None:
@@ -59,12 +65,29 @@ class MemberRequests:
         self._sids.append(connection.listen(subjects.join, self._join))
         self._sids.append(connection.listen(subjects.peers, self._peers))
         if self._allows_changes:
-            for subject, verb, change in (
-                (subjects.add, "adding", self._node.add_node),
-                (subjects.remove, "removing", self._node.remove_node),
-                (subjects.transfer, "transferring leadership to", self._step_down.request),
-            ):
-                self._sids.append(connection.listen(subject, partial(self._change, verb, change)))
+            for kind in self._changes:
+                self._sids.append(connection.listen(getattr(subjects, kind), partial(self._change_from_nats, kind)))
+
+    def handle_local(self, kind: str, payload: bytes, respond: Callable[[bytes], object]) -> None:
+        """Handle a request from a node's local socket, which needs no option (O1186)."""
+
+        def send(answer: bytes) -> None:
+            respond(encode_reply(result=answer.decode()))
+
+        try:
+            node_id = json.loads(payload)["node_id"].encode(errors="surrogatepass")
+        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+            respond(encode_reply(error="the request must be a JSON object with the string node_id"))
+            return
+
+        if kind in self._changes:
+            self._change(kind, node_id, send)
+        elif kind != "peers":
+            respond(encode_reply(error=f"unknown request {quote(kind)}, allowed: peers, {', '.join(self._changes)}"))
+        elif self._node.is_confirmed:
+            send(peers_reply(self._node.member.node_id, self._node.statistics()))
+        else:
+            respond(NO_LEADER)
 
     def close(self) -> None:
         for sid in self._sids:
@@ -103,17 +126,21 @@ class MemberRequests:
             )
             self._connection.publish(reply, answer)
 
-    def _change(self, verb: str, change: Change, payload: bytes, reply: bytes) -> None:
+    def _change_from_nats(self, kind: str, payload: bytes, reply: bytes) -> None:
+        self._change(kind, payload, partial(self._connection.publish, reply))
+
+    def _change(self, kind: str, payload: bytes, send: Callable[[bytes], object]) -> None:
+        verb, change = self._changes[kind]
         node_id = payload.decode(errors="replace")
 
         def done(error: str | None) -> None:
             if error is None:
-                self._connection.publish(reply, b"+OK")
+                send(b"+OK")
                 return
             logger.error("Error %s node %s: %s", verb, quote(node_id), error)
-            self._connection.publish(reply, f"-ERR {verb} node {quote(node_id)}: {error}".encode())
+            send(f"-ERR {verb} node {quote(node_id)}: {error}".encode())
 
-        if verb == "adding" and not (is_node_id(node_id) and node_id.encode() == payload):
+        if kind == "add" and not (is_node_id(node_id) and node_id.encode() == payload):
             done(INVALID_ID)
         else:
             change(node_id, done)

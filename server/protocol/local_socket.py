@@ -3,8 +3,12 @@
 A connection carries one request. The server sends a line with its cluster ID, or disconnects a user who has no access.
 The client sends a line with the verb, a space and the request's JSON. The server sends the JSON reply or `NO_LEADER`,
 and disconnects. If it sends neither, the outcome is unknown.
+
+The verbs are those of the data API, `MACHINES`, and those that begin with `CLUSTER_PREFIX`. `GROUP_PREFIX`, the name of
+a cluster group and a dot may precede a verb, to address that group's leader (O1187).
 """
 
+import json
 from hashlib import sha256
 from typing import Final
 
@@ -23,12 +27,26 @@ MONITORING_PREFIX: Final = "stan-monitor."
 It opens before the store does, so a standby has it too. Releases up to 0.13.0 have none, and their tools ignore it.
 """
 
-REPLY_TIMEOUT_S: Final = 30.0
+REPLY_TIMEOUT_S: Final = 90.0
+"""Seconds for which a server waits for a reply. Measuring a cluster group's traffic can take a minute."""
 
 NO_LEADER: Final = b"no leader"
 """The reply to a request that no leader has received."""
 
-NEEDS_NATS: Final = f"this command does not work with {URL}, pass a NATS URL to --server"
+CLUSTER_PREFIX: Final = "cluster."
+"""Precedes `peers`, `add`, `remove` or `transfer`. The request has a `node_id`, and the result is the NATS reply."""
+
+GROUP_PREFIX: Final = "group."
+
+MACHINES: Final = "machines"
+"""The verb whose result lists the machine reports that the nodes of all cluster groups send within a second."""
+
+NOT_SERVED: Final = "is not served here: run this on the server that owns it"
+"""The end of the error for a request about another server's channel. Such a request has had no effect."""
+
+
+def encode_reply(**fields: object) -> bytes:
+    return json.dumps(fields).encode()
 
 
 def tag(identity: bytes) -> str:

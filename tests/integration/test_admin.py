@@ -7,6 +7,7 @@ import signal
 import pytest
 import pytest_asyncio
 
+from server.admin.connection import LOCAL_ADVICE
 from tests.support.admin_process import Terminal, in_process, stan_admin
 from tests.support.pages import wait_page
 from tests.support.ports import HOST, free_port
@@ -128,6 +129,7 @@ async def test_leader_that_refuses_requests_names_the_missing_option(server, cli
     done = await asyncio.to_thread(in_process, "cluster", "add", "x", "--server", server.url)
     reason = (
         'the leader, node "solo", does not accept this request: start the nodes with -cluster_allow_add_remove_node'
+        ". On a server's machine or in its container, --server local:// works without that option"
     )
     assert done == (1, "", f"stan-admin: {reason}\n")
 
@@ -143,7 +145,7 @@ async def test_cluster_add_suggests_the_missing_server_option_despite_a_wildcard
         await watcher.flush()
         done = await asyncio.to_thread(in_process, "cluster", "add", "x", "--server", server.url)
     assert done.status == 1
-    assert done.err.endswith("start the nodes with -cluster_allow_add_remove_node\n")
+    assert done.err.endswith(f"start the nodes with -cluster_allow_add_remove_node{LOCAL_ADVICE}\n")
 
 
 @pytest.mark.spec("O624")

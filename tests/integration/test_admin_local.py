@@ -12,10 +12,11 @@ from server.admin.monitors import open_monitors
 from server.monitoring.console.details import DETAILS, MESSAGES
 from server.protocol.data_api import subject
 from tests.support.admin_process import in_process
+from tests.support.cluster_groups import CLUSTER_ID, configuration
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
-from tests.support.three_nodes import ThreeNodes, bad_lines
+from tests.support.three_nodes import PATIENT, ThreeNodes, bad_lines
 
 
 @pytest.mark.spec("O870", "O871", "O933", "O1061")
@@ -40,11 +41,77 @@ def test_purge_on_any_node():
             r'Removal: channel="orders" action=purge first=(.) last=\1 reason=operator by="ann@\S+ local://" via=local'
         )
         assert [re.fullmatch(rf"{form} time=[\d-]+T[\d:]+Z index=\d+", line)[1] for line in lines] == ["1", "2", "3"]
-        for words in ("cluster peers", "channels move orders --to eu", "jetstream status"):
-            assert "pass a NATS URL" in in_process(*words.split(), *place).err
+        for words, error in (
+            ("channels move orders --to eu", "require partitioning with cluster groups"),
+            ("groups ls", "the local cluster has no cluster groups"),
+            ("cluster remove a --yes --cluster_group eu", "does not belong to a cluster group"),
+            ("jetstream status", "no JetStream mirror or source is configured"),
+        ):
+            assert error in in_process(*words.split(), *place).err
         purges = subject(cluster.cluster_id, "change.channels.purge")
         assert run_connected(ClusterAddress(cluster.url), lambda link: link.has_no_subscribers(purges))
         assert bad_lines(cluster.nodes.values()) == []
+
+
+def run_on(node, words):
+    done = in_process(*words.split(), "--server", f"local://{node.pid}", "--json")
+    assert done.status == 0, (words, done)
+    return done.document
+
+
+@pytest.mark.spec("O1186")
+def test_members_and_leadership_change_through_any_node_but_not_over_nats():
+    with ThreeNodes(cluster_id="other", is_patient=True) as cluster:
+        first = cluster.wait_leader()
+        second, third = (node for node in cluster.nodes.values() if node is not first)
+        refused = in_process("cluster", "transfer", "--yes", "--server", cluster.url, "--cluster", "other")
+        assert "-cluster_allow_add_remove_node" in refused.err
+        assert "local://" in refused.err
+
+        assert run_on(third, "cluster peers")["leader"] == first.node_id
+        assert run_on(third, f"cluster transfer {second.node_id} --yes")["leader"] == second.node_id
+        plan = in_process("cluster", "remove", third.node_id, "--dry-run", "--server", f"local://{first.pid}")
+        assert "leaves the local cluster with 2 members" in plan.out
+        assert run_on(first, f"cluster remove {third.node_id} --yes")["changed"]
+        assert run_on(second, f"cluster add {third.node_id}")["changed"]
+        assert "invalid" in in_process("cluster", "add", "a b\n\udcff", "--server", f"local://{first.pid}").err
+        assert run_on(second, f"cluster remove {second.node_id} --yes")["changed"]
+
+
+@pytest.mark.spec("O1187")
+def test_follower_reaches_every_cluster_group(tmp_path):
+    async def publish(url):
+        async with await RawClient.connect(url, "me", cluster_id=CLUSTER_ID) as client:
+            await client.publish("us.x", b"one")
+
+    with ExitStack() as running:
+        nats = running.enter_context(NatsProcess())
+
+        def start(name, node_ids):
+            options = (*configuration(tmp_path, f"{name}.>", more=PATIENT), "-cluster_group", name)
+            return running.enter_context(ThreeNodes(node_ids, nats=nats, cluster_id=CLUSTER_ID, options=options))
+
+        eu, us = start("eu", "ab"), start("us", "c")
+        asyncio.run(publish(nats.url))
+        leader = eu.wait_leader()
+        (follower,) = (node for node in eu.nodes.values() if node is not leader)
+
+        assert run_on(follower, "channels move us.x --to eu --dry-run")[0]["from"] == "us"
+        run_on(follower, "channels move us.x --to eu")
+        assert run_on(us.nodes["c"], "messages get us.x 1")["size"] == 3
+        groups = run_on(follower, "groups balance --seconds 1 --dry-run")["groups"]
+        assert [(one["group"], bool(one["machine"]), one["load"] > 0) for one in groups] == [
+            ("eu", True, True),
+            ("us", True, True),
+        ]
+        assert run_on(follower, "channels assign lost --to us --yes")["group"] == "us"
+        discard = in_process("channels", "discard", "us.x", "--in", "us", "--server", f"local://{follower.pid}")
+        assert "stale copy" in discard.err
+        transfer = f"cluster transfer {follower.node_id} --cluster_group eu --yes"
+        assert run_on(us.nodes["c"], transfer)["leader"] == follower.node_id
+
+        reads = subject(CLUSTER_ID, "read.server")
+        assert run_connected(ClusterAddress(nats.url), lambda link: link.has_no_subscribers(reads))
 
 
 def paste(line, *more):

@@ -346,7 +346,8 @@ def test_move_of_a_durable_to_jetstream(terminal: Terminal, tmp_path: Path) -> N
     terminal.start("nats-streaming-server -c stan.conf -st FILE -dir data", READY)
     publish(terminal, "orders.eu", 1)
     leave_a_durable(terminal, "orders.eu", "billing")
-    terminal.run("until stan-admin jetstream verify orders.eu; do sleep 0.2; done")
+    terminal.run("until stan-admin jetstream verify orders.eu --server local://; do sleep 0.2; done")
+    terminal.run("stan-admin jetstream status --server local://", "orders.eu to orders-eu 0")
     moved = '…consumer "billing" of stream "orders-eu" resumes at message …'
     run_alone(terminal, "jetstream/applications.md", "move-durable", moved)
 
@@ -367,9 +368,9 @@ def test_encryption_of_a_database(terminal: Terminal, tmp_path: Path) -> None:
 
 
 GROUP = """streaming {{
-  allow_data_requests: true, partitioning: true, store: file, dir: {0}/store, ns: "nats://127.0.0.1:4222"
+  partitioning: true, store: file, dir: {0}/store, ns: "nats://127.0.0.1:4222"
   store_limits {{ channels {{ "{1}": {{}} }} }}
-  cluster {{ group: {0}, node_id: {0}, bootstrap: true, log_path: {0}/log, allow_add_remove_node: true }}
+  cluster {{ group: {0}, node_id: {0}, bootstrap: true, log_path: {0}/log }}
 }}"""
 
 
@@ -390,11 +391,16 @@ def test_move_of_a_channel_and_restores_of_both_cluster_groups(terminal: Termina
     publish(terminal, "orders.eu", 1)
     terminal.run("for group in eu us; do stan-admin backup --dir $group/store $group.backup; done")
 
-    run_alone(terminal, "groups/move.md", "channels move")
+    def run(page: str, part: str, *expected: str) -> None:
+        """Run a block on a node of "eu". The two cluster groups share this machine, so it needs a process ID."""
+        commands, *_ = Page(f"docs/operate/groups/{page}").take(part)
+        terminal.run(alone(commands.replace("local://", "local://$(cat eu.pid)", 1)), *expected)
+
+    run("move.md", "channels move")
     restore("eu")
-    run_alone(terminal, "groups/restore.md", "channels assign", '…Channel "orders.eu" now belongs to group "eu". …')
+    run("restore.md", "channels assign", '…Channel "orders.eu" now belongs to group "eu". …')
     restore("us")
-    run_alone(terminal, "groups/restore.md", "channels discard")
+    run("restore.md", "channels discard")
 
 
 @pytest.mark.full

@@ -48,6 +48,7 @@ RAFT_MEANINGS: Final[Mapping[str, str]] = {
     "query": "the monitoring requests that followers forward to node N, and the answers to its own",
     "repair": "the requests to node N to scrub its store or to supply messages, and the replies to its own",
     "forwarded": "the requests of `stan-admin --server local://`, from a follower to the leader",
+    "relayed": "the same requests, from a node of another cluster group to the leader; only in cluster groups",
     "takeover": "the vote of the nodes that replace a cluster of the original, and the search for a second cluster",
     "reports": "each node's status and the leader's findings, for the console and `stan-admin status`",
 }

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from typer.testing import CliRunner
 
-from server.admin import data_requests, retries
+from server.admin import data_requests, local, retries
 from server.admin.main import app
 from server.errors import ServerError
 from server.nats.link import NoRespondersError
@@ -64,27 +64,46 @@ def test_invalid_value_in_a_reply_or_argument_is_reported_on_one_line(server, wo
     assert (done.exit_code, done.stderr) == (1, f"stan-admin: {error}\n")
 
 
-@pytest.mark.spec("O870")
+@pytest.mark.spec("O1188")
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("command", "works_locally"),
+    ("command", "sockets", "is_offered"),
     [
-        ("messages get a 1", True),
-        ("jetstream status", False),
-        ("jetstream verify a", False),
-        ("jetstream move-durable a d --dry-run", False),
-        ("channels move a --to eu", False),
-        ("channels move a --to eu --dry-run", False),
+        ("messages get a 1", "01 5 @stan-admin.7.A\n", True),
+        ("jetstream status", "01 5 @stan-admin.7.A\n", True),
+        ("channels move a --to eu --dry-run", "01 5 @stan-admin.7.A\n", True),
+        ("messages get a 1", "", False),
+        ("messages get a 1 --server nats://127.0.0.1:1", "01 5 @stan-admin.7.A\n", False),
     ],
 )
 @pytest.mark.usefixtures("server")
-def test_local_socket_is_suggested_only_for_commands_that_work_with_it(monkeypatch, command, works_locally):
+def test_local_server_is_offered_if_the_default_address_fails(tmp_path, monkeypatch, command, sockets, is_offered):
+    monkeypatch.setattr(local, "SOCKETS", tmp_path / "unix")
+    local.SOCKETS.write_text(sockets)
     monkeypatch.setattr(data_requests, "request_once", AsyncMock(side_effect=NoRespondersError))
     monkeypatch.setattr(data_requests, "refuse_original", AsyncMock())
     monkeypatch.setattr(retries, "REQUEST_TIMEOUT_S", 0.01)
     error = CliRunner().invoke(app, command.split()).stderr
     assert "without -allow_data_requests" in error
-    assert ("local://" in error) == works_locally
+    assert error.count("local://") == 1
+    assert error.endswith("add --server local://\n") == is_offered
+
+
+@pytest.mark.spec("O1189")
+@pytest.mark.parametrize(
+    ("command", "refusal"),
+    [
+        ("cluster peers", 'unknown request "cluster.peers", allowed: read.leader'),
+        ("cluster peers --cluster_group eu", 'unknown request "group.eu.cluster.peers", allowed: read.leader'),
+        ("groups ls", 'unknown request "machines", allowed: read.leader'),
+        ("jetstream verify a", "this command does not work with local://, pass a NATS URL to --server"),
+    ],
+)
+def test_refusal_by_the_local_socket_of_an_old_release_names_that_release(monkeypatch, command, refusal):
+    monkeypatch.setattr(local, "find_sockets", lambda _url: ["stan-admin.7.A"])
+    monkeypatch.setattr(local, "exchange", AsyncMock(return_value=json.dumps({"error": refusal})))
+    done = CliRunner().invoke(app, [*command.split(), "--server", "local://"])
+    assert (done.exit_code, "runs release 0.13.0 or earlier" in done.stderr) == (1, True)
 
 
 MIRROR = {"channel": "a", "stream": "A\x1b", "direction": "to", "last_sequence": 9, "lag": 0, "trouble": ""}

@@ -99,10 +99,11 @@ def test_only_root_and_the_server_user_have_access(pid, uid, expected):
 
 
 @pytest.mark.spec("O871")
-def test_error_suggests_a_nats_url_if_no_leader_answers(monkeypatch):
-    """`local://` requests are forwarded to the leader, which does not accept them if it runs release 0.5.0."""
+def test_error_names_no_old_release_if_no_leader_answers(monkeypatch):
     monkeypatch.setattr(local, "find_sockets", lambda _url: ["stan-admin.7.A"])
     monkeypatch.setattr(local, "exchange", AsyncMock(side_effect=NoRespondersError))
     monkeypatch.setattr(retries, "REQUEST_TIMEOUT_S", 0.01)
-    with pytest.raises(ServerError, match=r"leader of release 0\.5\.0.* NATS URL"):
+    with pytest.raises(
+        ServerError, match=r"^the local server has stopped, or no leader responds to it: check `[a-z -]+`$"
+    ):
         asyncio.run(LocalDataLink(ClusterAddress("local://")).request(ReadLeader(channel=None)))

@@ -56,10 +56,9 @@ async def test_later_moves_continue_after_a_refusal_but_not_after_other_failures
             homes[name] = home
             raise error
 
-    monkeypatch.setattr(balancing, "DataLink", lambda *_, **_options: SimpleNamespace(request=request))
     monkeypatch.setattr(balancing, "move", move)
     loads = {"A": 0.9, "B": 0.35, "C": 0.3}
     traffic = {name: GroupTraffic(load=load, in_per_s=0, out_per_s=0, channels=[]) for name, load in loads.items()}
     found = balancing.Balancing([], traffic, [], MovePlan(moves, loads, []), [])
-    await balancing.carry_out(None, "cluster", found, lambda _step: None)
+    await balancing.carry_out(SimpleNamespace(request=request), found, lambda _step: None)
     assert [one["state"] for one in found.document()["steps"]] == states
