@@ -87,8 +87,8 @@ def test_follower_reaches_every_cluster_group(tmp_path):
     with ExitStack() as running:
         nats = running.enter_context(NatsProcess())
 
-        def start(name, node_ids):
-            options = (*configuration(tmp_path, f"{name}.>", more=PATIENT), "-cluster_group", name)
+        def start(name, node_ids, *more):
+            options = (*configuration(tmp_path, f"{name}.>", more=PATIENT), "-cluster_group", name, *more)
             return running.enter_context(ThreeNodes(node_ids, nats=nats, cluster_id=CLUSTER_ID, options=options))
 
         eu, us = start("eu", "ab"), start("us", "c")
@@ -109,6 +109,13 @@ def test_follower_reaches_every_cluster_group(tmp_path):
         assert "stale copy" in discard.err
         transfer = f"cluster transfer {follower.node_id} --cluster_group eu --yes"
         assert run_on(us.nodes["c"], transfer)["leader"] == follower.node_id
+
+        secret = tmp_path / "secret"
+        secret.write_text("x" * 32)
+        secret.chmod(0o600)
+        start("asia", "d", "-cluster_secret_file", str(secret))
+        listed = in_process("groups", "ls", "--groups", "eu,us", "--server", f"local://{follower.pid}")
+        assert (listed.status, listed.err.count('"asia" has a different cluster secret')) == (0, 1), listed
 
         reads = subject(CLUSTER_ID, "read.server")
         assert run_connected(ClusterAddress(nats.url), lambda link: link.has_no_subscribers(reads))
