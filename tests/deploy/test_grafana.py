@@ -97,3 +97,31 @@ def test_no_limit_flattens_a_value_on_a_linear_axis() -> None:
     for panel in DASHBOARD["panels"]:
         if re.search("stan_store_map_bytes|process_max_fds", " ".join(values(panel, "expr"))):
             assert [scale["type"] for scale in values(panel, "scaleDistribution")] == ["log"], panel["title"]
+
+
+def panels_of(kind: str) -> list[dict[str, Any]]:
+    found = [panel for panel in DASHBOARD["panels"] if panel["type"] == kind]
+    assert found
+    return found
+
+
+def test_each_state_of_a_timeline_has_its_own_text_and_colour() -> None:
+    """A timeline that takes its colours from thresholds, which is Grafana's default, ignores its value mappings."""
+    for panel in panels_of("state-timeline"):
+        field = panel["fieldConfig"]["defaults"]
+        assert field["color"]["mode"] == "fixed", panel["title"]
+        (mapping,) = field["mappings"]
+        states = mapping["options"].values()
+        assert len({state["text"] for state in states}) == len(states) > 1, panel["title"]
+        assert len({state["color"] for state in states}) == len(states), panel["title"]
+        assert panel["options"]["legend"]["showLegend"], panel["title"]
+
+
+def test_missing_data_does_not_look_healthy() -> None:
+    """Grafana writes "No data" in the colour of the lowest threshold, and plots a numeric `noValue` in every gap."""
+    for panel in panels_of("stat"):
+        assert panel["fieldConfig"]["defaults"]["thresholds"]["steps"][0]["color"] != "green", panel["title"]
+        # Over a range, the panel would keep showing the last value of a node that is down.
+        assert all(values(panel, "instant")), panel["title"]
+    assert not any(values(DASHBOARD, "spanNulls"))
+    assert not list(values(DASHBOARD, "noValue"))

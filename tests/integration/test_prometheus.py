@@ -1,6 +1,7 @@
 """Checks the metrics, alerting rules and dashboard with the real promtool and a real Prometheus."""
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -12,18 +13,28 @@ import pytest
 
 from server.monitoring.metrics.prometheus import METRICS
 from server.protocol import stan_pb2 as pb
+from tests.support.dashboard import DASHBOARD, bound, panel_named, query_of, wait_shown
 from tests.support.pages import fetch
 from tests.support.prometheus import POLL_S, TIMEOUT_S, prometheus, target, until, value
 from tests.support.raw_client import RawClient
+from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import ThreeNodes
+from tests.support.volumes import volume
 
 FOLDER = Path(__file__).parents[2] / "deploy" / "monitoring"
 RULES = FOLDER / "prometheus-rules.yml"
-DASHBOARD = FOLDER / "grafana-dashboard.json"
 OURS = ("stan_", "process_")
 """Prefixes of names that follow Prometheus's conventions; inherited ones do not."""
 OF_OWN_NATS = "gnatsd_|stan_nats_server_"
 """The metrics of the embedded NATS server, which are absent because these nodes use an external one."""
+
+LEADS = ("leads", "green")
+FOLLOWS = ("follows", "blue")
+DOWN = ("down", "red")
+UNKNOWN = ("unknown", "#808080")
+ENOUGH_SPACE = ("enough space", "green")
+CONNECTED = ("connected", "green")
+REACHABLE = ("reachable", "green")
 
 pytestmark = pytest.mark.skipif(
     shutil.which("promtool") is None or shutil.which("prometheus") is None, reason="Prometheus is not installed"
@@ -127,6 +138,71 @@ def test_dashboard_marks_an_election_and_hides_other_nats_servers(tmp_path: Path
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+def test_dashboard_counts_each_cluster_once_and_ignores_outdated_followers(tmp_path: Path) -> None:
+    """Nodes a and b are one cluster group, in which b is cut off. Node c leads another, and d is all of a third.
+
+    Node d is down, s is an FT standby, and `other` is another program that is down.
+    """
+    series = {'up{instance="d"}': "1 0 0", 'up{instance="other"}': "0x2"}
+    for node, group, history in (("a", "1", "1x2"), ("b", "1", "1x2"), ("c", "2", "1x2"), ("d", "3", "1 stale")):
+        series[f'stan_build_info{{instance="{node}"}}'] = history
+        series[f'stan_cluster_group_info{{instance="{node}", cluster_group="{group}"}}'] = history
+    for node, is_serving, count in (("a", 1, 2), ("b", 0, 50), ("c", 1, 3)):
+        series[f'stan_serving{{instance="{node}"}}'] = f"{is_serving}x2"
+        series[f'stan_leader_known{{instance="{node}"}}'] = f"{is_serving}x2"
+        series[f'stan_subscription_stalled{{instance="{node}"}}'] = f"{1 - is_serving}x2"
+        series[f'stan_subscription_members{{instance="{node}"}}'] = f"{is_serving}x2"
+        for name in (
+            *("clients", "channels", "subscriptions", "channel_messages", "channel_bytes"),
+            *("subscription_lag_messages", "subscription_pending_messages"),
+        ):
+            series[f'stan_{name}{{instance="{node}"}}'] = f"{count}x2"
+    series |= {
+        'stan_build_info{instance="s"}': "1x2",
+        'stan_cluster_group_info{instance="s", cluster_group="2"}': "1x2",
+        'stan_leader_known{instance="s"}': "0x2",
+        'nss_server_info{instance="s", state="FT_STANDBY"}': "1x2",
+        'stan_nats_server_up{instance="a"}': "1x2",
+        'stan_nats_server_jetstream_stopped{instance="a"}': "1x2",
+        # An earlier release has no metric for JetStream.
+        'stan_nats_server_up{instance="c"}': "1x2",
+    }
+
+    expected = {query_of("Without a leader"): 1, query_of("Nodes down"): 1, query_of("Without a leader", node="b"): 0}
+    for title in ("Clients", "Channels", "Subscriptions", "Messages stored", "Bytes stored"):
+        expected[query_of(title)] = 5
+        expected[query_of(title, node="b")] = 50
+    for title in (
+        *("Messages stored, 20 largest channels", "Bytes stored, 20 largest channels"),
+        *("Lag, 20 largest", "Pending, 20 largest"),
+    ):
+        expected[query_of(title)] = 3
+        expected[query_of(title, node="b")] = 50
+    for title in ("Stalled", "Offline durables, with their lag"):
+        expected[f"absent({query_of(title)})"] = 1
+        expected[f"count({query_of(title, node='b')})"] = 1
+    for title, states in (
+        ("Leadership", {"a": "leads", "b": "no leader", "d": "down", "s": "FT standby"}),
+        ("Embedded NATS server", {"a": "JetStream stopped", "c": "running"}),
+    ):
+        (mapping,) = panel_named(title)["fieldConfig"]["defaults"]["mappings"]
+        numbers = {state["text"]: int(number) for number, state in mapping["options"].items()}
+        expected |= {f"sum({query_of(title, node=node)})": numbers[text] for node, text in states.items()}
+
+    case = {
+        "interval": "15s",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [
+            {"expr": query, "eval_time": "30s", "exp_samples": [{"labels": "{}", "value": number}]}
+            for query, number in expected.items()
+        ],
+    }
+    tests = tmp_path / "clusters.yml"
+    tests.write_text(json.dumps({"evaluation_interval": "15s", "tests": [case]}))
+    done = promtool("test", "rules", str(tests))
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 def test_rules_and_dashboard_use_only_documented_metrics() -> None:
     asked = {name for expression in expressions() for name in names_in(expression)}
     asked |= names_in(re.sub(r"(?m)^\s*(#|summary|description).*$", "", RULES.read_text()))
@@ -140,13 +216,6 @@ def nodes() -> Iterator[ThreeNodes]:
     with ThreeNodes(options=("-m", "-1")) as running:
         running.wait_leader()
         yield running
-
-
-def bound(expression: str) -> str:
-    """Replace the variables of a dashboard query so that it selects everything over the last few seconds."""
-    for name, text in (("__rate_interval", "10s"), ("__interval", "10s"), ("__range", "1m")):
-        expression = expression.replace(f"${name}", text)
-    return re.sub(r"\$\w+", ".*", expression)
 
 
 @pytest.mark.spec("O341", "O335", "O1125")
@@ -214,3 +283,99 @@ async def test_queries_and_alerts_work_in_a_real_prometheus(nodes: ThreeNodes, t
                 "stan_raft_peer_up == 0",
                 lambda found: [one["metric"]["peer"] for one in found] == [follower.node_id],
             )
+
+
+@pytest.mark.full
+@pytest.mark.asyncio
+async def test_dashboard_follows_a_failover_and_the_loss_of_the_quorum(tmp_path: Path) -> None:
+    with ThreeNodes(options=("-m", "-1"), is_patient=True) as cluster:
+        first = cluster.wait_leader()
+        async with await RawClient.connect(cluster.url, "me", cluster_id=cluster.cluster_id) as client:
+            for _ in range(9):
+                assert (await client.publish("foo", b"12345678")).error == ""
+        address = {node: target(node) for node in cluster.running}
+        everyone = list(address.values())
+
+        with prometheus(tmp_path, everyone, scrapes_itself=True) as ask:
+            healthy = {
+                "Without a leader": (0, "green"),
+                "Nodes ready": (3, "text"),
+                "Nodes down": (0, "text"),
+                "Channels": (1, "text"),
+                "Messages stored": (9, "text"),
+                "Stalled subscriptions": (0, "green"),
+                "Leadership": dict.fromkeys(everyone, FOLLOWS) | {address[first]: LEADS},
+                "Nodes": dict.fromkeys(everyone, "follower") | {address[first]: "leader"},
+                "Followers reachable from the leader": {
+                    f"{node.node_id}, from {address[first]}": REACHABLE for node in cluster.followers()
+                },
+                "Disk space": dict.fromkeys(everyone, ENOUGH_SPACE),
+                "Connected to NATS": dict.fromkeys(everyone, CONNECTED),
+                "Embedded NATS server": {},
+            }
+            wait_shown(ask, healthy)
+
+            first.kill()
+            second = cluster.wait_leader(other_than=first)
+            (third,) = set(address) - {first, second}
+            after_failover = {
+                "Nodes ready": (2, "text"),
+                "Nodes down": (1, "red"),
+                "Leadership": {address[first]: DOWN, address[second]: LEADS, address[third]: FOLLOWS},
+                "Nodes": {address[first]: "down", address[second]: "leader", address[third]: "follower"},
+                "Followers reachable from the leader": {
+                    f"{first.node_id}, from {address[second]}": ("unreachable", "red"),
+                    f"{third.node_id}, from {address[second]}": REACHABLE,
+                },
+                "Disk space": dict.fromkeys(everyone, ENOUGH_SPACE) | {address[first]: UNKNOWN},
+                "Connected to NATS": dict.fromkeys(everyone, CONNECTED) | {address[first]: UNKNOWN},
+            }
+            wait_shown(ask, healthy | after_failover)
+
+            third.kill()
+            without_quorum = {
+                "Without a leader": (1, "red"),
+                "Nodes down": (2, "red"),
+                "Messages stored": (9, "text"),
+                "Stalled subscriptions": None,
+                "Leadership": dict.fromkeys(everyone, DOWN) | {address[second]: ("no leader", "orange")},
+                "Followers reachable from the leader": {},
+            }
+            wait_shown(ask, without_quorum)
+
+            second.kill()
+            all_down = {
+                "Nodes ready": None,
+                "Nodes down": (3, "red"),
+                "Messages stored": None,
+                "Leadership": dict.fromkeys(everyone, DOWN),
+                "Disk space": dict.fromkeys(everyone, UNKNOWN),
+            }
+            wait_shown(ask, without_quorum | all_down)
+
+            # Grafana draws a row for each series, so a node must keep its labels in every state.
+            for title in ("Leadership", "Disk space", "Connected to NATS"):
+                rows = ask(f"({query_of(title)})[5m:1s]")
+                assert sorted(row["metric"]["instance"] for row in rows) == sorted(everyone)
+
+
+@pytest.mark.full
+def test_dashboard_shows_a_full_disk_and_the_embedded_nats_server(tmp_path: Path) -> None:
+    with volume(tmp_path / "disk", 128) as disk, ServerProcess(directory=disk / "data", monitoring=True) as server:
+        node = server.monitoring_url.removeprefix("http://")
+        with prometheus(tmp_path, [node]) as ask:
+            healthy = {
+                "Without a leader": (0, "green"),
+                "Messages stored": (0, "text"),
+                "Leadership": {node: LEADS},
+                "Disk space": {node: ENOUGH_SPACE},
+                "Embedded NATS server": {node: ("running", "green")},
+            }
+            wait_shown(ask, healthy)
+            for query in expressions():
+                if re.search(OF_OWN_NATS, query):
+                    until(ask, bound(query), bool)
+
+            with (disk / "filler").open("wb") as filler:
+                os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(disk).free - 4 * 1024 * 1024)
+            wait_shown(ask, healthy | {"Disk space": {node: ("nearly full", "red")}})
