@@ -117,6 +117,10 @@ def test_follower_reaches_every_cluster_group(tmp_path):
         listed = in_process("groups", "ls", "--groups", "eu,us", "--server", f"local://{follower.pid}")
         assert (listed.status, listed.err.count('"asia" has a different cluster secret')) == (0, 1), listed
 
+        leader.kill()  # the local cluster group has lost its quorum
+        follower.wait_for_log("finished leader stepdown actions")
+        assert run_on(follower, "groups ls --groups us")[0]["configured"] == ["us.>"]
+
         reads = subject(CLUSTER_ID, "read.server")
         assert run_connected(ClusterAddress(nats.url), lambda link: link.has_no_subscribers(reads))
 
