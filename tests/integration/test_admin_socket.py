@@ -29,7 +29,7 @@ WITHOUT_A_SERVER = {
 EXAMPLES = {
     "backup": ("--dir {directory} {scratch}/orders.backup", "messages"),
     "scrub": ("", "scrub started"),
-    "status": ("", "follower"),
+    "status": ("", "leader"),
     "pending": ("", "billing"),
     "top": ("--count 1", "orders"),
     "disk": ("", "orders"),
@@ -50,6 +50,18 @@ EXAMPLES = {
     "durables ls": ("", "billing"),
     "durables rm": ("orders billing --dry-run", "Dry run"),
     "durables reset": ("orders billing --to first --yes", "resumes at message 1"),
+    "channels move": ("orders --to eu --yes", "cluster groups"),
+    "channels assign": ("orders --to eu --yes", "does not belong to a cluster group"),
+    "channels discard": ("orders --in eu --yes", "does not belong to a cluster group"),
+    "groups ls": ("", "has no cluster groups"),
+    "groups balance": ("--dry-run", "has no cluster groups"),
+    "jetstream status": ("", "no JetStream mirror or source is configured"),
+    "jetstream verify": ("orders", "no JetStream mirror or source is configured"),
+    "jetstream move-durable": ("orders billing --yes", "no JetStream mirror or source is configured"),
+    "cluster peers": ("", "LOG_LAG"),
+    "cluster add": ("a", "was already a member"),
+    "cluster remove": ("a --dry-run", "Dry run"),
+    "cluster transfer": ("--yes", "is the leader"),
 }
 """For each other command: its arguments, and a text of its output that only the server's answer can cause."""
 
@@ -76,7 +88,7 @@ def kinds(row):
 
 @pytest.mark.spec("O870", "O1193")
 def test_every_command_that_talks_to_a_server_works_through_a_follower(tmp_path):
-    assert EXAMPLES.keys() <= COMMANDS.keys() - WITHOUT_A_SERVER
+    assert EXAMPLES.keys() == COMMANDS.keys() - WITHOUT_A_SERVER
     with ThreeNodes(cluster_id="test-cluster", is_patient=True) as cluster:
         follower, _ = cluster.followers()
         fill(cluster.url)
