@@ -25,6 +25,10 @@ MAX_AGE_LATE_NS: Final = 120_000_000
 The server checks periodically, and B328 allows a delay of a few milliseconds.
 """
 
+LONG_AGE_NS: Final = 20_000_000_000
+LONG_AGE_LATE_NS: Final = MAX_AGE_LATE_NS + 1_000_000_000
+"""How late a message may expire with a `max_age` of at least `LONG_AGE_NS` (B497)."""
+
 
 PROBE_NS: Final = 600_000_000
 """A subscriber that acknowledges nothing after a delivery is probed within this time (B450)."""
@@ -245,7 +249,8 @@ class Channel:
         """Raise if a message or the channel should have been removed by now (B328, B336)."""
         if rules.max_age_ns and self.count:
             late_ns = now_ns - self.timestamps[self.first] - rules.max_age_ns
-            if min(late_ns, now_ns - released_ns) > MAX_AGE_LATE_NS:
+            allowed_ns = LONG_AGE_LATE_NS if rules.max_age_ns >= LONG_AGE_NS else MAX_AGE_LATE_NS
+            if min(late_ns, now_ns - released_ns) > allowed_ns:
                 raise DisagreementError(f"B328 {self.name}:{self.first} is still there, {late_ns} ns late")
         late_ns = now_ns - self.active_ns - rules.max_inactivity_ns
         if rules.max_inactivity_ns and not is_used and late_ns > MAX_AGE_LATE_NS:

@@ -42,3 +42,20 @@ def test_an_expired_message_is_not_redelivered_while_its_removal_waits_for_the_d
         assert not machine.model.subscriptions[0].pending
     finally:
         machine.teardown()
+
+
+def test_core_agrees_with_the_model_while_messages_reach_a_long_max_age():
+    """Few random runs last long enough to reach this age."""
+    machine = DeliveryMachine()
+    try:
+        wish = Wish("a", "foo", "d", "", "First", 0, 60, 1, 1, 0)
+        machine.start(Rules(max_age_ns=20 * 10**9), is_on_disk=False, first=[wish])
+        for _ in range(5):
+            machine.move(300)
+            machine.publish("a", "foo", count=1, other=0, size=0)
+        machine.move(18_000)
+        for _ in range(32):
+            machine.move(100)
+        assert machine.model.channel("foo").count == 0
+    finally:
+        machine.teardown()

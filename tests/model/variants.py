@@ -13,6 +13,7 @@ LIMITS: Final = (
     Rules(max_msgs=20),
     Rules(max_bytes=600),
     Rules(max_age_ns=3 * NS),
+    Rules(max_age_ns=20 * NS),
     Rules(max_inactivity_ns=4 * NS),
     Rules(max_subs=2, max_msgs=7, max_age_ns=5 * NS),
     Rules(backoff_ns=(2 * NS, NS // 2)),

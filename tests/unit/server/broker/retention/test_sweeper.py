@@ -80,6 +80,56 @@ def test_a_message_expires_exactly_at_max_age(aging):
     assert held(foo) == (2, 1)
 
 
+def expiries(leader):
+    """Return the removals of each applied entry that has any."""
+    by_entry = [[one for one in entry if isinstance(one, Expire)] for entry in leader.log.applied]
+    return [removals for removals in by_entry if removals]
+
+
+@pytest.mark.spec("B497")
+@pytest.mark.parametrize(("age_ns", "entries"), [(20 * S - 1, range(30, 32)), (20 * S, range(3, 5))])
+def test_steady_traffic_expires_once_a_second_from_a_max_age_of_20_seconds(age_ns, entries):
+    with leading(limits=StoreLimits(max_age_ns=age_ns), hb_interval_ns=10**15) as leader:
+        me = leader.client()
+        for _ in range(60):
+            me.publish("foo")
+            leader.loop.move(0.05)
+        leader.loop.move(19)
+        assert held(leader.channel("foo"))[0] > 1
+        leader.loop.move(2.1)
+        assert held(leader.channel("foo")) == (61, 60)
+        assert len(expiries(leader)) in entries
+
+
+@pytest.mark.spec("B497")
+def test_channels_with_a_long_max_age_take_turns_within_the_second_after_it():
+    with leading(limits=StoreLimits(max_age_ns=20 * S), hb_interval_ns=10**15) as leader:
+        me = leader.client()
+        for number in range(20):
+            me.publish(f"foo.{number}")
+        leader.loop.move(19.999)
+        assert set(ranges(leader).values()) == {(1, 1)}
+        leader.loop.move(1.101)
+        assert set(ranges(leader).values()) == {(2, 1)}
+        assert [len(removals) for removals in expiries(leader)] == [2] * 10
+
+
+@pytest.mark.spec("B328", "B497")
+def test_new_leader_delivers_no_message_that_has_only_just_reached_a_long_max_age():
+    """Ten channels cover every offset within a round."""
+    names = [f"foo.{number}" for number in range(10)]
+    with leading(limits=StoreLimits(max_age_ns=20 * S), hb_interval_ns=10**15) as leader:
+        me = leader.client()
+        for name in names:
+            me.publish(name)
+        leader.stop()
+        leader.wall_offset_ns += 20 * S
+        leader.restart()
+        for name in names:
+            me.subscribe(name, "in", start=pb.First)
+        assert leader.seqs("in") == []
+
+
 @pytest.mark.spec("B396")
 def test_a_sweep_over_several_time_slices_leaves_no_timer_when_leadership_ends(monkeypatch):
     monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
@@ -255,8 +305,7 @@ def test_an_expiry_is_not_proposed_again_while_it_is_uncommitted(aging):
     aging.log.is_applying_at_once = True
     aging.log.apply_next()
     aging.loop.run()
-    expiries = [one for operations in aging.log.applied for one in operations if isinstance(one, Expire)]
-    assert [one.first_seq for one in expiries] == [2]
+    assert [one.first_seq for removals in expiries(aging) for one in removals] == [2]
     assert held(aging.channel("foo")) == (2, 5)
 
 
@@ -317,7 +366,7 @@ def test_nothing_is_read_or_proposed_while_no_message_is_due_to_expire(aging):
     assert (reads, len(aging.log.applied)) == ([], entries)
 
 
-@pytest.mark.spec("B328", "B333", "O506")
+@pytest.mark.spec("B328", "B333", "B497", "O506")
 def test_per_channel_max_age_overrides_the_global_one():
     channels = {
         "short.*": ChannelLimits(max_age_ns=5 * S),
@@ -334,7 +383,10 @@ def test_per_channel_max_age_overrides_the_global_one():
             for name, (first, last) in ranges(leader).items():
                 if first > last:
                     gone_after.setdefault(name, tenth // 10)
-        assert gone_after == {"short.x": 5, "other": 20, "long": 60}
+        assert gone_after.keys() == {"short.x", "other", "long"}
+        assert gone_after["short.x"] == 5
+        assert gone_after["other"] in (20, 21)
+        assert gone_after["long"] in (60, 61)
         assert held(leader.channel("never")) == (1, 2)
 
 
