@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from store.entries import block
 from store.entries.operations import Limits
 from store.errors import CorruptionError, GapError, InvariantError, StoreError, UnreadableError
-from store.machine.reading import ENTRY_OVERHEAD_BYTES, SPLIT_OVERHEAD_BYTES, ChannelReader, ReadCursor
+from store.machine.reading import ENTRY_OVERHEAD_BYTES, PART_BYTES, SPLIT_OVERHEAD_BYTES, ChannelReader, ReadCursor
 from store.machine.state import Channel
 from store.machine.tail import Block, Tail
 from tests.unit.store.builders import START_NS, UNLIMITED, message
@@ -114,6 +114,54 @@ def test_block_cache_evicts_the_least_recently_used():
     assert disk.reads == 3
     reading.read_messages(other, 1, 1, 1000)
     assert disk.reads == 4
+
+
+def with_room_for(blocks):
+    """Return eight channels of two blocks with 500 messages each, their disk, and a reader that caches `blocks`."""
+    channel, disk, _ = make([500, 500])
+    channels = [Channel(number, f"c{number}", channel.limits, 1, 1000) for number in range(8)]
+    for one in channels:
+        one.total_bytes = 1000 * SIZE
+    block_bytes = ENTRY_OVERHEAD_BYTES + len(disk.blocks[501]) + 500 * SPLIT_OVERHEAD_BYTES
+    return channels, disk, ChannelReader(disk, lambda: None, cache_max_bytes=blocks * block_bytes)
+
+
+def read_in_turns(reading, channels, window):
+    """Read all messages with one cursor for each channel, `window` at a time, and check them."""
+    expected = [message(seq, timestamp_ns=START_NS + seq) for seq in range(1, 1001)]
+    cursors = [ReadCursor() for _ in channels]
+    for start in range(0, 1000, window):
+        for channel, cursor in zip(channels, cursors, strict=True):
+            found = reading.read_messages(channel, start + 1, window, 1_000_000, cursor)
+            assert found == (start + 1, expected[start : start + window])
+            assert sum(split.size for split in reading._cache.values()) == reading._cache_bytes
+
+
+@pytest.mark.parametrize("window", [1, 7])
+def test_slow_readers_whose_blocks_do_not_all_fit_keep_a_part_each(window):
+    channels, disk, reading = with_room_for(3)
+    read_in_turns(reading, channels, window)
+    assert disk.reads <= 20 * len(channels)
+
+
+def test_lone_reader_reads_each_block_once_although_the_cache_is_full_of_unused_blocks():
+    (channel, *others), disk, reading = with_room_for(3)
+    for other in others:
+        reading.read_messages(other, 1, 1, 1000)
+    for _ in range(2):
+        disk.reads = 0
+        read_in_turns(reading, [channel], 1)
+        assert disk.reads == 2
+
+
+@pytest.mark.parametrize(("wanted_bytes", "is_whole"), [(PART_BYTES - 1, False), (PART_BYTES, True)])
+def test_block_that_is_split_again_stays_whole_for_a_reader_with_a_large_window(wanted_bytes, is_whole):
+    channels, _, reading = with_room_for(1)
+    cursor = ReadCursor()
+    for channel, reader in ((channels[0], cursor), (channels[1], None), (channels[0], cursor)):
+        reading.read_messages(channel, 1, 500, wanted_bytes, reader)
+    (cached,) = reading._cache.values()
+    assert (len(cached.messages) == 500) == is_whole
 
 
 @pytest.mark.spec("B220", "B221")
