@@ -5,7 +5,9 @@ from collections import deque
 import pytest
 
 from server.broker.delivery import fan_out
+from server.config.model import StoreLimits
 from tests.fuzz.fan_out import transcript
+from tests.support.delivery_attempts import NEVER_NS, limits
 from tests.support.effort import seeds
 from tests.support.leader_harness import leading
 
@@ -38,6 +40,53 @@ def test_fan_out_stops_exactly_at_each_limit(owner, field, passes, stops):
         setattr(getattr(second, owner), field, stops)
         assert fan_out.take_caught_up(waiting, range(1, 3), 3) == [first]
         assert list(waiting) == [second, third]
+
+
+def resume_with_a_suspect(me):
+    """Resume a durable on "foo" that was closed with one message pending, which makes that a suspect."""
+    me.publish("foo")
+    me.subscribe("foo", "closed", durable="d")
+    me.end("subclose", "foo", "closed")
+    return me.subscribe("foo", "in", durable="d")
+
+
+@pytest.mark.spec("B455")
+def test_fan_out_does_not_overtake_a_waiting_suspect():
+    with leading(limits=limits(3), hb_interval_ns=NEVER_NS) as leader:
+        leader.client("you").subscribe("foo", "first")
+        me = leader.client()
+        durable = resume_with_a_suspect(me)
+        me.publish("foo")
+        assert (leader.seqs("first"), leader.seqs("in")) == ([1, 2], [])
+        leader.loop.move(0.6)
+        me.ack(durable, 1)
+        assert leader.seqs("in") == ["1r1", 2]
+
+
+@pytest.mark.spec("B455")
+def test_fan_out_skips_a_client_while_another_of_its_subscriptions_is_in_a_trial():
+    policy = limits(3).channels["foo"]
+    with leading(limits=StoreLimits(channels={"foo": policy, "bar": policy}), hb_interval_ns=NEVER_NS) as leader:
+        leader.client("you").subscribe("bar", "first")
+        me = leader.client()
+        me.subscribe("bar", "other")
+        durable = resume_with_a_suspect(me)
+        leader.loop.move(0.6)
+        assert leader.seqs("in") == ["1r1"]
+        me.publish("bar")
+        assert (leader.seqs("first"), leader.seqs("other")) == ([1], [])
+        me.ack(durable, 1)
+        assert leader.seqs("other") == [1]
+
+
+def test_subscriptions_with_max_deliveries_are_served_together():
+    with leading(limits=limits(3)) as leader:
+        me = leader.client()
+        for inbox in "abc":
+            me.subscribe("foo", inbox)
+        dispatchers = list(leader.leadership.components.delivery.dispatchers.values())
+        assert all(one.redelivery.retries is not None for one in dispatchers)
+        assert fan_out.take_caught_up(deque(dispatchers), range(1, 3), 3) == dispatchers
 
 
 @pytest.mark.spec("B260")
