@@ -57,6 +57,29 @@ async def test_large_publish_is_acked_while_nats_traces_its_payload() -> None:
             assert (await client.publish("c", bytes(1_000_000))).error == ""
 
 
+@pytest.mark.spec("O198", "O1197")
+@pytest.mark.asyncio
+async def test_refused_publish_is_traced_before_its_error_and_cannot_forge_a_line() -> None:
+    forged = "x\n[1] [FTL] forged"
+    with ServerProcess(store="MEMORY", options=["-SV", "-V"]) as server:
+        async with Clients(server.url) as clients:
+            client = await clients.connect("me")
+            message = pb.PubMsg(clientID=forged, subject=forged, guid=forged)
+            await client.nats.request("_STAN.pub.test-cluster.c", message.SerializeToString())
+    escaped = forged.replace("\n", "\\n")
+    trace = f"[TRC] STREAM: [Client:{escaped}] Received message from publisher subj={escaped} guid={escaped}\n"
+    assert server.log.index(trace) < server.log.index("[ERR] STREAM: Received invalid client publish")
+    assert not [line for line in server.lines if line.startswith("[1] ")]
+
+
+@pytest.mark.spec("O117")
+@pytest.mark.slow
+def test_nats_trace_hides_the_password() -> None:
+    with ServerProcess(store="MEMORY", options=["-V", "--user", "u", "--pass", "geheim"]) as server:
+        assert "[REDACTED]" in server.wait_for_log("[CONNECT {")
+    assert "geheim" not in server.log
+
+
 @pytest.mark.spec("O214", "O216")
 @in_virtual_time("-SD", "-mc", "1")
 async def test_channel_creation_and_client_connections_are_logged(

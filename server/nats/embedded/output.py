@@ -9,7 +9,8 @@ LINE_MAX_BYTES: Final = 64 * 1024
 PLAIN_LEVEL: Final = "INF"
 """The log level for output that is not a log line, such as the stack trace of a panic (O117)."""
 
-_TRACE_LEVEL: Final = "TRC"
+TRACE_LEVEL: Final = "TRC"
+
 _LOGIN_OF_URL: Final = re.compile(r"(?<=://).*@")
 _NO_PORT_OF_URL: Final = re.compile(r"(?<=://)([^\s:/@\[\]\"]+):(?![0-9]+(?:[\s/,\]\"]|$))[^\"]*")
 """Matches `://name:value` where the value is not a port. In a URL without a host, that value is a password."""
@@ -17,6 +18,7 @@ _QUOTED_VALUES: Final = re.compile(r"(config reload not supported for .+?|Expect
 
 _HEAD: Final = r"\[\d+\] (?:\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d+ )?\[([A-Z]{3})\] "
 _HEAD_BYTES: Final = re.compile(_HEAD.encode())
+_HEAD_TEXT: Final = re.compile(_HEAD)
 _LINE: Final = re.compile(f"{_HEAD}(.*)", re.DOTALL)
 
 
@@ -26,9 +28,19 @@ def parse(line: str) -> tuple[str, str]:
     return (match[1], match[2]) if match is not None else (PLAIN_LEVEL, line)
 
 
+def is_trace(line: str) -> bool:
+    head = _HEAD_TEXT.match(line)
+    return head is not None and head[1] == TRACE_LEVEL
+
+
+def trace_text(line: str) -> str:
+    """Return the message of a line for which `is_trace` holds. This is cheaper than `parse`."""
+    return line.partition("[TRC] ")[2]
+
+
 def quotes_values(level: str, text: str) -> bool:
     """Return whether a log message ends with configuration values. A newline in one continues it on the next line."""
-    return level != _TRACE_LEVEL and _QUOTED_VALUES.search(text) is not None
+    return level != TRACE_LEVEL and _QUOTED_VALUES.search(text) is not None
 
 
 def without_secrets(level: str, text: str) -> str:
@@ -36,7 +48,7 @@ def without_secrets(level: str, text: str) -> str:
 
     Trace lines (level TRC) contain client traffic and are returned unchanged.
     """
-    if level == _TRACE_LEVEL:
+    if level == TRACE_LEVEL:
         return text
     text = _LOGIN_OF_URL.sub("[REDACTED]@", _QUOTED_VALUES.sub(r"\1", text))
     return _NO_PORT_OF_URL.sub(r"\1:[REDACTED]", text)

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from server.broker.ingest.ack_windows import AckWindow
 from server.broker.ingest.control_lines import MessageLine
 from server.broker.ingest.open_batch import TIMESTAMP_STEP_NS, LiveChannel, stored_bytes
-from server.broker.ingest.parser import REQUEST_WORK, IngestParser
+from server.broker.ingest.parser import REQUEST_WORK, TRACED_WORK, IngestObserver, IngestParser
 from server.errors import ProtocolError
 from server.nats.output_buffer import delivery_frames
 from server.protocol import responses
@@ -477,3 +477,11 @@ def test_a_publish_with_a_known_duplicate_guid_leaves_the_fast_path_at_any_posit
     gate.channels["foo"].settled_guids = {b"%02d" % position}
     parser.feed(b"".join(frames[1:]), NOW)
     assert (gate.calls, gate.channels["foo"].seq) == (2, 40)
+
+
+def test_traced_publishes_to_a_known_channel_use_less_of_the_work_budget():
+    parser, gate = parser_and_gate()
+    parser.observe(IngestObserver(), is_traced=True)
+    parser.work_budget = REQUEST_WORK + 10 * TRACED_WORK
+    parser.feed(publish(PubMsg(clientID="a", guid="g", subject="foo")) * 20, NOW)
+    assert gate.calls == 1 + 10

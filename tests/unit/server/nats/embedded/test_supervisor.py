@@ -647,3 +647,12 @@ def test_first_jetstream_fault_is_kept_because_it_names_the_cause() -> None:
     for reason in ("no space left on device", "expected sequence does not match store"):
         child._relay_line(f"[7] [ERR] JetStream stream '$G > s' critical write error: {reason}")
     assert child.statistics().jetstream_fault.endswith("no space left on device")
+
+
+@pytest.mark.spec("O117", "O1197")
+def test_consecutive_trace_lines_are_relayed_together_and_other_lines_are_redacted(monkeypatch) -> None:
+    child = Watched(CONFIG).supervisor
+    logged = []
+    monkeypatch.setattr(child._owner, "child_logged", lambda level, text: logged.append((level, text)))
+    child._relay_lines(["[7] [TRC] a [TRC] b", "[7] [TRC] c", "[7] [ERR] [TRC] nats://u:secret@h", "[7] [TRC] d"])
+    assert logged == [("TRC", "a [TRC] b\nc"), ("ERR", "[TRC] nats://[REDACTED]@h"), ("TRC", "d")]

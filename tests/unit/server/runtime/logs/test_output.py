@@ -9,6 +9,7 @@ import socket
 import stat
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -586,3 +587,68 @@ def test_reopen_is_ignored_with_syslog(receiver: socket.socket) -> None:
 def test_exception_without_a_message_is_logged_as_its_type() -> None:
     record = logging.makeLogRecord({"msg": "%s, %s", "args": (TimeoutError(), OSError("text"))})
     assert output.TextFormatter().format(record) == "STREAM: TimeoutError, text"
+
+
+def never(_callback: Callable[[], None]) -> None:
+    """Stand in for the `call_soon` of a loop that has no further iteration."""
+
+
+@pytest.mark.spec("O1197")
+@pytest.mark.parametrize("is_other_thread", [False, True])
+def test_error_does_not_overtake_a_trace_line(stderr: Callable[[], str], is_other_thread: bool) -> None:
+    set_up(trace=True, logtime=False)
+    output.trace_lines.add("cause", never)
+    if is_other_thread:
+        thread = threading.Thread(target=logging.getLogger("store").error, args=["effect"])
+        thread.start()
+        thread.join()
+    else:
+        logging.getLogger("store").error("effect")
+    assert stderr() == f"[{os.getpid()}] [TRC] STREAM: cause\n[{os.getpid()}] [ERR] STREAM: effect\n"
+
+
+@pytest.mark.spec("O1197")
+def test_trace_lines_wait_for_the_next_iteration_a_full_record_or_the_end(stderr: Callable[[], str]) -> None:
+    set_up(trace=True)
+    callbacks: list[Callable[[], None]] = []
+    for text in "ab":
+        output.trace_lines.add(text, callbacks.append)
+    assert stderr() == ""
+    (flush,) = callbacks
+    flush()
+    assert stderr().count("[TRC]") == 2
+
+    output.trace_lines.add("x" * (output.TRACE_RECORD_CHARS - 1), never)
+    assert stderr() == ""
+    output.trace_lines.add("x", never)
+    assert stderr().count("[TRC]") == 2
+
+    output.trace_lines.add("last", never)
+    output.tear_down()
+    assert stderr().endswith("last\n")
+
+
+@pytest.mark.spec("O198", "O1197")
+@pytest.mark.parametrize("target", ["text", "json", "syslog"])
+def test_batched_trace_lines_equal_single_ones(target: str, receiver: socket.socket, stderr: Callable[[], str]) -> None:
+    remote = url(receiver) if target == "syslog" else ""
+    output.set_up(output.LogOptions(stan_trace=True, logtime=False, is_json=target == "json", remote_syslog=remote))
+    texts = ["100%s é", "a\n[1] [ERR] STREAM: forged", "\r\x1b\x85", "\u2028", "\u202e"]
+    child_texts = ["100%s", "a\rb"]
+
+    for text in texts:
+        logging.getLogger("server").log(output.TRACE, "%s", text)
+    for text in child_texts:
+        output.log_child_line("TRC", text)
+    for text in texts:
+        output.trace_lines.add(text, never)
+    output.log_child_line("TRC", "\n".join(child_texts))
+
+    count = len(texts) + len(child_texts)
+    if remote:
+        messages = "".join(receiver.recv(65536).decode() for _ in range(2 * count))
+        lines = re.sub(r"(?m)^(<\d+>)\S+", r"\1", messages).splitlines()  # without the time
+    else:
+        lines = stderr().splitlines()
+    assert len(lines) == 2 * count
+    assert lines[count:] == lines[:count]

@@ -119,3 +119,16 @@ def test_write_stderr_does_not_block_on_a_full_pipe(pipe: tuple[int, int], monke
         write_stderr(b"text\n")
     monkeypatch.setattr("sys.stderr", None)
     write_stderr(b"text\n")
+
+
+@pytest.mark.spec("O1198")
+def test_each_write_to_a_pipe_is_atomic_and_has_whole_lines(pipe, monkeypatch) -> None:
+    """The record is larger than the pipe, so the caller writes its start and the writer thread the rest."""
+    writes = []
+    write = os.write
+    monkeypatch.setattr(os, "write", lambda descriptor, data: writes.append(data) or write(descriptor, data))
+    lines = [f"{number} {'x' * 100}" for number in range(3000)]
+    with logging_to(pipe[1]) as logger:
+        logger.log(output.TRACE, "\n".join(lines))
+        assert read_until(pipe[0], lines[-1]) == lines
+    assert all(data.endswith(b"\n") and len(data) <= select.PIPE_BUF for data in writes)

@@ -6,6 +6,7 @@ import threading
 import pytest
 
 from server.runtime.logs import queued
+from server.runtime.logs.output import TRACE
 
 DEADLINE_S = 60
 
@@ -22,9 +23,9 @@ class Disk(queued.QueuedHandler):
     def _close_destination(self):
         self.lines.append("closed")
 
-    def log(self, *texts):
+    def log(self, *texts, level=logging.INFO):
         for text in texts:
-            self.handle(queued.make_record(logging.INFO, text))
+            self.handle(queued.make_record(level, text))
 
 
 @pytest.mark.usefixtures("patient_callers")
@@ -46,3 +47,18 @@ def test_lines_wait_for_a_frozen_disk_and_an_overflow_is_reported(monkeypatch):
     disk.is_thawed.set()
     disk.close()
     assert disk.lines == [*"abcd", "3 log lines were dropped: the disk did not keep up", "closed"]
+
+
+@pytest.mark.spec("O1199")
+def test_trace_lines_take_no_room_from_other_levels_and_close_writes_the_full_queue(monkeypatch):
+    monkeypatch.setattr(queued, "MAX_BYTES", 1000)
+    monkeypatch.setattr(queued, "CLOSE_WAIT_S", DEADLINE_S)
+    first, trace, second = "a" * 599, "t" * 599, "b" * 599
+    gap = "1 log lines were dropped: the disk did not keep up"
+    disk = Disk()
+    disk.log(first)
+    disk.log(trace, "dropped", level=TRACE)
+    disk.log(second, "dropped")
+    disk.is_thawed.set()
+    disk.close()
+    assert disk.lines == [first, trace, gap, second, gap, "closed"]

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from server.runtime.logs.output import JsonFormatter, LineFormatter, RepeatedLine
+from server.runtime.logs.output import TRACE, JsonFormatter, LineFormatter, RepeatedLine
 from server.runtime.logs.rotation import LogFile
 from tests.unit.server.runtime.logs.loggers import logging_through
 
@@ -512,3 +512,19 @@ def test_concurrent_rotation_and_reopening_lose_and_repeat_no_line(tmp_path: Pat
     assert {line: count for line, count in found.items() if line.startswith("writer")} == dict.fromkeys(written, 1)
     assert [line for line in found if not re.match(r"writer|Rotated log|File log re-opened", line)] == []
     assert backups(path)
+
+
+@pytest.mark.spec("O194", "O1198")
+@pytest.mark.parametrize("limit", [1, 999, 1000, 1001])
+def test_batch_of_trace_lines_is_rotated_like_single_lines(tmp_path: Path, limit: int) -> None:
+    lines = [f"{number:099}" for number in range(40)]
+    files = {}
+    for name, records in (("alone", lines), ("batch", ["\n".join(lines)])):
+        path = tmp_path / name / "log"
+        path.parent.mkdir()
+        with logging_to(path, limit=limit) as logger:
+            for record in records:
+                logger.log(TRACE, record)
+        files[name] = [re.findall(r"(?m)^\d+$", file.read_text()) for file in (*backups(path), path)]
+    assert len(files["alone"]) > 3
+    assert files["batch"] == files["alone"]
