@@ -180,5 +180,26 @@ def test_no_command_guesses_its_server(monkeypatch):
         assert queried(STAN_SERVER=url, STAN_MONITOR=down) == queried("-m", down, STAN_SERVER=url) == (1, down)
         assert f"--server {url}" in in_process("status").err
 
+        assert queried(STAN_SERVER="local://0") == (1, down)
+        assert queried(STAN_SERVER=f"local://{default.pid}") == (0, f"local://{default.pid}")
+
         assert "not both" in at(here, f"status --monitor {down}").err
         assert "allowed: local://" in in_process("status", "--server", here.url).err
+
+
+@pytest.mark.spec("O1194")
+@pytest.mark.parametrize(("has_port", "status"), [(True, 1), (False, 0)])
+def test_peer_with_its_own_port_does_not_stand_in_for_the_default_address(monkeypatch, has_port, status):
+    monkeypatch.setattr(monitors, "DEFAULT_URL", f"http://{HOST}:{free_port()}")
+    with ServerProcess(monitoring=has_port, options=("-ft_group", "pair")) as survivor:
+        assert in_process("status", STAN_SERVER=f"local://{survivor.pid}").status == status
+
+
+@pytest.mark.spec("O1118")
+def test_jetstream_command_in_a_pod_uses_nats_although_only_a_flag_allows_that(tmp_path, monkeypatch):
+    """The socket may be that of a standby, or lead to a leader of an earlier release."""
+    monkeypatch.setattr(local, "SOCKETS", tmp_path / "none")
+    with ServerProcess(store="MEMORY", options=("-allow_data_requests",)) as server:
+        (tmp_path / "stan.conf").write_text(f'listen: "{HOST}:{server.port}"')
+        done = in_process("jetstream", "status", STAN_SERVER_CONFIG=str(tmp_path / "stan.conf"))
+        assert "no JetStream mirror or source is configured" in done.out + done.err
