@@ -378,6 +378,7 @@ def simulated(world: "Simulation") -> Iterator[None]:
         "server.clock.time": SimpleNamespace(time_ns=lambda: EPOCH_NS + time.now_ns, monotonic_ns=monotonic_ns),
         "server.cluster.snapshots.ThreadPoolExecutor": SnapshotThread,
         "server.node.monitoring_source.NodeMonitoringSource._storage": lambda _source: None,
+        "server.node.monitoring_access.MonitoringAccess._open_local_port": lambda _access: None,
         "server.node.app.memory": SimpleNamespace(pause_gc=lambda: None, resume_gc=lambda: None),
         "server.storage.disk_gauge.Worker": InlineWorker,
         "raft.snapshot.files.threading": _NO_THREADS,
@@ -391,7 +392,7 @@ def simulated(world: "Simulation") -> Iterator[None]:
     }
     if not world.profile.rot:  # without damage, these would only cost time
         replacements |= {
-            "server.node.app.Server._status_watch": lambda _: SimpleNamespace(connect=lambda _link, _secret: None),
+            "server.node.monitoring_access.MonitoringAccess.connect": lambda *_: None,
             "server.storage.scrubbing.Scrubber.run": lambda _self: asyncio.sleep(0),
             "server.storage.scrubbing.Scrubber.save": AsyncMock(),
         }
