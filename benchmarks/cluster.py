@@ -16,8 +16,7 @@ from store.errors import CorruptionError
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb import layout, records
 from tests.support import three_nodes
-from tests.support.cluster.leadership import BECAME_TEXT, LEADS_TEXT
-from tests.support.load_programs import cpu_s, settle
+from tests.support.cluster.leadership import BECAME_TEXT
 from tests.support.nats_process import NatsProcess
 
 CLUSTER_ID: Final = "three"
@@ -67,24 +66,7 @@ class ThreeNodes(three_nodes.ThreeNodes):
         """The monotonic time in seconds at which this node last began its promotion actions, according to its log."""
         return last_logged_s(self.nodes[name].log, BECAME_TEXT)
 
-    @property
-    def leaderships(self) -> int:
-        """How often a node began to lead."""
-        return sum(node.log.count(LEADS_TEXT) for node in self.nodes.values())
-
-    # ---- what they use and have
-
-    def pids(self) -> dict[str, int]:
-        """The PIDs of the running nodes, by name."""
-        return {name: node.pid for name, node in self.nodes.items() if node.is_running}
-
-    def cpu_s(self) -> dict[str, float]:
-        """CPU seconds of the running nodes so far, by name."""
-        return {name: cpu_s(pid) for name, pid in self.pids().items()}
-
-    def settle(self) -> None:
-        """Waits until all running nodes are quiet."""
-        settle(*self.pids().values())
+    # ---- what they have stored
 
     def durable_index(self, name: str) -> int:
         """Index of the last log entry that is in this node's store on disk; a node that runs may have applied more."""

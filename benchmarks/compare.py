@@ -5,8 +5,8 @@ judge, and 0 if all figures are fine.
 """
 
 import argparse
+import asyncio
 import os
-import signal
 import statistics
 import sys
 import tempfile
@@ -20,7 +20,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks import run
 from benchmarks.cluster import ThreeNodes
-from benchmarks.failover import failover_row
+from benchmarks.failover import outages
 from benchmarks.loads import Steady
 from benchmarks.results import Row, aligned, significant
 from benchmarks.systems import Streaming
@@ -65,7 +65,7 @@ def _failover(system: Streaming) -> Row:
         NatsProcess() as nats,
         ThreeNodes(nats, Path(directory), command=system.command) as nodes,
     ):
-        return {"failover_s": statistics.fmean(failover_row(nodes, signal.SIGKILL, KILLS)["outage_all_s"])}
+        return {"failover_s": statistics.fmean(asyncio.run(outages(nodes, KILLS)))}
 
 
 EVENTS: Final = {"start": (_start, 1), "failover": (_failover, 2)}

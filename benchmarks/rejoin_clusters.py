@@ -12,8 +12,7 @@ from typing import Final
 from benchmarks import service
 from benchmarks.cold_rows import QUIET, TIMEOUT_S, Build
 from benchmarks.loads import Load, Row, Target, Traffic
-from benchmarks.routes import cluster_section
-from benchmarks.systems import CLUSTER_ID, NATS_CONFIGURATION, STREAM, UNLIMITED, jetstream_request
+from benchmarks.systems import CLUSTER_ID, NATS_CONFIGURATION, STREAM, UNLIMITED, cluster_section, jetstream_request
 from tests.support.cluster import leadership
 from tests.support.cold_stores import AGE_NS, PAYLOAD, PREFIX, Contents, Period, add_messages
 from tests.support.hosts import Host

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from benchmarks.loads import AnyLoad, Application, Clients, Load, Row, Steady, Target, Traffic
-from benchmarks.routes import cluster_section, free_routes
 from tests.support.cluster.leadership import LEADS_TEXT, READY_TEXT
 from tests.support.databases import PostgresServer
 from tests.support.load_programs import GeneratorError
@@ -49,6 +48,12 @@ class Setup:
 def channel_of(load: Load) -> str:
     """The prefix of a load's channels. Loads with the same number of channels share them."""
     return f"{STREAM}.of{load.channels}"
+
+
+def cluster_section(port: int, routes: Sequence[int]) -> str:
+    """The `cluster` configuration section of the NATS server whose route port is `port`."""
+    urls = ", ".join(f'"nats://{HOST}:{route}"' for route in routes)
+    return f'cluster {{\n  name: "peer"\n  listen: "{HOST}:{port}"\n  routes: [{urls}]\n}}\n'
 
 
 class System(Protocol):
@@ -161,7 +166,7 @@ class JetStream:
     def running(self, setup: Setup, directory: Path) -> Iterator[Target]:
         """Run the servers. Clients connect to the stream's leader, which saves them a hop."""
         nodes = setup.nodes
-        routes = free_routes(nodes)
+        routes = [free_port() for _ in range(nodes)]
         with ExitStack() as stack:
             servers = {}
             for name, port in zip("abc", routes, strict=False):

@@ -1,4 +1,4 @@
-/* The NATS text protocol and the few protobuf fields of STAN, for the load generator and the trivial responder. */
+/* The NATS text protocol and the few protobuf fields of STAN, for the load programs. */
 #ifndef WIRE_H
 #define WIRE_H
 

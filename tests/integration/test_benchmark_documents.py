@@ -6,7 +6,7 @@ import re
 import pytest
 
 from benchmarks import document, run
-from benchmarks.uniform_loads import Row
+from benchmarks.results import Row
 
 
 def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_complete_suites() -> None:

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -14,16 +13,12 @@ from pathlib import Path
 import pytest
 
 from benchmarks import loads, run
-from benchmarks.comparison import Side, compare, ratios
-from benchmarks.groups import channels_of, client_row, running, target_of
-from benchmarks.report import table
-from benchmarks.scenarios import parse
+from benchmarks.results import Row
 from benchmarks.systems import JetStream, Streaming, checkout_server
-from benchmarks.uniform_loads import Load, Row, Target, run_load
 from server.protocol import stan_pb2 as pb
 from tests.support import load_programs
 from tests.support.databases import program
-from tests.support.load_programs import Crowd, Generator, GeneratorError, Responder, build, cpu_s, tree_cpu_s
+from tests.support.load_programs import Crowd, Generator, GeneratorError, build, cpu_s, tree_cpu_s
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NatsMessage, RawNats
@@ -31,19 +26,15 @@ from tests.support.server_process import REPOSITORY, ServerProcess
 
 pytestmark = pytest.mark.full
 
-CLUSTER = "yardstick"
-
 
 @pytest.fixture(scope="module")
 def nats() -> Iterator[NatsProcess]:
-    """Run a NATS server and the benchmark's responder."""
+    """Build the load programs, and run a NATS server."""
     if shutil.which("gcc") is None:
         pytest.skip("gcc is not installed")
     build()
     with NatsProcess() as process:
-        responder = Responder(process.port, CLUSTER)
         yield process
-        responder.stop()
 
 
 @pytest.fixture(scope="module")
@@ -54,8 +45,8 @@ def server(nats: NatsProcess) -> Iterator[ServerProcess]:
 
 
 @pytest.mark.parametrize(("size", "window"), [(0, 1), (1, 7), (128, 16384), (70_000, 64)])
-def test_every_publish_is_acked_once(nats: NatsProcess, size: int, window: int) -> None:
-    generator = Generator("pub", port=nats.port, cluster=CLUSTER, count=500, size=size, window=window)
+def test_every_publish_is_acked_once(nats: NatsProcess, server: ServerProcess, size: int, window: int) -> None:
+    generator = Generator("pub", port=nats.port, cluster=server.cluster_id, count=500, size=size, window=window)
     generator.go()
     result = generator.result()
     assert (result["status"], result["acked"], result["unexpected"], result["errors"]) == (0, 500, 0, {})
@@ -95,17 +86,6 @@ def test_publishes_are_spread_evenly_over_the_channels(nats: NatsProcess, server
         return found
 
     assert asyncio.run(counts()) == [3, 3, 2]
-
-
-def test_responder_writes_each_message_to_its_file_before_the_puback(nats: NatsProcess, tmp_path: Path) -> None:
-    file = tmp_path / "journal"
-    responder = Responder(nats.port, "writer", file)
-    try:
-        row = run_load(Target(nats, responder.pid, "writer"), Load(5000), "written", 2000)
-        assert (row["failed"], row["messages"]) == (0, 2000)
-        assert file.read_bytes().count(b"x" * 5000) == 2000
-    finally:
-        responder.stop()
 
 
 def test_refused_publishes_are_counted(nats: NatsProcess, server: ServerProcess) -> None:
@@ -187,66 +167,10 @@ def test_durables_of_simulated_clients_keep_messages_while_offline(nats: NatsPro
         assert asyncio.run(resume(*place)) == (b"durable-0" if number < 2 else b"durable-2")
 
 
-def test_benchmark_load_split_across_two_cluster_groups_delivers_every_message(
-    nats: NatsProcess, tmp_path: Path
-) -> None:
-    with running(nats, tmp_path, "divided", [[channels_of(0)], [channels_of(1)]]) as groups:
-        load = Load(16, publishers=2, subscribers=2, apart=True)
-        row = run_load(target_of(groups), load, "to.both.groups", 100)
-        assert (row["failed"], row["received"]) == (0, 100)
-        assert client_row(groups, 50, 1000, 0.5)["clients"] == 50
-
-
 def test_refused_simulated_clients_are_an_error(nats: NatsProcess, server: ServerProcess) -> None:
     crowd = Crowd(port=nats.port, channel="refused..channel", subscriptions=3)
     with pytest.raises(GeneratorError, match=r"invalid subject': 3"):
         crowd.leave()
-
-
-def test_comparison_runs_one_pair_of_loads_per_ratio(nats: NatsProcess, server: ServerProcess) -> None:
-    target = Target(nats, server.pid, server.cluster_id)
-    row = compare(
-        "two", Side("a", target, Load(8)), Side("b", target, Load(8, subscribers=1)), count=200, pairs=2, tag="pairs"
-    )
-    assert (row["base"], row["other"], row["failed"], row["messages"]) == ("a", "b", 0, 400)
-    assert [len(row[key]) for key in ("rate_ratios", "cpu_ratios", "nats_ratios")] == [2, 2, 2]
-
-
-def _run(rate: float, ours: float, nats_us: float, failed: int = 0) -> Row:
-    return {
-        "messages": 10,
-        "redelivered": 0,
-        "errors": {"no": 1} if failed else {},
-        "failed": failed,
-        "messages_per_s": rate,
-        "our_us_per_message": ours,
-        "nats_us_per_message": nats_us,
-        "our_to_nats_cpu": ours / nats_us,
-        "our_cores": 0.5,
-    }
-
-
-def test_benchmark_comparison_reports_ratios_to_the_baseline_runs_and_counts_failures() -> None:
-    """Runs are compared in pairs: the rate and CPU time of run n are divided by those of the baseline's run n."""
-    row = ratios(
-        [_run(100, 2, 4), _run(50, 4, 2), _run(10, 1, 1)],
-        [_run(200, 1, 4), _run(25, 4, 1), _run(10, 3, 2, failed=1)],
-    )
-    assert (row["rate_ratios"], row["cpu_ratios"], row["nats_ratios"]) == ([2, 0.5, 1], [0.5, 1, 3], [1, 0.5, 2])
-    assert (row["messages_per_s"], row["base_messages_per_s"]) == (25, 50)
-    assert (row["failed"], row["errors"], row["messages"]) == (1, [{"no": 1}], 30)
-
-
-def test_benchmark_table_merges_rows_of_the_same_name_and_omits_empty_columns() -> None:
-    """A merged row shows the median of each measurement, and the range of its ratios to the baseline."""
-    text = table(
-        [
-            {"row": "one", "messages_per_s": 1000, "rate_ratios": [1.0, 1.5], "failed": 0},
-            {"row": "one", "messages_per_s": 3000, "rate_ratios": [0.5], "failed": 2},
-        ]
-    )
-    lines = [line.split() for line in text.splitlines()]
-    assert lines == [["rate/base", "msgs/s", "failed"], ["one", "1.00", "(0.50-1.50)", "2,000", "2"]]
 
 
 def test_cpu_time_matches_the_clock_of_the_process_itself() -> None:
@@ -264,28 +188,6 @@ def test_cpu_time_includes_running_and_exited_children() -> None:
         assert tree_cpu_s(os.getpid()) - before_s >= 0.3
         child.communicate(b"\n")
     assert tree_cpu_s(os.getpid()) - before_s >= 0.27  # in ticks of 10 ms
-
-
-@pytest.mark.parametrize(
-    ("arguments", "text"),
-    [
-        (["--only", "groups,crowds"], r"\['crowds'\] unknown, allowed are limits,"),
-        (["--only", "durables", "--store", "MEMORY"], r"\['durables'\] need --store FILE"),
-        (["--repeat", "0"], "at least 1, not 0"),
-    ],
-)
-def test_invalid_arguments_are_named_in_the_error(
-    arguments: list[str], text: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    with pytest.raises(SystemExit):
-        parse(arguments)
-    assert re.search(text, capsys.readouterr().err)
-
-
-def test_restart_benchmarks_are_skipped_with_a_memory_store() -> None:
-    only = parse(["--store", "MEMORY"]).only
-    assert "memory" in only
-    assert not {"restart", "durables"} & set(only)
 
 
 def test_load_generator_counts_one_delivery_per_queue_group_or_plain_subscription(

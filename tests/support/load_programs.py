@@ -33,7 +33,6 @@ def build() -> None:
     _compile("generator", "tally", "session", "wire")
     _compile("traffic", "session", "wire", options=("-lm",))
     _compile("crowd", "session", "wire")
-    _compile("responder", "wire")
 
 
 def _compile(program: str, *parts: str, options: Sequence[str] = ()) -> None:
@@ -236,20 +235,3 @@ class Crowd(LoadProgram):
         if result["status"]:
             raise GeneratorError(f"{' '.join(self.command)}: {result['errors']}")
         return result
-
-
-class Responder:
-    """The trivial responder on its own cluster id; with `file` it writes and syncs there before it answers."""
-
-    def __init__(self, port: int, cluster_id: str, file: Path | None = None) -> None:
-        words = [str(OUT / "responder"), str(port), cluster_id, *([str(file)] if file else [])]
-        self._process = subprocess.Popen(words, stdout=subprocess.PIPE, text=True)
-        self.pid: Final = self._process.pid
-        assert self._process.stdout is not None
-        if self._process.stdout.readline() != "ready\n":
-            raise GeneratorError("the responder did not start")
-
-    def stop(self) -> None:
-        """Stop the responder."""
-        self._process.terminate()
-        self._process.communicate()
