@@ -1,4 +1,4 @@
-// Ordinary stan.go applications, which use the library's default options. Usage: applications PORT HTTP_PORT LOAD
+// Ordinary stan.go applications, which use the library's default options. Usage: applications URL HTTP_PORT LOAD
 //
 // The program connects, prepares the load, and prints "ready". Each line of input is the length of a round in
 // milliseconds, and is answered with the round's result as a line of JSON. The exit status is 1 if a message is
@@ -6,6 +6,7 @@
 package main
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -23,6 +24,12 @@ import (
 
 // timeout is how long the preparation may take, and how long a round may overrun.
 const timeout = 40 * time.Second
+
+// window is the number of publishes that a bulk publisher has outstanding.
+const window = 2048
+
+// fullLength is the `max_msgs` of the set-up "checklist" in run.py.
+const fullLength = 10000
 
 // A round works until the deadline, waits for outstanding replies, and returns the number of operations.
 type round func(deadline time.Time) uint64
@@ -69,8 +76,9 @@ func connect() stan.Conn {
 
 func size(number uint64) int { return int(sizeMin + number*37%800) }
 
+// payload is mostly text, because a trace would escape other bytes and become several times as long.
 func payload(number uint64) []byte {
-	data := make([]byte, size(number))
+	data := bytes.Repeat([]byte("x"), size(number))
 	binary.BigEndian.PutUint64(data, number)
 	return data
 }
@@ -155,22 +163,40 @@ func sessions(deadline time.Time) uint64 {
 	})
 }
 
-// fanOut counts deliveries. Every subscriber has its own connection, and must receive each message in order.
-func fanOut(connection stan.Conn, subscribers int) round {
+// fanOut counts deliveries to subscribers on 50 connections. Each must receive every message in order. The publisher
+// is at most `ahead` messages ahead of the last subscriber.
+func fanOut(connection stan.Conn, subscribers, ahead int, isDurable bool) round {
 	var outstanding sync.WaitGroup
+	var readers []stan.Conn
+	for len(readers) < 50 {
+		readers = append(readers, connect())
+	}
+	undelivered := make(chan struct{}, ahead)
 	for i := 0; i < subscribers; i++ {
 		var last uint64
-		_, err := connect().Subscribe(channel, func(message *stan.Msg) {
+		isLastSubscriber := i == subscribers-1
+		durableName := ""
+		if isDurable {
+			durableName = fmt.Sprint("d", i)
+		}
+		subscription, err := readers[i%len(readers)].Subscribe(channel, func(message *stan.Msg) {
 			verify(message)
 			if last++; message.Sequence != last {
 				fail("expected sequence %d, but received %d", last, message.Sequence)
 			}
+			if isLastSubscriber {
+				<-undelivered
+			}
 			outstanding.Done()
-		})
+		}, stan.DurableName(durableName))
 		check(err)
+		if isDurable {
+			durables = append(durables, subscription)
+		}
 	}
 	return func(deadline time.Time) uint64 {
 		count := repeat(deadline, func() {
+			undelivered <- struct{}{}
 			outstanding.Add(subscribers)
 			check(connection.Publish(channel, nextPayload()))
 		})
@@ -231,6 +257,50 @@ func backlog(length uint64, readers []stan.Conn, group string, maxInflight int) 
 	}
 }
 
+// backlogs stores `length` messages in each of several channels. In its round, one durable per channel reads all of
+// them with MaxInflight 1, regardless of the deadline.
+func backlogs(connection stan.Conn, channels int, length uint64) round {
+	var outstanding sync.WaitGroup
+	readers := map[string]stan.Conn{}
+	for i := 0; i < channels; i++ {
+		readers[fmt.Sprint(channel, ".", i)] = connect()
+	}
+	for number := uint64(1); number <= length; number++ {
+		for name := range readers {
+			outstanding.Add(1)
+			_, err := connection.PublishAsync(name, payload(number), func(_ string, err error) { check(err); outstanding.Done() })
+			check(err)
+		}
+	}
+	outstanding.Wait()
+
+	read := func(name string, reader stan.Conn) {
+		var last uint64
+		done := make(chan struct{})
+		subscription, err := reader.Subscribe(name, func(message *stan.Msg) {
+			verify(message)
+			if last++; message.Sequence != last {
+				fail("expected sequence %d, but received %d", last, message.Sequence)
+			}
+			if last == length {
+				close(done)
+			}
+		}, stan.DeliverAllAvailable(), stan.DurableName("d"), stan.MaxInflight(1))
+		check(err)
+		<-done
+		check(subscription.Unsubscribe())
+		outstanding.Done()
+	}
+	return func(time.Time) uint64 {
+		outstanding.Add(channels)
+		for name, reader := range readers {
+			go read(name, reader)
+		}
+		outstanding.Wait()
+		return uint64(channels) * length
+	}
+}
+
 // scrape reads the state of 2,000 subscriptions once per second, as an exporter does.
 func scrape(connection stan.Conn) round {
 	for i := 0; i < 2000; i++ {
@@ -261,7 +331,7 @@ func deploy(deadline time.Time) uint64 {
 	})
 }
 
-// A service has publishers, and a durable queue group of two workers on each channel. Each has its own connection.
+// A service has publishers, and durable workers on each channel. Each has its own connection.
 type service struct {
 	publishers  []stan.Conn
 	channels    []string
@@ -270,18 +340,26 @@ type service struct {
 	lastNumber  uint64
 	// due has the due time of each message that has not been delivered yet, by the number in its payload.
 	due map[uint64]time.Time
+	// delivered is signalled when a message is removed from `due`.
+	delivered *sync.Cond
 }
 
-// newService uses the same channels for every load, because a server allows only 100 by default.
-func newService(publishers, channels int) *service {
+// newService uses the same channels for every load, because a server allows only 100 by default. Several workers
+// of a channel form a queue group.
+func newService(publishers, channels, workers int) *service {
 	s := &service{due: map[uint64]time.Time{}}
+	s.delivered = sync.NewCond(&s.mutex)
+	group := ""
+	if workers > 1 {
+		group = "workers"
+	}
 	for i := 0; i < publishers; i++ {
 		s.publishers = append(s.publishers, connect())
 	}
 	for i := 0; i < channels; i++ {
 		s.channels = append(s.channels, fmt.Sprint("service.", i))
-		for _, worker := range []stan.Conn{connect(), connect()} {
-			subscription, err := worker.QueueSubscribe(s.channels[i], "workers", s.receive, stan.DurableName("d"))
+		for j := 0; j < workers; j++ {
+			subscription, err := connect().QueueSubscribe(s.channels[i], group, s.receive, stan.DurableName("d"))
 			check(err)
 			durables = append(durables, subscription)
 		}
@@ -309,6 +387,7 @@ func (s *service) receive(message *stan.Msg) {
 	if due, isExpected := s.due[number]; isExpected {
 		latencies = append(latencies, time.Since(due).Seconds())
 		delete(s.due, number)
+		s.delivered.Signal()
 		s.outstanding.Done()
 	} else if !message.Redelivered {
 		fail("the payload of sequence %d was received twice", message.Sequence)
@@ -353,6 +432,40 @@ func (s *service) saturated(deadline time.Time) uint64 {
 	return uint64(len(latencies))
 }
 
+// stream publishes to the channels in turn while `more` returns true, and then waits for all replies. At most `window`
+// messages lack their PubAck, and twice as many are undelivered, so that no limit removes one before its delivery.
+func (s *service) stream(more func() bool) {
+	unacked := make(chan struct{}, window)
+	acked := func(_ string, err error) { check(err); <-unacked; s.outstanding.Done() }
+	for i := 0; i == 0 || more(); i++ {
+		s.mutex.Lock()
+		for len(s.due) >= 2*window {
+			s.delivered.Wait()
+		}
+		s.mutex.Unlock()
+
+		unacked <- struct{}{}
+		name, data := s.expect(i, time.Now())
+		s.outstanding.Add(1)
+		_, err := s.publishers[0].PublishAsync(name, data, acked)
+		check(err)
+	}
+	s.outstanding.Wait()
+}
+
+// bulk is a round in which one publisher sends as fast as the workers receive.
+func (s *service) bulk(deadline time.Time) uint64 {
+	s.stream(func() bool { return time.Now().Before(deadline) })
+	return uint64(len(latencies))
+}
+
+// filled stores `fullLength` messages in each channel.
+func (s *service) filled() *service {
+	s.stream(func() bool { return s.lastNumber < uint64(fullLength*len(s.channels)) })
+	latencies = nil
+	return s
+}
+
 func report(count uint64, seconds float64) {
 	fmt.Printf(`{"messages": %d, "seconds": %f`, count, seconds)
 	if sort.Float64s(latencies); len(latencies) > 0 {
@@ -367,16 +480,28 @@ func report(count uint64, seconds float64) {
 func prepare(load string, connection stan.Conn) round {
 	var number int
 	if _, err := fmt.Sscanf(load, "steady-%d", &number); err == nil {
-		return newService(20, 10).steady(number)
+		return newService(20, 10, 2).steady(number)
 	}
 	if _, err := fmt.Sscanf(load, "services-%d", &number); err == nil {
-		return newService(number, 4).saturated
+		return newService(number, 4, 2).saturated
 	}
 	switch load {
 	case "sync":
 		return synchronous(connection)
 	case "fan-out":
-		return fanOut(connection, 50)
+		return fanOut(connection, 50, math.MaxInt32, false)
+	case "fan-out-500":
+		return fanOut(connection, 500, 3, true)
+	case "backlogs":
+		return backlogs(connection, 50, 400)
+	case "expiring":
+		return newService(10, 100, 1).steady(1000)
+	case "bulk":
+		return newService(1, 1, 1).bulk
+	case "full-bulk":
+		return newService(1, 1, 1).filled().bulk
+	case "full-services":
+		return newService(16, 4, 2).filled().saturated
 	case "sessions":
 		return sessions
 	case "workers":
@@ -402,7 +527,7 @@ func main() {
 		fmt.Println(stan.Version)
 		return
 	}
-	url, monitoringURL = "nats://127.0.0.1:"+os.Args[1], "http://127.0.0.1:"+os.Args[2]
+	url, monitoringURL = os.Args[1], "http://127.0.0.1:"+os.Args[2]
 	channel = fmt.Sprint(os.Args[3], "-", os.Getpid())
 	watchdog := time.AfterFunc(timeout, func() { fail("a message or reply is missing after %v", timeout) })
 	connection := connect()

@@ -43,7 +43,8 @@ FIGURES: Final = {
 }
 
 DEFAULT: Final = (
-    "file/sync,file/sessions,file/workers,file/replay,file/burst,cluster/light-100,cluster/services-64,start,failover"
+    "file/sync,file/sessions,file/workers,file/replay,file/burst,cluster/light-100,cluster/services-64,"
+    "checklist/bulk,start,failover"
 )
 KILLS: Final = 2
 """The number of failovers in one measurement. Election timeouts are random, so a single failover says little."""

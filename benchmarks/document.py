@@ -242,6 +242,21 @@ Anonymous memory of all servers in MiB, including NATS, at the end of a round{on
 {memory_mib}
 """
 
+SETTINGS: Final = """
+## Other settings
+
+These loads run with [settings that add work](../benchmarks/README.md#other-settings), on a file store. Both servers
+fsync. The original has no memory limit, dead letters or cluster secret, and runs without them.
+
+Messages per second{on}
+
+{messages_per_s}
+
+CPU per delivered or expired message in µs{on}
+
+{total_us}
+"""
+
 SECTIONS: Final = {
     "light": LIGHT,
     "disk": DISK_OPERATIONS,
@@ -250,6 +265,7 @@ SECTIONS: Final = {
     "applications": DEFAULT_OPTIONS,
     "replicated": REPLICATED,
     "many": MANY,
+    "settings": SETTINGS,
 }
 """The text for each suite. A field with the name of a figure stands for its table, and `on` names the version."""
 

@@ -5,16 +5,22 @@ CPU time is counted from the start of a load until the servers are idle again, s
 
 import json
 import time
+import urllib.request
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
-from tests.support.load_programs import LoadProgram, memory, settle, tree_cpu_s, tree_written_bytes
+from tests.support.load_programs import GeneratorError, LoadProgram, memory, settle, tree_cpu_s, tree_written_bytes
+from tests.support.ports import HOST
 
 WINDOW: Final = 4096
 """The number of publishes that an asynchronous publisher of `traffic.c` has outstanding."""
+
+MAX_AGE_S: Final = 20
+"""The `max_age` for the load `expiring`. A message of that age has left the server's memory."""
+EXPIRY_WINDOW_S: Final = 4
 
 Row = dict[str, Any]
 T = TypeVar("T")
@@ -56,6 +62,10 @@ class Target:
     pids: tuple[int, ...] = ()
     """All servers, including NATS and the database. Their child processes need not be listed."""
     monitoring_port: int = 0
+    credentials: str = ""
+    """USER:PASSWORD, if NATS requires them."""
+    ca_file: str = ""
+    """The CA of the server's certificate, if NATS requires TLS."""
 
 
 class Clients(LoadProgram):
@@ -108,7 +118,10 @@ class Application(Clients):
 
     def __init__(self, target: Target, load: str, neighbour: Clients | None = None) -> None:
         self._target, self._neighbour = target, neighbour
-        super().__init__("applications", str(target.port), str(target.monitoring_port), load)
+        user_info = f"{target.credentials}@" if target.credentials else ""
+        url = f"nats://{user_info}{HOST}:{target.port}"
+        prefix = ("env", f"SSL_CERT_FILE={target.ca_file}") if target.ca_file else ()
+        super().__init__("applications", url, str(target.monitoring_port), load, prefix=prefix)
 
     def send(self, *, seconds: float) -> Row:
         """Run one round."""
@@ -118,6 +131,32 @@ class Application(Clients):
         if beside:
             row["neighbour_per_s"] = beside.result()["messages"] / beside.result()["seconds"]
         return row
+
+
+class Expiring(Application):
+    """Clients that fill channels with a `max_age`. They are idle during a measurement, which covers only the expiry."""
+
+    def measure(self, *, seconds: float) -> Row:  # noqa: ARG002  the timing follows from the max_age
+        """Measure the CPU time per expired message."""
+        sent = self.send(seconds=MAX_AGE_S + 1)
+
+        pids = self._target.pids
+        stored = self._stored_messages()
+        before_s, begin_s = sum(map(tree_cpu_s, pids)), time.monotonic()
+        time.sleep(EXPIRY_WINDOW_S)
+        used_s = sum(map(tree_cpu_s, pids)) - before_s
+        expired = stored - self._stored_messages()
+
+        # A server may remove messages about a second late, and at both ends of the window.
+        expected = sent["messages"] / (MAX_AGE_S + 1) * (time.monotonic() - begin_s)
+        if not 0.5 * expected <= expired <= 1.5 * expected:
+            raise GeneratorError(f"{expired} messages expired, but about {expected:.0f} reached their max_age")
+        return {"messages": expired, "total_us": used_s / expired * 1e6}
+
+    def _stored_messages(self) -> int:
+        url = f"http://{HOST}:{self._target.monitoring_port}/streaming/serverz"
+        with urllib.request.urlopen(url, timeout=30) as response:
+            return int(json.load(response)["total_msgs"])
 
 
 class Traffic(Clients):

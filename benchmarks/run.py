@@ -26,7 +26,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks import volume
 from benchmarks.cold_rows import Build
-from benchmarks.loads import AnyLoad, Clients, Load, Row, Steady, Target, alternating
+from benchmarks.loads import MAX_AGE_S, AnyLoad, Clients, Load, Row, Steady, Target, alternating
 from benchmarks.rejoin_clusters import NodeExitError
 from benchmarks.results import summary
 from benchmarks.systems import JetStream, Setup, Streaming, System, checkout_server, prepare_checkout
@@ -56,6 +56,14 @@ SETUPS: Final = {
     "cluster": Setup("FILE", 3),
     "external": Setup("FILE", is_external=True),
     "external-cluster": Setup("FILE", 3, is_external=True),
+    "max-age": Setup("FILE", limits=f'max_age: "{MAX_AGE_S}s"', memory_limit_mib=256, is_monitored=True),
+    "256mib": Setup("FILE", memory_limit_mib=256),
+    "dead-letters": Setup("FILE", has_dead_letters=True),
+    "sdv": Setup("FILE", trace_option="-SDV"),
+    "dv": Setup("FILE", trace_option="-DV"),
+    "checklist": Setup(
+        "FILE", 3, options=("-cluster_sync",), is_secured=True, limits="max_msgs: 10000", has_dead_letters=True
+    ),
 }
 
 APPLICATIONS: Final = {
@@ -107,14 +115,20 @@ CASES: Final = {
         for count in (4, 64)
     },
     **{
-        f"{name}/{load}": Case("replicated" if setup.nodes > 1 else "applications", title, load)
-        for name, setup in SETUPS.items()
-        if not setup.is_external
+        f"{name}/{load}": Case("replicated" if name == "cluster" else "applications", title, load)
+        for name in ("memory", "file", "sql", "cluster")
         for load, title in APPLICATIONS.items()
     },
     "external/publishers": Case("many", "200 synchronous publishers", _PUBLISHERS),
     "external/channels": Case("many", "128 B to 1000 channels in turn", Load(channels=1000, in_turn=True)),
     "external-cluster/publishers": Case("many", "three nodes, 200 synchronous publishers", _PUBLISHERS),
+    "max-age/expiring": Case("settings", "`max_age` and 256 MiB, 1,000 messages/s expire in 100 channels", "expiring"),
+    "256mib/backlogs": Case("settings", "256 MiB, 50 workers with backlogs", "backlogs"),
+    "dead-letters/fan-out-500": Case("settings", "dead letters, 500 subscribers", "fan-out-500"),
+    "sdv/bulk": Case("settings", "`-SDV`, bulk transfer", "bulk"),
+    "dv/bulk": Case("settings", "`-DV`, bulk transfer", "bulk"),
+    "checklist/bulk": Case("settings", "production checklist, bulk transfer", "full-bulk"),
+    "checklist/services-16": Case("settings", "production checklist, 16 publishers", "full-services"),
 }
 """The cases by SET-UP/LOAD."""
 
@@ -157,9 +171,9 @@ def systems_of(options: argparse.Namespace, setup: str) -> dict[str, System]:
     if options.python_loop:
         systems["python-loop"] = checkout_server(REPOSITORY, is_pure_python=True)
     if options.original:
-        systems["original"] = Streaming((str(options.original),))
+        systems["original"] = Streaming((str(options.original),), is_original=True)
         if setup == "cluster":
-            systems["original-sync"] = Streaming((str(options.original), "-cluster_sync"))
+            systems["original-sync"] = Streaming((str(options.original), "-cluster_sync"), is_original=True)
     if options.jetstream and SETUPS[setup].is_external:
         systems |= {"jetstream-fsync": JetStream(is_syncing=True), "jetstream": JetStream(is_syncing=False)}
     return systems
@@ -198,8 +212,9 @@ def measure_setup(
     systems: Mapping[str, System], names: Sequence[str], *, rounds: int, seconds: float
 ) -> Iterator[tuple[str, Row]]:
     """Start the systems with empty stores, and yield the result of each named case. The cases share one set-up."""
-    is_monitored = any(isinstance(CASES[name].load, Steady) for name in names)
-    setup = replace(SETUPS[setup_of(names[0])], is_monitored=is_monitored)
+    setup = SETUPS[setup_of(names[0])]
+    if any(isinstance(CASES[name].load, Steady) for name in names):
+        setup = replace(setup, is_monitored=True)
     with tempfile.TemporaryDirectory(prefix="benchmark-") as directory, ExitStack() as stack:
         running, errors = {}, dict[str, str]()
         for name, system in systems.items():
@@ -216,7 +231,7 @@ def measure_disk(systems: Mapping[str, System]) -> Row:
     errors: dict[str, str] = {}
     for name, system in systems.items():
         assert isinstance(system, Streaming)
-        build = Build(system, () if name.startswith("original") else (sys.executable, "-P", "-m", "server.admin"))
+        build = Build(system, () if system.is_original else (sys.executable, "-P", "-m", "server.admin"))
         with _recording(errors, name):
             runs[name] = [{"operations_per_s": volume.light_operations(build, DISK_WINDOW_S)}]
     return {"runs": runs, "errors": errors}

@@ -3,15 +3,19 @@
 import asyncio
 import json
 import os
+import secrets
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, Protocol
 
-from benchmarks.loads import AnyLoad, Application, Clients, Load, Row, Steady, Target, Traffic
+import trustme
+
+from benchmarks.loads import AnyLoad, Application, Clients, Expiring, Load, Row, Steady, Target, Traffic
+from tests.support.certificates import write_authority, write_certificate
 from tests.support.cluster.leadership import LEADS_TEXT, READY_TEXT
 from tests.support.databases import PostgresServer
 from tests.support.load_programs import GeneratorError
@@ -29,7 +33,24 @@ UNLIMITED: Final = ("-mc", "0", "-msu", "0", "-mm", "0", "-mb", "0")
 POSTGRES_DEFAULTS: Final = ("fsync=on", "default_transaction_isolation=read committed")
 """The defaults of PostgreSQL that the tests' database server overrides."""
 
+WITHOUT_TRACES: Final = ("bash", "-c", 'exec "$@" 2> >(grep -avF --line-buffered -e "[TRC]" -e "[DBG]" <&0 &)', "-")
+"""A prefix for a command that filters its log. This process could not read a trace as fast as a server writes it.
+
+The filter is detached from the server, so its CPU time does not count.
+"""
+
+APPLICATION_CREDENTIALS: Final = "app:benchmark"
+USERS: Final = """authorization { users: [
+  { user: stan, password: benchmark, permissions: {
+    publish: ["_STAN.>", "_INBOX.>", "raft.>"], subscribe: ["_STAN.>", "_INBOX.>", "raft.>"] } }
+  { user: app, password: benchmark, permissions: {
+    publish: { allow: ["_STAN.>", "_INBOX.>"], deny: ["_STAN.raft.>", "_STAN.data.>"] }
+    subscribe: ["_STAN.acks.>", "_INBOX.>"] } }
+] }"""
+"""The NATS users of a secured set-up. Only the original uses `raft.>`."""
+
 CLUSTER_ID: Final = "test-cluster"
+CA_FILE: Final = "ca.pem"
 STREAM: Final = "orders"
 START_TIMEOUT_S: Final = 60.0
 
@@ -43,6 +64,16 @@ class Setup:
     is_external: bool = False
     """Whether the nodes share an external NATS server, have no limits, and are told to fsync in a cluster too."""
     is_monitored: bool = False
+    is_secured: bool = False
+    """Whether to use TLS, users with permissions, encryption and, except on the original, a cluster secret."""
+    trace_option: str = ""
+    options: tuple[str, ...] = ()
+    limits: str = ""
+    """Entries of `store_limits`."""
+    has_dead_letters: bool = False
+    """The original has no dead letters, and runs without them."""
+    memory_limit_mib: int = 0
+    """The limit from which this server sizes its caches. Nothing enforces it, and the original ignores it."""
 
 
 def channel_of(load: Load) -> str:
@@ -72,6 +103,42 @@ class Streaming:
 
     command: Sequence[str]
     environment: Mapping[str, str] = field(default_factory=dict)
+    is_original: bool = False
+
+    def _configure(self, setup: Setup, directory: Path) -> list[str]:
+        """Write the files that all nodes share, and return their options."""
+        directory.mkdir(parents=True, exist_ok=True)
+        options = ["-st", setup.store, *setup.options]
+        nats: list[str] = []
+        streaming: list[str] = []
+        if setup.trace_option:
+            options.append(setup.trace_option)
+
+        limits = [setup.limits] if setup.limits else []
+        if setup.has_dead_letters and not self.is_original:
+            limits += ["max_deliveries: 5", 'dead_letters: "dead.{channel}"']
+        if limits:
+            streaming.append(f"store_limits {{ {', '.join(limits)} }}")
+
+        if setup.is_secured:
+            authority = trustme.CA()
+            ca_file = write_authority(authority, directory / CA_FILE)
+            cert, key = write_certificate(authority, directory, "server", HOST)
+            tls = f'tls {{ cert_file: "{cert}", key_file: "{key}", ca_file: "{ca_file}", timeout: 10 }}'
+            nats += [tls, f"cluster {{ {tls} }}", USERS]
+            streaming += ["username: stan", "password: benchmark", f'tls {{ client_ca: "{ca_file}" }}']
+            options += ["-encrypt", "-encryption_key", secrets.token_hex(16)]
+            if not self.is_original:
+                secret = directory / "secret"
+                secret.touch(mode=0o600)
+                secret.write_text(secrets.token_hex(32))
+                options += ["-cluster_secret_file", str(secret)]
+
+        if streaming:
+            file = directory / "server.conf"
+            file.write_text("\n".join([*nats, "streaming {", *streaming, "}\n"]))
+            options += ["-c", str(file)]
+        return options
 
     @contextmanager
     def running(self, setup: Setup, directory: Path) -> Iterator[Target]:
@@ -82,7 +149,7 @@ class Streaming:
             ports = {name: free_port() for name in names}
             monitoring = {name: free_port() for name in names if setup.is_monitored}
             pids = []
-            shared = ["-st", setup.store]
+            shared = self._configure(setup, directory)
             if setup.is_external:
                 nats = stack.enter_context(NatsProcess(configuration=NATS_CONFIGURATION))
                 ports = dict.fromkeys(names, nats.port)
@@ -109,13 +176,19 @@ class Streaming:
                     embedded = ["-cluster", routes[name], "-routes", ",".join(routes.values())]
                     words += ["-cluster_sync"] if setup.is_external else embedded
                 environment = {**os.environ, "TMPDIR": str(home), **self.environment}
-                server.execute([*self.command, *words], environment=environment, directory=home)
+                if setup.memory_limit_mib:
+                    environment["NATS_STREAMING_MEMORY_LIMIT"] = str(setup.memory_limit_mib * 2**20)
+                prefix = WITHOUT_TRACES if setup.trace_option else ()
+                server.execute([*prefix, *self.command, *words], environment=environment, directory=home)
                 stack.callback(server.kill)
                 pids.append(server.pid)
             text = LEADS_TEXT if setup.nodes > 1 else READY_TEXT
             wait_until(lambda: any(text in one.log for one in servers), text, *servers, timeout_s=START_TIMEOUT_S)
             leader = next(one for one in servers if text in one.log)
-            yield Target(ports[leader.name], CLUSTER_ID, tuple(pids), monitoring.get(leader.name, 0))
+            target = Target(ports[leader.name], CLUSTER_ID, tuple(pids), monitoring.get(leader.name, 0))
+            if setup.is_secured:
+                target = replace(target, credentials=APPLICATION_CREDENTIALS, ca_file=str(directory / CA_FILE))
+            yield target
 
     @contextmanager
     def clients(self, target: Target, load: AnyLoad) -> Iterator[Clients]:
@@ -126,6 +199,8 @@ class Streaming:
                 yield stack.enter_context(Application(target, f"steady-{load.rate}", neighbour))
             elif isinstance(load, Load):
                 yield stack.enter_context(Traffic(target, load, channel_of(load)))
+            elif load == "expiring":
+                yield stack.enter_context(Expiring(target, load))
             else:
                 yield stack.enter_context(Application(target, load))
 

@@ -2,11 +2,13 @@
 
 import shutil
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 
+from benchmarks import loads
 from benchmarks.loads import AnyLoad, Row, Steady, Target
-from benchmarks.run import APPLICATIONS
+from benchmarks.run import APPLICATIONS, CASES
 from benchmarks.systems import Streaming
 from tests.support import load_programs
 from tests.support.ports import free_port
@@ -14,7 +16,8 @@ from tests.support.server_process import REPOSITORY
 
 pytestmark = pytest.mark.full
 
-LOADS = [*APPLICATIONS, "large", "steady-500", "services-4"]
+SETTINGS_LOADS = sorted({str(case.load) for case in CASES.values() if case.suite == "settings"})
+LOADS = [*APPLICATIONS, "large", "steady-500", "services-4", *SETTINGS_LOADS]
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -78,8 +81,25 @@ def test_refused_altered_or_duplicated_publish_fails_the_load(
         rounds(load, 0.01)
 
 
-@pytest.mark.parametrize("load", ["fan-out", "workers", "replay", "services-4"])
+@pytest.mark.parametrize("load", ["fan-out", "workers", "replay", "services-4", "fan-out-500", "backlogs", "bulk"])
 def test_unflagged_duplicate_delivery_fails_the_load(monkeypatch: pytest.MonkeyPatch, load: str) -> None:
     monkeypatch.setenv("FAULT", "deliver-twice")
     with pytest.raises(load_programs.GeneratorError, match=r"but received 1|1 was received twice"):
         rounds(load, 30)
+
+
+@pytest.mark.parametrize(("expired", "is_accepted"), [(1999, False), (2000, True), (6000, True), (6001, False)])
+def test_expiry_load_fails_unless_messages_expire_at_about_the_rate_of_publishing(
+    monkeypatch: pytest.MonkeyPatch, expired: int, is_accepted: bool
+) -> None:
+    stored = iter([20_000, 20_000 - expired])
+    clock = iter([0, loads.EXPIRY_WINDOW_S])
+    monkeypatch.setattr(loads, "time", SimpleNamespace(sleep=lambda _: None, monotonic=lambda: next(clock)))
+    monkeypatch.setattr(loads.Expiring, "send", lambda _, seconds: {"messages": 1000 * seconds})
+    monkeypatch.setattr(loads.Expiring, "_stored_messages", lambda _: next(stored))
+    with Streaming(()).clients(Target(0), "expiring") as clients:
+        if is_accepted:
+            assert clients.measure(seconds=1)["messages"] == expired
+        else:
+            with pytest.raises(load_programs.GeneratorError, match=f"{expired} messages expired, but about 4000"):
+                clients.measure(seconds=1)

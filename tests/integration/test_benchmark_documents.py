@@ -37,7 +37,7 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
     page, chart = document.documents(document.suites_of(whole) | document.suites_of(part)).values()
     assert re.findall(r"Version (\w+) \(commit", page) == ["first", "second"]
     versions = re.findall(r"version (\w+)\):\n\n\| load ", page)
-    assert versions == ["first"] * 3 + ["second"] * 3 + ["first"] * 6 + ["second"] * 2 + ["first"] * 3
+    assert versions == ["first"] * 3 + ["second"] * 3 + ["first"] * 6 + ["second"] * 2 + ["first"] * 5
     assert len(versions) == page.count("\n| load ")
     assert "**A steady service and its neighbours; Default options, three nodes.**\nVersion second " in page
     assert "| file store, beside a bulk import | 2.0 / 30 | 4.0 / 60 |  |" in page
@@ -50,7 +50,7 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
     changed = ("file/sync", "sql/sync", "memory/sync", "memory/burst")
     single["loads"] |= part["loads"] | {name: whole["loads"][name] for name in changed}
     page, _, readme = document.documents(document.suites_of(whole) | document.suites_of(single)).values()
-    assert "**Services at full load; Many clients and channels.**" in page
+    assert "**Services at full load; Many clients and channels; Other settings.**" in page
     assert re.findall(r"of version (\w+)", readme) == ["third"]
     assert "three nodes (messages/s) | 500 | 1,000 (250 with `--cluster_sync`) |" in readme
     assert "service, three nodes (ms) | 2.0 | 4.0 (6.0 with `--cluster_sync`) |" in readme

@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import shutil
+import socket
 import subprocess
 import sys
 import time
@@ -20,6 +21,7 @@ from tests.support import load_programs
 from tests.support.databases import program
 from tests.support.load_programs import Crowd, Generator, GeneratorError, build, cpu_s, tree_cpu_s
 from tests.support.nats_process import NatsProcess
+from tests.support.ports import HOST
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NatsMessage, RawNats
 from tests.support.server_process import REPOSITORY, ServerProcess
@@ -249,6 +251,18 @@ def test_benchmark_runs_the_same_load_on_this_server_and_jetstream_without_loss(
     for rows in result["runs"].values():
         assert [row["delivered"] == row["messages"] > 0 for row in rows] == [True, True]
         assert all(row["total_us"] > 0 and row["memory_mib"] > 1 for row in rows)
+
+
+@pytest.mark.parametrize("setup", sorted({run.setup_of(name) for name in run.select("settings", run.SELECTORS)}))
+def test_server_starts_with_each_set_of_settings(tmp_path: Path, setup: str) -> None:
+    with (
+        checkout_server(REPOSITORY).running(run.SETUPS[setup], tmp_path) as target,
+        socket.create_connection((HOST, target.port)) as connection,
+        connection.makefile() as stream,
+    ):
+        info = json.loads(stream.readline().removeprefix("INFO "))
+    is_secured = setup == "checklist"
+    assert (info.get("tls_required", False), info.get("auth_required", False)) == (is_secured, is_secured)
 
 
 @pytest.mark.usefixtures("nats", "_without_settling")

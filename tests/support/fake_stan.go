@@ -1,5 +1,5 @@
 // Package stan is an in-memory fake of the part of stan.go that benchmarks/applications.go uses, because Debian has no
-// package of that library. Its channels share one sequence, and it calls every handler before it returns. The
+// package of that library. It calls every handler before it returns. The
 // environment variable FAULT selects a defect: "store-twice", "deliver-twice", "alter" or "refuse".
 package stan
 
@@ -37,11 +37,11 @@ const (
 )
 
 var (
-	fault      = os.Getenv("FAULT")
-	stored     []*Msg
-	handlers   = map[int]subscriber{}
-	publishing sync.Mutex
-	lastID     int
+	fault    = os.Getenv("FAULT")
+	stored   = map[string][]*Msg{}
+	handlers = map[int]subscriber{}
+	mutex    sync.Mutex
+	lastID   int
 )
 
 func NatsURL(string) option         { return ignored }
@@ -62,8 +62,8 @@ func deliver(handler func(*Msg), message *Msg) {
 }
 
 func store(channel string, data []byte) {
-	message := &Msg{Sequence: uint64(len(stored) + 1), Data: data}
-	stored = append(stored, message)
+	message := &Msg{Sequence: uint64(len(stored[channel]) + 1), Data: data}
+	stored[channel] = append(stored[channel], message)
 	isQueueServed := false
 	for _, one := range handlers {
 		if one.channel == channel && (one.group == "" || !isQueueServed) {
@@ -74,8 +74,8 @@ func store(channel string, data []byte) {
 }
 
 func (Conn) Publish(channel string, data []byte) error {
-	publishing.Lock()
-	defer publishing.Unlock()
+	mutex.Lock()
+	defer mutex.Unlock()
 	switch fault {
 	case "refuse":
 		return errors.New("publish refused")
@@ -99,11 +99,13 @@ func (c Conn) Subscribe(channel string, handler func(*Msg), options ...option) (
 
 // QueueSubscribe gives the whole backlog to the first queue member.
 func (Conn) QueueSubscribe(channel, group string, handler func(*Msg), options ...option) (Subscription, error) {
+	mutex.Lock()
+	defer mutex.Unlock()
 	for _, one := range options {
 		if one == fromLast {
-			handler(stored[len(stored)-1])
+			handler(stored[channel][len(stored[channel])-1])
 		} else if one == fromFirst && (group == "" || len(handlers) == 0) {
-			for _, message := range stored {
+			for _, message := range stored[channel] {
 				deliver(handler, message)
 			}
 		}
@@ -114,6 +116,8 @@ func (Conn) QueueSubscribe(channel, group string, handler func(*Msg), options ..
 }
 
 func (s Subscription) Unsubscribe() error {
+	mutex.Lock()
+	defer mutex.Unlock()
 	delete(handlers, s.id)
 	return nil
 }
