@@ -22,7 +22,7 @@ from benchmarks import run
 from benchmarks.cluster import ThreeNodes
 from benchmarks.failover import outages
 from benchmarks.loads import Steady
-from benchmarks.results import Row, aligned, significant
+from benchmarks.results import SAMPLES_MIN, Row, aligned, is_publishable, significant
 from benchmarks.systems import Streaming
 from benchmarks.verdicts import PAIRS_MIN, Figure, judge
 from tests.support.installations import InstallationError, install
@@ -102,15 +102,20 @@ def _ignored(name: str) -> tuple[str, ...]:
 
 def report(results: Results) -> tuple[str, int]:
     """The text of the report and the exit status. A case that has failed in any pair is not judged."""
-    series, failures = {}, list[str]()
+    series, failures, omissions = {}, list[str](), list[str]()
     for name, pairs in results.items():
         if errors := [f"FAILED: {name}, {side} build: {text}" for one in pairs for side, text in one["errors"].items()]:
             failures += errors
             continue
-        rows = [(one["runs"]["old"][0], one["runs"]["new"][0]) for one in pairs]
+        old_rows = [one["runs"]["old"][0] for one in pairs]
+        new_rows = [one["runs"]["new"][0] for one in pairs]
         for key, figure in FIGURES.items():
-            if key in rows[0][0] and key not in _ignored(name):
-                series[name, figure] = [(old[key], new[key]) for old, new in rows]
+            if key not in old_rows[0] or key in _ignored(name):
+                continue
+            if is_publishable(old_rows, key) and is_publishable(new_rows, key):
+                series[name, figure] = [(old[key], new[key]) for old, new in zip(old_rows, new_rows, strict=True)]
+            else:
+                omissions.append(f"not judged: {name}, {figure.title}: fewer than {SAMPLES_MIN:,} messages")
     lines = [["", "old", "new", "worse by", "at least", "at most", "margin", "verdict"]]
     found: dict[str, list[str]] = {"worse": [], "too noisy": [], "fine": []}
     for (name, figure), values in series.items():
@@ -120,7 +125,8 @@ def report(results: Results) -> tuple[str, int]:
         factors = (f"{factor - 1:+.0%}" for factor in (one.factor, one.at_least, one.at_most, figure.margin))
         lines.append([f"{name}, {figure.title}", *medians, *factors, one.verdict])
     lines[1:] = sorted(lines[1:], key=lambda line: list(found).index(line[-1]))
-    text = [aligned(lines), "", *failures, ", ".join(f"{len(names)} {verdict}" for verdict, names in found.items())]
+    counts = ", ".join(f"{len(names)} {verdict}" for verdict, names in found.items())
+    text = [aligned(lines), "", *omissions, *failures, counts]
     if noisy := ",".join(dict.fromkeys(found["too noisy"])):
         text.append(f"To judge the noisy figures, use a quiet machine or more --pairs, with --only {noisy}")
     return "\n".join(text), 1 if found["worse"] else 2 if failures else 3 if noisy else 0

@@ -19,6 +19,25 @@ FIGURES: Final = {
 """The fields of a measurement that `summary` shows, with their headings."""
 
 
+SAMPLES_MIN: Final = 1000
+"""The number of messages below which a percentile of their latency is not published."""
+
+
+def is_publishable(runs: Sequence[Row], figure: str) -> bool:
+    """Whether the rounds have this field, and enough messages if it is a percentile.
+
+    The 99th percentile of a short round is merely its maximum, however often the round is repeated, so every round
+    needs enough messages. For the median, the rounds count together.
+    """
+    if not runs or any(figure not in run for run in runs):
+        return False
+    if figure == "delivery_p99_us":
+        return all(run["messages"] >= SAMPLES_MIN for run in runs)
+    if figure == "delivery_p50_us":
+        return bool(sum(run["messages"] for run in runs) >= SAMPLES_MIN)
+    return True
+
+
 def significant(value: float, digits: int = 2) -> str:
     """Format a number that is not negative with the given number of significant digits."""
     rounded = float(f"{value:.{digits}g}")
@@ -60,11 +79,12 @@ def summary(result: Row, *, is_steady: bool) -> str:
     """A table of the medians of one load, and of the ratios of this server to each other system."""
     compared = ("delivery_p50_us", "cpu_percent") if is_steady else ("messages_per_s", "total_us")
     runs = result["runs"]
+    ours = runs.get("ours", [])
     lines = [["", *FIGURES.values(), *(f"ours ÷ its {FIGURES[figure]}" for figure in compared)]]
     for name, rows in runs.items():
-        cells = [significant(median(rows, figure), 3) if figure in rows[0] else "" for figure in FIGURES]
+        cells = [significant(median(rows, figure), 3) if is_publishable(rows, figure) else "" for figure in FIGURES]
         for figure in compared:
-            is_comparable = name != "ours" and "ours" in runs and figure in rows[0]
-            cells.append(spread(ratios(runs["ours"], rows, figure)) if is_comparable else "")
+            is_comparable = name != "ours" and is_publishable(ours, figure) and is_publishable(rows, figure)
+            cells.append(spread(ratios(ours, rows, figure)) if is_comparable else "")
         lines.append([name, *cells])
     return "\n".join([aligned(lines), *(f"{name} FAILED: {text}" for name, text in result["errors"].items())])

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from benchmarks import document, run
-from benchmarks.results import Row
+from benchmarks.results import Row, summary
 
 
 def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_complete_suites() -> None:
@@ -14,12 +14,15 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
 
     def result(version: str, only: str) -> Row:
         figures = {"total_us": 5, "cpu_percent": 4, "delivery_p50_us": 2000, "delivery_p99_us": 30_000}
-        figures["operations_per_s"] = 40
+        figures |= {"operations_per_s": 40, "neighbour_per_s": 9, "memory_mib": 50, "messages": 1000}
         runs = {
             name: [{key: value * factor for key, value in (figures | {"messages_per_s": 500}).items()}] * 3
             for name, factor in (("ours", 1), ("original", 2), ("original-sync", 3))
         }
         found = {name: {"runs": dict(runs), "errors": {}} for name in run.select(only, run.SELECTORS)}
+        for name, load in found.items():
+            if run.setup_of(name) != "cluster":
+                del load["runs"]["original-sync"]
         return conditions | {"version": version, "original": "0.25.6", "jetstream": True, "loads": found}
 
     conditions = run.conditions(run.parse(["--only", "many"]), [])
@@ -33,14 +36,14 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
         ("memory/burst", (700, 800, 1100)),
     ):  # ranges that include 1
         whole["loads"][name]["runs"]["ours"] = [{"messages_per_s": rate, "total_us": 5} for rate in rates]
-    del part["loads"]["file/beside-bulk"]["runs"]["original-sync"]
     page, chart = document.documents(document.suites_of(whole) | document.suites_of(part)).values()
     assert re.findall(r"Version (\w+) \(commit", page) == ["first", "second"]
     versions = re.findall(r"version (\w+)\):\n\n\| load ", page)
-    assert versions == ["first"] * 3 + ["second"] * 3 + ["first"] * 6 + ["second"] * 2 + ["first"] * 5
+    assert versions == ["first"] * 4 + ["second"] * 4 + ["first"] * 7 + ["second"] * 2 + ["first"] * 5
     assert len(versions) == page.count("\n| load ")
     assert "**A steady service and its neighbours; Default options, three nodes.**\nVersion second " in page
-    assert "| file store, beside a bulk import | 2.0 / 30 | 4.0 / 60 |  |" in page
+    assert "| file store, beside a bulk import | 2.0 | 4.0 |  |" in page
+    assert "| file store, beside a bulk import | 30 | 60 |  |" in page
     assert re.findall(r"\*\*([\d.]+)\*\*", page) == ["1.20", "2.00"]
     assert "| this server | original 0.25.6 | ratio | original with `--cluster_sync` | ratio |" in page
     assert "| 500 | 1,000 | 0.50 (0.50 to 0.50) | 250 | **2.00** (2.00 to 2.00) |" in page
@@ -52,18 +55,46 @@ def test_partial_benchmark_run_replaces_only_its_own_sections_and_requires_compl
     page, _, readme = document.documents(document.suites_of(whole) | document.suites_of(single)).values()
     assert "**Services at full load; Many clients and channels; Other settings.**" in page
     assert re.findall(r"of version (\w+)", readme) == ["third"]
-    assert "three nodes (messages/s) | 500 | 1,000 (250 with `--cluster_sync`) |" in readme
-    assert "service, three nodes (ms) | 2.0 | 4.0 (6.0 with `--cluster_sync`) |" in readme
-    assert "three nodes (operations/s) | 40 | 80 (120 with `--cluster_sync`) |" in readme
-    assert "beside a bulk import (ms) | 2.0 | 4.0 |" in readme
-    assert "three nodes (% of a core) | 4.0 | 8.0 (12 with `--cluster_sync`) |" in readme
-    assert re.search(r"(?s)faster in 1 of \[24 .* level in 3 and slower in 20\.", readme)
+    assert "| this server | original, equal guarantees | original, default options |" in readme
+    assert "one synchronous publisher: highest rate (messages/s) | 500 | 250 | 1,000 |" in readme
+    assert "three nodes, 500 messages/s: median latency (ms) | 2.0 | 6.0 | 4.0 |" in readme
+    assert "20 messages/s: busiest disk (operations/s) | 40 | 120 | 80 |" in readme
+    assert "beside a bulk import: median latency (ms) | 2.0 | 4.0 | 4.0 |" in readme
+    assert "three nodes, 20 messages/s: CPU (% of a core) | 4.0 | 12 | 8.0 |" in readme
+    assert re.findall(r"faster in (\d+), level in (\d+) and slower in (\d+)", readme) == [
+        ("2", "3", "19"),
+        ("1", "3", "20"),
+    ]
     part["loads"]["file/alone"]["errors"] = {"original": "no reply"}
     with pytest.raises(ValueError, match="file/alone failed"):
         document.suites_of(part)
     del part["loads"]["file/alone"]
     with pytest.raises(ValueError, match="file/alone is missing"):
         document.suites_of(part)
+
+
+@pytest.mark.parametrize(
+    ("counts", "has_median", "has_p99"),
+    [
+        ((1000, 1000, 1000), True, True),
+        ((5000, 999, 5000), True, False),
+        ((333, 334, 333), True, False),
+        ((333, 333, 333), False, False),
+    ],
+)
+def test_percentile_is_published_only_from_a_thousand_messages(
+    counts: tuple[int, ...], has_median: bool, has_p99: bool
+) -> None:
+    results = json.loads(document.RESULTS.read_text())
+    load = results["steady"]["loads"]["file/alone"]
+    figures = {"cpu_percent": 4, "delivery_p50_us": 7_770_000, "delivery_p99_us": 9_990_000}
+    load["runs"] = {name: [figures | {"messages": count} for count in counts] for name in ("ours", "original")}
+
+    page, _, readme = document.documents(results).values()
+    for text in (summary(load, is_steady=True), page):
+        assert ("7,770" in text, "9,990" in text) == (has_median, has_p99)
+    assert ("file store, 500 messages/s: median latency" in readme) == has_median
+    assert ("ours ÷ its p50" in summary(load, is_steady=True)) == has_median
 
 
 def test_generated_benchmark_pages_match_the_recorded_results() -> None:

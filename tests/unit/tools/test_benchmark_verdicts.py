@@ -57,8 +57,26 @@ def test_equal_builds_are_reported_as_worse_at_the_stated_rate() -> None:
     assert verdicts.count("worse") == round(FALSE_ALARM * len(verdicts))
 
 
-def measured(key: str, pairs: list[tuple[float, float]]) -> list[Row]:
-    return [{"runs": {"old": [{key: old}], "new": [{key: new}]}, "errors": {}} for old, new in pairs]
+def measured(key: str, pairs: list[tuple[float, float]], **fields: int) -> list[Row]:
+    return [
+        {"runs": {"old": [{key: old, **fields}], "new": [{key: new, **fields}]}, "errors": {}} for old, new in pairs
+    ]
+
+
+@pytest.mark.parametrize(
+    ("key", "messages", "is_judged"),
+    [
+        ("delivery_p99_us", 1000, True),
+        ("delivery_p99_us", 999, False),
+        ("delivery_p50_us", 100, True),
+        ("delivery_p50_us", 99, False),
+    ],
+)
+def test_percentile_is_judged_only_from_a_thousand_messages(key: str, messages: int, is_judged: bool) -> None:
+    """There are ten pairs, which count together only for the median."""
+    text, status = compare.report({"file/alone": measured(key, scattered(2, 1), messages=messages)})
+    assert status == int(is_judged)
+    assert ("not judged: file/alone" in text) != is_judged
 
 
 def test_report_has_the_exit_status_of_its_most_serious_finding() -> None:
