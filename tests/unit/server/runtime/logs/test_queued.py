@@ -12,8 +12,8 @@ DEADLINE_S = 60
 
 
 class Disk(queued.QueuedHandler):
-    def __init__(self):
-        super().__init__("disk")
+    def __init__(self, destination="disk"):
+        super().__init__(destination)
         self.lines, self.is_thawed = [], threading.Event()
 
     def _write(self, line, _level):
@@ -54,11 +54,32 @@ def test_trace_lines_take_no_room_from_other_levels_and_close_writes_the_full_qu
     monkeypatch.setattr(queued, "MAX_BYTES", 1000)
     monkeypatch.setattr(queued, "CLOSE_WAIT_S", DEADLINE_S)
     first, trace, second = "a" * 599, "t" * 599, "b" * 599
-    gap = "1 log lines were dropped: the disk did not keep up"
+    gap = "2 log lines were dropped: the disk did not keep up"
     disk = Disk()
     disk.log(first)
     disk.log(trace, "dropped", level=TRACE)
     disk.log(second, "dropped")
     disk.is_thawed.set()
     disk.close()
-    assert disk.lines == [first, trace, gap, second, gap, "closed"]
+    assert disk.lines == [first, trace, second, gap, "closed"]
+
+
+@pytest.mark.spec("O1197")
+def test_error_waits_for_the_trace_lines_before_it_unless_the_reader_is_behind(monkeypatch):
+    pipe = Disk("reader")
+    monkeypatch.setattr(queued, "WAIT_MAX_S", 0)
+    pipe.log("trace", level=TRACE)
+    pipe.log("timed out", level=logging.ERROR)
+    monkeypatch.setattr(queued, "WAIT_MAX_S", 2 * DEADLINE_S)
+    pipe.log("does not wait", level=logging.ERROR)
+    assert pipe.lines == []
+    pipe.is_thawed.set()
+    pipe.close()
+
+    pipe = Disk("reader")
+    pipe.log("trace", level=TRACE)
+    pipe.log("information")
+    threading.Timer(0.05, pipe.is_thawed.set).start()
+    pipe.log("the cause", level=logging.ERROR)
+    assert pipe.lines == ["trace", "information", "the cause"]
+    pipe.close()
