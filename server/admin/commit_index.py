@@ -4,14 +4,17 @@ import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import as_completed
 from functools import partial
+from pathlib import Path
 from typing import Final
 
+from raft.journal.identity import read_identity
 from server.admin.arguments import USAGE_STATUS
 from server.admin.monitoring_client import Monitor, MonitorError, split_urls
 from server.admin.monitors import require_local
 from server.admin.output import fail
 from server.errors import UnavailableError
 from server.runtime.background import start_in_thread
+from server.storage.location import find_data_paths
 
 SERVING: Final = "stan_serving"
 COMMITTED: Final = "stan_raft_commit_index"
@@ -23,24 +26,27 @@ LEADER_POLLS: Final = 20
 """The maximum number of times that each node is queried while the backup looks for the leader."""
 
 
-def leader_query(urls: Sequence[str] | None, server: str | None) -> Callable[[], int] | None:
+def leader_query(directory: Path, urls: Sequence[str] | None, server: str | None) -> Callable[[], int] | None:
     """Return the function that reads the commit index as `--monitor` or `--server` asks, or None without either."""
     if server is None:
         return partial(committed_index, urls) if urls else None
     if urls:
         fail("pass either --server or --monitor, not both", USAGE_STATUS)
     require_local(server)
-    return partial(_through_socket, server)
+    return partial(_through_socket, directory, server)
 
 
-def _through_socket(server: str) -> int:
+def _through_socket(directory: Path, server: str) -> int:
     from server.admin.connection import ClusterAddress  # noqa: PLC0415  slow to import
     from server.admin.data_requests import DataLink, if_unsupported, run_requests  # noqa: PLC0415
     from server.protocol.data_requests import ReadCommitIndex  # noqa: PLC0415
 
+    identity = read_identity(find_data_paths(directory).journal)
+    request = ReadCommitIndex(incarnation="" if identity is None else identity.incarnation)
+
     async def read(data: DataLink) -> int:
         with if_unsupported("the leader runs release 0.13.0 or earlier: upgrade it, or pass --monitor instead"):
-            return await data.request(ReadCommitIndex())
+            return await data.request(request)
 
     return run_requests(ClusterAddress(server), read)
 

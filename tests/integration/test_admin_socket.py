@@ -203,3 +203,11 @@ def test_jetstream_command_in_a_pod_uses_nats_although_only_a_flag_allows_that(t
         (tmp_path / "stan.conf").write_text(f'listen: "{HOST}:{server.port}"')
         done = in_process("jetstream", "status", STAN_SERVER_CONFIG=str(tmp_path / "stan.conf"))
         assert "no JetStream mirror or source is configured" in done.out + done.err
+
+
+def test_backup_does_not_accept_the_commit_index_of_another_cluster(tmp_path):
+    with ServerProcess() as own, ServerProcess() as other:
+        line = f"backup --dir {own.directory} {tmp_path}/orders.backup"
+        assert "belongs to no member" in at(other, line).err
+        assert not list(tmp_path.iterdir())
+        assert at(own, line).status == 0

@@ -104,6 +104,6 @@ def test_error_names_no_old_release_if_no_leader_answers(monkeypatch):
     monkeypatch.setattr(local, "exchange", AsyncMock(side_effect=NoRespondersError))
     monkeypatch.setattr(retries, "REQUEST_TIMEOUT_S", 0.01)
     with pytest.raises(
-        ServerError, match=r"^the local server has stopped, or no leader responds to it: check `[a-z -]+`$"
+        ServerError, match=r"^no leader responds to the local server, or that has stopped: check `[a-z -]+`$"
     ):
         asyncio.run(LocalDataLink(ClusterAddress("local://")).request(ReadLeader(channel=None)))
