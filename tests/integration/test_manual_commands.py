@@ -113,6 +113,10 @@ def test_readme(terminal: Terminal) -> None:
     (console,) = re.findall(r"<(http://\S+/console)>", page.text)
     terminal.start(*page.take("tools/serve"), f"… Web console: {console}", READY)
     terminal.start(*page.take("tools/stan sub"))
+
+    (commands,) = page.take("--server local://")
+    inspecting, _transfer = commands.rsplit("\n", 1)  # test_admin_socket.py has the cluster that this needs
+    terminal.run(inspecting, "local://… standalone …", "CHANNEL SUBSCRIPTION …")
     assert page.blocks == []
 
 
