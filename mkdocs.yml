@@ -38,7 +38,6 @@ nav:
       - Overview: README.md
       - Tutorial: docs/tutorial.md
       - docs/reference/clients.md
-      - docs/guarantees.md
       - docs/benchmarks.md
       - docs/differences.md
       - Migrate from the original: docs/operate/migrate.md
@@ -67,8 +66,6 @@ nav:
       - docs/operate/install.md
       - docs/operate/configure.md
       - docs/operate/secure.md
-      - docs/operate/run.md
-      - docs/operate/docker.md
       - docs/operate/kubernetes.md
       - docs/operate/cluster.md
       - docs/operate/ft.md
@@ -105,6 +102,12 @@ nav:
       - docs/reference/subjects.md
       - docs/reference/work-queues.md
       - docs/reference/sizing.md
+      - docs/reference/storage.md
+      - docs/reference/backups.md
+      - docs/reference/cluster.md
+      - docs/reference/security.md
+      - docs/reference/monitoring.md
+      - docs/reference/upgrades.md
       - docs/reference/migration.md
       - docs/reference/builds.md
       - docs/reference/earlier-releases.md

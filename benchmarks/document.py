@@ -99,8 +99,8 @@ Each table comes from a single run, so a small difference may be noise even if i
 COMPRESSION: Final = """
 ## Compression
 
-To measure what [`--file_compress`](operate/run.md#compression) saves on your data, put one payload on each line of a
-file, and run:
+To measure what [`--file_compress`](reference/storage.md#compression) saves on your data, put one payload on each
+line of a file, and run:
 
 ```sh
 python benchmarks/disk_saving.py FILE    # add --slow for slowly filled channels
@@ -251,7 +251,7 @@ CPU time in µs{on}
 
 ### Memory
 
-The servers have no [memory limit](operate/run.md#memory-and-sizing), and are not restarted between loads.
+The servers have no [memory limit](reference/sizing.md#memory-and-sizing), and are not restarted between loads.
 
 Anonymous memory of all servers in MiB, including NATS, at the end of a round{on}
 

@@ -67,8 +67,8 @@ def main() -> int:
         if not (compileall.compile_dir if is_package else compileall.compile_file)(library / name, quiet=1):
             return 1
     pages = library / "server" / "admin" / "pages"  # for `stan-admin manual`
-    shutil.copytree("docs/operate", pages)
-    shutil.copy("docs/reference/earlier-releases.md", pages)
+    shutil.copytree("docs", pages / "docs")
+    shutil.copy("CHANGELOG.md", pages)
     make_readable(pages)
     names = runpy.run_path(str(library / "server" / "version.py"))
     (library / "server" / names["COMMIT_FILE"]).write_text(names["checked_out"](Path()), encoding="utf-8")

@@ -1,5 +1,5 @@
 # escape=`
-# The image for Windows containers. See docs/operate/docker.md. CI has no Windows machine and does not build this image.
+# The image for Windows containers. See docs/reference/builds.md. CI has no Windows machine and does not build this image.
 #
 #     docker build -f deploy/docker/windows.Dockerfile -t nats-streaming-server .
 ARG BASE_IMAGE=docker.io/library/python:3.13-windowsservercore-ltsc2022

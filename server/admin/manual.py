@@ -1,6 +1,7 @@
-"""`stan-admin manual`: prints the operator's manual, which error messages and advice refer to (O874)."""
+"""`stan-admin manual`: prints the manual, which error messages and advice refer to (O874)."""
 
 import re
+import tomllib
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -9,35 +10,23 @@ import typer
 from server.admin.output import fail
 
 _INSTALLED: Final = Path(__file__).with_name("pages")
-_CHECKOUT_DOCS: Final = Path(__file__).parents[2] / "docs"
-
-_MERGED_PAGES: Final = {"damage": ("repair", "damaged-data")}
-"""The page and section that replace each former page. Messages and alerts of any release may cite its name."""
-
-_MOVED_SECTIONS: Final = {
-    ("monitor", "stuck-consumers"): "slow-consumers",
-    ("monitor", "unresponsive-consumers"): "slow-consumers",
-}
-"""The new page of each section that has moved."""
+_ROOT: Final = _INSTALLED if _INSTALLED.is_dir() else Path(__file__).parents[2]
+"""The directory that contains `docs` and the changelog. The wheel and the images keep the checkout's layout."""
 
 
 def manual(
     page: Annotated[str, typer.Argument(metavar="[PAGE]", help="Page to print. Omit it to list the pages.")] = "",
-    section: Annotated[str, typer.Argument(metavar="[SECTION]", help="Section to print, such as disk-space.")] = "",
+    section: Annotated[str, typer.Argument(metavar="[SECTION]", help="Section to print, such as a-full-disk.")] = "",
 ) -> None:
     """Print a page of the manual, or list the pages."""
     texts = {name: path.read_text(encoding="utf-8") for name, path in sorted(page_files().items())}
     if not page:
         for name, text in texts.items():
-            print(f"{name:<{max(map(len, texts))}}  {text.splitlines()[0].lstrip('# ')}")
+            title = re.findall(r"(?m)^# (.*)", text)[0]
+            print(f"{name:<{max(map(len, texts))}}  {title}")
         return
-    name, _, anchor = page.partition("#")  # the form of the links between pages
-    name = name.removeprefix("../reference/").removesuffix(".md")
-    section = section or anchor
-    if name in _MERGED_PAGES:
-        name, whole = _MERGED_PAGES[name]
-        section = section or whole
-    name = _MOVED_SECTIONS.get((name, section), name)
+    link, _, anchor = page.partition("#")
+    name, section = _current_place(_page_name(link), section or anchor)
     if name not in texts:
         fail(f"PAGE cannot be {name!r}, allowed: {', '.join(texts)}")
     by_anchor = sections(texts[name])
@@ -47,15 +36,32 @@ def manual(
 
 
 def page_files() -> dict[str, Path]:
-    """Return the file of each page by its name. The wheel and the images have all pages in one directory."""
-    if _INSTALLED.is_dir():
-        return _pages_in(_INSTALLED)
-    earlier_releases = _CHECKOUT_DOCS / "reference" / "earlier-releases.md"
-    return _pages_in(_CHECKOUT_DOCS / "operate") | {earlier_releases.stem: earlier_releases}
+    """Return the file of each page by its name."""
+    paths = (_ROOT / "CHANGELOG.md", *(_ROOT / "docs").rglob("*.md"))
+    return {_page_name(path.relative_to(_ROOT).as_posix()): path for path in paths}
 
 
-def _pages_in(directory: Path) -> dict[str, Path]:
-    return {path.relative_to(directory).with_suffix("").as_posix(): path for path in directory.rglob("*.md")}
+def _page_name(link: str) -> str:
+    """Return the name for a page's path, or for a link to it as the pages print it."""
+    name = re.sub(r"^(\.\./)*(docs/)?(operate/)?", "", link).removesuffix(".md")
+    return "changelog" if name == "CHANGELOG" else name
+
+
+def moved_names() -> dict[str, str]:
+    """Return the current name of each page or section that has moved. A name is `PAGE` or `PAGE SECTION`."""
+    return tomllib.loads((_ROOT / "docs" / "moved.toml").read_text(encoding="utf-8"))
+
+
+def _current_place(page: str, section: str) -> tuple[str, str]:
+    """Follow a page or section through its moves."""
+    moved = moved_names()
+    if target := moved.get(f"{page} {section}"):
+        new_page, _, new_section = target.partition(" ")
+        return _current_place(new_page, new_section)
+    if target := moved.get(page):
+        new_page, _, whole = target.partition(" ")
+        return _current_place(new_page, section or whole)
+    return page, section
 
 
 def sections(text: str) -> dict[str, str]:

@@ -5,7 +5,7 @@ import re
 from server.version import VERSION
 from tests.architecture.checkout import ROOT, files, relative
 
-UPGRADE_PAGES = ("docs/operate/upgrade.md", "docs/reference/earlier-releases.md")
+UPGRADE_PAGES = ("docs/operate/upgrade.md", "docs/reference/upgrades.md", "docs/reference/earlier-releases.md")
 
 
 def pages() -> dict[str, str]:

@@ -54,8 +54,8 @@ asyncio.run(main())
 class Page:
     """The code blocks of a page that have not been run yet. Each block lists its commands, then their output lines."""
 
-    def __init__(self, name: str) -> None:
-        self.text = (REPOSITORY / name).read_text(encoding="utf-8")
+    def __init__(self, name: str, *details: str) -> None:
+        self.text = "".join((REPOSITORY / page).read_text(encoding="utf-8") for page in (name, *details))
         self.blocks: list[list[str]] = []
         for kind, block in re.findall(r"^ *```(\w*)\n(.*?)\n *```$", self.text, re.MULTILINE | re.DOTALL):
             if kind != "text":
@@ -121,9 +121,8 @@ def test_readme(terminal: Terminal) -> None:
 
 
 def test_route_password(terminal: Terminal, tmp_path: Path) -> None:
-    page = Page("docs/operate/cluster.md")
-    terminal.run(*page.take("routes.conf"))
-    (start,) = page.take("for n in 1 2 3")
+    terminal.run(*Page("docs/operate/secure.md").take("routes.conf"))
+    (start,) = Page("docs/operate/cluster.md").take("for n in 1 2 3")
     terminal.run(re.sub(r"-routes \S+", "-c routes.conf", start))
     terminal.start("tail -qF -n +1 cluster/node-{1,2,3}.txt", READY)
     terminal.run("head -n 1 </dev/tcp/127.0.0.1/6222", 'INFO …"auth_required":true…')
@@ -159,7 +158,7 @@ def test_tutorial(terminal: Terminal, tmp_path: Path) -> None:
 
 @pytest.mark.full
 def test_backup(terminal: Terminal, tmp_path: Path) -> None:
-    page = Page("docs/operate/backup.md")
+    page = Page("docs/operate/backup.md", "docs/reference/backups.md")
     (tmp_path / "stan.conf").write_text("streaming { store: file, dir: data }")
     terminal.start("nats-streaming-server -c stan.conf", READY)
     terminal.run("stan-pub orders tea")
@@ -212,7 +211,7 @@ def test_nightly_backup_with_cron_outlives_a_loss(terminal: Terminal, tmp_path: 
 @pytest.mark.skipif(not shutil.which("borg"), reason="needs borgbackup")
 @pytest.mark.full
 def test_nightly_backup_with_borg(terminal: Terminal, tmp_path: Path) -> None:
-    (init,), (nightly,), (extract,) = map(Page("docs/operate/backup.md").take, BORG_BLOCKS)
+    (init,), (nightly,), (extract,) = map(Page("docs/reference/backups.md").take, BORG_BLOCKS)
     (tmp_path / "borg-passphrase").write_text("secret")
     terminal.start("nats-streaming-server -st FILE -dir data", READY)
     terminal.run("stan-pub orders darjeeling")
@@ -326,9 +325,10 @@ def test_data_commands(terminal: Terminal) -> None:
     run_alone(terminal, "admin.md", "channels delete")
     terminal.stop()
 
-    run_alone(terminal, "run.md", "--compress")
+    run_alone(terminal, "../reference/storage.md", "--compress")
     run_alone(terminal, "../reference/earlier-releases.md", "--decompress")
-    run_alone(terminal, "secure.md", "stan-admin compact")
+    (_, erase) = (block for block, *_ in Page("docs/reference/storage.md").blocks if "stan-admin compact" in block)
+    terminal.run(alone(erase))
     terminal.run("stan-admin verify data", "channels 1", "messages 1,000", "subscriptions 1")
 
 
@@ -432,7 +432,7 @@ def test_work_queue(terminal: Terminal, tmp_path: Path) -> None:
 
 @pytest.mark.full
 def test_migration(terminal: Terminal, tmp_path: Path) -> None:
-    page = Page("docs/operate/migrate.md")
+    page = Page("docs/operate/migrate.md", "docs/reference/migration.md")
     take_over_and_go_back(page, terminal, tmp_path)
     import_a_directory(page, terminal, tmp_path)
     import_and_export_a_cluster(page, terminal, tmp_path)

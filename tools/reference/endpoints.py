@@ -171,7 +171,7 @@ PARAMETERS: Final = (
         "0 or 1",
         "0",
         (
-            "return [the leader's response](../operate/monitor.md#one-address-is-enough), except with `callback`. "
+            "return [the leader's response](monitoring.md#one-address-is-enough), except with `callback`. "
             "For `/healthz`, `ready` also requires a known leader"
         ),
     ),

@@ -107,7 +107,7 @@ If your NATS server enforces permissions, grant the following to this server's u
 Replace `{CLUSTER_ID}` with your cluster ID. You can omit `_STAN.raft`, `_STAN.ft` and `_STAN.part` if you do not use
 clustering, fault tolerance or partitioning, respectively. Only `stan-admin` publishes to `_STAN.data`: in
 [a pod](../operate/kubernetes.md#operate), it uses the server's credentials.
-The user of a [leaf node](../operate/secure.md#leaf-nodes) must also allow queue groups.
+The user of a [leaf node](security.md#leaf-nodes) must also allow queue groups.
 """
 
 JETSTREAM: Final = ("$JS.API.>", "$JS.ACK.>")
@@ -118,7 +118,7 @@ For [JetStream mirrors and sources](../operate/jetstream/README.md), also allow 
 
 **Applications** need `publish` permission for the client subjects above and for `{INBOXES}`, and `subscribe` permission
 for `{INBOXES}` and `{CLIENT_ACKS}`. Deny them access to `_STAN.raft` and `_STAN.data`, because anyone who can publish
-there can [disrupt the cluster](../operate/cluster.md#secure-the-cluster) and delete stored data.
+there can [disrupt the cluster](../operate/secure.md#secure-the-cluster) and delete stored data.
 
 A user that has the additional permissions required by the original (`_STAN.ack`, `_STAN.snap` and `raft`)
 can keep them.

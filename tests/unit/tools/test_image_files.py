@@ -39,7 +39,7 @@ def test_every_user_can_read_what_the_image_installs_from_a_private_checkout(tmp
     checkout = tmp_path / "checkout"
     for name in ("server", "raft", "store", "stan_common", "tools", "deploy/docker", "docs"):
         shutil.copytree(ROOT / name, checkout / name, ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("pyproject.toml", "nats_streaming_commands.py"):
+    for name in ("pyproject.toml", "nats_streaming_commands.py", "CHANGELOG.md"):
         shutil.copy(ROOT / name, checkout)
     subprocess.run(["chmod", "-R", "go=", checkout], check=True)
 
@@ -52,7 +52,8 @@ def test_every_user_can_read_what_the_image_installs_from_a_private_checkout(tmp
     assert [path for path in installed if not path.stat().st_mode & stat.S_IROTH] == []
     assert [path for path in installed if path.is_dir() and not path.stat().st_mode & stat.S_IXOTH] == []
     (pages,) = image.glob("lib/*/site-packages/server/admin/pages")
-    assert set(pages.rglob("*.md")) == {pages / f"{name}.md" for name in page_files()}
+    assert set(pages.rglob("*.md")) == {pages / path.relative_to(ROOT) for path in page_files().values()}
+    assert (pages / "docs/moved.toml").exists()
 
 
 def test_build_context_has_every_page_of_the_manual() -> None:

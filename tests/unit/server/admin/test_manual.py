@@ -1,12 +1,23 @@
 """`stan-admin manual`, and the error messages that refer to it."""
 
 import re
+from pathlib import Path
 
 import pytest
 
-from server.admin.manual import page_files, sections
+from server.admin.manual import moved_names, page_files, sections
 from tests.architecture.checkout import PACKAGES, files
 from tests.support.admin_process import in_process
+
+NAMES_OF_0_13_0 = Path(__file__).with_name("manual_names.txt").read_text().splitlines()
+"""Each line has a page that the release printed, followed by its sections."""
+
+
+def current_names() -> set[str]:
+    names = set(page_files())
+    for name, path in page_files().items():
+        names |= {f"{name} {anchor}" for anchor in sections(path.read_text(encoding="utf-8"))}
+    return names
 
 
 @pytest.mark.spec("O874")
@@ -20,23 +31,42 @@ def test_messages_refer_only_to_installed_manual_pages():
 @pytest.mark.spec("O874")
 def test_texts_cite_pages_and_sections_by_their_current_names():
     """The command also accepts former names, but does not list them."""
-    current = set(page_files())
-    for name, path in page_files().items():
-        current |= {f"{name} {anchor}" for anchor in sections(path.read_text(encoding="utf-8"))}
-
     paths = [
         path for suffix in (".py", ".yml", ".json", ".md") for path in files(*PACKAGES, "deploy", "docs", suffix=suffix)
     ]
     source = "".join(path.read_text(encoding="utf-8") for path in paths)
     cited = set(re.findall(r"`stan-admin manual ([a-z][^`]*)`", source))
     assert cited
-    assert cited - current == set()
+    assert cited - current_names() == set()
 
 
 @pytest.mark.spec("O874")
-@pytest.mark.parametrize("name", ["earlier-releases", "../reference/earlier-releases.md"])
-def test_page_for_earlier_releases_is_printed(name: str):
-    assert in_process("manual", name).out.startswith("# Earlier releases")
+@pytest.mark.parametrize(
+    ("page", "anchors"), [line.split(" ", 1) for line in NAMES_OF_0_13_0], ids=lambda text: text[:20]
+)
+def test_every_name_that_0_13_0_accepts_leads_to_a_text(page: str, anchors: str):
+    for anchor in ("", *anchors.split()):
+        result = in_process("manual", page, anchor)
+        assert result.status == 0, f"{page} {anchor}: {result.err}"
+        assert result.out.count("\n") > 2, f"{page} {anchor} leads to a heading without a text"
+
+
+def test_no_moved_name_hides_a_current_one():
+    assert set(moved_names()) & current_names() == set()
+
+
+@pytest.mark.parametrize(
+    ("link", "heading"),
+    [
+        ("../reference/sizing.md#cpu", "## CPU"),
+        ("../operate/repair.md#a-full-disk", "## A full disk"),
+        ("docs/tutorial.md", "# Tutorial"),
+        ("../../CHANGELOG.md", "# Changelog"),
+        ("../reference/earlier-releases.md#feature-levels", "## Feature levels"),
+    ],
+)
+def test_links_between_pages_are_accepted(link: str, heading: str):
+    assert in_process("manual", link).out.startswith(heading)
 
 
 @pytest.mark.spec("O874")
@@ -84,5 +114,5 @@ def test_a_section_has_its_subsections_and_code():
 
 def test_pages_and_sections_are_listed():
     assert "troubleshoot" in in_process("manual").out
-    assert "allowed: admin, " in in_process("manual", "../tutorial").err
+    assert "allowed: README, admin, " in in_process("manual", "../typo").err
     assert "allowed: inspect-and-change-a-server, " in in_process("manual", "admin.md#typo").err
