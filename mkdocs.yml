@@ -110,4 +110,3 @@ nav:
       - docs/reference/upgrades.md
       - docs/reference/migration.md
       - docs/reference/builds.md
-      - docs/reference/earlier-releases.md

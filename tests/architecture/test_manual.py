@@ -5,7 +5,7 @@ import re
 from server.version import VERSION
 from tests.architecture.checkout import ROOT, files, relative
 
-UPGRADE_PAGES = ("docs/operate/upgrade.md", "docs/reference/upgrades.md", "docs/reference/earlier-releases.md")
+PAGES_THAT_NAME_RELEASES = ("docs/operate/upgrade.md", "docs/reference/upgrades.md", "docs/reference/clients.md")
 
 
 def pages() -> dict[str, str]:
@@ -13,7 +13,7 @@ def pages() -> dict[str, str]:
     return {relative(path): path.read_text(encoding="utf-8") for path in paths}
 
 
-def test_old_releases_are_named_only_on_the_upgrade_pages() -> None:
+def test_old_releases_are_named_only_for_upgrades_and_test_results() -> None:
     changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
     old_releases = set(re.findall(r"(?m)^## ([\d.]+)", changelog)) - {VERSION}
     assert "0.1.0" in old_releases
@@ -21,7 +21,7 @@ def test_old_releases_are_named_only_on_the_upgrade_pages() -> None:
         f"{name}: {number}"
         for name, text in pages().items()
         for number in re.findall(r"\d+(?:\.\d+)+", text)
-        if number in old_releases and name not in UPGRADE_PAGES
+        if number in old_releases and name not in PAGES_THAT_NAME_RELEASES
     ]
     assert named == []
 

@@ -40,9 +40,15 @@ def test_one_command_sets_a_valid_version(tmp_path: Path, argument: str, status:
 
 
 def test_version_is_newer_than_every_release_in_the_changelog() -> None:
-    released = re.findall(r"(?m)^## ([\d.]+) \(\w+\) - [\d-]+$", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"))
+    """Until the section "Unreleased" gets its number, the checkout may keep the version of the last release."""
+    changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    released = re.findall(r"(?m)^## ([\d.]+) \(\w+\) - [\d-]+$", changelog)
     newest = max(tuple(map(int, version.split("."))) for version in released)
-    assert tuple(map(int, VERSION.split("."))) > newest
+    current = tuple(map(int, VERSION.split(".")))
+    if "\n## Unreleased\n" in changelog:
+        assert current >= newest
+    else:
+        assert current > newest
 
 
 @pytest.mark.spec("O203")
