@@ -17,7 +17,6 @@ import trustme
 
 from store.sql.database import Database
 from store.sql.source import parse_source
-from tests.support.client_builds import stan_client
 from tests.support.databases import created, shared_server
 from tests.support.original_cluster import PUBLISH, OriginalLog, field, operation, snapshot
 from tests.support.original_store import OriginalStore, message
@@ -410,24 +409,28 @@ def test_move_of_a_channel_and_restores_of_both_cluster_groups(terminal: Termina
 @pytest.mark.full
 def test_work_queue(terminal: Terminal, tmp_path: Path) -> None:
     page = Page("docs/operate/work-queues.md")
-    for name, part in (("stan.conf", "store_limits"), ("publish.py", "client.publish"), ("worker.py", "job.ack")):
-        (tmp_path / name).write_text(*page.take(part))
-    library = stan_client().environment["PYTHONPATH"]
-    python = tmp_path / "bin/python"
-    python.write_text(f'#!/bin/sh\nPYTHONPATH={library} exec {sys.executable} "$@"\n')
-    python.chmod(0o755)
     config = tmp_path / "stan.conf"
-    reload = page.take("-sl reload")
-    for block, *shown in page.blocks:
-        if block == "stan-admin status":  # the server looks for problems periodically
-            terminal.run("until stan-admin status | grep 'laundry.* 2 messages .* offline'; do sleep 0.2; done")
-        if "durables rm jobs invoices" in block:
-            terminal.run("kill $invoices; wait $invoices")
-        if block.startswith("jobs:"):
-            config.write_text(re.sub(r"jobs:.*", block, config.read_text()))
-            terminal.run(*reload, *shown)
-        else:
-            terminal.run(block, *shown)
+    config.write_text(*page.take("store_limits"))
+    terminal.start("nats-streaming-server -c stan.conf", READY)
+    publishing, *published = page.take("stan-pub")
+    terminal.run(f"! {alone(publishing)}", *published)  # the last job is refused
+    worker, *received = page.take("stan-sub")
+    terminal.start(worker, *received)
+    terminal.run("kill $!; wait $!")
+
+    terminal.run(f"! {alone(publishing)}", *published)
+    # The server looks for problems periodically.
+    terminal.run("until stan-admin status | grep 'laundry.* 2 messages .* offline'; do sleep 0.2; done")
+    terminal.run(*page.take("stan-admin status"))
+
+    # Rename the service by the page's steps, which include those of adding and removing one.
+    config.write_text(config.read_text().replace("laundry:workers", "cleaning:workers"))
+    terminal.run(alone(*page.take("-sl reload")), "… Reloaded: limits")
+    backlog = ['[#1] Received: sequence:3 subject:"jobs" …', '[#2] Received: sequence:4 subject:"jobs" …']
+    terminal.start(worker.replace("laundry", "cleaning"), *backlog)
+    terminal.run(alone(*page.take("durables rm")))
+    terminal.run("until stan-pub jobs iron; do sleep 0.2; done", '[#3] Received: sequence:5 subject:"jobs" …')
+    assert page.blocks == []
 
 
 @pytest.mark.full

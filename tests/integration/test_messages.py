@@ -54,8 +54,8 @@ async def test_raw_message_is_printed_byte_for_byte_however_large(server, client
 
 
 async def test_manuals_pipeline_decodes_a_protobuf_payload(server, client, tmp_path):
-    page = (REPOSITORY / "docs/operate/messages.md").read_text(encoding="utf-8")
-    ((get, decode),) = re.findall(r"(?m)^stan-admin (.*) \| protoc (.*)$", page)
+    page = (REPOSITORY / "docs/operate/replay.md").read_text(encoding="utf-8")
+    ((get, decode),) = re.findall(r"(?m)^stan-admin (.*) --server local:// \| protoc (.*)$", page)
     (tmp_path / "order.proto").write_text('syntax = "proto3"; package shop; message Order { int32 id = 1; }')
     await client.publish("protobuf", bytes.fromhex("08 e7 24"))
 
