@@ -1,9 +1,26 @@
 #!/bin/sh
 # Replaces the data of all servers of a StatefulSet with one backup, or lists the backups.
-# See docs/operate/kubernetes.md.
+# It restores a standalone server, a cluster or one cluster group with a file store, whether Helm or kustomize has
+# installed it. See docs/operate/kubernetes.md.
 #
+#     restore.sh [OPTION...] NAMESPACE STATEFULSET [FILE]
+#
+#     --yes          Do not ask. This is required without a terminal.
+#     --allow-empty  Accept a backup without messages.
+#     --claim=NAME   The claim with the backups. The default is the CronJob's, or else stan-backups.
+#     --image=IMAGE  The image with stan-admin, which must not be older than this script. The default is the CronJob's,
+#                    or else the servers'.
+#
+# The script first verifies the backup, and stops at a damaged file, a wrong key, an empty backup, or that of another
+# cluster. Once you have confirmed, it suspends the CronJob, deletes the Jobs that mount the servers' claims, and
+# replaces the claims with new ones of the same size and class. A claim in the chart's
+# store.volume.persistentVolumeClaim stays, and only its store and Raft log are deleted.
 # The backup is restored into the first server's claim. The other servers start empty, and copy its data.
-# Every step can be repeated, so a later run finishes an interrupted one.
+#
+# Every step can be repeated, so a later run finishes an interrupted one. It restores the file from the beginning, and
+# puts back the number of replicas and the CronJob's state. If the servers have started in the meantime, --yes does not
+# suffice to delete their data. Repeating a finished restore changes nothing. In both cases, the script prints the
+# command that overrides this. It has no timeout: if it keeps waiting for a Job, `kubectl describe` shows why.
 set -euf
 
 # These annotations of the StatefulSet exist while a restore is unfinished. The first three hold what it must put back.

@@ -3,8 +3,19 @@
 # without stopping a ready pod while another one is not ready. The leader or active FT server is replaced last.
 # See docs/operate/kubernetes.md.
 #
-# With podManagementPolicy: Parallel, a rolling update ignores the pods with lower ordinals (kubernetes#96218) and the
-# disruption budget. This script suspends it and evicts the pods instead, so the API server enforces the budget.
+#     upgrade.sh NAMESPACE STATEFULSET... -- COMMAND...
+#
+# A cold start needs podManagementPolicy: Parallel. With it, a rolling update ignores the pods with lower ordinals
+# (kubernetes#96218) and the disruption budget. This script sets the update strategy OnDelete, runs the command, and
+# evicts the outdated pods instead, so the API server enforces the budget. It begins with a pod that is not ready, and
+# finally restores your strategy. A single node does not need the script.
+#
+# - It uses the current kubectl context, and has no timeout. It needs permission to create pods/eviction, and pods/exec
+#   to find the leader.
+# - Helm returns before any pod is replaced, so its --wait and its automatic rollback do not cover the new pods.
+# - It does not evict the pods below a partition, but one that is deleted while the script runs returns updated.
+# - After an interruption, the strategy stays OnDelete until you run the script again.
+# - With `true` as the command, it only replaces the outdated pods, and changes nothing that Argo CD or Flux manages.
 set -euf
 
 # These annotations exist while a rolling update is suspended, so that a later run can finish an interrupted one.

@@ -1,6 +1,6 @@
 """Deploys the manifests and the chart on real Kubernetes, and checks that no acknowledged message is lost.
 
-The commands are those of docs/operate/kubernetes.md.
+The commands are those of docs/operate/kubernetes.md and docs/reference/kubernetes.md.
 """
 
 import json
@@ -35,6 +35,7 @@ pytestmark = [
 NAMESPACE: Final = "nats-streaming"
 CLUSTER_ID: Final = "stan"
 MANUAL: Final = "docs/operate/kubernetes.md"
+DETAILS: Final = "docs/reference/kubernetes.md"
 NODES: Final = ("stan-0", "stan-1", "stan-2")
 GROUPS: Final = ("eu", "us", "asia")
 SERVED: Final = 100
@@ -184,9 +185,9 @@ class Installation:
         return log
 
 
-def manual_blocks(heading: str, commit: str = "") -> list[str]:
+def manual_blocks(heading: str, commit: str = "", page: str = MANUAL) -> list[str]:
     """Return the shell blocks in a section of the manual, as of `commit` if one is given."""
-    text = run("git", "show", f"{commit}:{MANUAL}").stdout if commit else (ROOT / MANUAL).read_text()
+    text = run("git", "show", f"{commit}:{page}").stdout if commit else (ROOT / page).read_text()
     section = text.partition(f"## {heading}\n")[2].partition("\n## ")[0]
     return re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
 
@@ -386,7 +387,7 @@ def test_standalone_server_that_has_lost_its_volume_is_restored_from_the_manual(
     assert installation.consume(10) == list(range(41, 51))
 
     if not has_existing_claim:
-        (compact,) = manual_blocks("Compact or encrypt the stores")
+        (compact,) = manual_blocks("Compact or encrypt the stores", page=DETAILS)
         cluster.shell(f"set -e\n{compact}")
         installation.check_earlier_messages()
 

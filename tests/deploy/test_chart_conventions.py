@@ -98,7 +98,7 @@ def test_routes_send_the_password_that_the_route_port_requires(given: object, pa
 
 @pytest.mark.parametrize("password", ["12345678-1234-4321-8765-123456789abc", '$a b;"c\\d#', "0123"])
 def test_documented_quoting_keeps_a_password_from_a_secret(password: str, tmp_path: Path) -> None:
-    section = (DEPLOY.parent / "docs/operate/kubernetes.md").read_text().partition("## Passwords from Secrets")[2]
+    section = (DEPLOY.parent / "docs/reference/kubernetes.md").read_text().partition("## Passwords from Secrets")[2]
     values = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", section, re.DOTALL)[0])
     values["nats"] = {"config": {"authorization": {"user": "shop", "password": "$SHOP_PASSWORD"}}}
     (pod,) = prepare(render(values), tmp_path, hosts={}, secrets={"shop": {"password": password.encode()}})
@@ -136,8 +136,8 @@ def test_maintenance_has_the_servers_image_volume_and_key() -> None:
 
 @pytest.mark.skipif(shutil.which("kubectl") is None, reason="no kubectl on this machine")
 def test_documented_maintenance_patch_uses_the_overlays_image(tmp_path: Path) -> None:
-    page = (DEPLOY.parent / "docs/operate/kubernetes.md").read_text().partition("## Install with kustomize")[2]
-    overlay, *others = re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)
+    pages = "".join((DEPLOY.parent / f"docs/{part}/kubernetes.md").read_text() for part in ("operate", "reference"))
+    overlay, *others = re.findall(r"```yaml\n(.*?)```", pages.partition("## Install with kustomize")[2], re.DOTALL)
     (patch,) = (block for block in others if "initContainers" in block)
     folder = shutil.copytree(DEPLOY / "k8s", tmp_path / "k8s") / "overlays/mine"
     folder.mkdir()

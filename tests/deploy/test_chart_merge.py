@@ -75,7 +75,7 @@ def test_merge_changes_only_the_given_field(path: str, kind: str, name: str, val
 
 
 def test_documented_example_adds_to_what_the_chart_renders() -> None:
-    section = (CHART.parents[2] / "docs/operate/kubernetes.md").read_text().partition("### Change any field")[2]
+    section = (CHART.parents[2] / "docs/reference/kubernetes.md").read_text().partition("## Change any field")[2]
     values = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", section, re.DOTALL)[0])
     values["backup"] |= JOBS["backup"]
     objects = render(values)

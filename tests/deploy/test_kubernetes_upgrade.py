@@ -1,4 +1,4 @@
-"""The procedures of docs/operate/kubernetes.md for upgrades and larger volumes work on a real control plane."""
+"""The manual's procedures for upgrades and larger volumes work on a real control plane."""
 
 import json
 import re
@@ -25,7 +25,7 @@ SCRIPT: Final = "deploy/k8s/upgrade.sh"
 PODS: Final = ("stan-0", "stan-1", "stan-2")
 HELM_INSTALL: Final = "helm install stan deploy/helm/stan --create-namespace --set stan.replicas=3"
 HELM_UPGRADE: Final = "helm upgrade stan deploy/helm/stan --reuse-values"
-MANUAL: Final = REPOSITORY / "docs/operate/kubernetes.md"
+MANUAL: Final = REPOSITORY / "docs/reference/kubernetes.md"
 
 ON_DELETE: Final = {"type": "OnDelete"}
 

@@ -394,16 +394,17 @@ def test_move_of_a_channel_and_restores_of_both_cluster_groups(terminal: Termina
     publish(terminal, "orders.eu", 1)
     terminal.run("for group in eu us; do stan-admin backup --dir $group/store $group.backup; done")
 
-    def run(page: str, part: str, *expected: str) -> None:
+    def run(part: str, *expected: str) -> None:
         """Run a block on a node of "eu". The two cluster groups share this machine, so it needs a process ID."""
-        commands, *_ = Page(f"docs/operate/groups/{page}").take(part)
+        commands, *_ = Page("docs/operate/groups/README.md").take(part)
         terminal.run(alone(commands.replace("local://", "local://$(cat eu.pid)", 1)), *expected)
 
-    run("move.md", "channels move")
+    run("channels move")
+    run("groups balance", "…GROUP LEADER MACHINE NODES LOAD CHANS MOVES CHANNEL LIST…")
     restore("eu")
-    run("restore.md", "channels assign", '…Channel "orders.eu" now belongs to group "eu". …')
+    run("channels assign", '…Channel "orders.eu" now belongs to group "eu". …')
     restore("us")
-    run("restore.md", "channels discard")
+    run("channels discard")
 
 
 @pytest.mark.full

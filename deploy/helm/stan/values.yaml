@@ -1,10 +1,11 @@
 # docs/reference/configuration.md describes the server settings that these values map to.
 # In `config` and `limits`, a string of the form $NAME refers to an environment variable. See `env`.
-# Each `merge` changes any field of an object, in Kubernetes format. docs/operate/kubernetes.md explains how lists are merged.
+# Each `merge` changes any field of an object, in Kubernetes format. Unlike in the official NATS chart, lists of maps are merged
+# instead of replaced: see docs/reference/kubernetes.md.
 # A parent chart can use `condition: stan.enabled`.
 
 image:
-  # Include the registry here, because global.imageRegistry has no effect.
+  # The minimal image works too. Include the registry here, because global.imageRegistry has no effect.
   repository: nats-streaming-server
   tag: "0.13.0"
   # A digest, sha256:..., takes precedence over the tag.
@@ -48,6 +49,7 @@ stan:
   # auth: {nkeySeedFile: {secret: {name: nats-nkey, key: seed}}}, or `username` and `password`, or `token`
   auth: {}
   # Any other key of the `streaming` section, such as hb_interval: 10s
+  # With allow_data_requests: true, stan-admin in a pod reaches JetStream and other cluster groups without --server local://.
   config: {}
   securityContext:
     allowPrivilegeEscalation: false
@@ -113,11 +115,12 @@ store:
     # persistentVolumeClaim: {claimName: shared}
     enabled: true
     mount: /data/stan
-    # The default limits allow 100 GB. `helm upgrade` alone cannot change the size: see docs/operate/kubernetes.md.
+    # The default limits allow 100 GB. `helm upgrade` alone cannot change the size: see docs/reference/kubernetes.md.
     storageSize: 10Gi
     accessModes: ReadWriteOnce
     storageClass: ""
-    # For the data claims, including the one that a restore creates. Like the size, `helm upgrade` alone cannot change it.
+    # For the data claims, including the one that a restore creates. Like the size, `helm upgrade` alone cannot change it:
+    # recreate the StatefulSet. Existing claims do not change.
     merge: {}
 
 # Settings of the embedded NATS servers. Ignored if stan.nats.url is set.
@@ -134,7 +137,7 @@ nats:
   # The optional keys are verify, verifyAndMap, insecure, timeout and curvePreferences.
   tls: {}
   # Any other NATS configuration key, such as authorization or leafnodes. Of `cluster`, only the user, password and timeout in
-  # `authorization` apply: see docs/operate/kubernetes.md.
+  # `authorization` apply: see docs/reference/kubernetes.md.
   config: {}
 cluster:
   # Routes to the NATS servers of other Helm releases, such as nats://stan-us-0.stan-us:6222
@@ -171,7 +174,7 @@ backup:
     merge: {}
 
 # A `stan-admin compact` or `encrypt` command that each pod runs before its server starts, such as [compact, --decompress].
-# Remove it afterwards. See docs/operate/kubernetes.md.
+# Remove it afterwards. See docs/reference/kubernetes.md.
 maintenance: []
 
 # The Service for clients.
@@ -245,7 +248,7 @@ readinessProbe:
   periodSeconds: 2
   timeoutSeconds: 2
 
-# The StatefulSet's update strategy. Set {type: OnDelete} for a cluster that Argo CD or Flux manages: see docs/operate/kubernetes.md.
+# The StatefulSet's update strategy. Set {type: OnDelete} for a cluster that Argo CD or Flux manages: see docs/reference/kubernetes.md.
 # If empty, Kubernetes uses RollingUpdate. Set that type only for a partition, because upgrade.sh then cannot guard the first pod.
 updateStrategy: {}
 

@@ -1,6 +1,6 @@
 {{/*
 Takes a list of a map in YAML and a `merge` value, and renders the result. Without changes, the text is passed through.
-docs/operate/kubernetes.md has the rules. Helm's own functions would replace lists, and ignore empty maps.
+docs/reference/kubernetes.md has the rules. Helm's own functions would replace lists, and ignore empty maps.
 */}}
 {{- define "stan.merged" -}}
 {{- $text := first . -}}
