@@ -1,11 +1,18 @@
-"""Data on a network file system, or at a relative path that misses the intended volume."""
+"""Data on a read-only or network file system, or at a relative path that misses the intended volume."""
+
+import errno
 
 import pytest
 
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.errors import DataError
-from server.storage.file_access import WORKDIR_VARIABLE, check_relative_paths, check_shared_storage
+from server.storage.file_access import (
+    WORKDIR_VARIABLE,
+    check_relative_paths,
+    check_shared_storage,
+    explain_access_errors,
+)
 from store.files import volume
 
 
@@ -110,3 +117,10 @@ def test_relative_path_that_misses_a_volume_is_refused_in_the_default_image(tmp_
     for refused, text in ((options("v/a"), 'v/a" is on a'), (options("old"), 'old" holds'), (clustered, 'log" is on')):
         with pytest.raises(DataError, match=text):
             check_relative_paths(refused, tmp_path)
+
+
+def test_read_only_error_names_the_setting_of_systemd():
+    """The unit makes a healthy volume read-only for the server, so mounting it again cannot help."""
+    advice = "mount the volume read-write.*systemd.*ReadWritePaths"
+    with pytest.raises(DataError, match=advice), explain_access_errors():
+        raise OSError(errno.EROFS, "Read-only file system", "/srv/stan/data")
