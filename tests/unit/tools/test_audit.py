@@ -41,7 +41,9 @@ def audit(directory: Path, part: str, exceptions: str) -> subprocess.CompletedPr
 
 
 def test_committed_exceptions_and_the_documented_example_are_well_formed(tmp_path: Path) -> None:
-    [example] = re.findall(r"(?s)```toml\n(\[\[exception.*?)```", (ROOT / "SECURITY.md").read_text(encoding="utf-8"))
+    [example] = re.findall(
+        r"(?s)```toml\n(\[\[exception.*?)```", (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
+    )
     path = tmp_path / "exceptions.toml"
     path.write_bytes((ROOT / "tools/audit-exceptions.toml").read_bytes() + f"\n{example}".encode())
     assert read(path, dt.date.min)[-1].package == "python"
