@@ -7,6 +7,7 @@
   revoked. The commit index never decreases.
 - O656: no node diverges, because these faults never fork the history.
 - R20: the log in memory and the data in flight are bounded.
+- `salvage`: at each restart, a salvage of the node's journal and store has the same entries as the node.
 
 `copying.py` has the invariants of a node whose store is incomplete, and `invariants` those of single objects.
 """

@@ -2,6 +2,14 @@
 
 A *service* is a durable or a durable queue group of a work queue. What it is owed follows from the configuration and
 from what clients saw, never from the server's consumers. The log supplies only sequences and dead letters.
+
+- A service in `keep_for` is owed every job (B476).
+- Any other is owed the jobs from its first subscription or delivery on. An unsubscribe with unfinished jobs ends that
+  only if `keep_for` lists other names (B477).
+- Some service must finish each job, even if all of them ask only for new messages (B473).
+- A purge discards jobs for all services, and the removal of a durable discards them for that service.
+
+The rule `lost job` is checked at the end, after every missing service has started.
 """
 
 from collections import Counter, defaultdict

@@ -2,6 +2,14 @@
 
 The checks see every delivery that a server passed to NATS, whether or not it arrived, so most rules hold under any
 faults.
+
+- B284, B455: a resumed durable is sent its pending messages in order and before new ones, also when reads are slow.
+- B480: a queue group's deliveries without the redelivered flag are in order.
+- B481: a successor gets no message before it has got all earlier unfinished ones, apart from NAK delays, its own
+  in-progress requests, and trials. Like B284, this is checked until the leader changes.
+- B483: another member gets a message only if the active one has left, or has not answered for an ack wait after a
+  delivery. A fault on the links between clients and nodes excuses that, but a leader change, restart or move does not.
+- B484: with MaxInflight 1, no message is sent before all earlier ones are acked or given up.
 """
 
 from collections.abc import Iterator

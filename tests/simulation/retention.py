@@ -1,4 +1,15 @@
-"""Checks when work queues remove messages and refuse publishes (B470 to B475)."""
+"""Checks when work queues remove messages and refuse publishes (B470 to B475).
+
+These rules hold under any faults:
+
+- B470: a message is removed only after the services that are owed it have finished it. Apart from purges, only the
+  viewers of a refusing channel count losses.
+- B470, B472, B475: unless a publish needs its room, a removal also requires `remove_acked`, the acks of all viewers,
+  and `min_age`.
+- B474: a refusing channel never exceeds its limits, and no refused publish is stored.
+- B475: at the end, it accepts two bursts of its full size, despite history and dead viewers.
+- R19: within REMOVAL_S of the last ack, plus `min_age`, `remove_acked` has emptied the channel.
+"""
 
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final, NamedTuple

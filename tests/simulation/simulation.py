@@ -3,6 +3,14 @@
 After healing, a publish must succeed within RECOVERY_S, and after the leader of a healthy cluster dies, within
 FAILOVER_S. All nodes must converge, and all subscribers catch up, within CONVERGENCE_S (R19), plus the time that the
 remaining poison messages need for their attempts.
+
+No node may stop with an error or log a traceback. At the end:
+
+- Every channel accepts publishes, and is stored by exactly one cluster group.
+- Every subscriber has acked or given up every message (R19).
+- Each store that was opened after a crash or installed from a snapshot equals a replay of the log, unless it is
+  flagged as an incomplete copy.
+- Only limits, purges and acks have removed messages (R1, R17).
 """
 
 import asyncio

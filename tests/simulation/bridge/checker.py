@@ -1,6 +1,28 @@
 """The checker of the JetStream bridge, which compares a channel with its stream and with what `stan-admin` reports.
 
 Every payload is unique. A message counts as acknowledged once it is committed, whether or not its PubAck arrives.
+
+- `unreported`: in a clean status, every earlier message has been copied, is listed as lost, or is covered by the lag.
+  Losses under an earlier offset are matched by their number.
+- `duplicate`: no message is in the stream twice, or in the channel twice.
+- `foreign`, `misrouted`: the stream has no messages of another cluster, and no other JetStream has any of this one.
+- `edited`: once a source has attached, the server neither changes the stream's limits nor removes its messages.
+- `inactivity`, B471: neither `max_inactivity` nor `remove_acked` deletes a message that is waiting for the mirror.
+- `verify`: the range that `verify` reports as equal is equal.
+- `consumer`: a moved consumer delivers the messages that its durable would have.
+- `unlisted`: the status lists every configured source. `world.py` checks this rule.
+
+The checker excuses only the cases of which the server has no evidence:
+
+- A restore discards the messages and the records of losses that are newer than its backup. If the direction has
+  changed since the backup, that includes a source's copies.
+- After a restore, the mirror writes a message again if its first copy is newer than the backup and the stream's limits
+  have removed it.
+- JetStream loses confirmed messages after their channel was deleted, or after the check that permitted the deletion.
+- JetStream loses messages that applications published to the stream.
+- An application's message takes the sequence of one that JetStream has lost, and the stream's limits remove it before
+  the source reads it.
+- The stream's limits remove messages before a source first attaches, unless the channel was mirrored to it (O732).
 """
 
 import math

@@ -1,4 +1,16 @@
-"""Compares every node with the *reference*, an undamaged store that applies each entry when it is first committed."""
+"""Compares every node with the *reference*, an undamaged store that applies each entry when it is first committed.
+
+These are the rules of the seeds with bit rot. The last two are checked outside this module.
+
+- `wrong message`: every replayed message, and every stored one at the end, equals the reference's.
+- `removed`: no node removes a message that the reference keeps, and no message expires early.
+- R6: the states are equal, except for a channel's first sequence and size during a recount. If `max_bytes` rises
+  during one, the node may keep older messages. A node with a damaged record of limits, which a snapshot can pass on,
+  lacks the leader's limits until it has healed.
+- `node failed`, `lost vote`: only a node with a damaged record may exit, or refuse to open its store.
+- R19: after the faults, the leader repairs each block whose messages all have an intact copy. Once the operator has
+  purged the others, every node becomes intact and ready, and a new subscriber gets every message.
+"""
 
 from copy import copy
 from math import inf

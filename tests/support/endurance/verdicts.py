@@ -1,6 +1,17 @@
 """The failure conditions of the endurance run. Each check returns a text for every violation. Pure.
 
 The history checker keeps a record of every message. An hour has tens of millions, so this one keeps ranges instead.
+
+Together with the waits and commands of `run.py`, these checks fail a run:
+
+- At any time, if a reader gets a message twice without the redelivered flag, or stan.go gets an altered one. Also if a
+  node, its NATS server or a client exits by itself, or a node logs a traceback, a fatal error or a stuck delivery.
+- After an event, if publishing does not resume, an operator's command has no effect, a replay lacks a message, a
+  rebooted node does not catch up by copying, or `stan-admin verify` rejects a backup.
+- After a cycle, if a reader lacks an acknowledged message, `stan-admin status` lists an unexpected problem, or a store
+  fits in memory. One durable is offline during most faults.
+- At the end, if `stan-admin verify` rejects a node's data, the node that is never killed has not completed a scrub, a
+  scrub has found damage or has stalled, or anonymous memory, descriptors or disk use keep growing.
 """
 
 import itertools

@@ -2,6 +2,16 @@
 
 A *view* maps the name of each observation to its value. Servers that start on the same data must have equal views.
 A *consumer* is a subscription or a whole queue group, because timing decides which member receives a message.
+
+A view has the clients, subscriptions and positions of `channelsz` and `clientsz`, and what the clients that stayed
+connected observe: messages with their timestamps, redeliveries, resumed durables, and replies to pings and publishes.
+Only these things may differ:
+
+- Which queue member has a message, and how far a queue group of several members gets without acks.
+- The redelivered flag, which this server sets on more messages (B366). See `comparison.differences`.
+- The `bytes` of an encrypted channel, because the original counts the encrypted size (B327).
+- Positions, and an offline durable's `pending_count`, that refer to messages which limits have removed.
+- The `client_id` of an offline queue group, which the original's files do not store.
 """
 
 import contextlib

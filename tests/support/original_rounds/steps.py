@@ -1,4 +1,12 @@
-"""Runs one round: traffic, then each of the operator's steps with its checks, and more traffic after each."""
+"""Runs one round: traffic, then each of the operator's steps with its checks, and more traffic after each.
+
+A takeover or an import must equal a restart of the original on a copy, and the original on an export must equal a
+restart of this server. A node that waits for the others has a role, a node's old files do not serve after an import,
+and all nodes join after a restore. Later steps must still work after the original's files are removed.
+
+Before the import of a cluster, one more request follows the last one that `max_subs` may have refused, because the
+command does not know that limit (O530).
+"""
 
 import copy
 import hashlib

@@ -1,4 +1,11 @@
-"""Turns messages and pages into JSON values. Times and IDs become descriptions of what a program could rely on."""
+"""Turns messages and pages into JSON values. Times and IDs become descriptions of what a program could rely on.
+
+- A message's timestamp lies between the publish and the delivery, is the same in every copy, and rises within and
+  across channels.
+- Ack inboxes, server and node IDs and the start time are compared by their length and alphabet, and by which of them
+  are equal, also across a restart.
+- `now`, `uptime` and file descriptors are compared by their format, and `now` is the time of the request.
+"""
 
 import json
 import re
