@@ -78,7 +78,7 @@ def test_links_between_pages_are_accepted(link: str, heading: str):
         ("damage", "Damaged data"),
         ("damage deleted-files", "Deleted files"),
         ("damage if-it-does-not-heal", "If it does not heal"),
-        ("damage.md#check-now", "Check now"),
+        ("damage.md#check-now", "Scrubbing"),
         ("dead-letters", ""),
         ("groups/README", ""),
         ("groups/restore", ""),
