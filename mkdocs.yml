@@ -34,26 +34,30 @@ markdown_extensions:
 
 # The hooks make these paths relative to the repository.
 nav:
-  - Evaluate:
+  - Overview:
       - Overview: README.md
-      - Tutorial: docs/tutorial.md
-      - docs/reference/clients.md
-      - docs/benchmarks.md
-      - docs/differences.md
-      - Migrate from the original: docs/operate/migrate.md
-      - Security policy and updates: SECURITY.md
-      - CHANGELOG.md
       - All pages: docs/README.md
-  - Write applications:
+  - Guide:
+      - docs/tutorial.md
       - docs/concepts.md
+      - docs/operate/migrate.md
+      - docs/operate/install.md
+      - docs/operate/configure.md
+      - docs/operate/cluster.md
+      - docs/operate/secure.md
+      - docs/operate/monitor.md
+      - docs/operate/admin.md
+      - docs/operate/backup.md
+      - docs/operate/upgrade.md
+      - docs/operate/production.md
+  - When something fails:
+      - docs/operate/troubleshoot.md
+      - docs/operate/repair.md
+      - docs/operate/slow-consumers.md
+      - docs/operate/disk-space.md
+  - Applications:
       - docs/reliable-applications.md
       - Python client: clients/python/README.md
-      - docs/operate/testing.md
-      - docs/operate/work-queues.md
-      - docs/operate/autoscaling.md
-      - docs/operate/long-jobs.md
-      - Dead letters: docs/operate/dead-letters.md
-      - docs/operate/commands.md
       - Examples:
           - Overview: examples/README.md
           - examples/python/README.md
@@ -61,52 +65,47 @@ nav:
           - examples/go/README.md
           - examples/c/README.md
           - examples/jetstream/README.md
-  - Deploy:
-      - docs/operate/production.md
-      - docs/operate/install.md
-      - docs/operate/configure.md
-      - docs/operate/secure.md
-      - docs/operate/kubernetes.md
-      - docs/operate/cluster.md
-      - docs/operate/ft.md
-      - docs/operate/sql.md
-      - docs/operate/partitioning.md
-      - Cluster groups:
-          - docs/operate/groups/README.md
-          - docs/operate/groups/move.md
-          - docs/operate/groups/restore.md
-  - Operate:
-      - docs/operate/monitor.md
-      - docs/operate/slow-consumers.md
-      - docs/operate/admin.md
-      - docs/operate/messages.md
+      - docs/operate/testing.md
+      - docs/operate/work-queues.md
+      - docs/operate/dead-letters.md
+      - docs/operate/long-jobs.md
       - docs/operate/replay.md
-      - docs/operate/backup.md
+      - docs/operate/autoscaling.md
       - docs/operate/archive.md
-      - docs/operate/upgrade.md
-      - docs/operate/troubleshoot.md
-      - docs/operate/disk-space.md
-      - docs/operate/repair.md
+      - docs/operate/commands.md
+  - Platforms:
+      - docs/operate/kubernetes.md
+      - docs/operate/sql.md
+      - docs/operate/ft.md
+      - docs/operate/partitioning.md
+      - docs/operate/groups/README.md
       - JetStream:
           - docs/operate/jetstream/README.md
           - docs/operate/jetstream/applications.md
           - docs/operate/jetstream/storage.md
   - Reference:
+      - docs/reference/sizing.md
+      - docs/benchmarks.md
+      - docs/differences.md
+      - docs/reference/clients.md
       - docs/reference/options.md
       - docs/reference/configuration.md
       - docs/reference/stan-admin.md
+      - docs/reference/subjects.md
       - docs/reference/endpoints.md
       - docs/reference/metrics.md
       - docs/reference/problems.md
       - docs/reference/errors.md
-      - docs/reference/subjects.md
-      - docs/reference/work-queues.md
-      - docs/reference/sizing.md
-      - docs/reference/storage.md
-      - docs/reference/backups.md
-      - docs/reference/cluster.md
-      - docs/reference/security.md
-      - docs/reference/monitoring.md
-      - docs/reference/upgrades.md
-      - docs/reference/migration.md
-      - docs/reference/builds.md
+      - Details:
+          - docs/reference/migration.md
+          - docs/reference/builds.md
+          - docs/reference/cluster.md
+          - docs/reference/security.md
+          - docs/reference/monitoring.md
+          - docs/reference/backups.md
+          - docs/reference/storage.md
+          - docs/reference/upgrades.md
+          - docs/reference/work-queues.md
+          - docs/reference/kubernetes.md
+      - CHANGELOG.md
+      - Security policy: SECURITY.md

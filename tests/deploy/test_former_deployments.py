@@ -18,7 +18,7 @@ from tests.support.pages import fetch, page
 from tests.support.ports import HOST, free_port
 from tests.support.processes import START_TIMEOUT_S
 from tests.support.raw_client import RawClient
-from tests.support.server_process import READY_TEXT, REPOSITORY, ServerProcess
+from tests.support.server_process import READY_TEXT, ServerProcess
 
 POLL_S = 0.02
 """The interval in seconds between readiness checks."""
@@ -72,9 +72,8 @@ def on_loopback(text: str, folder: Path) -> list[Pod]:
         found = re.sub(r"nats://(stan-\d)[\w.-]*:6222", lambda match: f"nats://{HOST}:{ports[match[1]][2]}", text)
         for written, local in (
             (r"http: 8222", f'http: "{HOST}:{http}"'),
-            (r'listen: "0\.0\.0\.0:4222"', ""),
-            (r'port: 6222|listen: "0\.0\.0\.0:6222"', f'listen: "{HOST}:{route}"'),
-            (r"/data/stan|/var/lib/stan", str(place)),
+            (r"port: 6222", f'listen: "{HOST}:{route}"'),
+            (r"/data/stan", str(place)),
         ):
             found = re.sub(written, local, found)
         (place / "stan.conf").write_text(f'listen: "{HOST}:{port}"\n{found}')
@@ -116,21 +115,12 @@ streaming {
 """The configuration that Argo Events generates. The routes include the node's own."""
 
 
-def manual(name: str) -> str:
-    """Return the first configuration file on a page of the operator's manual."""
-    text = (REPOSITORY / "docs" / "operate" / name).read_text()
-    return next(block for block in text.split("```")[1::2] if "\nstreaming {" in block)
-
-
 @pytest.mark.spec("O172", "O207")
 @pytest.mark.asyncio
-@pytest.mark.parametrize("source", ["Argo Events", "configure.md"])
-async def test_three_pods_form_a_cluster_from_one_configuration_file_written_for_the_original(
-    source: str, tmp_path: Path
-) -> None:
+async def test_three_pods_form_a_cluster_from_one_configuration_file_written_for_the_original(tmp_path: Path) -> None:
     """The file uses `$POD_NAME` as the node ID, and may include an empty credentials file."""
     (tmp_path / "auth.conf").write_text("")
-    pods = on_loopback(EVENT_BUS if source == "Argo Events" else manual(source), tmp_path)
+    pods = on_loopback(EVENT_BUS, tmp_path)
     with running(pods):
         for pod in pods:
             assert page(f"{pod.monitoring_url}/streaming/serverz")["node_id"] in NODES

@@ -79,7 +79,12 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 
 
 def start_three_nodes(terminal: Terminal) -> None:
-    terminal.run(*Page("docs/operate/cluster.md").take("for n in 1 2 3"))
+    terminal.run(*Page("docs/tutorial.md").take("for n in 1 2 3"))
+
+
+def interrupt(terminal: Terminal) -> None:
+    """Stop the command that was started last, as the reader does with Ctrl-C."""
+    terminal.run("kill $!; wait $!")
 
 
 def read_and_stop(terminal: Terminal, last_seq: int) -> None:
@@ -120,12 +125,50 @@ def test_readme(terminal: Terminal) -> None:
 
 
 def test_route_password(terminal: Terminal, tmp_path: Path) -> None:
-    terminal.run(*Page("docs/operate/secure.md").take("routes.conf"))
-    (start,) = Page("docs/operate/cluster.md").take("for n in 1 2 3")
-    terminal.run(re.sub(r"-routes \S+", "-c routes.conf", start))
-    terminal.start("tail -qF -n +1 cluster/node-{1,2,3}.txt", READY)
+    terminal.run(*Page("docs/reference/security.md").take("routes.conf"))
+    start, ready = Page("docs/tutorial.md").take("for n in 1 2 3")
+    terminal.run(re.sub(r"-routes \S+", "-c routes.conf", start), ready)
     terminal.run("head -n 1 </dev/tcp/127.0.0.1/6222", 'INFO …"auth_required":true…')
     assert (tmp_path / "routes.conf").stat().st_mode & 0o077 == 0
+
+
+def start_three_machines(terminal: Terminal, directory: Path, config: str) -> None:
+    """Start the guide's cluster. Each machine has a directory and a loopback address of its own."""
+    (directory / "hosts").write_text("".join(f"127.0.0.{n} node-{n}\n" for n in (1, 2, 3)))
+    terminal.run("mount --bind hosts /etc/hosts")
+    (start,) = Page("docs/operate/cluster.md").take("NODE_ID=node-1")
+    for n in (1, 2, 3):
+        (directory / f"node-{n}").mkdir(exist_ok=True)
+        (directory / f"node-{n}/stan.conf").write_text(re.sub(r"0\.0\.0\.0|127\.0\.0\.1", f"127.0.0.{n}", config))
+    starts = [f"(cd node-{n} && exec env {start.replace('node-1', f'node-{n}')}) &" for n in (1, 2, 3)]
+    terminal.run("\n".join(starts), READY)
+
+
+def test_cluster_of_the_guide(terminal: Terminal, tmp_path: Path) -> None:
+    page = Page("docs/operate/cluster.md")
+    start_three_machines(terminal, tmp_path, *page.take("streaming {"))
+    terminal.run("until stan-admin status --server local:// --fail-on-error >/dev/null; do sleep 0.2; done")
+    terminal.run(*page.take("stan-admin status"))
+
+
+@pytest.mark.full
+def test_secure_cluster_of_the_guide(terminal: Terminal, tmp_path: Path) -> None:
+    page = Page("docs/operate/secure.md")
+    terminal.run(*page.take(">secret"))
+    authority = trustme.CA()
+    for node in ("node-1", "node-2", "node-3"):
+        (tmp_path / node).mkdir()
+        shutil.copy(tmp_path / "secret", tmp_path / node)
+        authority.cert_pem.write_to_path(tmp_path / node / "ca.pem")
+        certificate = authority.issue_cert(node)
+        certificate.cert_chain_pems[0].write_to_path(tmp_path / node / "node.pem")
+        certificate.private_key_pem.write_to_path(tmp_path / node / "node.key")
+    start_three_machines(terminal, tmp_path, *page.take("secret_file"))
+
+    publish = "STAN_PASSWORD=secret stan-pub -s tls://node-$n:4222 -c orders -cd node-$n -u alice orders hello"
+    terminal.run("until stan-admin status --server local:// --fail-on-error >/dev/null; do sleep 0.2; done")
+    terminal.run(f"for n in 1 2 3; do {publish}; done", *3 * ["Published [orders] : 'hello'"])
+    terminal.run("echo PING >/dev/tcp/node-1/6222", "… TLS route handshake error: …")
 
 
 def test_password_and_tls(terminal: Terminal, tmp_path: Path) -> None:
@@ -138,20 +181,43 @@ def test_password_and_tls(terminal: Terminal, tmp_path: Path) -> None:
 
     page = Page("docs/operate/secure.md")
     terminal.start(*page.take("auth.conf"), READY)
-    terminal.run(*page.take("stan-pub"), "Published [orders] : 'hello'")
+    terminal.run(*page.take("stan-pub"))
 
 
 def test_tutorial(terminal: Terminal, tmp_path: Path) -> None:
     page = Page("docs/tutorial.md")
     before = set(tmp_path.iterdir())
-    (console,) = re.findall(r"http://127\.0\.0\.1:[\w/]+", page.text)
-    for commands, *shown in page.blocks:
-        if "until leader=" in commands:
-            start_three_nodes(terminal)
-        terminal.run(commands, *shown)
-        if "admin status" in commands:
-            program = f"from urllib.request import urlopen; print(urlopen('{console}').headers.get_content_type())"
-            terminal.run(f'.venv/bin/python -c "{program}"', "text/html")
+    serve = page.take("tools/serve")
+    terminal.start(*serve)
+    for part in ("one tea", "three cakes"):
+        terminal.start(*page.take(part))
+        interrupt(terminal)
+
+    member = page.take("-qgroup")
+    for name in ("ann", "bob"):
+        terminal.start(*member)
+        terminal.run(f"{name}=$!")
+    terminal.run(*page.take("a pie"))
+    terminal.run("kill $ann $bob; wait $ann $bob")
+
+    terminal.run(*page.take("kill -9"))
+    terminal.run("wait")
+    terminal.start(*serve)
+    terminal.start(*page.take("-seq 4"))
+    interrupt(terminal)
+
+    terminal.run(*page.take("admin status"))
+    (console,) = re.findall(r"<(http://\S+/console)>", page.text)
+    program = f"from urllib.request import urlopen; print(urlopen('{console}').headers.get_content_type())"
+    terminal.run(f'.venv/bin/python -c "{program}"', "text/html")
+    terminal.stop()
+
+    terminal.run(*page.take("for n in 1 2 3"))
+    terminal.start(*page.take("tools/stan sub"))
+    terminal.run(*page.take("still here"))
+    interrupt(terminal)
+    terminal.run(*page.take("rm -r"))
+    assert page.blocks == []
     assert set(tmp_path.iterdir()) == before
 
 
@@ -173,13 +239,16 @@ def test_backup(terminal: Terminal, tmp_path: Path) -> None:
     terminal.run("kill $!; wait $!")
     terminal.stop()
 
-    terminal.start(*page.take("--dir restored"), READY)
+    restore, *shown = page.take("--dir restored")
+    terminal.start(restore.replace("&&", "&& exec"), *shown, READY)  # so that stopping the job stops the server
     read_and_stop(terminal, 1)
 
+    terminal.run("mkdir -p tutorial/node-1; cp orders.backup tutorial/node-1; cd tutorial/node-1")
     terminal.run(*page.take("--clustered"))
+    terminal.run("cd ../..")
     start_three_nodes(terminal)
     joined = [f'… node "node-{n}" has caught up and becomes a member' for n in (2, 3)]
-    terminal.start("tail -qF -n +1 cluster/node-{1,2,3}.txt", READY, "… Recovered 1 channel(s)", *joined)
+    terminal.start("tail -qF -n +1 tutorial/node-{1,2,3}.txt", READY, "… Recovered 1 channel(s)", *joined)
     for part in ("--into /var/backups", *BORG_BLOCKS):  # the next tests run them
         page.take(part)
     assert page.blocks == []
@@ -250,7 +319,7 @@ def go_back_to_the_backup(terminal: Terminal, state: str, config: Path, last_seq
     """Check that the old release continues after `last_seq`, and that the newer directory keeps a later message."""
     terminal.run("stan-pub orders later")
     terminal.stop()
-    (restore,) = Page("docs/operate/upgrade.md").take("data.restored")
+    (restore,) = Page("docs/reference/upgrades.md").take("data.restored")
     terminal.run(f"(cd {state} && {alone(restore)})")
     terminal.run(f"stan-admin verify {state}/data.newer", f"messages {last_seq + 1}")
     terminal.start(f"old-server -c {config}", READY)
@@ -261,25 +330,26 @@ def go_back_to_the_backup(terminal: Terminal, state: str, config: Path, last_seq
 
 @pytest.mark.full
 def test_upgrade_of_a_taken_over_directory_with_pipx_and_its_restore(terminal: Terminal, tmp_path: Path) -> None:
-    (upgrade,) = Page("docs/operate/upgrade.md").take("stan.pid")
+    prepare, *shown = Page("docs/operate/upgrade.md").take("pipx install")
     config = tmp_path / "stan.conf"
     config.write_text("streaming { store: file, dir: data }")
     OriginalStore(tmp_path / "data").channel("orders").slice(1, seqs=range(1, 3))
     start_last_release(terminal, tmp_path, "stan.conf")
 
-    # A backup that cannot succeed does not stop the server.
-    terminal.run(f"touch before-X.Y.Z.backup; {upgrade} || echo status $?", "status 1")
-    terminal.run("rm before-X.Y.Z.backup; stan-pub orders tea")
+    terminal.run("pipx() { true; }; stan-pub orders tea")
+    terminal.run(prepare, *shown)
+    terminal.stop()
+    terminal.start("nats-streaming-server-X.Y.Z -c stan.conf", READY)
 
-    terminal.run(upgrade, READY)
+    # A second attempt does not replace the backup from before the upgrade.
+    terminal.run(f"{prepare} || echo status $?", "status 1")
     go_back_to_the_backup(terminal, ".", config, 3)
 
 
 SYSTEMCTL = """systemctl() {
-  case $1 in
-    stop) kill "$(cat stan.pid)"; wait ;;
-    start) $(sed -n 's/^ExecStart=//p' etc/systemd/system/nats-streaming-server.service.d/release.conf) & ;;
-  esac
+  [ "$1" = restart ] || return 0
+  kill "$(cat stan.pid)"; wait
+  $(sed -n 's/^ExecStart=//p' etc/systemd/system/nats-streaming-server.service.d/release.conf) &
 }"""
 VENV = 'python3() { mkdir -p "$3"; cp -R bin "$3"; ln -s /bin/true "$3/bin/pip"; }'
 """Stand-ins for systemd, and for an installation, which needs a package index."""
@@ -312,6 +382,7 @@ def publish(terminal: Terminal, channel: str, count: int) -> None:
 def test_data_commands(terminal: Terminal) -> None:
     terminal.start("nats-streaming-server -st FILE -dir data -m 8222", READY)
     terminal.run("stan-pub orders tea; stan-pub tmp.1 tea")
+    terminal.run(*Page("docs/operate/admin.md").take("channels ls"))
     leave_a_durable(terminal, "orders", "invoices")
     leave_a_durable(terminal, "orders", "recently-used")
     publish(terminal, "orders", 5000)
@@ -449,6 +520,7 @@ def take_over_and_go_back(page: Page, terminal: Terminal, directory: Path) -> No
     orders = OriginalStore(directory / "data").channel("orders").slice(1, seqs=range(1, 3))
     terminal.run(*page.take("--ahead"))
     orders.slice(1, seqs=range(3, 4))
+    terminal.run(*page.take("-c your.conf -t"))
     terminal.start(*page.take("-c your.conf"), READY)
     read_and_stop(terminal, 3)
     terminal.run(*page.take("export stan-file data"))
