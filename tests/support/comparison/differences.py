@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from tests.support.comparison.plans import Action, Plan, Settings, Step
+from tests.support.comparison.plans import Action, Plan, Step
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,22 +52,6 @@ class Difference:
     def steps(self) -> tuple[Step, ...]:
         """The steps up to and including the one that shows the difference."""
         return self.plan.steps[: self.index + 1]
-
-    @property
-    def settings(self) -> Settings:
-        """The channel's settings in the configuration file."""
-        return self.settings_at(self.index)
-
-    @property
-    def missing(self) -> frozenset[int]:
-        """The sequences that only the release holds."""
-        return self.release.steps[self.index][self.channel].held - self.candidate.steps[self.index][self.channel].held
-
-    def settings_at(self, index: int) -> Settings:
-        settings = self.plan.settings[self.channel]
-        for step in self.plan.steps[: index + 1]:
-            settings = step.settings.get(self.channel, settings)
-        return settings
 
     def describe(self) -> list[str]:
         """Return the plan so far as it concerns the channel, with what was observed on both builds."""

@@ -2,10 +2,10 @@
 
 import pytest
 
+from tests.support.comparison import intended
 from tests.support.comparison.campaign import judge
 from tests.support.comparison.differences import Kind, Observation, Outcome, compare
-from tests.support.comparison.intended import CHANGES
-from tests.support.comparison.plans import LOSSES, Action, Plan, Settings, Step, Topology, Worker, is_node_down, plan_of
+from tests.support.comparison.plans import LOSSES, Action, Plan, Settings, Step, Topology, is_node_down, plan_of
 from tests.support.installations import REPOSITORY
 from tools.cluster_campaign import main
 
@@ -13,16 +13,12 @@ PUBLISH = Step(Action.PUBLISH, counts={"jobs": 2})
 PLAIN = Plan(Topology.CLUSTER, {"jobs": Settings()}, (PUBLISH, Step(Action.ABORT), PUBLISH))
 
 
-def holds(first: int, last: int, *, received: tuple[int, ...] = ()) -> Observation:
-    return Observation(last, frozenset(range(first, last + 1)), frozenset(received))
+def holds(first: int, last: int) -> Observation:
+    return Observation(last, frozenset(range(first, last + 1)))
 
 
 def outcome(*observations: Observation, failure: str = "") -> Outcome:
     return Outcome([{"jobs": observation} for observation in observations], failure)
-
-
-def work(name: str, **behaviour: bool) -> Step:
-    return Step(Action.WORK, workers={"jobs": Worker(name, **behaviour)})
 
 
 INTACT = outcome(holds(1, 2), holds(1, 2), holds(1, 4))
@@ -78,51 +74,27 @@ def test_overloaded_machine_is_neither_a_regression_nor_a_pass() -> None:
         assert not any("REGRESSION" in line for line in verdict.lines)
 
 
-@pytest.mark.parametrize("topology", [Topology.FT, Topology.CLUSTER])
-@pytest.mark.parametrize("action", [Action.RELOAD, Action.ROLLING_RESTART])
-def test_earlier_settings_may_refuse_only_until_a_reload_or_agreement(topology, action) -> None:
-    steps = (PUBLISH, Step(action, settings={"jobs": Settings(max_msgs=2)}), PUBLISH)
-    plan = Plan(topology, {"jobs": Settings(max_msgs=2, refuse_when_full=True)}, steps)
-    full = holds(1, 2)
-    verdict = judge(plan, outcome(full, full, holds(3, 4)), outcome(full, full, full), "0.7.0")
-    assert verdict.has_failed is (topology is Topology.CLUSTER or action is Action.RELOAD)
-
-
-@pytest.mark.parametrize("last", [Action.OUTDATED_LEADER, Action.ROLLING_RESTART, Action.KILL])
-@pytest.mark.parametrize("first", [Action.LOSE_FOLLOWER, Action.ABORT])
-def test_only_the_limit_of_a_quorum_excuses_trimming_an_unlimited_channel(first, last) -> None:
-    settings = {} if last is Action.KILL else {"jobs": Settings(max_msgs=1)}
-    plan = Plan(Topology.CLUSTER, {"jobs": Settings()}, (PUBLISH, Step(first), Step(last, settings=settings)))
-    whole = holds(1, 2)
-    verdict = judge(plan, outcome(whole, whole, whole), outcome(whole, whole, holds(2, 2)), "0.8.0")
-    assert verdict.has_failed is ((first, last) != (Action.LOSE_FOLLOWER, Action.ROLLING_RESTART))
+@pytest.mark.parametrize(
+    ("kind", "action", "version", "is_intended"),
+    [
+        (Kind.HOLDING, Action.ABORT, "0.8.1", True),
+        (Kind.HOLDING, Action.ABORT, "0.10.0", False),
+        (Kind.HOLDING, Action.OUTDATED_LEADER, "0.8.1", False),
+        (Kind.ACCEPTING, Action.ABORT, "0.8.1", False),
+    ],
+)
+def test_change_excuses_only_its_kind_of_difference_from_an_earlier_release(
+    kind, action, version, is_intended, monkeypatch
+) -> None:
+    monkeypatch.setattr(intended, "CHANGES", [intended.Change(kind, (0, 8), 1, "removes more", lambda _: True)])
+    plan = Plan(Topology.CLUSTER, {"jobs": Settings()}, (PUBLISH, Step(action)))
+    verdict = judge(plan, outcome(holds(1, 2), holds(1, 2)), outcome(holds(1, 2), holds(2, 2)), version)
+    assert verdict.has_failed is not is_intended
 
 
 def test_every_intended_difference_is_in_the_changelog() -> None:
     changelog = " ".join((REPOSITORY / "CHANGELOG.md").read_text().split())
-    assert [change.changelog for change in CHANGES if change.changelog not in changelog] == []
-
-
-@pytest.mark.parametrize(
-    ("keep_for", "version", "is_intended"), [((), "0.7.0", True), ((), "0.8.0", False), (("d:mail",), "0.7.0", False)]
-)
-def test_only_a_service_may_block_a_queue_after_it_unsubscribes(keep_for, version, is_intended) -> None:
-    settings = Settings(max_msgs=2, refuse_when_full=True, keep_for=keep_for)
-    steps = (PUBLISH, work("audit", acks=False, unsubscribes=True), work("d:mail"), PUBLISH)
-    plan = Plan(Topology.STANDALONE, {"jobs": settings}, steps)
-    before = [holds(1, 2), holds(1, 2, received=(1, 2)), holds(1, 2, received=(1, 2))]
-    verdict = judge(plan, outcome(*before, holds(3, 4)), outcome(*before, holds(1, 2)), version)
-    assert verdict.has_failed is not is_intended
-
-
-@pytest.mark.parametrize(("acks", "remove_acked"), [(True, True), (True, False), (False, True)])
-def test_new_name_excuses_only_finished_jobs_that_the_settings_remove(acks, remove_acked) -> None:
-    settings = Settings(max_msgs=8, refuse_when_full=True, remove_acked=remove_acked, keep_for=("d:mail",))
-    steps = (PUBLISH, work("audit", acks=acks), Step(Action.RELOAD, settings={"jobs": settings}))
-    plan = Plan(Topology.STANDALONE, {"jobs": Settings()}, steps)
-    before = [holds(1, 2), holds(1, 2, received=(1, 2))]
-    verdict = judge(plan, outcome(*before, holds(1, 2)), outcome(*before, holds(3, 2)), "0.8.0")
-    assert verdict.has_failed is not (acks and remove_acked)
+    assert [change.changelog for change in intended.CHANGES if change.changelog not in changelog] == []
 
 
 @pytest.mark.parametrize(
