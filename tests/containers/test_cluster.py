@@ -379,10 +379,7 @@ def prometheus(tmp_path: Path) -> None:
         pytest.skip("Prometheus is not installed")
     shutil.copy(program, tmp_path)
     (tmp_path / "Dockerfile").write_text(PROMETHEUS_IMAGE)
-    services = read_compose(ROOT / "docker-compose.yml")["services"]
-    assert isinstance(services, dict)
-    service = services["prometheus"]
-    assert isinstance(service, dict)
+    service = read_compose(ROOT / "docker-compose.yml")["services"]["prometheus"]
     base = ("--build-arg", f"BASE_IMAGE={os.environ['BASE_IMAGE']}")
     engine("build", "--network", "none", "--pull=false", *base, "--tag", str(service["image"]), str(tmp_path))
     compose("--profile", "monitoring", "up", "--detach", "--no-build", "prometheus")

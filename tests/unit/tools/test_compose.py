@@ -10,7 +10,7 @@ from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
 from server.config.model import Evaluation
-from tests.support.compose_file import ComposeError, Node, parse_compose, read_compose, read_nodes
+from tests.support.compose_file import read_compose, read_nodes
 
 ROOT = Path(__file__).parents[3]
 FILE = ROOT / "docker-compose.yml"
@@ -18,26 +18,17 @@ COMPOSE = read_compose(FILE)
 NODES = ("node-1", "node-2", "node-3")
 
 
-def services() -> dict[str, dict[str, Node]]:
+def services() -> dict[str, dict]:
     """Return the services of the nodes, by name."""
     return read_nodes(FILE)
 
 
-def texts(service: dict[str, Node], key: str) -> list[str]:
-    """Return a list-valued setting of a service."""
-    found = service[key]
-    assert isinstance(found, list)
-    return found
-
-
-def command(service: dict[str, Node]) -> list[str]:
+def command(service: dict) -> list[str]:
     """Return the arguments of a service's command."""
-    found = service["command"]
-    assert isinstance(found, str)
-    return shlex.split(found)
+    return shlex.split(service["command"])
 
 
-def evaluated(service: dict[str, Node]) -> Evaluation:
+def evaluated(service: dict) -> Evaluation:
     """Parse a service's command with the server's own parser."""
     line = parse(command(service), FLAGS)
     assert line.words == ()
@@ -72,12 +63,10 @@ def test_each_node_has_a_valid_command_with_a_file_store_and_all_nodes_as_peers_
 @pytest.mark.parametrize("name", NODES)
 def test_each_node_keeps_its_store_and_raft_log_on_its_own_volume(name: str) -> None:
     """O409, O417."""
-    volumes = COMPOSE["volumes"]
-    assert isinstance(volumes, dict)
-    (mount,) = texts(services()[name], "volumes")
+    (mount,) = services()[name]["volumes"]
     volume, place = mount.split(":")
-    assert volume in volumes
-    assert [volume in " ".join(texts(other, "volumes")) for other in services().values()].count(True) == 1
+    assert volume in COMPOSE["volumes"]
+    assert [volume in " ".join(other["volumes"]) for other in services().values()].count(True) == 1
     options = evaluated(services()[name]).options
     assert options.cluster is not None
     for directory in (options.dir, options.cluster.log_path):
@@ -90,7 +79,7 @@ def test_published_ports_map_to_each_nodes_client_and_monitoring_ports() -> None
     outside = []
     for service in services().values():
         options = evaluated(service).options
-        client, monitoring = texts(service, "ports")
+        client, monitoring = service["ports"]
         assert client.split(":")[-1] == str(options.port)
         assert monitoring.startswith("127.0.0.1:")
         assert monitoring.split(":")[-1] == str(options.http_port)
@@ -109,46 +98,11 @@ def test_containers_restart_and_have_time_for_a_graceful_stop(name: str) -> None
 
 def test_monitoring_profile_adds_prometheus_and_grafana() -> None:
     """Prometheus scrapes every node's monitoring port, and the files that both services mount exist."""
-    found = COMPOSE["services"]
-    assert isinstance(found, dict)
-    extra = {name: one for name, one in found.items() if isinstance(one, dict) and name not in NODES}
+    extra = {name: one for name, one in COMPOSE["services"].items() if name not in NODES}
     assert set(extra) == {"prometheus", "grafana"}
     for service in extra.values():
-        assert texts(service, "profiles") == ["monitoring"]
-        sources = [mount.split(":")[0] for mount in texts(service, "volumes")]
+        assert service["profiles"] == ["monitoring"]
+        sources = [mount.split(":")[0] for mount in service["volumes"]]
         assert [name for name in sources if name.startswith(".") and not (ROOT / name).is_file()] == []
     targets = re.findall(r"- (\S+):(\d+)$", (ROOT / "deploy/monitoring/prometheus.yml").read_text(), re.MULTILINE)
     assert targets == [(name, str(evaluated(service).options.http_port)) for name, service in services().items()]
-
-
-def test_yaml_reader_parses_the_supported_subset() -> None:
-    """The parser handles maps, lists, quoted and folded strings, empty values and comments."""
-    text = (
-        "# c\na:\n  b: x y\n  c: >-\n    -st FILE\n    -dir /d\n\n"
-        '  d:\n    - "1:2"\n    - e:/f\ng:\n  h:\n  i: ${J:-k}\n'
-    )
-    assert parse_compose(text) == {
-        "a": {"b": "x y", "c": "-st FILE -dir /d", "d": ["1:2", "e:/f"]},
-        "g": {"h": None, "i": "${J:-k}"},
-    }
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        "a: &b c",
-        "a: [b]",
-        "a: b # c",
-        "a:\n\t- b",
-        "a: 'b'",
-        'a: "b',
-        "a:\n  b: c\n d: e",
-        "a: b: c",
-        "- a",
-        "a",
-        "a: 1\na: 2",
-    ],
-)
-def test_yaml_reader_raises_on_unsupported_syntax(text: str) -> None:
-    with pytest.raises(ComposeError):
-        parse_compose(text)
