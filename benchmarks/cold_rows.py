@@ -16,6 +16,9 @@ from benchmarks.loads import Load, Target, Traffic
 from benchmarks.service import service, stan_publisher
 from benchmarks.systems import Streaming
 from server.protocol import stan_pb2 as pb
+from store.constants import BLOCK_MAX_BYTES
+from store.files.directory import STORE_DIRECTORY
+from store.lmdb.snapshots.live import used_bytes
 from tests.support.cold_stores import PAYLOAD, PREFIX, Contents, Period
 from tests.support.hosts import IDLE_S, Host
 from tests.support.log_reader import WaitError
@@ -271,7 +274,12 @@ def holds_old_file(server: ServerProcess) -> bool:
 
 
 def compaction(trial: Trial) -> None:
-    with trial.server("-mm", str(trial.contents.count // 3)):
+    store = trial.host.directory / "data" / STORE_DIRECTORY
+    # A channel's first block stays whole while it has one live message.
+    kept_bytes = used_bytes(store) / 3 + trial.contents.channels * BLOCK_MAX_BYTES
+    with trial.server("-mm", str(trial.contents.count // 3)) as server:
+        # The deletion continues from the page cache while the volume is idle, and a restart would read the rest again.
+        wait_until(lambda: used_bytes(store) < 1.1 * kept_bytes, "the deletion", server, timeout_s=TIMEOUT_S)
         trial.host.wait_idle(TIMEOUT_S)
     with trial.rebooted("-file_compact_enabled=true") as server, trial.measured("compaction", settles=False):
         server.wait_for_log("store compacted", timeout_s=TIMEOUT_S)

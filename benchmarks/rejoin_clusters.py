@@ -179,7 +179,7 @@ class StreamingCluster(Cluster):
         return {one["cid"]: one["out_bytes"] for one in connections}
 
     def _leads(self, name: str) -> bool:
-        return bool(leadership.leads_in(self.nodes[name].lines))
+        return leadership.serving_since_ns(self.nodes[name].latest_records) is not None
 
 
 class OriginalCluster(StreamingCluster):

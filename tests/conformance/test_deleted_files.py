@@ -18,7 +18,6 @@ from tests.support.encryption import keys, publish, read
 from tests.support.ft_pair import FtPair
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import wait_page
-from tests.support.ports import free_port
 from tests.support.server_process import REPOSITORY, SIGTERM_STATUS, ServerProcess
 from tests.support.three_nodes import ThreeNodes
 from tests.support.volumes import volume
@@ -147,13 +146,9 @@ async def test_leader_without_its_data_hands_over_and_is_no_part_of_a_quorum(pat
             third.kill()
             with suppress(TimeoutError):
                 assert (await asyncio.wait_for(client.publish("other", b"no quorum"), 2)).error
-            third.monitoring_port = free_port()
             third.spawn()
             await asyncio.to_thread(damaged.stop)
             assert not list(damaged.home.rglob(pattern))
-            await asyncio.to_thread(third.wait_for_log, "Store location")
-            # Until this node responds to it, the leader has no quorum, and may be about to step down.
-            await asyncio.to_thread(wait_page, f"{third.monitoring_url}/healthz?leader=1", bool)
             await asyncio.to_thread(nodes.wait_leader)
         await read(nodes.url, 20)
 

@@ -313,10 +313,11 @@ async def test_requests_without_a_leader_get_no_responders_and_never_run(
     subscription = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 1)
     await subscription.wait_count(1)
+    old = await leader_of(nodes)
     followers = await asyncio.to_thread(nodes.followers)
     for follower in followers:
         follower.pause()
-    old = await end_leader(nodes, "killed")
+    await asyncio.to_thread(old.kill)
     await client.nats.flush()
     subjects = client.subjects
     ack = client.publish_nowait(channel, b"gap")

@@ -79,7 +79,6 @@ async def test_every_node_explains_its_volumes(tmp_path: Path) -> None:
     for node in nodes.nodes.values():
         node.monitoring_port = free_port()
     with volume(tmp_path / "log", 128), nodes:
-        nodes.wait_until(lambda: all("Starting http monitor" in "".join(one.lines) for one in nodes.running), "ports")
         await grow(nodes.followers()[0], AWKWARD, 2)
         for node in nodes.running:
             await wait_disk(node, lambda found: found["channels"] and agrees_with_du(found))

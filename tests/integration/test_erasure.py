@@ -79,9 +79,7 @@ async def test_cluster_is_rewritten_one_node_at_a_time() -> None:
             assert files_with(SECRET, node.home)
             assert stan_admin("compact", "--dir", str(node.directory)).status == 0
             node.spawn()
-            node.wait_for_log("Message store is")
-            wait_page(f"{node.monitoring_url}/healthz?kind=ready&leader=1", lambda page: page["status"] == "ok")
-        nodes.wait_leader()
+            nodes.wait_ready()
         await check_served(nodes.url, nodes.cluster_id, kept)
         for node in nodes.nodes.values():
             node.kill()

@@ -11,8 +11,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from server.storage.location import read_record
-from tests.support.pages import fetch, wait_page
-from tests.support.ports import free_port
+from tests.support.pages import fetch
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import ThreeNodes
@@ -72,14 +71,10 @@ async def test_event_loop_of_a_standalone_server_does_not_use_its_files(tmp_path
 
 @pytest.mark.spec("B75")
 async def test_event_loops_of_a_cluster_do_not_use_their_files(tmp_path: Path) -> None:
-    nodes = ThreeNodes()
-    for name in "abc":
-        nodes[name].monitoring_port = free_port()
-    with nodes, ExitStack() as stack:
-        # A node records once, on its event loop, that it has joined. The last one can do so after the election.
+    with ThreeNodes(monitoring=True) as nodes, ExitStack() as stack:
+        # A node records once, on its event loop, that it has joined. It responds again only after that write.
         nodes.wait_until(lambda: all(has_joined(nodes[name]) for name in "abc"), "all nodes to join")
+        nodes.wait_ready()
         for name in "abc":
-            # It becomes ready after that write, and up to one heartbeat later.
-            await asyncio.to_thread(wait_page, f"{nodes[name].monitoring_url}/healthz", bool)
             stack.enter_context(forbidding_calls(nodes[name], nodes[name].home, tmp_path / name))
         await use(nodes.url, [nodes[name] for name in "abc"])

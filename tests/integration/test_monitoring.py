@@ -253,7 +253,6 @@ async def test_restart_resets_traffic_counters_but_keeps_channel_and_subscriptio
 def nodes():
     """A cluster whose nodes all have a monitoring port."""
     with ThreeNodes(options=("-m", "-1")) as running:
-        running.wait_leader()
         yield running
 
 

@@ -214,7 +214,6 @@ def test_rules_and_dashboard_use_only_documented_metrics() -> None:
 def nodes() -> Iterator[ThreeNodes]:
     """A cluster whose nodes have a monitoring port, with three kinds of subscriptions and nine messages."""
     with ThreeNodes(options=("-m", "-1")) as running:
-        running.wait_leader()
         yield running
 
 

@@ -70,6 +70,25 @@ class LoggedProcess:
         return [line for reader in self._readers for line in reader.records]
 
     @property
+    def latest_records(self) -> list[Line]:
+        """The output of the latest run, with arrival times."""
+        return list(self._readers[-1].records) if self._readers else []
+
+    @property
+    def interrupted_ns(self) -> int:
+        """When the process last exited or was paused, or 0 if that has never happened."""
+        ends = [run.ended_ns or 0 for run in self.runs]
+        pauses = [paused_ns for paused_ns, _ in self.pauses]
+        return max([0, *ends, *pauses])
+
+    def has_run_since(self, moment_ns: int) -> bool:
+        """Return whether the process has been running from that moment until now, without a pause."""
+        if not self.is_running or self.is_paused:
+            return False
+        resumed_ns = self.pauses[-1][1] if self.pauses else None
+        return max(self.runs[-1].started_ns, resumed_ns or 0) <= moment_ns
+
+    @property
     def log(self) -> str:
         """The output of all runs."""
         return "\n".join(reader.text for reader in self._readers)

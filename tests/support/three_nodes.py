@@ -76,6 +76,13 @@ class ClusterNode(ServerProcess):
         """The term in which this node leads, or 0 if it does not lead or is paused."""
         return leadership.leads_in(self.lines) if self.is_running and not self.is_paused else 0
 
+    def is_ready(self) -> bool:
+        """Return whether the node is ready, and is in contact with a leader. The node needs a monitoring port."""
+        try:
+            return fetch(f"{self.monitoring_url}/healthz?kind=ready&leader=1").status == 200
+        except OSError:
+            return False
+
     def metric(self, name: str) -> float:
         """Return the value of a metric, or 0 if the node does not report it now."""
         with suppress(OSError):
@@ -131,13 +138,21 @@ class ThreeNodes(ClusterBase[ClusterNode]):
             self.make(node_id)
 
     def start(self) -> None:
-        """Start all nodes and wait for a leader."""
+        """Start all nodes, and wait for a leader and for the readiness of the nodes that have a monitoring port."""
         if self._owns_nats:
             self.nats.start()
         for node in self.nodes.values():
             node.spawn()
         if self.nodes:
-            self.wait_leader()
+            self.wait_ready()
+
+    def wait_ready(self) -> None:
+        """Wait for a leader, and until every running node that has a monitoring port is ready.
+
+        A quorum does not need every node, so the others may still be starting when there is a leader.
+        """
+        self.wait_leader()
+        self.wait_until(lambda: all(node.is_ready() for node in self.running if node.monitoring_port), "readiness")
 
     @property
     def url(self) -> str:

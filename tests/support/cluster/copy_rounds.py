@@ -175,7 +175,8 @@ class CopyRounds(SupervisedCluster):
         delay_s = self._chance.uniform(0, 1.5 if is_replaced else 0.25)
         stays_down = self._chance.random() < 0.4 and not is_replaced  # a replacement has no vote yet
         self._supervise(lambda: is_copying(member) or self._is_settled(), "a copy begins")
-        leader = self.nodes.wait_leader(timeout_s=DEADLINE_S)
+        # The role is enough, and the copy could finish during a wait for a quorum.
+        leader = self.nodes.find_leader() or self.nodes.wait_leader(timeout_s=DEADLINE_S)
         time.sleep(delay_s)
         if not is_copying(member):
             return

@@ -185,7 +185,7 @@ class SupervisedCluster:
     def _is_settled(self) -> bool:
         if any(any(node.directory.glob("damaged.*")) for node in self._all):
             return False
-        return all(fetch(f"{node.monitoring_url}/healthz?kind=ready&leader=1").status == 200 for node in self._all)
+        return all(node.is_ready() for node in self._all)
 
     def _settle(self) -> None:
         self._supervise(self._is_settled, "all nodes are ready")

@@ -64,6 +64,25 @@ def leads_in(lines: Sequence[str]) -> int:
     return int(any(READY_TEXT in line for line in lines))
 
 
+def serving_since_ns(lines: Sequence[Line]) -> int | None:
+    """Return when the process that logged these lines last reported that it leads with a quorum.
+
+    Return None if it does not lead, or has since reported that no quorum confirms it.
+    """
+    if not leads_in([line.text for line in lines]):
+        return None
+
+    since_ns, is_held = None, False
+    for line in lines:
+        if HELD_TEXT in line.text:
+            is_held = True
+        elif BECAME_TEXT in line.text or RELEASED_TEXT in line.text:
+            is_held = False
+        if any(text in line.text for text in (LEADS_TEXT, RELEASED_TEXT, READY_TEXT)):
+            since_ns = line.at_ns
+    return None if is_held else since_ns
+
+
 def leaderships(node: str, log: NodeLog, *, now_ns: int, wall_offset_ns: int | None) -> list[Leadership]:
     """Return the periods in which one node served, in order.
 

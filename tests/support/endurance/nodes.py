@@ -14,7 +14,7 @@ from tests.support.cluster.commands import run
 from tests.support.endurance import verdicts
 from tests.support.hosts import Host
 from tests.support.installations import installed_environment
-from tests.support.pages import fetch, wait_page
+from tests.support.pages import wait_page
 from tests.support.ports import free_port
 from tests.support.three_nodes import CLUSTER_ID, ClusterNode
 
@@ -37,12 +37,6 @@ class InstalledNode(ClusterNode):
         self._checked_lines = 0
         self._nats: dict[int, Path] = {}
         """The /proc directory of the embedded NATS server, by the start time of the node's run."""
-
-    def is_ready(self) -> bool:
-        try:
-            return fetch(f"{self.monitoring_url}/healthz?kind=ready&leader=1").status == 200
-        except OSError:
-            return False
 
     def saved_scrub(self) -> verdicts.ScrubState:
         """Return the progress that the node's scrub has saved, which no endpoint shows."""

@@ -19,6 +19,7 @@ from tests.support.cluster.leadership import (
     leaderships,
     leads_in,
     moment_of,
+    serving_since_ns,
 )
 from tests.support.log_reader import Line
 from tests.support.processes import Run
@@ -129,3 +130,19 @@ def test_checker_allows_two_leaders_only_while_the_old_one_is_paused(
     """F3: a stopped process still believes that it leads, until a moment after it resumes."""
     found = [Leadership("a", 1, 0, 10 * S), Leadership("b", 2, 6 * S, 12 * S)]
     assert (check(found, {"a": [pause]}) == []) is is_right
+
+
+@pytest.mark.parametrize(
+    ("texts", "expected"),
+    [
+        ([BECAME_TEXT], None),
+        ([BECAME_TEXT, LEADS_TEXT], 2 * S),
+        ([BECAME_TEXT, LEADS_TEXT, HELD_TEXT], None),
+        ([BECAME_TEXT, HELD_TEXT, LEADS_TEXT], None),
+        ([BECAME_TEXT, LEADS_TEXT, HELD_TEXT, RELEASED_TEXT], 4 * S),
+        ([BECAME_TEXT, LEADS_TEXT, LOST_TEXT], None),
+        ([BECAME_TEXT, LEADS_TEXT, HELD_TEXT, LOST_TEXT, BECAME_TEXT, LEADS_TEXT], 6 * S),
+    ],
+)
+def test_leader_serves_only_while_a_quorum_confirms_it(texts: list[str], expected: int | None) -> None:
+    assert serving_since_ns(lines(*texts)) == expected
