@@ -6,7 +6,8 @@ import pytest
 
 from tests.support.client_builds import ClientProgram
 from tests.support.client_worker import ClientWorker, data_of, publish_all
-from tests.support.history import History, Outcome, check
+from tests.support.failovers import history_of
+from tests.support.history import Outcome, check
 from tests.support.server_process import ServerProcess
 
 ACKS_BEFORE_KILL = 200
@@ -125,19 +126,6 @@ def test_no_acked_message_is_lost_when_the_server_is_killed_under_load(program: 
         read = read_channel(program, server, names)
         client.call("closed", "close")
     assert check(history, {names: read}) == []
-
-
-def history_of(client: ClientWorker, channel: str) -> History:
-    """Return the load's publishes, each with its own worker name, because a library may reorder them."""
-    history = History()
-    for event in client.events:
-        received_ns = int(str(event["received_ns"]))
-        unique_id = str(event.get("data"))
-        if event["event"] == "invoke":
-            history.invoke(unique_id, channel, unique_id, received_ns)
-        elif event["event"] == "ack" and event["error"] == "":
-            history.returned(unique_id, Outcome.OK, received_ns)
-    return history
 
 
 def read_channel(program: ClientProgram, server: ServerProcess, channel: str) -> list[tuple[int, str]]:

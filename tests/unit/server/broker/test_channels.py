@@ -13,12 +13,6 @@ from tests.support.leader_harness import leading
 DEFAULTS = LeaderLimits(max_subs=1000, max_age_ns=0, max_inactivity_ns=0)
 
 
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
 def applied(leader, kind):
     return [one for operations in leader.log.applied for one in operations if isinstance(one, kind)]
 

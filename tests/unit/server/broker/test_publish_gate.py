@@ -4,13 +4,7 @@ import pytest
 
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import CLUSTER_ID, MAX_PAYLOAD, leading
-
-
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
+from tests.support.leader_harness import CLUSTER_ID, MAX_PAYLOAD
 
 
 def send(leader, message, subject=None):

@@ -15,12 +15,6 @@ SUBSCRIBE = f"_STAN.sub.{CLUSTER_ID}"
 
 
 @pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
-@pytest.fixture
 def errors(caplog):
     """Return a function that returns the ERR log lines since its last call."""
 

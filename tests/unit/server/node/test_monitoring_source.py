@@ -68,12 +68,6 @@ class Raft:
         return {}
 
 
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
 def alone(**options: object) -> NodeMonitoringSource:
     """Return the monitoring source of a server that has no components yet. The test adds those it needs."""
     loop = MovedLoop()

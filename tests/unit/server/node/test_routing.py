@@ -10,12 +10,6 @@ from server.node.routing import ClientRouter
 from tests.support.leader_harness import CLUSTER_ID, Leader, leading
 
 
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
 def router_of(leader: Leader) -> ClientRouter:
     """Return a client router that is attached to `leader`."""
     router = ClientRouter(

@@ -13,12 +13,6 @@ from tests.support.leader_harness import damage, leading
 KIB = 1024
 
 
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
 def seqs_in_order(leader, *inboxes):
     """Return the inbox and sequence of every delivery since the last call."""
     return [

@@ -13,12 +13,6 @@ from tests.support.moved_loop import NS
 from tests.support.timeline import Timeline
 
 
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
 def join(client, inboxes, **options):
     """Add a member to queue group g for each inbox, and return their subscription records."""
     options = {"group": "g", **options}

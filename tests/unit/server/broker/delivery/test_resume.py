@@ -8,12 +8,6 @@ from tests.support.leader_harness import leading
 KIB = 1024
 
 
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
 # ---- restart
 
 

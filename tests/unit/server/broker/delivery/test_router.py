@@ -10,13 +10,6 @@ from server.protocol import stan_pb2 as pb
 from store.entries.operations import Progress
 from tests.support.leader_harness import damage, leading
 
-
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
 # ---- new messages and maxInFlight
 
 

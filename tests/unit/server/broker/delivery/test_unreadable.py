@@ -8,12 +8,6 @@ from store.errors import CorruptionError
 from tests.support.leader_harness import damage, leading
 
 
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
 @pytest.mark.spec("B97")
 def test_a_message_above_the_max_payload_of_nats_is_skipped_and_counts_as_acked(leader):
     me = leader.client()

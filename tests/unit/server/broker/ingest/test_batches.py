@@ -6,16 +6,9 @@ from server.broker.ingest.batches import BATCH_MAX_BYTES
 from server.protocol import responses
 from store.entries.operations import CreateChannel, Expire
 from store.machine.state import Refusal
-from tests.support.leader_harness import leading
 from tests.unit.store.builders import UNLIMITED, connect, subscribe
 
 LONG = "x" * 10_000
-
-
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
 
 
 @pytest.fixture

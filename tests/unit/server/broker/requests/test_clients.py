@@ -5,13 +5,7 @@ import pytest
 from server.cluster.partitioning.missed_connects import MissedConnects
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import CLUSTER_ID, Client, leading
-
-
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
+from tests.support.leader_harness import CLUSTER_ID, Client
 
 
 def connect_answer(leader, client_id="me"):

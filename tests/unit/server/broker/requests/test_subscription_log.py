@@ -9,12 +9,6 @@ from tests.support.leader_harness import Client, leading
 
 
 @pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
-@pytest.fixture
 def lines(caplog):
     """Return a function that returns the debug lines about clients since its last call."""
     caplog.set_level(logging.DEBUG, logger="server")

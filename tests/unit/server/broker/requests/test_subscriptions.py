@@ -13,12 +13,6 @@ from store.entries.operations import Subscribe
 from tests.support.leader_harness import CLUSTER_ID, leading
 
 
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
 def sub_error(leader, inbox="in"):
     return leader.answer(f"r.sub.{inbox}", pb.SubscriptionResponse).error
 

@@ -27,12 +27,6 @@ def new():
     leader.store.close()
 
 
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
 # ---- begin
 
 

@@ -14,12 +14,6 @@ from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
 S = 10**9
 
 
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
 def hold(leader, way="told"):
     """Let the lease lapse. With `way="told"` the node notifies the leadership; otherwise a lease check finds out."""
     leader.is_confirmed = False

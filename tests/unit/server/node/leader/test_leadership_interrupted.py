@@ -23,12 +23,6 @@ def new():
     leader.store.close()
 
 
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
 def errors(leader):
     """Return the GUID and error of each PubAck."""
     return [(ack.guid, ack.error) for ack in leader.pub_acks()]

@@ -9,7 +9,7 @@ import pytest
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import Append, Subscribe
-from tests.support.leader_harness import CLUSTER_ID, Client, Leader, assert_ended, leading
+from tests.support.leader_harness import CLUSTER_ID, Client, Leader, assert_ended
 
 CONNECT = f"_STAN.discover.{CLUSTER_ID}"
 
@@ -21,12 +21,6 @@ def new():
     yield leader
     assert leader.loop.errors == []
     leader.store.close()
-
-
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
 
 
 def errors(leader, subject="acks"):

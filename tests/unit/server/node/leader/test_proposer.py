@@ -35,12 +35,6 @@ from tests.unit.store.builders import append, log_entry, messages
 MIB = 1024 * 1024
 
 
-@pytest.fixture
-def leader():
-    with leading() as leader:
-        yield leader
-
-
 def kinds(operations):
     return [type(operation) for operation in operations]
 
