@@ -1,8 +1,10 @@
 """Makes Python on Linux resemble Python 3.11 on macOS. As a script, it runs the server that way, and without /proc.
 
 Only Python code is affected: LMDB, nats-server and the kernel remain those of Linux.
+`macos_site/sitecustomize.py` applies the same changes to every Python process of a test run.
 """
 
+import ctypes.util  # noqa: F401  if it were imported later, it would need a package that only macOS has
 import errno
 import fcntl
 import os
@@ -14,6 +16,7 @@ import time
 import urllib.request  # noqa: F401  if it were imported later, it would need a C module of macOS
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from typing import Final
 from unittest.mock import patch
 
@@ -47,9 +50,24 @@ def like_macos(full_sync: Callable[[int], object] = os.fsync) -> Iterator[None]:
         yield
 
 
-def _hide_linux_files(event: str, arguments: tuple[object, ...]) -> None:
-    if event in ("open", "os.listdir", "os.scandir") and f"{arguments[0]}/".startswith(("/proc/", "/sys/")):
-        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), arguments[0])
+def hide_linux_files() -> None:
+    """Make /proc and /sys appear to be missing, until the process exits."""
+    real_stat = Path.stat
+
+    def refuse(path: object) -> None:
+        if f"{path}/".startswith(("/proc/", "/sys/")):
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+
+    def audit(event: str, arguments: tuple[object, ...]) -> None:
+        if event in ("open", "os.listdir", "os.scandir"):
+            refuse(arguments[0])
+
+    def stat(path: Path, *, follow_symlinks: bool = True) -> os.stat_result:
+        refuse(path)
+        return real_stat(path, follow_symlinks=follow_symlinks)
+
+    sys.addaudithook(audit)
+    Path.stat = stat  # there is no audit event for it
 
 
 def _print_sync(descriptor: int) -> None:
@@ -57,6 +75,6 @@ def _print_sync(descriptor: int) -> None:
 
 
 if __name__ == "__main__":
-    sys.addaudithook(_hide_linux_files)
+    hide_linux_files()
     with like_macos(_print_sync):
         runpy.run_module("server", run_name="__main__", alter_sys=True)

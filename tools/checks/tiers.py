@@ -15,7 +15,8 @@ from coverage_floors import TESTS
 from steps import CORES, ORIGINAL_VARIABLE, Step, run_steps, scratch_directory
 
 PYTHON: Final = (sys.executable, "-m")
-PYTEST: Final = (*PYTHON, "pytest", "-q", "-p", "no:cacheprovider")
+PYTEST_OPTIONS: Final = ("-q", "-p", "no:cacheprovider")
+PYTEST: Final = (*PYTHON, "pytest", *PYTEST_OPTIONS)
 
 BASIC_PROGRAMS: Final = "sh basename cat dirname false grep head ls mkdir mv rm rmdir sed sleep touch true wc"
 """The only system programs on the PATH of the quick tier, so that a test that needs another fails on every machine."""
@@ -79,7 +80,7 @@ IN_ENVIRONMENT: Final = (
 
 
 ONLY_IN_FULL_RUN: Final = frozenset(
-    {"coverage", "mysql", "original", "windows", "macos", "machines", "docker", "versions"}
+    {"coverage", "mysql", "original", "windows", "macos", "macos-tests", "machines", "docker", "versions"}
 )
 """The steps that the routine run omits."""
 
@@ -110,7 +111,7 @@ def nox_session(name: str) -> tuple[str, ...]:
 
 
 def for_platform(name: str) -> list[str]:
-    return ["--cache-dir", f".mypy_cache/{name}", "--platform", name, "--no-warn-unreachable"]
+    return ["--cache-dir", f".mypy_cache/{name}", "--platform", name]
 
 
 def full_steps() -> list[Step]:
@@ -119,7 +120,8 @@ def full_steps() -> list[Step]:
     The steps without slots use the CPU time that is left while the steps after them build images and wait for clusters.
     """
     workers = 2 * CORES + 1
-    posix_only = "server/(admin/screen|nats/embedded/launcher).py"
+    for_windows = ("--no-warn-unreachable", "--exclude", "server/(admin/screen|nats/embedded/launcher).py")
+    like_macos = (*PYTHON, "tests.support.macos_site", *PYTEST_OPTIONS)
     slow = ("-m", "slow", "-n", str(workers), "--dist", "loadfile", "--no-loadscope-reorder")
     patient = ("--timeout=1800", "-o", "faulthandler_timeout=0")
     campaign = ("-m", "campaign or not slow", "--maxfail=5", "-o", "faulthandler_timeout=0")
@@ -131,12 +133,13 @@ def full_steps() -> list[Step]:
         Step("workflows", nox_session("workflows"), is_optional=True),
         Step("units", (*PYTEST, "-m", "not slow", *ignoring(*IN_QUICK_TIER, *UNDER_COVERAGE, *OWN_STEPS))),
         Step("python-loop", (*PYTEST, *PYTHON_LOOP), {"STAN_PURE_PYTHON": "1"}),
+        Step("macos-tests", (*like_macos, "-m", "not slow", *IN_QUICK_TIER)),
         Step("mysql", (*nox_session("mysql"), *ON_MYSQL), is_optional=True),
         Step("calls", (sys.executable, "benchmarks/calls.py")),
         Step("soak", ("tools/soak", "--minutes", "0", "--seed", "1000", "--only", "simulation,small-memory,fuzz")),
         Step("original", ("tools/soak", "original"), slots=2 * CORES, needs=ORIGINAL_VARIABLE),
         Step("simulation", (*PYTEST, "-m", "slow", "-n", "2", *patient, *SIMULATION), slots=0),
-        Step("windows", (*PYTHON, "mypy", *for_platform("win32"), "--exclude", posix_only), slots=0),
+        Step("windows", (*PYTHON, "mypy", *for_platform("win32"), *for_windows), slots=0),
         Step("macos", (*PYTHON, "mypy", *for_platform("darwin")), slots=0),
         Step("docs", nox_session("docs"), slots=0),
         Step("sanitizers", nox_session("sanitizers"), slots=0),

@@ -1,5 +1,6 @@
 """A file store that tests can damage, beside an intact state to compare it with."""
 
+import mmap
 from pathlib import Path
 
 from store.encryption.ciphers import Cipher
@@ -9,7 +10,7 @@ from store.lmdb.environment import open_handle
 from store.store import Store
 from tests.unit.store.builders import SETUP, Host, Machine, append, log_entry, messages
 
-PAGE = 4096
+PAGE = mmap.PAGESIZE
 COUNT, SEALED_COUNT, SIZES, PAYLOAD = 0, 4, 12, 3000
 """Offsets in a stored block."""
 

@@ -20,6 +20,7 @@ def test_compaction_does_not_bring_back_the_deleted_file(tmp_path):
         assert "No such file" in store.maintenance.scrub(ScrubPosition()).damage.text
 
 
+@pytest.mark.linux
 @pytest.mark.spec("O929")
 def test_scrub_does_not_judge_a_file_that_has_taken_the_place_of_the_store(tmp_path):
     """Every step has the same finding, so it is logged once."""

@@ -151,6 +151,7 @@ def test_messages_around_a_zeroed_page_are_archived_once(pair, tmp_path):
     assert counts == [1] * 20 + [0] * 10 + [1] * 20 + [0] * 5
 
 
+@pytest.mark.linux  # with larger pages, a stale copy of the keys shares its page with messages
 def test_encrypted_store_survives_the_loss_of_the_page_with_its_data_keys(tmp_path):
     """The meta table has several pages here, and no entry changes the one with the keys."""
     pair = Pair(tmp_path, is_encrypted=True)

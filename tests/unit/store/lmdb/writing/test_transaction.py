@@ -62,6 +62,7 @@ def test_small_blocks_of_a_channel_in_one_batch_are_merged(written):
     assert [found[:2] for found in written.blocks(2)] == [(1, 5)]
 
 
+@pytest.mark.linux
 def test_small_last_block_is_extended_by_later_transactions(written):
     number = 60
     for seq in range(1, number + 1):
@@ -80,6 +81,7 @@ def test_small_last_block_is_not_rewritten_for_a_large_one(written):
     assert [first_seq for first_seq, _, _ in written.blocks()] == [1, 2]
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize(("channel_ids", "first_seqs"), [([1], [1]), ([1, 2], [1, 3])])
 def test_channels_share_one_memory_budget_for_extending_blocks(written, monkeypatch, channel_ids, first_seqs):
     monkeypatch.setattr("store.lmdb.writing.joining.REWRITE_MAX_BYTES", 1000)
@@ -205,6 +207,7 @@ def test_splice_inserts_or_deletes_only_its_own_messages(written, splice, expect
     assert contents == [messages(first, count) for first, count in expected]
 
 
+@pytest.mark.linux
 @pytest.mark.parametrize(("budget", "left", "finished"), [(2, (2, 4), []), (5, (1, 3), [1]), (9, (1, 1), [1, 2])])
 def test_deletion_of_dead_blocks_has_one_budget_for_all_channels(written, budget, left, finished):
     for seq in range(1, 5):
