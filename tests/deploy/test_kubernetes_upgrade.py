@@ -89,7 +89,8 @@ class Installation:
         return {name for name, uid in self._uids().items() if uid != self._first_uids[name]}
 
     def wait_replaced(self, *pods: str) -> None:
-        wait_until(lambda: self.replaced() == set(pods), f"exactly {pods} are replaced")
+        """The first replacement follows the script's whole command, so this has the script's deadline."""
+        wait_until(lambda: self.replaced() == set(pods), f"exactly {pods} are replaced", timeout_s=SCRIPT_DEADLINE_S)
 
     def set_ready(self, *pods: str, is_ready: bool = True) -> None:
         for pod in pods:
