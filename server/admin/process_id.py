@@ -31,7 +31,8 @@ def with_free_process_id(read: Callable[[], Result]) -> Result:
 
 def _continue_in_child() -> None:
     """Return in a new process. This one passes signals on to it, and exits with its status."""
-    assert sys.platform != "win32"  # only containers on Linux share process IDs
+    if sys.platform == "win32":
+        return  # only containers on Linux share process IDs
     forwarded = (signal.SIGINT, signal.SIGTERM)
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, forwarded)  # until the parent has its handlers
     child = os.fork()
