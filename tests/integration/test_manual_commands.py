@@ -168,6 +168,7 @@ def test_secure_cluster_of_the_guide(terminal: Terminal, tmp_path: Path) -> None
     publish = "STAN_PASSWORD=secret stan-pub -s tls://node-$n:4222 -c orders -cd node-$n -u alice orders hello"
     terminal.run("until stan-admin status --server local:// --fail-on-error >/dev/null; do sleep 0.2; done")
     terminal.run(f"for n in 1 2 3; do {publish}; done", *3 * ["Published [orders] : 'hello'"])
+    terminal.run("head -n 1 </dev/tcp/node-1/4222", 'INFO …"connect_urls":["node-…')
     terminal.run("echo PING >/dev/tcp/node-1/6222", "… TLS route handshake error: …")
 
 
@@ -217,6 +218,7 @@ def test_tutorial(terminal: Terminal, tmp_path: Path) -> None:
     terminal.run(*page.take("still here"))
     interrupt(terminal)
     terminal.run(*page.take("rm -r"))
+    terminal.run('test -z "$(jobs -pr)"')
     assert page.blocks == []
     assert set(tmp_path.iterdir()) == before
 
