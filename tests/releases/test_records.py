@@ -27,9 +27,7 @@ RECORDED = {
     for name, parts in json.loads(path.read_text()).items()
 }
 
-UNRELEASED: dict[str, Parts] = {
-    "token of a run": {"0123456789abcdef.run": b""},
-}
+UNRELEASED: dict[str, Parts] = {}
 """The bytes that the page declares for the samples that no release has recorded yet."""
 
 EXPECTED = RECORDED | {("unreleased", name): parts for name, parts in UNRELEASED.items()}

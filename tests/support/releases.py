@@ -26,8 +26,9 @@ OLDER = (
     "a3dec12",
     "41da12d",
     "37aae69",
+    "3ce1770",
 )
-NEWEST = "3ce1770"
+NEWEST = "be0a78b"
 """The last release. Its data, and that of each one in `OLDER`, is in tests/releases."""
 
 RUN_IN_CI = ("1a748bf", "92c9f53", NEWEST)

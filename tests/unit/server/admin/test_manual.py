@@ -1,15 +1,14 @@
 """`stan-admin manual`, and the error messages that refer to it."""
 
 import re
-from pathlib import Path
 
 import pytest
 
 from server.admin.manual import moved_names, page_files, sections
-from tests.architecture.checkout import PACKAGES, files
+from tests.architecture.checkout import PACKAGES, ROOT, files
 from tests.support.admin_process import in_process
 
-NAMES_OF_0_13_0 = Path(__file__).with_name("manual_names.txt").read_text().splitlines()
+NAMES_OF_0_13_0 = (ROOT / "tests/releases/be0a78b/manual.txt").read_text().splitlines()
 """Each line has a page that the release printed, followed by its sections."""
 
 
