@@ -6,6 +6,8 @@ from server.version import VERSION
 from tests.architecture.checkout import ROOT, files, relative
 
 PAGES_THAT_NAME_RELEASES = ("docs/operate/upgrade.md", "docs/reference/upgrades.md", "docs/reference/clients.md")
+MEASURED_VERSION = re.compile(r"\(version [\d.]+\):|[Vv]ersion [\d.]+ (\(commit `\w+`\) was measured )?on \d{4}-")
+"""A benchmark result names the release that it was measured on, which need not be the current one."""
 
 
 def pages() -> dict[str, str]:
@@ -20,7 +22,7 @@ def test_old_releases_are_named_only_for_upgrades_and_test_results() -> None:
     named = [
         f"{name}: {number}"
         for name, text in pages().items()
-        for number in re.findall(r"\d+(?:\.\d+)+", text)
+        for number in re.findall(r"\d+(?:\.\d+)+", MEASURED_VERSION.sub("", text))
         if number in old_releases and name not in PAGES_THAT_NAME_RELEASES
     ]
     assert named == []
