@@ -153,6 +153,21 @@ def test_surplus_is_removed_first_only_if_that_makes_room(add, back_up, tmp_path
     assert (f"files beyond --keep were removed: {files[0].name}, {files[1].name}\n" in done.err) == is_enough
 
 
+@pytest.mark.spec("O1183")
+def test_surplus_is_removed_first_if_not_even_a_directory_fits(add, back_up, tmp_path, monkeypatch):
+    files = add(*["current"] * 4)
+    mkdir = os.mkdir
+
+    def mkdir_if_room(*arguments, **options):
+        if files[0].exists():
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        mkdir(*arguments, **options)
+
+    monkeypatch.setattr(os, "mkdir", mkdir_if_room)
+    assert back_up("--keep", 2).status == 0
+    assert files_in(tmp_path)[:-1] == files[-1:]
+
+
 def test_truncated_file_does_not_count_towards_keep(add, back_up, tmp_path):
     files = _, truncated = add("current", "current")
     truncated.write_bytes(b"")
