@@ -73,7 +73,7 @@ class Monitor:
     safe to print. Proxy variables are ignored, because containers often have them for other purposes.
     """
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, timeout_s: float | None = None) -> None:
         has_scheme = "://" in url
         try:
             parts = urlsplit(url if has_scheme else f"http://{url}")
@@ -90,6 +90,7 @@ class Monitor:
         self._origin = parts.scheme, parts.netloc.rpartition("@")[2]
         self.url = "://".join(self._origin) + parts.path.rstrip("/")
         self._authorization = _authorization(parts)
+        self._timeout_s = timeout_s or TIMEOUT_S
         self.required_server_id = ""
         self._fallback = ""
 
@@ -188,7 +189,7 @@ class Monitor:
 
     @contextmanager
     def _response(self, path: str, parameters: Mapping[str, str | int]) -> Iterator[http.client.HTTPResponse]:
-        timeout_s = FORWARDED_TIMEOUT_S if parameters.get("leader") else TIMEOUT_S
+        timeout_s = FORWARDED_TIMEOUT_S if parameters.get("leader") else self._timeout_s
         query = f"?{urlencode(parameters, errors='surrogateescape')}" if parameters else ""
         try:
             for _ in range(BALANCER_TRIES):

@@ -2,13 +2,14 @@
 
 import asyncio
 import os
+import socket
 import subprocess
 import sys
 
 import pytest
 import typer
 
-from server.admin import local, monitors
+from server.admin import local, monitoring_client, monitors
 from server.admin.main import COMMANDS, app
 from tests.support.admin_process import in_process
 from tests.support.nats_process import NatsProcess
@@ -185,6 +186,15 @@ def test_no_command_guesses_its_server(monkeypatch):
 
         assert "not both" in at(here, f"status --monitor {down}").err
         assert "allowed: local://" in in_process("status", "--server", here.url).err
+
+
+@pytest.mark.spec("O1194")
+def test_hung_server_at_the_default_address_is_not_replaced_by_a_local_one(monkeypatch):
+    with ServerProcess(store="MEMORY") as here, socket.create_server((HOST, 0)) as hung:
+        monkeypatch.setattr(monitors, "DEFAULT_URL", f"http://{HOST}:{hung.getsockname()[1]}")
+        monkeypatch.setattr(monitoring_client, "TIMEOUT_S", 0.1)
+        done = in_process("channels", "ls", STAN_SERVER=f"local://{here.pid}")
+        assert (done.status, "timed out" in done.err, "--server" in done.err) == (1, True, False)
 
 
 @pytest.mark.spec("O1194")
