@@ -155,6 +155,7 @@ DIGEST = "sha256:" + "0" * 64
         ({}, f"nats-streaming-server:{VERSION}"),
         ({"image": {"tag": "99.0.0"}}, "nats-streaming-server:99.0.0"),
         ({"image": {"tag": "0.12.0-ours"}}, "nats-streaming-server:0.12.0-ours"),
+        ({"image": {"tag": f"0.1.{10**20}"}}, f"nats-streaming-server:0.1.{10**20}"),
         ({"image": {"tag": "nightly"}}, "nats-streaming-server:nightly"),
         ({"image": {"tag": "0.12.0", "digest": DIGEST}}, f"nats-streaming-server:{VERSION}"),
         ({"image": {"tag": "v0.12.0"}}, f"nats-streaming-server:v{VERSION}"),

@@ -149,7 +149,7 @@ Any other tag does not tell which version the image has, or which other tags exi
 */}}
 {{- define "stan.jobImage" -}}
 {{- $image := ((.Values.container).merge).image | default (include "stan.image" .) -}}
-{{- $release := `^([^@]+):(v?)([0-9]+\.[0-9]+\.[0-9]+)(-minimal|-drop-in)?(@.+)?$` -}}
+{{- $release := `^([^@]+):(v?)([0-9]{1,9}\.[0-9]{1,9}\.[0-9]{1,9})(-minimal|-drop-in)?(@.+)?$` -}}
 {{- if regexMatch $release $image -}}
   {{- if semverCompare (printf "<%s" .Chart.AppVersion) (regexReplaceAll $release $image "${3}") -}}
     {{- $image = regexReplaceAll $release $image (printf "${1}:${2}%s${4}" .Chart.AppVersion) -}}
