@@ -37,7 +37,7 @@ def manual(
 
 def page_files() -> dict[str, Path]:
     """Return the file of each page by its name."""
-    paths = (_ROOT / "CHANGELOG.md", *(_ROOT / "docs").rglob("*.md"))
+    paths = (*_ROOT.glob("CHANGELOG.md"), *(_ROOT / "docs").rglob("*.md"))  # a build may have lacked the changelog
     return {_page_name(path.relative_to(_ROOT).as_posix()): path for path in paths}
 
 
