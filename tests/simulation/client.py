@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -30,6 +31,7 @@ PUBACK_MAX_S: Final = 1.0
 
 PING_S: Final = 5
 SUBJECTS: Final = Subjects(CLUSTER_ID)
+MOVE_PROBE: Final = re.compile(rf"_INBOX\.moves\.{CLUSTER_ID}\.(?P<epoch>\d+)\.\d+\.\w+\.(?P<channel>.+)")
 
 
 def unique_id(data: bytes) -> str:
@@ -172,6 +174,8 @@ class Client(Link):
         """The heartbeat inbox of the current connection, which is also its connection ID."""
         self._confirmed_at = world.time.now
         """The last time at which the server is known to have had this client registered."""
+        self._probes: dict[str, tuple[str, str]] = {}
+        """The channel and the ownership epoch of each unanswered probe of a channel move, by its reply subject."""
         self.renews_ack_inbox = False
         """Whether each publish has a new reply subject."""
         self.renew_ack_inbox()
@@ -180,21 +184,37 @@ class Client(Link):
         """Receive further PubAcks on a new inbox."""
         self._pub_acks = self.listen(self._pub_ack)
 
-    def _refused(self, text: str) -> None:
+    def arrive(self, sid: int, subject: str, reply: str, payload: bytes | None) -> None:
+        """Record the probes of channel moves, which a busy client answers late."""
+        if probe := MOVE_PROBE.fullmatch(reply):
+            self._probes[reply] = probe["channel"], probe["epoch"]
+        super().arrive(sid, subject, reply, payload)
+
+    def _answer_heartbeat(self, reply: str, _payload: bytes) -> None:
+        self._probes.pop(reply, None)
+        self.send(reply, "", b"")
+
+    def _has_missed_a_move(self, channel: str) -> bool:
+        """Return whether the channel has moved again before this client has answered the probes of one move."""
+        return len({epoch for name, epoch in self._probes.values() if name == channel}) > 1
+
+    def _refused(self, text: str, *, is_allowed: bool = False) -> None:
         """Record an error or a timeout. The server may have dropped the client, and ignored its acks since then."""
         self.world.note(f"{self.name}: {text}")
         if self.is_judged:
             self.world.disturb(self._confirmed_at, self.world.time.now)
-            if self.world.profile.is_flawless and self.world.paused_at < self.world.time.now - self.request_s:
+            is_calm = self.world.profile.is_flawless and self.world.paused_at < self.world.time.now - self.request_s
+            if is_calm and not is_allowed:
                 self.world.time.fail(ViolationError("R19", f"without any fault, {self.name} got: {text}"))
 
     async def request(self, subject: str, request: Message, response: type[Message]) -> Any:
         """Send a request, and return the response if it reports success."""
         self.world.note(f"{self.name}: sends {subject}")
+        may_time_out = self._has_missed_a_move(getattr(request, "subject", ""))  # O770
         answer = await self.ask(subject, request.SerializeToString())
         found = response(error="timeout") if answer is None else response.FromString(answer)
         if found.error:
-            self._refused(f"{subject}: {found.error}")
+            self._refused(f"{subject}: {found.error}", is_allowed=may_time_out and answer is None)
             self.is_connected = False
             return None
         self._confirmed_at = self.world.time.now
@@ -205,7 +225,7 @@ class Client(Link):
         if self._heartbeats and not self.is_connected:
             await self.close()
         while not self.is_connected:
-            inbox = self.listen(lambda reply, _payload: self.send(reply, "", b""))
+            inbox = self.listen(self._answer_heartbeat)
             request = pb.ConnectRequest(
                 clientID=self.name,
                 heartbeatInbox=inbox,
@@ -219,6 +239,7 @@ class Client(Link):
                 await asyncio.sleep(0.2)
             else:
                 self.is_connected, self._heartbeats = True, inbox
+                self._probes.clear()
                 self.world.loop.start(self._ping(inbox))
 
     async def close(self) -> bool:
