@@ -65,21 +65,13 @@ def test_trace_lines_take_no_room_from_other_levels_and_close_writes_the_full_qu
 
 
 @pytest.mark.spec("O1197")
-def test_error_waits_for_the_trace_lines_before_it_unless_the_reader_is_behind(monkeypatch):
-    pipe = Disk("reader")
-    monkeypatch.setattr(queued, "WAIT_MAX_S", 0)
-    pipe.log("trace", level=TRACE)
-    pipe.log("timed out", level=logging.ERROR)
+def test_error_follows_the_trace_lines_before_it_without_waiting_for_a_pipe(monkeypatch):
+    """With a slow but steady reader, such waits would add up, and stall the event loop."""
     monkeypatch.setattr(queued, "WAIT_MAX_S", 2 * DEADLINE_S)
-    pipe.log("does not wait", level=logging.ERROR)
+    pipe = Disk("reader")
+    pipe.log("trace", level=TRACE)
+    pipe.log("the cause", level=logging.ERROR)
     assert pipe.lines == []
     pipe.is_thawed.set()
     pipe.close()
-
-    pipe = Disk("reader")
-    pipe.log("trace", level=TRACE)
-    pipe.log("information")
-    threading.Timer(0.05, pipe.is_thawed.set).start()
-    pipe.log("the cause", level=logging.ERROR)
-    assert pipe.lines == ["trace", "information", "the cause"]
-    pipe.close()
+    assert pipe.lines == ["trace", "the cause", "closed"]
