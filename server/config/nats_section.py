@@ -31,9 +31,10 @@ from .streaming_section import Settings, converted, error_at, find_section, type
 from .units import quote
 from .unknown_keys import TOP, suggestion
 
-_USER_SOURCES: Final = (
+ACCOUNT_KEYS: Final = (
     "accounts", "operator", "operators", "root", "roots", "root_operator", "root_operators", "trusted", "trusted_keys",
 )  # fmt: skip
+"""The keys that define NATS accounts, or the operators who issue them."""
 CREDENTIAL_KEYS: Final = {
     "user": "nats_login.user",
     "username": "nats_login.user",
@@ -148,7 +149,7 @@ def _read_child(name: str, node: ConfigValue, position: FilePosition, settings: 
                 if all(isinstance(inner, Variable) for inner in value):
                     return  # the section contained only streaming keys (O151)
     settings.child[name] = value
-    if name in _USER_SOURCES:
+    if name in ACCOUNT_KEYS:
         settings.has_users = True
     if name == "authorization" and isinstance(node.value, ConfigBlock):
         _read_credentials(node.value, settings)
