@@ -76,12 +76,12 @@ def premature(files: Sequence[FileInUse], now_s: float) -> tuple[str, ...]:
 
 def why_invalid(period: Validity, now_s: float) -> str:
     """Return why peers would reject a certificate with this period now, or "" if they would not."""
+    if period.start_s <= now_s <= period.end_s:
+        return ""
     start, end = map(_date, period)
     if now_s < period.start_s:
         return f"is not valid before {start}, and expires at {end}"
-    if now_s > period.end_s:
-        return f"expired at {end}, and was valid from {start}"
-    return ""
+    return f"expired at {end}, and was valid from {start}"
 
 
 def _date(seconds: int) -> str:
