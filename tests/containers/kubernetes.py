@@ -31,7 +31,7 @@ TOKEN: Final = "administrator"
 ENTRY: Final = "all"
 """Name of the only entry in each list of a kubeconfig."""
 
-VOLUMES: Final = 16
+VOLUMES: Final = 32
 """The number of 10 GiB volumes on each machine. Volumes are not reused."""
 
 SANDBOX_IMAGE: Final = "localhost/pause:check"
