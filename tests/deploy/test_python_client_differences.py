@@ -91,6 +91,6 @@ def test_client_behaves_like_the_original_python_library_except_for_listed_diffe
 
 
 def test_readme_has_one_row_per_intended_difference() -> None:
-    section = (STAN_CLIENT / "README.md").read_text().partition("## Programs written for")[2]
+    section = (STAN_CLIENT / "README.md").read_text().partition("## Programs written for")[2].partition("\n## ")[0]
     _header, *rows = re.findall(r"^\| (.+?) \|", section, re.MULTILINE)
     assert rows == list(DIFFERENCES)

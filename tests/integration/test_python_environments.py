@@ -112,7 +112,7 @@ def test_recipe_of_the_systemd_unit_works_with_the_pip_of_the_system(tmp_path: P
 @pytest.mark.full
 def test_command_of_the_manual_builds_wheels_in_a_new_environment_of_the_system(tmp_path: Path) -> None:
     """By default, Debian 12's pip needs the package `wheel` to build a dependency that has only a `setup.py`."""
-    (options,) = re.findall(r"`pip wheel (.*) \.`", (REPOSITORY / "docs/operate/install.md").read_text())
+    (options,) = re.findall(r"`pip wheel (.*) \.`", (REPOSITORY / "docs/reference/builds.md").read_text())
     subprocess.run([SYSTEM_PYTHON, "-m", "venv", tmp_path], check=True)
     variables = installed_environment() | {"PIP_NO_CACHE_DIR": "1", "CC": "false"}
     command = [tmp_path / "bin/pip", "wheel", *options.split(), REPOSITORY]
