@@ -57,7 +57,8 @@ def test_run_records_no_disk_operations_for_a_system_whose_publishes_fail(monkey
         yield "rate 20", {"operations/s": 44.0, "failed": 2 if build.is_original else 0}
 
     monkeypatch.setattr("benchmarks.volume.measure", measure)
-    assert run.measure_disk(dict.fromkeys(("ours", "original-sync"), Streaming(()))) == {
+    systems = {"ours": Streaming(()), "original-sync": Streaming((), is_original=True)}
+    assert run.measure_disk(systems) == {
         "runs": {"ours": [{"operations_per_s": 44.0}]},
         "errors": {"original-sync": "2 publishes have failed"},
     }
