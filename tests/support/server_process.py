@@ -1,10 +1,11 @@
 """Runs this server as a real process on free ports: start, kill -9, restart on the same directory, and shutdown."""
 
+import re
 import shutil
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Literal, Self
@@ -12,8 +13,9 @@ from typing import Literal, Self
 from server.broker.delivery.watchdog import STUCK_TEXT
 from server.runtime.loop_timing import BLOCKED_TEXT
 from tests.support import environments
+from tests.support.pages import fetch
 from tests.support.ports import HOST, free_port, wait_served
-from tests.support.processes import START_TIMEOUT_S, STOP_TIMEOUT_S, LoggedProcess
+from tests.support.processes import START_TIMEOUT_S, STOP_TIMEOUT_S, LoggedProcess, wait_until
 from tests.support.warm_python import WarmProcess
 
 READY_TEXT = "Streaming Server is ready"
@@ -135,6 +137,22 @@ class ServerProcess(LoggedProcess):
         except BaseException:
             self.kill()
             raise
+
+    def metric(self, name: str) -> float:
+        """Return the value of a metric, or 0 if the server does not report it now."""
+        with suppress(OSError):
+            if found := re.search(rf"^{name}\b.* (\S+)$", fetch(f"{self.monitoring_url}/metrics").text, re.MULTILINE):
+                return float(found[1])
+        return 0
+
+    def wait_stored(self) -> None:
+        """Wait until the store has written the whole log, which also trims the log. The server needs a monitoring port.
+
+        Until then, a member that rejoins can catch up from the log, or copy a store that lacks the newest messages.
+        """
+        last_index = self.metric("stan_raft_last_index")
+        assert last_index, "the server does not report its log"
+        wait_until(lambda: self.metric("stan_store_durable_index") >= last_index, "the store's write", self)
 
     def kill(self) -> None:
         """Send SIGKILL, and wait until the process has exited and its nats-server has released the port (O119)."""

@@ -9,7 +9,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Iterable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, Self
 
@@ -19,7 +19,6 @@ from tests.support.cluster.base import ClusterBase
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import fetch
 from tests.support.ports import free_port
-from tests.support.processes import wait_until
 from tests.support.server_process import ServerProcess
 
 CLUSTER_ID: Final = "three"
@@ -82,22 +81,6 @@ class ClusterNode(ServerProcess):
             return fetch(f"{self.monitoring_url}/healthz?kind=ready&leader=1").status == 200
         except OSError:
             return False
-
-    def metric(self, name: str) -> float:
-        """Return the value of a metric, or 0 if the node does not report it now."""
-        with suppress(OSError):
-            if found := re.search(rf"^{name}\b.* (\S+)$", fetch(f"{self.monitoring_url}/metrics").text, re.MULTILINE):
-                return float(found[1])
-        return 0
-
-    def wait_stored(self) -> None:
-        """Wait until the store has written the whole log, which also trims the log. The node needs a monitoring port.
-
-        Until then, a member that rejoins can catch up from the log, or copy a store that lacks the newest messages.
-        """
-        last_index = self.metric("stan_raft_last_index")
-        assert last_index, f"{self.name} does not report its log"
-        wait_until(lambda: self.metric("stan_store_durable_index") >= last_index, "the store's write", self)
 
     def wipe(self) -> None:
         assert self._process is None
