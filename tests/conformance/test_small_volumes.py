@@ -209,12 +209,19 @@ async def test_archive_files_that_fill_the_disk_are_reported(tmp_path: Path) -> 
 
 @pytest.mark.spec("O600", "O541")
 async def test_deleting_a_channel_on_a_full_disk_lets_publishes_resume(tmp_path: Path) -> None:
-    """The channel holds less than half of the data, which would not normally trigger a compaction."""
-    with volume(tmp_path / "disk", 128) as disk, ServerProcess(directory=disk / "data", options=OPTIONS) as server:
+    """The channel holds less than half of the data, which would not normally trigger a compaction.
+
+    Messages that the store has not written yet count twice, so the volume has room for two copies of all of them.
+    """
+    with (
+        volume(tmp_path / "disk", 256) as disk,
+        ServerProcess(directory=disk / "data", options=OPTIONS, monitoring=True) as server,
+    ):
         async with Clients(server.url) as clients:
             client = await clients.connect()
             for channel in ["kept"] * 90 + [CHANNEL] * 70:
                 assert (await client.publish(channel, BODY, timeout_s=30)).error == ""
+            await asyncio.to_thread(server.wait_stored)
             with (disk / "filler").open("wb") as filler:
                 os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(disk).free - 12 * MIB)
             server.wait_for_log("disk space is low, publishes are refused")
