@@ -110,8 +110,7 @@ def deploy(session: nox.Session) -> None:
         session.run("promtool", "test", "rules", "deploy/monitoring/prometheus-rules-test.yml")
         session.run("promtool", "test", "rules", "deploy/monitoring/prometheus-rules-backup-test.yml")
     tests = session.posargs or ["-m", "not older_release", "tests/deploy"]
-    # The limit only ends a hang. On a busy machine, the full tests of a restore alone have taken 16 minutes.
-    session.run("timeout", "45m", PYTHON, "-m", "pytest", "-q", "-n3", "--dist=loadfile", *tests, env={"PATH": path})
+    session.run("timeout", "900", PYTHON, "-m", "pytest", "-q", "-n3", "--dist=loadfile", *tests, env={"PATH": path})
     require("promtool")
 
 
