@@ -9,12 +9,10 @@ import itertools
 import math
 import tempfile
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import AsyncExitStack, ExitStack
-from dataclasses import dataclass, field
 from pathlib import Path
-from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 import pytest
 
@@ -26,18 +24,13 @@ from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.cluster import NODES, Cluster
 from tests.support.cluster.disks import PlainDisk
 from tests.support.cluster.node import SIGTERM_STATUS, Node, NodeSettings
-from tests.support.compression import compressible_bytes, has_compressed_blocks
+from tests.support.compression import has_compressed_blocks
 from tests.support.hosts import empty_page_cache
-from tests.support.ledger import Ledger, duplicated
+from tests.support.ledger_clients import DEADLINE_S, Channel, answered, raise_if_refused
 from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.raw_nats import NoRespondersError
 
 pytestmark = [pytest.mark.campaign, pytest.mark.timeout(1200)]
 
-T = TypeVar("T")
-
-NOT_LEADER: Final = "node is not the leader"
-DEADLINE_S: Final = 120
 LINK_DELAY_MS: Final = 40
 """The delay of each node's link in each direction. A round trip between two nodes passes four of them."""
 
@@ -55,49 +48,6 @@ READERS: Final = 300
 STEPS: Final = 20
 READ_MAX_BYTES: Final = 150_000
 """What the nodes may read for each delivery from a backlog: the message's block of 64 KiB, and the one after it."""
-
-
-@dataclass(slots=True)
-class Channel:
-    """The publishes to one channel. A message's ID is its index in `sent_s`."""
-
-    name: str
-    max_age_s: float = math.inf
-    ledger: Ledger = field(default_factory=Ledger)
-    sent_s: list[float] = field(default_factory=list)
-    received: list[tuple[int, int, float]] = field(default_factory=list)
-    """The sequence, ID and time of each delivery to the channel's subscriber."""
-
-    def publish(self, client: RawClient, size: int = 100) -> asyncio.Future[pb.PubAck]:
-        number = len(self.sent_s)
-        self.sent_s.append(time.time())
-        self.ledger.sent[number] = None
-        prefix = b"%d " % number
-        ack = client.publish_nowait(self.name, prefix + compressible_bytes(Random(number), size - len(prefix)))
-        ack.add_done_callback(lambda _: ack.cancelled() or ack.result().error or self.ledger.owed.add(number))
-        return ack
-
-    def note(self, message: pb.MsgProto) -> None:
-        self.received.append((message.sequence, int(message.data.partition(b" ")[0]), time.time()))
-
-    @property
-    def newest(self) -> int:
-        """The ID of the last delivery, or -1."""
-        return self.received[-1][1] if self.received else -1
-
-    def check(self) -> None:
-        """Check the deliveries so far. The subscriber may have missed only messages that were old enough to expire."""
-        first_s: dict[tuple[int, int], float] = {}
-        for sequence, number, at_s in self.received:
-            first_s.setdefault((sequence, number), at_s)
-        sequences, found = ([pair[index] for pair in first_s] for index in (0, 1))
-        assert sequences == sorted(set(sequences)), f"{self.name}: a sequence is out of order, or has two messages"
-        assert not self.ledger.invented(found), self.name
-        assert not duplicated(found), self.name
-        assert not self.ledger.reordered(found), self.name
-        for lost in self.ledger.lost(set(found)):
-            if skipped_s := next((at_s for (_, number), at_s in first_s.items() if number > lost), None):
-                assert skipped_s - self.sent_s[lost] >= self.max_age_s, f"{self.name}: message {lost} is lost"
 
 
 class Campaign:
@@ -316,25 +266,6 @@ class Campaign:
 
     def _note(self, text: str) -> None:
         print(f"{time.monotonic() - self._started_s:5.1f} s: {text}")
-
-
-async def answered(request: Callable[[], Awaitable[T]]) -> T:
-    """Repeat a request until a leader answers it."""
-    async with asyncio.timeout(DEADLINE_S):
-        while True:
-            try:
-                return await request()
-            except ConnectionRefusedError as error:
-                if NOT_LEADER not in str(error):
-                    raise
-            except (TimeoutError, NoRespondersError):
-                pass
-            await asyncio.sleep(0.2)
-
-
-def raise_if_refused(subscription: RawSubscription) -> None:
-    if subscription.error:
-        raise ConnectionRefusedError(subscription.error)
 
 
 def stop(node: Node) -> None:
