@@ -83,7 +83,7 @@ def _move(moves: Moves, request: MoveChannel, done: Respond[MoveStatus]) -> None
     donor = donor or _begin(moves, name, to)
     channel = state.channels[name]
     progress = donor.progress or pb.Envelope()
-    trouble = donor.trouble or progress.error
+    trouble = donor.delay()
     if donor.peer != to:
         text = f'a move to group "{donor.peer}" is in progress' + (f" ({trouble})" if trouble else "")
         done(MoveStatus(state="moving", trouble=f'{text}: to cancel it, move the channel to "{moves.group}"'))

@@ -18,6 +18,7 @@ from server.errors import RequestError, ServerError
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.cut import SETTLING_ROUNDS, Incoming, Outgoing
 from server.extensions.moves.limits import limit_error
+from server.extensions.moves.pace import CopyPace
 from server.extensions.moves.protocol import MoveEvent, MoveStage
 from server.extensions.moves.side import RETRY_S, Side
 from store.entries.operations import OfferChannel, SetExtensionState
@@ -62,6 +63,7 @@ class Donor(Side):
     _outgoing: Outgoing | None = None
     _session: int = 0
     _forwarded: int = 0
+    _pace: CopyPace = field(default_factory=CopyPace)
 
     def __post_init__(self) -> None:
         self._heard_ns = self.port.shell.monotonic_ns()
@@ -74,6 +76,20 @@ class Donor(Side):
                 return False
             self.transfer.stop_listening(self.move.channel)
         return True
+
+    def delay(self) -> str:
+        """Return why the move does not advance, or "". An error on either side comes before a copy that is too slow."""
+        if error := self.trouble or (self.progress.error if self.progress else ""):
+            return error
+        return self._shortfall_text() if self.stage is MoveStage.OFFERED else ""
+
+    def _shortfall_text(self) -> str:
+        if (shortfall := self._pace.shortfall) is None:
+            return ""
+        return (
+            f"the copy is not catching up (messages in {shortfall.seconds} s: {shortfall.published:,} published,"
+            f" {shortfall.copied:,} copied): slow down or pause the channel's publishers until the move is complete"
+        )
 
     def _silent_s(self) -> float:
         return (self.port.shell.monotonic_ns() - self._heard_ns) / 1e9
@@ -148,6 +164,8 @@ class Donor(Side):
 
     async def note_progress(self, message: pb.Envelope) -> None:
         self.progress = message
+        if message.error:  # the recipient has paused the copy, so the publishers are not the cause
+            self._pace = CopyPace()
         self._is_new = False
         self._heard_ns = self.port.shell.monotonic_ns()
         if message.is_settled and self._outgoing is not None:
@@ -160,7 +178,17 @@ class Donor(Side):
 
     async def send_messages(self, request: pb.Envelope) -> None:
         if not self._send_part(request):
-            self._send_content(MoveEvent.MESSAGES, self._read(request.sequence))
+            content = self._read(request.sequence)
+            self._send_content(MoveEvent.MESSAGES, content)
+            if self.stage is MoveStage.OFFERED:
+                self._measure_pace(content)
+
+    def _measure_pace(self, content: pb.Content) -> None:
+        was_short = self._pace.shortfall is not None
+        now_ns = self.port.shell.monotonic_ns()
+        self._pace.note_fetch(now_ns, content.wanted, len(content.messages), self.channel.last_seq)
+        if not was_short and (text := self._shortfall_text()):
+            logger.warning('Cannot move channel "%s" to group "%s" yet: %s', self.move.channel, self.peer, text)
 
     async def send_rest(self, request: pb.Envelope) -> None:
         if request.sequence <= self.channel.last_seq:

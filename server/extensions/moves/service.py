@@ -66,8 +66,7 @@ class Moves(Extension):
         for sides in self._sides.values():
             for move, side in sides.items():
                 if phase := _PHASES.get(side.stage):
-                    progress = side.progress if isinstance(side, Donor) else None
-                    error = side.trouble or ("" if progress is None else progress.error)
+                    error = side.delay() if isinstance(side, Donor) else side.trouble
                     if now_ns - side.heard_ns >= SILENT_NS:
                         error = f'cluster group "{side.peer}" does not respond'
                     yield RunningMove(move.channel, move.donor, move.recipient, phase, error)
