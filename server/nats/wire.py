@@ -20,7 +20,8 @@ class InputReceiver(Protocol):
     def on_data(self, data: bytes, /) -> bool | None:
         """Process one socket read, and return True if work remains.
 
-        After True, reading pauses, and this method is called again with b"" in the next loop iteration.
+        After True, nothing more is read, and this method is called again with b"": in the next loop iteration, or
+        after `resume_reading` if the wire is paused.
         """
 
 
@@ -44,7 +45,7 @@ class Wire(asyncio.BufferedProtocol):
         self._transport = transport
         self._is_paused = False
         self._continuation: asyncio.Handle | None = None
-        """The scheduled call that lets the parser finish its input, or None. Reading pauses while it is set."""
+        """The call that lets the parser finish its input, or None if it has none. Nothing is read while it is set."""
         self._receiver = receiver
         self._owner = owner
         self.has_received = False
@@ -69,7 +70,7 @@ class Wire(asyncio.BufferedProtocol):
             continued.cancel()
         try:
             if self._receiver.on_data(data):
-                self._continuation = asyncio.get_running_loop().call_soon(self.data_received, b"")
+                self._continuation = asyncio.get_running_loop().call_soon(self._continue)
             if self._continuation is not continued:
                 self._update_reading()
         except ProtocolError as error:
@@ -79,6 +80,11 @@ class Wire(asyncio.BufferedProtocol):
             logger.exception("reading from the NATS server failed")
             self.abort(f"{type(error).__name__}: {error}")
 
+    def _continue(self) -> None:
+        # Backpressure also applies to the input that the parser has, which can be far more than one read.
+        if not self._is_paused:
+            self.data_received(b"")
+
     def pause_reading(self) -> None:
         self._is_paused = True
         self._update_reading()
@@ -86,6 +92,9 @@ class Wire(asyncio.BufferedProtocol):
     def resume_reading(self) -> None:
         """Resume reading, as soon as the parser has processed its remaining input."""
         self._is_paused = False
+        if self._continuation is not None:
+            self._continuation.cancel()
+            self._continuation = asyncio.get_running_loop().call_soon(self._continue)
         self._update_reading()
 
     def _update_reading(self) -> None:

@@ -133,13 +133,13 @@ class ClientRouter:
         """
         parser = self.parser
         parser.feed(data, self._wall_ns())
+        may_have_input = parser.work_left <= 0
         if parser.control:
             for line in parser.take_control():
                 self.connection.on_control(line)
 
-        # A parser that has used up its work budget for this read may have input left.
         if self.leadership is None:
-            return parser.work_left <= 0
+            return may_have_input
 
         shell = self.leadership.shell
         try:
@@ -147,7 +147,7 @@ class ClientRouter:
         except Exception as error:
             logger.exception("failed to process client traffic")
             self._on_fatal(error)
-        return parser.work_left <= 0 or shell.is_catching_up
+        return may_have_input or shell.is_catching_up
 
     def _connected(self) -> None:
         self.connects += 1

@@ -126,13 +126,14 @@ async def test_nothing_is_read_until_the_parser_has_consumed_its_input(pauses: b
             wire.pause_reading()
             wire.resume_reading()
             wire.pause_reading()
-        await asyncio.wait_for(parser.idle.wait(), 10)
-        assert parser.data[:6] == [b"first", *[b""] * 5]
-        assert not pauses or len(parser.data) == 6
-        wire.resume_reading()
+            before = list(parser.data)
+            for _ in range(20):
+                await asyncio.sleep(0)
+            assert parser.data == before
+            wire.resume_reading()
         while len(parser.data) < 7:
             await asyncio.sleep(0)
-        assert parser.data[6:] == [b"second"]
+        assert parser.data == [b"first", *[b""] * 5, b"second"]
 
 
 @pytest.mark.asyncio

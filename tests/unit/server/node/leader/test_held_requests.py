@@ -39,6 +39,8 @@ class Change:
         self.successor.add_publish_sids([1, 2])
         self.held.release((PREFIX,))
         self.successor.feed(late, NOW)
+        while self.successor.work_left <= 0:
+            self.successor.feed(b"", NOW)
         return [MsgProto.FromString(one).data for channel in self.gate.channels.values() for one in channel.messages]
 
 
@@ -50,6 +52,18 @@ def test_reused_guid_is_stored_and_the_record_is_forgotten(client: str, data: by
     change.receive(leader=served, successor=b"" if is_late else received)
     assert change.finish(received if is_late else b"") == [data]
     assert not change.successor.batch.served
+
+
+@pytest.mark.parametrize("slice_bytes", [50, 100, 1000])
+def test_copies_are_skipped_once_wherever_a_slice_ends(monkeypatch, slice_bytes: int) -> None:
+    monkeypatch.setattr("server.broker.ingest.parser.READ_MAX_BYTES", slice_bytes)
+    held_copy, late_copy = sent("1", b"x"), sent("2", b"y", "other")
+    unserved = [b"%d" % number for number in range(30)]
+    held = held_copy + b"".join(sent(f"g{data}", data) for data in unserved)
+    for at in range(len(late_copy)):
+        change = Change()
+        change.receive(leader=held_copy + late_copy, successor=held + late_copy[:at])
+        assert change.finish(late_copy[at:] + late_copy) == [*unserved, b"y"]
 
 
 def test_outstanding_copy_is_not_confused_with_another_publish() -> None:
