@@ -13,6 +13,7 @@ from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.commands import handlers
+from server.extensions.moves.pace import INTERVAL_NS
 from server.extensions.moves.protocol import MoveEvent
 from server.extensions.moves.recipient import PAUSE_MAX_NS
 from server.extensions.moves.service import SILENT_NS, Moves
@@ -119,6 +120,50 @@ def test_monitoring_lists_a_running_channel_move_with_an_error_while_the_recipie
     assert [one.error for one in moves.running()] == ['cluster group "eu" does not respond']
     groups.run(16)
     assert (list(moves.running()), groups.stored()) == ([], (False, True))
+
+
+def copy_slowly(groups: Groups, published: int, intervals: float) -> None:
+    """Let the recipient fetch one message per round, while `published` messages arrive."""
+    groups.us.parser.set_max_payload(2000)
+    client = Client(groups.us, "me")
+    for _ in range(int(intervals * INTERVAL_NS / 1e9 / RETRY_S)):
+        for _ in range(published):
+            client.publish("foo", data=bytes(800))
+        for late in groups.run(1, lambda event: event is not MoveEvent.FETCH):
+            groups.deliver(*late)
+
+
+@pytest.mark.spec("O803")
+@pytest.mark.parametrize("published", [0, 2])
+def test_move_reports_that_publishers_outrun_the_copy_and_completes_once_they_pause(
+    groups: Groups, caplog: pytest.LogCaptureFixture, published: int
+) -> None:
+    (moves,) = (one for one in groups.us.leadership.components.extensions if isinstance(one, Moves))
+    for _ in range(150):
+        Client(groups.us, "me").publish("foo", data=bytes(800))
+    groups.command()
+    copy_slowly(groups, published, intervals=2.5)
+
+    (running,) = moves.running()
+    assert ("80 published, 40 copied): slow down or pause" in running.error) == bool(published)
+    assert (ask(groups.us, MoveChannel(channel="foo", to="eu")).trouble or "") == running.error
+    assert caplog.text.count("not catching up") == bool(published)
+
+    last_seq = groups.us.channel("foo").last_seq
+    groups.run(16)
+    assert (groups.stored(), groups.eu.channel("foo").count) == ((False, True), last_seq)
+
+
+@pytest.mark.spec("O803")
+def test_pause_for_disk_space_is_not_blamed_on_the_publishers(groups: Groups, caplog: pytest.LogCaptureFixture) -> None:
+    for _ in range(150):
+        Client(groups.us, "me").publish("foo", data=bytes(800))
+    groups.command()
+    copy_slowly(groups, 0, intervals=0.1)
+    groups.eu.disk.spare_bytes = 0
+    copy_slowly(groups, 1, intervals=1.2)
+    assert "are free" in str(groups.command())
+    assert "not catching up" not in caplog.text
 
 
 @pytest.mark.spec("B328")
