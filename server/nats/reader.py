@@ -9,6 +9,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.errors import ProtocolError
+from stan_common.memory_budget import scaled
+
+READ_MAX_BYTES: Final = scaled(1024 * 1024, at_least=256 * 1024)
+"""The maximum size of a socket read. With asyncio's 256 KiB, large messages would cost 50 % more CPU time."""
 
 LINE_MAX_BYTES: Final = 64 * 1024
 """Maximum length of a protocol line. It allows for an INFO with many cluster URLs; NATS limits others to 4 KiB."""

@@ -3,15 +3,12 @@
 import asyncio
 import logging
 import mmap
-from typing import Final, Protocol
+from typing import Protocol
 
 from server.errors import ProtocolError
-from stan_common.memory_budget import scaled
+from server.nats.reader import READ_MAX_BYTES
 
 logger = logging.getLogger(__name__)
-
-READ_MAX_BYTES: Final = scaled(1024 * 1024, at_least=256 * 1024)
-"""The maximum size of a socket read. With asyncio's 256 KiB, large messages would cost 50 % more CPU time."""
 
 
 class InputReceiver(Protocol):

@@ -7,7 +7,8 @@ import pytest
 from raft.constants import ENTRY_MAX_BYTES
 from server.broker.ingest.batches import BATCH_MAX_BYTES
 from server.nats.dial import Security
-from server.nats.wire import READ_MAX_BYTES, Wire
+from server.nats.reader import READ_MAX_BYTES
+from server.nats.wire import Wire
 from server.node.routing import ClientRouter
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
