@@ -27,6 +27,10 @@ CONDITIONS: Final = (
     "compression",
     "deferred-acks",
 )
+MEMORY_LIMITS: Final = ("small-memory", "medium-memory")
+"""Seeds draw only the first, which is also one of the CONDITIONS."""
+
+WORDS: Final = tuple(dict.fromkeys((*PYTHONS, *CONDITIONS, *MEMORY_LIMITS)))
 SERVER: Final = "server="
 """The prefix of a word that selects another server: a commit, a checkout, or a virtual environment that has one."""
 
@@ -41,6 +45,7 @@ OPERATIONS_PER_S: Final = 100
 
 LIMITS: Final = {
     "small-memory": ("memory", "memory.limit_in_bytes", 128 << 20),
+    "medium-memory": ("memory", "memory.limit_in_bytes", 256 << 20),
     "cpu-limit": ("cpu", "cpu.cfs_quota_us", 50_000),  # of each period of 100 ms
 }
 """The controller, file and value of each limit, which applies to one server and its embedded nats-server."""
@@ -54,10 +59,10 @@ class Environment:
 
     def __post_init__(self) -> None:
         for word in self.words:
-            if word not in (*PYTHONS, *CONDITIONS) and not (word.startswith(SERVER) and word != SERVER):
-                allowed = ", ".join((*PYTHONS, *CONDITIONS, f"{SERVER}COMMIT", f"{SERVER}DIRECTORY"))
+            if word not in WORDS and not (word.startswith(SERVER) and word != SERVER):
+                allowed = ", ".join((*WORDS, f"{SERVER}COMMIT", f"{SERVER}DIRECTORY"))
                 raise ValueError(f"{VARIABLE}: unknown word {word!r}, allowed: {allowed}")
-        for prefixes in (PYTHONS, SERVER):
+        for prefixes in (PYTHONS, MEMORY_LIMITS, SERVER):
             if len(found := [word for word in self.words if word.startswith(prefixes)]) > 1:
                 raise ValueError(f"{VARIABLE}: {found[0]!r} cannot be combined with {found[1]!r}")
 
@@ -66,6 +71,10 @@ class Environment:
 
     def __str__(self) -> str:
         return ",".join(self.words)
+
+    @property
+    def has_memory_limit(self) -> bool:
+        return any(word in self for word in MEMORY_LIMITS)
 
     def missing_prerequisite(self) -> str:
         """Return why this machine cannot provide the environment, or "" if it can."""
@@ -126,7 +135,7 @@ class Environment:
     def _command(self, program: Path, stack: ExitStack, arguments: Sequence[str]) -> list[str]:
         """Return a command for one start, with new cgroups as a restarted container has."""
         unset = ["--unset=PYTHONPATH"]
-        if "small-memory" in self:
+        if self.has_memory_limit:
             unset.append("--unset=NATS_STREAMING_MEMORY_LIMIT")  # the server must find the cgroup's limit itself
         if "compression" in self and "FILE" in arguments:
             arguments = ["-file_compress", *arguments]

@@ -34,7 +34,7 @@ class Channel:
     def publish(self, client: RawClient, size: int = 100) -> asyncio.Future[pb.PubAck]:
         number = len(self.sent_s)
         self.sent_s.append(time.time())
-        self.ledger.sent[number] = None
+        self.ledger.sent[number] = client.identity.client_id  # only one connection's order is guaranteed (R5)
         prefix = b"%d " % number
         ack = client.publish_nowait(self.name, prefix + compressible_bytes(Random(number), size - len(prefix)))
         ack.add_done_callback(lambda _: ack.cancelled() or ack.result().error or self.ledger.owed.add(number))

@@ -174,7 +174,7 @@ class ServerProcess(LoggedProcess):
 
     def _ended(self) -> None:
         # Under an environment's memory limit, the loop's CPU time includes the kernel's reclaiming of pages.
-        is_limited = "small-memory" in environments.selected().words
+        is_limited = environments.selected().has_memory_limit
         texts = (STUCK_TEXT,) if is_limited else (STUCK_TEXT, BLOCKED_TEXT)
         reports = [line for line in self.lines if any(text in line for text in texts)]
         assert not reports, reports
