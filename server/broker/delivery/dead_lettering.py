@@ -140,6 +140,7 @@ class DeadLettering:
             self._moving.update(moved)
             operation = acknowledgement(self._dispatcher.record, moved)
             self._batches.add(operation, partial(self._on_applied, moved))
+            self._batches.end_step()  # one time slice may serve many dispatchers
 
     def _on_applied(self, seqs: list[int], result: Result) -> None:
         """Finish dead-lettering `seqs` once its log entry has a result: record the messages as acknowledged.

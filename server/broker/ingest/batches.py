@@ -136,7 +136,7 @@ class Batches:
     def publish(self, channel: LiveChannel, reply: str, data: bytes) -> None:
         """Add a message that the server itself produced. No PubAck is sent. Does nothing once stopped.
 
-        An operation that the caller adds before yielding to the event loop follows the message in the same log entry.
+        An operation that the caller adds in the same step (see `end_step`) follows the message in the same log entry.
         """
         if not self.is_stopped:
             head, body = channel.fields(reply, data)
@@ -236,6 +236,16 @@ class Batches:
         self._cost += 1
         self._creations.append(operation)
         self.shell.finish_soon()
+
+    def end_step(self) -> None:
+        """Close the open batch if it has reached its size, so that the next step cannot make its entry too large.
+
+        A *step* adds what must share a log entry, such as messages and the operation that records them. Each callback
+        and task step that the shell runs is one. Code that releases buffered messages in a loop must call this itself.
+        """
+        # During a suspension, `stop` expects the publishes that must not be answered in the open batch (B401).
+        if self.open.size >= BATCH_MAX_BYTES and not self.shell.is_suspended:
+            self.full.append(self._close())
 
     def want_progress(self, *, at_once: bool = False) -> None:
         """Have the subscriptions' progress become due within PROGRESS_INTERVAL_S, or immediately if `at_once`."""

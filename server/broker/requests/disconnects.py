@@ -148,6 +148,7 @@ class Disconnects:
                 continue
 
             self._propose(client_id, ending, cost=cost)
+            self.batches.end_step()  # a client ID can be as long as a message (B60)
             if cost > 1 and not self.shell.is_suspended:
                 # This normally happens after a socket read, but clients that time out are closed without one.
                 self.batches.close_if_full()

@@ -167,7 +167,12 @@ class Partition:
         """Handle a publish that a diversion hands back. `was_registered` skips the check that its client is known."""
         subject = f"{self.publish_gate.publish_prefixes[0]}.{channel}".encode()
         line = MessageLine(KIND_PUBLISH, subject, self._sid_of(channel), channel_request.reply, 0)
-        self._as_handed_back(lambda: self.parser.general_publish(line, channel_request.payload), was_registered)
+        self._as_handed_back(lambda: self._publish_buffered(line, channel_request.payload), was_registered)
+
+    def _publish_buffered(self, line: MessageLine, payload: bytes) -> None:
+        """Handle one publish from a buffer, whose whole contents may be too large for one log entry."""
+        self.parser.general_publish(line, payload)
+        self.clients.batches.end_step()
 
     def request(
         self, handle: Callable[[Message], None], channel_request: ChannelRequest, *, was_registered: bool
@@ -257,7 +262,7 @@ class Partition:
             self.early_requests.hold(
                 key,
                 len(payload),
-                retry=lambda: self.parser.general_publish(line, payload),
+                retry=lambda: self._publish_buffered(line, payload),
                 refuse=lambda: self._refuse(message, line, payload),
                 channel=name,
             )

@@ -230,9 +230,12 @@ class Proposer:
     """The entry that has been proposed, and whose outcome Raft has not reported yet."""
     _waiting: list[Callable[[None], None]] = field(default_factory=list)
     """The tasks to wake when the entry in flight is applied, or when there is nothing to propose."""
+    _full_count: int = 0
+    """The number of full batches when backpressure was last updated here. Others may close a batch too."""
 
     def __post_init__(self) -> None:
         self.shell.at_end(self._stop)
+        self.shell.between_steps(self.batches.end_step)
 
     def kick(self) -> None:
         """Propose the next batch, if there is one and no entry is in flight.
@@ -245,11 +248,13 @@ class Proposer:
             return  # the common case after a timer or a time slice
 
         # The open batch alone stays below the backlog's limit, so backpressure changes only with the full batches.
-        is_backlog_changed = self.batches.close_if_full()
+        self.batches.close_if_full()
+        is_backlog_changed = len(self.batches.full) != self._full_count
         if not self._in_flight:
             is_backlog_changed = bool(self.batches.full)
             self._propose_next()
         if is_backlog_changed:
+            self._full_count = len(self.batches.full)
             self.flow_control.update()
 
     def _propose_next(self) -> None:

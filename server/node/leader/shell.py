@@ -104,6 +104,7 @@ class LeaderShell:
     _timers: dict[_Timer, asyncio.TimerHandle] = field(default_factory=dict)
     _tasks: dict[asyncio.Task[Any], None] = field(default_factory=dict)
     _at_end: list[Callable[[], object]] = field(default_factory=list)
+    _between_steps: list[Callable[[], object]] = field(default_factory=list)
     _recheck: asyncio.TimerHandle | None = None
     """The timer that polls a lapsed lease (see RECHECK_S)."""
     _is_finish_scheduled: bool = False
@@ -166,7 +167,7 @@ class LeaderShell:
 
     def _held_steps(self) -> Iterator[None]:
         while self._held and self.confirm():
-            self._call(self._held.popleft())
+            self._call_as_step(self._held.popleft())
             yield
 
     # ---- running work
@@ -179,7 +180,7 @@ class LeaderShell:
         if not self._held and self.confirm():
             was_scheduled = self._is_finish_scheduled
             self._is_finish_scheduled = True
-            self._call(callback)
+            self._call_as_step(callback)
             self._is_finish_scheduled = was_scheduled
         elif not self.is_ended:
             self._held.append(callback)
@@ -200,6 +201,20 @@ class LeaderShell:
             callback()
         except Exception as error:  # noqa: BLE001  the work is lost, so the node stops and reports the error
             self.on_fatal(error)
+
+    def _call_as_step(self, callback: Callable[[], object]) -> None:
+        """Call one of several callbacks that share the end-of-iteration work, possibly with a socket read."""
+        self._separate_steps()
+        self._call(callback)
+        self._separate_steps()
+
+    def _separate_steps(self) -> None:
+        for callback in self._between_steps:
+            callback()
+
+    def between_steps(self, callback: Callable[[], object]) -> None:
+        """Call `callback` between those callbacks and task steps that no end-of-iteration work separates."""
+        self._between_steps.append(callback)
 
     def report(self, error: Exception) -> None:
         self.loop.call_exception_handler({"message": "unexpected error in the broker", "exception": error})
@@ -322,6 +337,7 @@ class LeaderShell:
             except StopIteration as stop:
                 return cast("T", stop.value)
             finally:
+                self._separate_steps()
                 self.finish_soon()
 
             # Pass what it waits for to the asyncio task, and prepare to resume it with the outcome.

@@ -24,6 +24,7 @@ from server.protocol.data_requests import MoveChannel
 from server.protocol.group_requests import CheckMoveOffer, ReadMoveOffer
 from store.entries.operations import DeleteChannel, OfferChannel, ReleaseChannel, SetDelays
 from store.machine import channels
+from tests.support.bursts import MIB, EntrySizes, allow_largest_messages, settle
 from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, assert_ended, leading
 
 EARLIER = f"_STAN.raft.{CLUSTER_ID}.move"
@@ -248,6 +249,44 @@ def test_publish_of_a_client_that_connects_at_the_end_of_a_channel_move_is_store
     last_slice.set_result(None)
     groups.run()
     assert groups.eu.channel("foo").last_seq == 4
+
+
+@pytest.mark.parametrize(
+    "message_sizes",
+    [
+        pytest.param([MIB - 1024] * 12, id="default max_payload"),
+        pytest.param([MIB - 1024] * 15 + [48 * MIB - 1024], id="largest message", marks=pytest.mark.full),
+    ],
+)
+def test_publishes_that_the_recipient_held_until_the_adoption_are_divided_among_entries(
+    groups: Groups, monkeypatch: pytest.MonkeyPatch, message_sizes: list[int]
+) -> None:
+    run_in_slices, last_slice = LeaderShell.run_in_slices, groups.eu.loop.create_future()
+
+    async def pausing(self: LeaderShell, steps: Iterator[object]) -> None:
+        await run_in_slices(self, steps)
+        if self is groups.eu.leadership.shell and groups.eu.store.state.homes:
+            await last_slice
+
+    monkeypatch.setattr(LeaderShell, "run_in_slices", pausing)
+    for leader in (groups.us, groups.eu):
+        allow_largest_messages(leader)
+    groups.command()
+    groups.run()
+    groups.eu.client("new")
+    publisher = groups.us.client("new")
+    guids = [f"g{number}" for number in range(len(message_sizes))]
+    for guid, size in zip(guids, message_sizes, strict=True):
+        groups.us.feed(publisher.publish_bytes("foo", bytes(size), guid))
+        (forwarded,) = (one for one in groups.us.take() if one.subject.endswith(".foo"))
+        groups.eu.feed(groups.eu.message(forwarded.subject, forwarded.payload, forwarded.reply))
+    assert groups.eu.channel("foo").last_seq == 3
+
+    sizes = EntrySizes(groups.eu, monkeypatch)
+    last_slice.set_result(None)
+    settle(groups.eu)
+    sizes.assert_bounded(max(message_sizes))
+    assert [(ack.guid, ack.error) for ack in groups.eu.pub_acks()] == [(guid, "") for guid in guids]
 
 
 @pytest.mark.spec("O702")
