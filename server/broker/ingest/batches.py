@@ -244,7 +244,8 @@ class Batches:
         and task step that the shell runs is one. Code that releases buffered messages in a loop must call this itself.
         """
         # During a suspension, `stop` expects the publishes that must not be answered in the open batch (B401).
-        if self.open.size >= BATCH_MAX_BYTES and not self.shell.is_suspended:
+        # Once stopped, the open batch may be that of the next leadership.
+        if self.open.size >= BATCH_MAX_BYTES and not (self.shell.is_suspended or self.is_stopped):
             self.full.append(self._close())
 
     def want_progress(self, *, at_once: bool = False) -> None:

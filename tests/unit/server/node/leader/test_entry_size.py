@@ -186,3 +186,14 @@ def test_full_batch_that_arrived_after_the_lease_lapsed_gets_no_answer(leader):
     leader.leadership.components.batches.end_step()
     leader.lose()
     assert leader.pub_acks() == []
+
+
+def test_late_step_of_an_ended_leadership_leaves_the_next_one_its_batch(leader):
+    me = leader.client()
+    ended = leader.leadership.components.batches
+    leader.lose()
+    leader.regain()
+    leader.parser.feed(me.publish_bytes("foo", bytes(5 * MIB)), leader.wall_ns())
+    ended.end_step()
+    me.publish("foo")
+    assert leader.channel("foo").last_seq == 2
