@@ -35,11 +35,18 @@ class CopyPace:
     _fetched_ns: int | None = None
     """The monotonic time of the last fetch, or None before the first."""
     _wanted: int = 0
+    _backlog_end: int = 0
+    """The channel's last sequence at the first fetch."""
 
     def note_fetch(self, now_ns: int, wanted: int, count: int, last_seq: int) -> None:
         """Record that a request for the messages from `wanted` on was answered with `count` of them."""
-        if self._fetched_ns is None or now_ns - self._fetched_ns >= INTERVAL_NS:
-            # The time in which the recipient was down says nothing about the speed of the copy.
+        if self._fetched_ns is None:
+            self._backlog_end = last_seq
+
+        # Neither says anything about the copy's speed on new messages: older ones may be much larger, and a long gap
+        # means that the recipient was down.
+        is_backlog = wanted <= self._backlog_end
+        if is_backlog or self._fetched_ns is None or now_ns - self._fetched_ns >= INTERVAL_NS:
             self.shortfall = None
             self._begin_interval(now_ns, last_seq)
         elif now_ns - self._start_ns >= INTERVAL_NS:

@@ -140,9 +140,12 @@ def test_move_reports_that_publishers_outrun_the_copy_and_completes_once_they_pa
     groups: Groups, caplog: pytest.LogCaptureFixture, published: int
 ) -> None:
     (moves,) = (one for one in groups.us.leadership.components.extensions if isinstance(one, Moves))
-    for _ in range(150):
+    for _ in range(10):
         Client(groups.us, "me").publish("foo", data=bytes(800))
     groups.command()
+    copy_slowly(groups, 1, intervals=0.1)
+    for _ in range(140):
+        Client(groups.us, "me").publish("foo", data=bytes(800))
     copy_slowly(groups, published, intervals=2.5)
 
     (running,) = moves.running()
@@ -157,10 +160,10 @@ def test_move_reports_that_publishers_outrun_the_copy_and_completes_once_they_pa
 
 @pytest.mark.spec("O803")
 def test_pause_for_disk_space_is_not_blamed_on_the_publishers(groups: Groups, caplog: pytest.LogCaptureFixture) -> None:
-    for _ in range(150):
+    for _ in range(10):
         Client(groups.us, "me").publish("foo", data=bytes(800))
     groups.command()
-    copy_slowly(groups, 0, intervals=0.1)
+    copy_slowly(groups, 4, intervals=0.5)
     groups.eu.disk.spare_bytes = 0
     copy_slowly(groups, 1, intervals=1.2)
     assert "are free" in str(groups.command())
