@@ -46,6 +46,9 @@ MAX_MSGS: Final = ROUND_MAX + 100
 NATS_CONFIGURATION: Final = "max_pending: 256MB"
 """The default of an embedded NATS server. With less, NATS drops the backlog that a leader change must cope with."""
 
+FAILURE_TEXTS: Final = ("Traceback", "nats-server exited unexpectedly")
+"""The log lines of failures that a node can outlive. It restarts its embedded NATS server, for example."""
+
 Operation = partial[None]
 
 
@@ -120,8 +123,10 @@ async def run_rounds(servers: Sequence[ServerProcess], operations: Iterable[Oper
     importers = [Importer(f"documents{number}", urls[number:] + urls[:number]) for number in range(3)]
     try:
         for operation in operations:
-            await flood_during(importers, operation)
-            assert_no_exit(servers)
+            try:
+                await flood_during(importers, operation)
+            finally:
+                assert_no_exit(servers)  # an exit also explains an operation that has failed
             await asyncio.gather(*(one.check() for one in importers))
             assert_no_exit(servers)
             acked = sum(len(one.channel.ledger.owed) for one in importers)
@@ -147,7 +152,8 @@ async def flood_during(importers: Sequence[Importer], operation: Operation) -> N
 def assert_no_exit(servers: Sequence[ServerProcess]) -> None:
     """Require that each server runs, and that its earlier runs ended with a graceful shutdown."""
     for server in servers:
-        assert "Traceback" not in server.log, server.name
+        failures = [line for line in server.log.splitlines() if any(text in line for text in FAILURE_TEXTS)]
+        assert not failures, server.name
         assert server.is_running, f"{server.name} has exited with status {server.wait_end()}"
         assert {run.status for run in server.runs[:-1]} <= {SIGTERM_STATUS}, server.name
 
