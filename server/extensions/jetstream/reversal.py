@@ -221,12 +221,13 @@ async def past_copies(jetstream: JetStream, info: Info, channel: Channel, bindin
 
 
 def foreign_message_error(channel: Channel, stream: str, first: int, seq: int) -> str:
-    remove = f"remove its last message (nats stream rmm {stream} {seq}), and mirroring will continue after it"
-    remedy = f"Stop that publisher and {remove}"
-    if position_in(channel.extension_state, stream) != SourcePosition(stream):
-        remedy = (
-            f'Stop that publisher, run the source "{channel.name}={stream}" until its lag is 0, and then mirror again. '
-            f"Only if nobody needs it, {remove}"
-        )
+    """Return the error of a blocked mirror. A removal is the last advice, since JetStream acknowledged the message."""
     which, them = (f"messages {first} to {seq} do", "them") if first < seq else (f"message {seq} does", "it")
-    return f"stream {which} not match the channel: another publisher wrote {them}. {remedy}"
+    source = f'the source "{channel.name}={stream}"'
+    return (
+        f"stream {which} not match the channel: another publisher wrote {them}. "
+        f"If the channel's publishers are moving to JetStream, add {source} with refuse_publishes, and restart. "
+        f"Otherwise stop that publisher, run {source} until its lag is 0, and then mirror again. "
+        f"Only if nobody needs the stream's last message, remove it instead (nats stream rmm {stream} {seq}), "
+        "and mirroring will continue after it"
+    )
