@@ -52,6 +52,7 @@ NEW_NAMES: Final = frozenset(
         "json",
         "log_json",
         "pacing",
+        "print_nats_config",
         *(setting.key for setting in ADDED_SETTINGS),
     }
 )

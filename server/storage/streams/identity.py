@@ -2,7 +2,7 @@
 
 The *identity* is the NATS server name and cluster name. JetStream's cluster metadata assigns streams and consumers to a
 hash of the server name, and a server deletes those that are not assigned to it. The identity of the last start is
-recorded in a configuration file, with which operators can also run their own NATS server on the directory.
+recorded in a NATS configuration file, which has only the settings that the streams themselves need.
 """
 
 import json
@@ -30,6 +30,8 @@ _RECORD: Final = "# Identity: "
 _COMMENT: Final = """\
 # The settings that a NATS server needs for the streams in this directory. Each start of the streaming server rewrites
 # this file. In a cluster, A NATS SERVER WITH ANOTHER server_name DELETES THE STREAMS.
+# This file has no addresses, routes, passwords, accounts, TLS settings or limits, so with it alone NATS admits anyone.
+# For a complete configuration, run nats-streaming-server with this node's options and --print_nats_config.
 """
 _KEY_COMMENT: Final = "# JS_KEY is the key in your NATS settings, or else the output of `stan-admin jetstream key`.\n"
 _MANUAL: Final = "`stan-admin manual jetstream/storage move-streams-to-another-server-or-cluster`"

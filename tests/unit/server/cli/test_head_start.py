@@ -95,6 +95,10 @@ def test_unusual_command_lines_are_fully_validated_before_any_port_opens(words: 
     assert plan(parse(words.split(), FLAGS).given, {}) is None
 
 
+def test_printing_the_nats_configuration_opens_no_port() -> None:
+    assert plan(parse(["-p", "4333", "--print_nats_config"], FLAGS).given, {}) is None
+
+
 @pytest.mark.spec("O572")
 @pytest.mark.parametrize(
     "name", ["NATS_STREAMING_ENCRYPTION_KEY", "NATS_STREAMING_ENCRYPTION_OLD_KEYS", "NOTIFY_SOCKET"]

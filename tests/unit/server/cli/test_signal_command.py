@@ -275,6 +275,7 @@ def test_processes_that_only_mention_the_name_are_not_servers(argv: list[str]) -
         ["version"],
         ["help"],
         ["-c", "x.conf", "-t"],
+        ["-c", "x.conf", "--print_nats_config"],
     ],
 )
 def test_signal_command_does_not_take_other_commands_of_this_program_for_running_servers(
