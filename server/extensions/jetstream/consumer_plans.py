@@ -122,6 +122,12 @@ def next_of(consumer: dict[str, Any]) -> int:
     return int(max(consumer["config"].get("opt_start_seq", 1), consumer["ack_floor"]["stream_seq"] + 1))
 
 
+def start_of(consumer: dict[str, Any]) -> int:
+    """Return the stream sequence at which a consumer started, as far as its settings or its move record that."""
+    recorded, _, _acks = metadata_of(consumer, POSITION).partition("+")
+    return int(max(consumer["config"].get("opt_start_seq", 1), int(recorded) if recorded.isdecimal() else 1))
+
+
 def is_declarable(config: Config) -> bool:
     """Return whether an application can declare the consumer with JetStream's default deliver policy."""
     return config.get("deliver_policy") == "all"

@@ -9,6 +9,7 @@ import pytest
 
 from server.broker.channels import ChannelBridge
 from server.extensions.data_api.service import DataApi
+from server.extensions.jetstream import durable_moves
 from server.extensions.jetstream.commands import POLL_S, handlers
 from server.extensions.port import Extension
 from tests.support import leader_harness
@@ -91,6 +92,24 @@ def test_repeated_requests_to_move_a_durable_to_jetstream_create_one_consumer_an
     leader.loop.move(CREATION_S)
     assert answers(leader) == [{"result": {"consumer": "d", "stream": "foo", "next": 102}}] * 2
     assert ([one["opt_start_seq"] for one in jetstream.created], leader.store.state.durables) == ([102], {})
+
+
+@pytest.mark.spec("O748")
+@pytest.mark.parametrize(("fields", "reply"), [({}, None), ({"progress": True}, {"done": 1, "total": 2})])
+def test_poll_gets_the_progress_of_a_comparison_only_on_request(
+    leader: Leader, monkeypatch: pytest.MonkeyPatch, fields: dict[str, bool], reply: object
+) -> None:
+    """`stan-admin` of release 0.14.0 cannot parse the progress."""
+    original = durable_moves.counterpart_of
+
+    def reporting(mirrors: Any, channel: Any, report: Any) -> Any:
+        report(1, 2)
+        return original(mirrors, channel, report)
+
+    monkeypatch.setattr(durable_moves, "counterpart_of", reporting)
+    send(leader, MOVE, channel="foo", id=1, poll=True, **fields)
+    leader.loop.move(POLL_S)
+    assert answers(leader) == [{"result": reply}]
 
 
 @pytest.mark.spec("O744")
