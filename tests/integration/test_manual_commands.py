@@ -18,6 +18,7 @@ import trustme
 from store.sql.database import Database
 from store.sql.source import parse_source
 from tests.support.databases import created, shared_server
+from tests.support.manual import Page, alone
 from tests.support.original_cluster import PUBLISH, OriginalLog, field, operation, snapshot
 from tests.support.original_store import OriginalStore, message
 from tests.support.original_tables import OriginalTables
@@ -28,10 +29,6 @@ from tests.support.terminal import Terminal, open_terminal
 
 pytestmark = pytest.mark.timeout(400)
 
-NOT_RUN = {
-    "README.md": ["tools/check"],  # it runs the tests
-    "docs/operate/backup.md": ["--into /backups", "docker compose down"],  # tests/containers runs them
-}
 BORG_BLOCKS = ("borg init", "borg create", "borg extract")
 READY = "… Streaming Server is ready"
 IMPORTED = "cluster test-cluster: 1 channel…, 3 messages, 0 clients"
@@ -48,28 +45,6 @@ async def main():
 
 asyncio.run(main())
 """
-
-
-class Page:
-    """The code blocks of a page that have not been run yet. Each block lists its commands, then their output lines."""
-
-    def __init__(self, name: str, *details: str) -> None:
-        self.text = "".join((REPOSITORY / page).read_text(encoding="utf-8") for page in (name, *details))
-        self.blocks: list[list[str]] = []
-        for kind, block in re.findall(r"^ *```(\w*)\n(.*?)\n *```$", self.text, re.MULTILINE | re.DOTALL):
-            if kind != "text":
-                self.blocks.append([block])
-            elif self.blocks:
-                self.blocks[-1].extend(block.splitlines())
-        for part in NOT_RUN.get(name, ()):
-            self.take(part)
-
-    def take(self, part: str) -> list[str]:
-        """Remove and return the first block whose commands contain `part`."""
-        found = [block for block in self.blocks if part in block[0]]
-        assert found, f"no block contains {part!r}"
-        self.blocks.remove(found[0])
-        return found[0]
 
 
 @pytest.fixture
@@ -92,13 +67,6 @@ def read_and_stop(terminal: Terminal, last_seq: int) -> None:
     terminal.start("stan-sub -all orders", f'[#{last_seq}] Received: sequence:{last_seq} subject:"orders" …')
     terminal.run("kill $!; wait $!")
     terminal.stop()
-
-
-def alone(commands: str) -> str:
-    """Run a block in a shell without the session's variables and functions, and answer its questions with yes."""
-    shell = shlex.quote(f"bash -euc {shlex.quote(commands)}")
-    script = f"TERM=dumb COLUMNS=200 LINES=50 script --quiet --return --command {shell} /dev/null"
-    return f"printf 'y\\ny\\ny\\n' | {script}"
 
 
 def run_alone(terminal: Terminal, page: str, part: str, *expected: str) -> None:
@@ -418,7 +386,8 @@ def test_replay_of_dead_letters(terminal: Terminal, tmp_path: Path) -> None:
 
 @pytest.mark.full
 def test_move_of_a_durable_to_jetstream(terminal: Terminal, tmp_path: Path) -> None:
-    (tmp_path / "stan.conf").write_text(*Page("docs/operate/jetstream/README.md").take("mirror:"))
+    (mirror,) = Page("docs/operate/jetstream/README.md").take("mirror:")
+    (tmp_path / "stan.conf").write_text(f"streaming {{ {mirror} }}")
     terminal.start("nats-streaming-server -c stan.conf -st FILE -dir data", READY)
     publish(terminal, "orders.eu", 1)
     leave_a_durable(terminal, "orders.eu", "billing")
