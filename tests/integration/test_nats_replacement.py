@@ -14,10 +14,10 @@ import pytest
 import trustme
 
 from server.config.encryption import KEY_VARIABLE
-from tests.integration.test_jetstream_storage import MIRROR, assert_complete, configured, contents, fill
 from tests.support import databases
 from tests.support.admin_process import in_process
 from tests.support.certificates import write_authority, write_certificate
+from tests.support.embedded_streams import MIRROR, assert_complete, configured, contents, fill
 from tests.support.jetstream import TIMEOUT_S, Application, payloads, stream_of
 from tests.support.nats_process import READY_TEXT, nats_server_binary
 from tests.support.pages import fetch
@@ -27,8 +27,6 @@ from tests.support.server_process import INTERPRETER, REPOSITORY, ServerProcess
 from tests.support.sql_servers import sql_options
 from tests.support.three_nodes import NODE_IDS, ClusterNode
 from tests.support.warm_python import run
-
-pytestmark = pytest.mark.spec("O768")
 
 PASSWORD = "$a \"b\" 'c' \\d #e {f}, größe世\t1k"
 
@@ -71,6 +69,7 @@ def admits(port: int, tls: ssl.SSLContext | None = None, **login: str) -> bool:
         return stack.enter_context(connection.makefile()).readline().startswith("PONG")
 
 
+@pytest.mark.spec("O768")
 def test_cluster_is_replaced_one_node_at_a_time(tmp_path: Path) -> None:
     (tmp_path / "stan.conf").write_text(MIRROR)
     routes = [f"nats://route:p%40ss@{HOST}:{free_port()}" for _ in NODE_IDS]
@@ -113,6 +112,7 @@ def test_cluster_is_replaced_one_node_at_a_time(tmp_path: Path) -> None:
         wait_until(lambda: current_replicas() == 2, "the stream's replicas", timeout_s=TIMEOUT_S)
 
 
+@pytest.mark.spec("O768")
 def test_password_and_tls_flags_still_apply(tmp_path: Path) -> None:
     authority = trustme.CA()
     authority_file = write_authority(authority, tmp_path / "ca.crt")
@@ -132,6 +132,7 @@ def test_password_and_tls_flags_still_apply(tmp_path: Path) -> None:
         assert not admits(server.port, tls)
 
 
+@pytest.mark.spec("O768")
 def test_accounts_and_limits_of_the_file_still_apply(tmp_path: Path) -> None:
     settings = """
         max_payload: 65MB
@@ -152,6 +153,7 @@ def test_accounts_and_limits_of_the_file_still_apply(tmp_path: Path) -> None:
         assert json.loads(fetch(f"{server.monitoring_url}/jsz").text)["config"]["max_storage"] == 200 * 2**20
 
 
+@pytest.mark.spec("O768")
 def test_encrypted_streams_are_served_with_the_key_from_the_environment(tmp_path: Path) -> None:
     with configured(tmp_path, MIRROR, "--encrypt", **{KEY_VARIABLE: "one"}) as server:
         fill(server.url)
@@ -169,6 +171,7 @@ def test_encrypted_streams_are_served_with_the_key_from_the_environment(tmp_path
 
 
 @pytest.mark.parametrize("has_store_dir", [True, pytest.param(False, marks=pytest.mark.full)])
+@pytest.mark.spec("O768")
 def test_streams_of_a_server_with_an_sql_store_are_found(tmp_path: Path, has_store_dir: bool) -> None:
     options = sql_options("postgres", databases.created("postgres"))
     if has_store_dir:
@@ -185,6 +188,7 @@ def test_streams_of_a_server_with_an_sql_store_are_found(tmp_path: Path, has_sto
     ("more", "error"),
     [((), "found no JetStream directory"), (("-ns", f"nats://{HOST}:1"), "no embedded NATS server to replace")],
 )
+@pytest.mark.spec("O768")
 def test_nothing_is_printed_or_created_without_streams_to_serve(tmp_path: Path, more: tuple[str], error: str) -> None:
     done = printing(configured(tmp_path, MIRROR), *more)
     assert (done.returncode, done.stdout) == (1, "")
@@ -192,6 +196,7 @@ def test_nothing_is_printed_or_created_without_streams_to_serve(tmp_path: Path, 
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.spec("O768")
 def test_streams_that_the_options_omit_cause_a_warning(tmp_path: Path) -> None:
     with configured(tmp_path, MIRROR) as server:
         fill(server.url)
@@ -201,6 +206,7 @@ def test_streams_that_the_options_omit_cause_a_warning(tmp_path: Path) -> None:
 
 
 @pytest.mark.linux
+@pytest.mark.spec("O768")
 def test_full_disk_is_an_error() -> None:
     with Path("/dev/full").open("wb") as full:
         command = [*INTERPRETER, "--print_nats_config"]
