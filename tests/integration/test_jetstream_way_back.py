@@ -11,8 +11,8 @@ from server.extensions.jetstream.api import JetStream
 from server.nats.dial import Security
 from server.nats.link import Link
 from server.protocol import stan_pb2 as pb
-from tests.integration.test_jetstream_durables import DEADLINE_S, S, Scene
 from tests.support.admin_process import in_process
+from tests.support.durable_scene import DEADLINE_S, S, Scene
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import RawNats
