@@ -79,6 +79,7 @@ def test_promtool_accepts_the_alert_rules_and_the_example_configuration() -> Non
         ("check", "config", str(FOLDER / "prometheus.yml")),
         ("test", "rules", str(FOLDER / "prometheus-rules-test.yml")),
         ("test", "rules", str(FOLDER / "prometheus-rules-backup-test.yml")),
+        ("test", "rules", str(FOLDER / "prometheus-rules-backup-age-test.yml")),
     ):
         done = promtool(*words)
         assert done.returncode == 0, done.stdout + done.stderr

@@ -1,10 +1,17 @@
 // Renders a server-sent event: the node's status, the totals and the charts.
 
 const HISTORY_MS = 60 * 1000 // the interval at which the server's averages replace the charts' live values
+const CLOCK_SKEW_MAX_S = 3600 // a backup whose time is further ahead was made with a wrong clock
 
 const perSecond = (text) => (text === UNKNOWN ? text : `${text}/s`)
 
+function backupAge({ last_backup: time, now }) {
+  if (time == null) return ""
+  return time > now + CLOCK_SKEW_MAX_S ? "future" : duration(Math.max(Math.round(now - time), 0))
+}
+
 // Each row has a label, a formatter, whether only the leader has the value, and whether a nonzero value is an alert.
+// A row whose formatter returns "" is hidden.
 const TOTALS = [
   ["Messages", (event) => integer(event.total_msgs)],
   ["Lag", (_, consumers) => integer(consumers.lag)],
@@ -19,6 +26,7 @@ const TOTALS = [
   ["Channels", (event) => integer(event.channels)],
   ["Clients", (event) => integer(event.clients)],
   ["Subscriptions", (event) => integer(event.subscriptions)],
+  ["Backup age", backupAge],
 ]
 
 class Overview {
@@ -72,7 +80,7 @@ class Overview {
     for (const { box, value, text, isServing, isFault } of this.totals) {
       setText(value, text(event, consumers))
       value.classList.toggle("alert", isFault && /[1-9]/.test(value.textContent))
-      box.hidden = isServing && !this.isServing
+      box.hidden = (isServing && !this.isServing) || !value.textContent
     }
     for (const chart of this.charts) chart.add(event)
     if (performance.now() - this.historyAt > HISTORY_MS) this.loadHistory()
