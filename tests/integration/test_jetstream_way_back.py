@@ -231,6 +231,24 @@ async def test_failed_messages_are_not_skipped(scene):
 
 
 @pytest.mark.spec("O749")
+async def test_messages_that_exhausted_a_former_limit_are_not_skipped(scene):
+    await declare(scene, max_deliver=2)
+    await pull(scene, 2, verdict=b"-NAK")
+    await pull(scene, 7)
+    await declare(scene)
+    await assert_stays(scene, "has given up on messages")
+
+
+@pytest.mark.spec("O749")
+async def test_message_that_succeeded_after_a_failure_counts_as_processed(scene):
+    await pull(scene, 1, verdict=b"-NAK")
+    await pull(scene, 3)
+    done = await scene.move("d", "--back", "--yes")
+    assert "resumes at message 6" in done.out
+    assert "was ever reset" in done.err
+
+
+@pytest.mark.spec("O749")
 @pytest.mark.parametrize(
     ("settings", "reason"),
     [

@@ -202,6 +202,7 @@ def test_streams_that_the_options_omit_cause_a_warning(tmp_path: Path) -> None:
         fill(server.url)
     assert printing(server).stderr == ""
     assert "--print_nats_config" in (tmp_path / "data" / "jetstream" / "stan-streams.conf").read_text()
+    assert "has no streams" in printing(server, "--store_dir", str(tmp_path / "data")).stderr
     assert "omits the streams" in printing(configured(tmp_path, "")).stderr
 
 
