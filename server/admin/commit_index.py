@@ -3,21 +3,30 @@
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import as_completed
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from raft.journal.identity import read_identity
+from raft.journal.identity import JournalIdentity, read_identity
 from server.admin.arguments import USAGE_STATUS
 from server.admin.monitoring_client import Monitor, MonitorError, split_urls
 from server.admin.monitors import require_local
-from server.admin.output import fail
+from server.admin.output import fail, warn
+from server.config.units import quote
 from server.errors import UnavailableError
 from server.runtime.background import start_in_thread
 from server.storage.location import find_data_paths
 
 SERVING: Final = "stan_serving"
 COMMITTED: Final = "stan_raft_commit_index"
+BUILD_INFO: Final = "stan_build_info"
+PEER_UP: Final = "stan_raft_peer_up"
+
+FOREIGN_TEXT: Final = (
+    "warning: the leader at {url} {difference}, so the backup may lack acknowledged messages: pass the monitoring URLs"
+    " of this node's cluster to --monitor"
+)
 
 LEADER_TIMEOUT_S: Final = 5.0
 """The timeout for finding the leader among the monitoring URLs and reading its commit index, in seconds."""
@@ -29,7 +38,7 @@ LEADER_POLLS: Final = 20
 def leader_query(directory: Path, urls: Sequence[str] | None, server: str | None) -> Callable[[], int] | None:
     """Return the function that reads the commit index as `--monitor` or `--server` asks, or None without either."""
     if server is None:
-        return partial(committed_index, urls) if urls else None
+        return partial(_through_ports, directory, urls) if urls else None
     if urls:
         fail("pass either --server or --monitor, not both", USAGE_STATUS)
     require_local(server)
@@ -51,12 +60,19 @@ def _through_socket(directory: Path, server: str) -> int:
     return run_requests(ClusterAddress(server), read)
 
 
-def committed_index(urls: Sequence[str]) -> int:
-    """Return the leader's commit index. Raises UnavailableError if no monitoring URL in `urls` is the leader's."""
+def _through_ports(directory: Path, urls: Sequence[str]) -> int:
+    return committed_index(urls, read_identity(find_data_paths(directory).journal))
+
+
+def committed_index(urls: Sequence[str], node: JournalIdentity | None = None) -> int:
+    """Return the leader's commit index, and warn unless it is the leader of `node`.
+
+    Raises UnavailableError if no monitoring URL in `urls` is a leader's.
+    """
     finished = threading.Event()
 
-    def poll(url: str) -> int | str:
-        """Return the node's commit index once it is the leader, or a message that explains the failure.
+    def poll(url: str) -> tuple[Monitor, int] | str:
+        """Return the node and its commit index once it is the leader, or a message that explains the failure.
 
         All nodes are polled concurrently and repeatedly, because the leader may hang or an election may be in progress.
         """
@@ -64,7 +80,7 @@ def committed_index(urls: Sequence[str]) -> int:
             monitor = Monitor(url if "://" in url else f"http://{url}")
             for _ in range(LEADER_POLLS):
                 if (index := _leader_index(monitor)) is not None:
-                    return index
+                    return monitor, index
                 if finished.wait(LEADER_TIMEOUT_S / LEADER_POLLS):
                     break
         except MonitorError as error:
@@ -74,13 +90,31 @@ def committed_index(urls: Sequence[str]) -> int:
     futures = [start_in_thread(partial(poll, url)) for url in split_urls(urls)]
     try:
         for future in as_completed(futures):
-            if isinstance(result := future.result(), int):
-                return result
+            if not isinstance(result := future.result(), str):
+                leader, index = result
+                if node is not None and (difference := _difference(leader, node)):
+                    warn(FOREIGN_TEXT.format(url=leader.url, difference=difference))
+                return index
     finally:
         finished.set()
     raise UnavailableError(
         f"none of the given nodes is the cluster's leader: {'; '.join(str(future.result()) for future in futures)}"
     )
+
+
+def _difference(leader: Monitor, node: JournalIdentity) -> str:
+    """Return what shows that `leader` is not the leader of `node`, or "" if nothing does."""
+    with suppress(MonitorError, KeyError):  # a backup that has its commit index must not fail here
+        labels = leader.samples((BUILD_INFO,))[BUILD_INFO].labels
+        if labels["cluster_id"] != node.cluster_id:
+            return f"belongs to cluster {quote(labels['cluster_id'])}, not {quote(node.cluster_id)}"
+
+        # Cluster groups share a cluster ID, and so do installations that keep the default.
+        if labels["node_id"] != node.node_id:
+            peers = {sample.labels["peer"] for sample in leader.series(PEER_UP)}
+            if node.node_id not in peers:
+                return f"has no cluster member {quote(node.node_id)}"
+    return ""
 
 
 def _leader_index(monitor: Monitor) -> int | None:

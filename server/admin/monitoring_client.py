@@ -19,6 +19,7 @@ from server.admin.local import NO_ACCESS
 from server.config.nats_urls import redact_url
 from server.errors import ServerError
 from server.monitoring.routes import FALLBACK_HEADER, SERVER_HEADER
+from server.protocol.local_socket import CREDENTIALS
 from stan_common.tls import system_context
 
 TIMEOUT_S: Final = 5.0
@@ -56,6 +57,14 @@ class MetricSample(NamedTuple):
 
     value: float
     labels: Mapping[str, str]
+
+
+class Peer(NamedTuple):
+    """The process that listens on a local socket, as the kernel reports it."""
+
+    pid: int
+    uid: int
+    gid: int
 
 
 class MonitorError(ServerError):
@@ -247,16 +256,20 @@ class LocalMonitor(Monitor):
         super().__init__("http://localhost")
         self.url = url
         self._name = name
+        self.peer: Peer | None = None
+        """The process that received the last request."""
 
     @contextmanager
     def _get(self, url: str, timeout_s: float) -> Iterator[http.client.HTTPResponse]:
-        if self._name is None or sys.platform == "win32":
+        if self._name is None or sys.platform != "linux":
             advice = "upgrade it, or pass its monitoring port to --monitor"
             raise MonitorError(f"{self.url}: release 0.13.0 or earlier cannot answer this through its socket: {advice}")
         with closing(http.client.HTTPConnection("localhost")) as connection:
             connection.sock = socket.socket(socket.AF_UNIX)
             connection.sock.settimeout(timeout_s)
             connection.sock.connect(f"\0{self._name}")
+            credentials = connection.sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
+            self.peer = Peer(*CREDENTIALS.unpack(credentials))
             try:
                 connection.request("GET", url.removeprefix(self.url))
                 response = connection.getresponse()

@@ -9,6 +9,7 @@ a cluster group and a dot may precede a verb, to address that group's leader (O1
 """
 
 import json
+import struct
 from hashlib import sha256
 from typing import Final
 
@@ -26,6 +27,9 @@ MONITORING_PREFIX: Final = "stan-monitor."
 
 It opens before the store does, so a standby has it too. Releases up to 0.13.0 have none, and their tools ignore it.
 """
+
+CREDENTIALS: Final = struct.Struct("iII")
+"""Linux's `struct ucred`: the process, user and group IDs of a socket's peer."""
 
 REPLY_TIMEOUT_S: Final = 90.0
 """Seconds for which a server waits for a reply. Measuring a cluster group's traffic can take a minute."""

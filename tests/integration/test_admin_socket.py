@@ -28,7 +28,7 @@ WITHOUT_A_SERVER = {
 """The commands that work only on files, or print a text."""
 
 EXAMPLES = {
-    "backup": ("--dir {directory} {scratch}/orders.backup", "messages"),
+    "backup": ("{scratch}/orders.backup", "messages"),
     "scrub": ("", "scrub started"),
     "status": ("", "leader"),
     "pending": ("", "billing"),
@@ -83,6 +83,13 @@ def at(server, line, **variables):
     return in_process(*line.split(), "--server", f"local://{server.pid}", **variables)
 
 
+def tag_url(server):
+    """Return the URL that selects the server's cluster. Unlike `local://`, it matches no other test's server."""
+    url = f"local://{server.pid}"
+    wait_until(lambda: local.find_sockets(url)[0].count(".") == 4, "the socket with the cluster's tag")
+    return "local://" + local.find_sockets(url)[0].split(".")[3]
+
+
 def kinds(row):
     return [problem["kind"] for problem in row["problems"]]
 
@@ -99,7 +106,7 @@ def test_every_command_that_talks_to_a_server_works_through_a_follower(tmp_path)
         assert "names the source" in at(follower, "messages publish orders", STAN_SERVER=f"local://{follower.pid}").err
 
         for name, (arguments, expected) in EXAMPLES.items():
-            done = at(follower, f"{name} {arguments.format(directory=follower.directory, scratch=tmp_path)}")
+            done = at(follower, f"{name} {arguments.format(scratch=tmp_path)}")
             assert expected in done.out + done.err, (name, done)
             assert "shows only what it knows itself" not in done.err, name
         assert bad_lines(cluster.nodes.values()) == []
@@ -172,7 +179,11 @@ def test_no_command_guesses_its_server(monkeypatch):
             return done.status, done.out.split('"url": "')[1].partition('"')[0]
 
         monkeypatch.setattr(monitors, "DEFAULT_URL", default.monitoring_url)
-        assert queried() == queried(STAN_SERVER=url) == (0, default.monitoring_url)
+        assert queried() == queried(STAN_SERVER="local://") == (0, default.monitoring_url)
+        assert queried(STAN_SERVER="local://12345678") == (0, default.monitoring_url)  # a cluster's tag
+        assert queried(STAN_SERVER=url) == (0, url)
+        missing = in_process("channels", "ls", STAN_SERVER="local://0")
+        assert (missing.status, "no server here accepts local://0" in missing.err) == (1, True)
         assert queried("--server", url, STAN_MONITOR=default.monitoring_url) == (0, url)
 
         monkeypatch.setattr(monitors, "DEFAULT_URL", down)
@@ -181,7 +192,7 @@ def test_no_command_guesses_its_server(monkeypatch):
         assert queried(STAN_SERVER=url, STAN_MONITOR=down) == queried("-m", down, STAN_SERVER=url) == (1, down)
         assert f"--server {url}" in in_process("status").err
 
-        assert queried(STAN_SERVER="local://0") == (1, down)
+        assert queried(STAN_SERVER=tag_url(here)) == (0, url)
         assert queried(STAN_SERVER=f"local://{default.pid}") == (0, f"local://{default.pid}")
 
         assert "not both" in at(here, f"status --monitor {down}").err
@@ -193,7 +204,7 @@ def test_hung_server_at_the_default_address_is_not_replaced_by_a_local_one(monke
     with ServerProcess(store="MEMORY") as here, socket.create_server((HOST, 0)) as hung:
         monkeypatch.setattr(monitors, "DEFAULT_URL", f"http://{HOST}:{hung.getsockname()[1]}")
         monkeypatch.setattr(monitoring_client, "TIMEOUT_S", 0.1)
-        done = in_process("channels", "ls", STAN_SERVER=f"local://{here.pid}")
+        done = in_process("channels", "ls", STAN_SERVER=tag_url(here))
         assert (done.status, "timed out" in done.err, "--server" in done.err) == (1, True, False)
 
 
@@ -202,7 +213,8 @@ def test_hung_server_at_the_default_address_is_not_replaced_by_a_local_one(monke
 def test_peer_with_its_own_port_does_not_stand_in_for_the_default_address(monkeypatch, has_port, status):
     monkeypatch.setattr(monitors, "DEFAULT_URL", f"http://{HOST}:{free_port()}")
     with ServerProcess(monitoring=has_port, options=("-ft_group", "pair")) as survivor:
-        assert in_process("status", STAN_SERVER=f"local://{survivor.pid}").status == status
+        assert in_process("status", STAN_SERVER=tag_url(survivor)).status == status
+        assert in_process("status", STAN_SERVER=f"local://{survivor.pid}").status == 0
 
 
 @pytest.mark.spec("O1118")

@@ -5,6 +5,7 @@ Any method but CONNECT is answered like GET, and the body of a request is ignore
 
 import asyncio
 import logging
+import socket
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
@@ -72,6 +73,7 @@ class MonitoringServer:
         limits: HttpLimits,
     ) -> None:
         self.port = port.number
+        self._is_local = port.socket.family not in (socket.AF_INET, socket.AF_INET6)
         self._endpoints = endpoints
         self._base_path = routes.normalize_base_path(base_path)
         self._console = Console()
@@ -155,5 +157,6 @@ class MonitoringServer:
         return await exchange.send(result, "".join(result.body))
 
     def _streaming(self, path: str, query: str) -> EndpointResponse:
-        response = self._endpoints.respond(path, query)
+        is_hidden = path == routes.DIRECTORY and not self._is_local
+        response = None if is_hidden else self._endpoints.respond(path, query)
         return response or EndpointResponse(404, "text/plain; charset=utf-8", [NOT_FOUND + "\n"])

@@ -1,0 +1,128 @@
+"""`stan-admin backup` finds the running server's directory, and warns if it was pointed at another."""
+
+import os
+import sys
+
+import pytest
+
+from server.admin import backup_source, local
+from server.admin.monitoring_client import Monitor
+from server.monitoring.routes import DIRECTORY
+from server.storage.last_backup import LAST_BACKUP_FILE
+from tests.integration.test_admin_socket import fill
+from tests.support.admin_process import in_process
+from tests.support.server_process import ServerProcess
+from tests.support.three_nodes import ThreeNodes
+
+pytestmark = pytest.mark.linux
+
+NOBODY = 65534
+
+
+@pytest.fixture
+def servers(monkeypatch):
+    """The list of servers that `local://` may match, since other tests run theirs on the same machine."""
+    own = []
+    listening = local._listening
+
+    def only_own(prefix):
+        return [one for one in listening(prefix) if int(one.pid) in {server.pid for server in own}]
+
+    monkeypatch.setattr(local, "_listening", only_own)
+    return own
+
+
+def backup(line, **variables):
+    return in_process("backup", *line.split(), **variables)
+
+
+@pytest.mark.spec("O1193")
+def test_job_follows_a_server_that_has_moved_or_else_warns(tmp_path, servers):
+    old, new = tmp_path / "data", tmp_path / "restored"
+    with ServerProcess(directory=old) as server:
+        assert "warning" not in backup(f"--dir {old} --into {tmp_path} --prefix first").err
+        server.stop()
+    (first,) = tmp_path.glob("first.*")
+    assert in_process("restore", str(first), "--dir", str(new)).status == 0
+
+    with ServerProcess(directory=new) as server:
+        servers.append(server)
+        fill(server.url)
+        stale = backup(f"--dir {old} --into {tmp_path} --prefix stale --json", STAN_SERVER="local://")
+        assert stale.document["messages"] == 0
+        assert f'warning: no server is running on "{old}"' in stale.err
+        assert "warning" not in backup(f"--dir {old} {tmp_path}/once.backup").err
+
+        (new / LAST_BACKUP_FILE).unlink(missing_ok=True)
+        assert backup(f"--server local:// --into {tmp_path} --dry-run").status == 0
+        assert not (new / LAST_BACKUP_FILE).exists()
+        done = backup(f"--server local:// --into {tmp_path} --json")
+        assert (done.document["messages"], "warning" in done.err) == (1, False)
+        assert done.document["created"] in (new / LAST_BACKUP_FILE).read_text()
+        assert backup(f"{tmp_path}/variable.backup --json", STAN_SERVER="local://").document["messages"] == 1
+
+    servers.clear()
+    done = backup(f"--server local:// --into {tmp_path}")
+    assert (done.status, "no server here accepts" in done.err) == (1, True)
+
+
+@pytest.mark.spec("O1193")
+def test_directory_selects_among_servers_and_only_the_socket_reveals_it(tmp_path, servers):
+    with ServerProcess(monitoring=True) as one, ServerProcess(store="MEMORY", cluster_id="other") as other:
+        servers += [one, other]
+        file = tmp_path / "orders.backup"
+        assert "matches 2 servers" in backup(f"{file} --server local://").err
+        assert "has no file store" in backup(f"{file} --server local://{other.pid}").err
+        assert "pass --server local://" in backup(str(file), STAN_SERVER=one.url).err
+        assert "--survivor requires --dir" in backup(f"{file} --survivor").err
+        done = backup(f"{file} --server local:// --dir {one.directory} --json")
+        assert done.document["cluster_id"] == "test-cluster"
+
+        assert Monitor(one.monitoring_url).fetch(DIRECTORY)[0] == 404
+
+
+def test_server_that_cannot_name_its_directory_is_still_backed_up_with_dir(tmp_path, monkeypatch):
+    monkeypatch.setattr(backup_source, "DIRECTORY", "/streaming/console/unknown")
+    with ServerProcess() as server:
+        line = f"{tmp_path}/orders.backup --server local://{server.pid}"
+        assert "release 0.14.0 or earlier: pass its data directory in --dir" in backup(line).err
+        assert backup(f"{line} --dir {server.directory}").status == 0
+
+
+@pytest.mark.spec("O1193")
+@pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="changing the user needs root")
+def test_root_follows_another_users_server_only_to_that_users_store(tmp_path):
+    # The capability lets the server read a checkout that only root can enter.
+    capability = ("--inh-caps=+dac_override", "--ambient-caps=+dac_override")
+    as_nobody = ("setpriv", f"--reuid={NOBODY}", *capability, sys.executable, "-m", "server")
+    with ServerProcess(command=as_nobody) as server:
+        os.chown(server.directory, NOBODY, -1)
+        line = f"{tmp_path}/orders.backup --server local://{server.pid}"
+        for name in ("store/data.mdb", "store/lock.mdb", "store.lock"):
+            os.chown(server.directory / name, 0, -1)
+            done = backup(line)
+            assert (done.status, f"(ID {NOBODY}) does not own the store" in done.err) == (1, True)
+            os.chown(server.directory / name, NOBODY, -1)
+        assert not list(tmp_path.iterdir())
+        assert not (server.directory / LAST_BACKUP_FILE).exists()
+
+        assert backup(line).status == 0
+        assert (server.directory / LAST_BACKUP_FILE).stat().st_uid == NOBODY
+
+
+@pytest.mark.spec("O643")
+def test_monitor_of_another_cluster_causes_a_warning(tmp_path):
+    def errors(node, *asked):
+        urls = ",".join(one.monitoring_url for one in asked)
+        done = backup(f"--dir {node.directory} {tmp_path}/orders.backup --yes --monitor {urls}")
+        assert done.status == 0, done
+        return done.err
+
+    with ThreeNodes(cluster_id="test-cluster", is_patient=True, monitoring=True) as cluster:
+        follower, _ = cluster.followers()
+        fill(cluster.url)
+        for node in (follower, cluster.wait_leader()):
+            assert "warning" not in errors(node, *cluster.running)
+        for cluster_id, text in (("staging", 'belongs to cluster "staging"'), ("test-cluster", "no cluster member")):
+            with ServerProcess(cluster_id=cluster_id, monitoring=True) as other:
+                assert text in errors(follower, other)
