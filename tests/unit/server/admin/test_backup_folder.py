@@ -1,8 +1,10 @@
 """Series of backups in a directory: `backup --into`, `backups`, `verify --list` and `restore --last-match`."""
 
+import dataclasses
 import errno
 import json
 import os
+import random
 import re
 import shutil
 from pathlib import Path
@@ -10,11 +12,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from server.storage.backup import create, output
-from server.storage.backup.file import TRAILER_BYTES
+from server.admin.backup_folder import Series
+from server.storage.backup import create, folder, output
+from server.storage.backup.file import FORMAT_VERSION, TRAILER_BYTES, peek_manifest
+from server.storage.backup.folder import BackupFile, Verdict, describe, judge
 from server.storage.backup.restore import restore
+from server.storage.backup.verify import verify
 from store.files.room import NoRoomError
 from tests.support.admin_process import in_process
+from tests.support.backup_files import seal
 from tests.support.server_process import ServerProcess
 from tests.unit.server.storage.backup.backups import make_backup
 
@@ -53,8 +59,8 @@ def back_up(stores, tmp_path):
     return lambda *options, store="current": admin("backup", "--dir", stores / store, "--into", tmp_path, *options)
 
 
-def files_in(folder):
-    return sorted(folder.iterdir())
+def files_in(directory):
+    return sorted(directory.iterdir())
 
 
 @pytest.mark.parametrize(("options", "left"), [((), 3), (("--keep", 4), 3), (("--keep", 3), 2), (("--keep", 1), 0)])
@@ -303,3 +309,139 @@ def test_restore_expands_a_pattern_only_on_request(add, tmp_path):
     done = admin("restore", pattern, "--last-match", "--dir", tmp_path / "data", "--json")
     assert f"Restoring {newest}\n" in done.err
     assert json.loads(done.out)["created"] == admin("verify", newest, "--json").document["created"]
+
+
+def series(line):
+    """Describe files such as `a7`, a backup of store `a` at index 7. Their names are their positions."""
+    return [BackupFile(name=str(at), store=word[0], index=int(word[1:])) for at, word in enumerate(line.split())]
+
+
+@pytest.mark.parametrize(
+    ("line", "keep", "kept"),
+    [
+        ("a1 a2 a3 a4", 2, "a3 a4"),
+        ("a1 a2 a3 a3 a3", 3, "a1 a2 a3"),
+        ("a1 a2 a3 a3", 2, "a2 a3"),
+        ("a1 a1 a2 a2 a2", 3, "a1 a2 a2"),
+        ("a1 a2 a2", 1, "a2"),
+        ("a1 a2 b2 b2", 2, "a1 a2 b2"),
+        ("a4 a5 a1 b1 b2", 2, "a5 a1 b1 b2"),  # the clock was ahead for a1
+        ("a8 a9 a2 a3 a4", 2, "a9 a3 a4"),  # the volume has returned to a snapshot
+        ("a7 a3 a4 a8", 2, "a4 a8"),
+    ],
+)
+@pytest.mark.spec("O1183")
+def test_keep_prefers_different_backups_and_protects_the_highest_index(line, keep, kept):
+    verdicts = judge(series(line), keep)
+    assert [word for at, word in enumerate(line.split()) if verdicts[str(at)] is not Verdict.SURPLUS] == kept.split()
+
+
+@pytest.mark.parametrize("keep", [1, 2, 5])
+def test_series_stays_bounded_whatever_the_indexes_are(keep):
+    chance, files = random.Random(keep), []
+    for night in range(200):
+        files.append(BackupFile(name=str(night), store=chance.choice("ab"), index=chance.randrange(6)))
+        verdicts = judge(files, keep)
+        files = [file for file in files if verdicts[file.name] is not Verdict.SURPLUS]
+        assert files[-1].name == str(night)
+        assert min(keep, night + 1) <= len(files) <= keep + 3  # two of the other store, and this one's highest index
+
+
+@pytest.fixture(scope="module")
+def member(stores, tmp_path_factory):
+    """Add the backups `early` and `late` of one cluster member to `stores`."""
+    for name, index in (("early", 5), ("late", 500)):
+        make_backup(tmp_path_factory.mktemp(name), index=index).rename(stores / f"{name}.backup")
+
+
+def relabel(file, **fields):
+    """Change fields of a backup's manifest."""
+    with file.open("rb") as opened:
+        manifest = peek_manifest(opened, file.name)
+    os.truncate(file, manifest.data_bytes)
+    seal(file, dataclasses.replace(manifest, **fields), FORMAT_VERSION)
+
+
+@pytest.mark.spec("O1183")
+def test_wrong_clock_does_not_cost_the_last_backup(member, add, back_up, tmp_path):
+    _, last = add("early", "late")
+    (future,) = add("early", year=2021)
+    kept = back_up("--keep", 1, "--json").document["kept"]
+    assert files_in(tmp_path)[:-1] == [last, future]
+    assert [one["reason"] for one in kept] == ["earlier_store", "out_of_order", "newest"]
+
+
+@pytest.mark.spec("O1183")
+def test_copies_of_a_stopped_directory_do_not_replace_other_backups(add, back_up, tmp_path):
+    different, duplicate = add("current", "current")
+    relabel(different, index=1)
+    assert back_up("--keep", 2, "--dry-run", "--json").document["removes"] == [duplicate.name]
+    assert back_up("--keep", 2).status == 0
+    assert files_in(tmp_path)[:-1] == [different]
+
+
+@pytest.mark.parametrize(("needed", "left"), [(1, [1, 2]), (2, [2]), (3, [0, 1, 2])])
+def test_highest_index_is_removed_only_if_nothing_else_makes_room(add, back_up, tmp_path, monkeypatch, needed, left):
+    files = add(*["current"] * 3)
+    relabel(files[1], index=99)
+    missing_bytes = needed * files[0].stat().st_size
+    remaining = []
+
+    def require_room(*_, **__):
+        remaining[:] = [at for at, file in enumerate(files) if file.exists()]
+        if files[0].exists():
+            raise NoRoomError("no room", missing_bytes)
+
+    monkeypatch.setattr(output, "require_room", require_room)
+    assert back_up("--keep", 1).status == (1 if needed == 3 else 0)
+    assert remaining == left
+
+
+@pytest.mark.parametrize(
+    ("fields", "named"),
+    [({"cluster_id": "eu"}, 'cluster "eu"'), ({"node_id": "third"}, 'node "third"'), ({"node_id": "no member"}, None)],
+)
+@pytest.mark.spec("O1183")
+def test_removing_a_file_of_another_server_names_prefix(member, add, stores, tmp_path, capsys, fields, named):
+    files = add("lost", "lost")
+    for file in files:
+        relabel(file, **fields)
+    made = verify(stores / "late.backup")
+    for keep, day in ((9, 1), (1, 2)):
+        Series(tmp_path, "stan", keep, f"2021-01-0{day}T03:00:00Z").extend(
+            lambda path: shutil.copy(stores / "late.backup", path) and made
+        )
+        warning = f"stan-admin: warning: --keep has removed backups of {named}: give each server its own --prefix\n"
+        assert capsys.readouterr().err == (warning if named and keep == 1 else "")
+    assert not files[0].exists()
+
+
+@pytest.mark.spec("O1184")
+def test_listings_mark_the_last_backup_of_an_earlier_store_in_each_series(add, tmp_path):
+    _, last, newest = add("lost", "lost", "current")
+    add("old", prefix="zone")
+    for done in (admin("backups", tmp_path), admin("verify", "--list", newest)):
+        assert [line.split()[0] for line in done.out.splitlines() if "earlier store" in line] == [last.name]
+
+
+def test_store_of_another_member_is_not_an_earlier_one(add, tmp_path, monkeypatch):
+    peer, _ = add("lost", "current")
+    members = {"other": describe(peer).store}
+    monkeypatch.setattr(folder, "describe", lambda path: dataclasses.replace(describe(path), members=members))
+    assert "earlier store" not in admin("backups", tmp_path).out
+
+
+@pytest.mark.parametrize(
+    ("names", "mark"),
+    [
+        (("lost", "current"), "the last backup of an earlier store"),
+        (("late", "early"), "possibly the last backup of its store"),
+        (("early", "late"), None),
+    ],
+)
+@pytest.mark.spec("O1184")
+def test_last_match_warns_of_a_backup_that_it_passes_over(member, add, tmp_path, names, mark):
+    first, _ = add(*names)
+    done = admin("restore", tmp_path / "stan.*.backup", "--last-match", "--dir", tmp_path / "data")
+    assert done.status == 0
+    assert f"warning: this passes over {first}, {mark}" in done.err if mark else "warning" not in done.err
