@@ -110,7 +110,8 @@ def _difference(leader: Monitor, node: JournalIdentity) -> str:
             return f"belongs to cluster {quote(labels['cluster_id'])}, not {quote(node.cluster_id)}"
 
         # Cluster groups share a cluster ID, and so do installations that keep the default.
-        if labels["node_id"] != node.node_id:
+        # A server that is not clustered reports no node ID.
+        if labels["node_id"] not in ("", node.node_id):
             peers = {sample.labels["peer"] for sample in leader.series(PEER_UP)}
             if node.node_id not in peers:
                 return f"has no cluster member {quote(node.node_id)}"

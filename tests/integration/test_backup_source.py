@@ -17,6 +17,7 @@ from tests.support.three_nodes import ThreeNodes
 pytestmark = pytest.mark.linux
 
 NOBODY = 65534
+BOOTSTRAP = ("-cluster_bootstrap",)
 
 
 @pytest.fixture
@@ -123,6 +124,8 @@ def test_monitor_of_another_cluster_causes_a_warning(tmp_path):
         fill(cluster.url)
         for node in (follower, cluster.wait_leader()):
             assert "warning" not in errors(node, *cluster.running)
-        for cluster_id, text in (("staging", 'belongs to cluster "staging"'), ("test-cluster", "no cluster member")):
-            with ServerProcess(cluster_id=cluster_id, monitoring=True) as other:
-                assert text in errors(follower, other)
+        with ServerProcess(cluster_id="staging", monitoring=True) as other:
+            assert 'belongs to cluster "staging", not "test-cluster"' in errors(follower, other)
+            assert "warning" not in errors(other, other)
+        with ThreeNodes(["x"], cluster_id="test-cluster", peers=False, options=BOOTSTRAP, monitoring=True) as twin:
+            assert f'has no cluster member "{follower.node_id}"' in errors(follower, *twin.running)
