@@ -4,11 +4,15 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from store.files.temporary import OWNER_FILE, TemporaryDirectory
+import pytest
+
+from store.files.temporary import OWNER_FILE, UNCHANGED_MIN_S, TemporaryDirectory
+from tests.support.shares import mounted
 
 OWNER = """
 import sys
@@ -67,3 +71,43 @@ def test_cleanup_of_abandoned_temporary_directories_keeps_unrelated_ones(tmp_pat
     assert (tmp_path / "ours-other").exists()
     TemporaryDirectory("ours-", tmp_path).remove()
     assert not (tmp_path / "ours-other").exists()
+
+
+@pytest.fixture
+def shares(tmp_path):
+    """Two mounts of a share that gives all files to one user."""
+    (tmp_path / "behind").mkdir()
+    with (
+        mounted(tmp_path / "behind", tmp_path / "here", "--force-user=nobody") as here,
+        mounted(tmp_path / "behind", tmp_path / "there", "--force-user=nobody") as there,
+    ):
+        yield here, there
+
+
+def set_age(paths, age_s):
+    for path in paths:
+        os.utime(path, (time.time() - age_s,) * 2)
+
+
+@pytest.mark.slow
+def test_files_of_a_killed_run_are_removed_from_a_share_and_those_of_a_live_one_stay(shares):
+    here, _ = shares
+    with owner(here) as (_, live), owner(here) as (killed, _):
+        killed.kill()
+        killed.wait()
+        set_age([live, *live.iterdir()], 2 * UNCHANGED_MIN_S)
+        TemporaryDirectory("ours-", here).remove()
+        assert list(here.iterdir()) == [live]
+
+
+@pytest.mark.slow
+def test_files_from_another_mount_stay_until_all_are_old(shares):
+    """A free lock proves nothing here, because a share may not pass locks on to other machines."""
+    here, there = shares
+    with owner(there) as (_, left):
+        pass
+    set_age([left, left / OWNER_FILE], 2 * UNCHANGED_MIN_S)
+    for age_s, stays in ((UNCHANGED_MIN_S - 600, True), (UNCHANGED_MIN_S + 600, False)):
+        set_age([here / left.name / "file"], age_s)
+        TemporaryDirectory("ours-", here).remove()
+        assert (here / left.name).exists() == stays

@@ -1,8 +1,7 @@
-"""Backups, restores and imports on real mounts: a bind mount, and a share that gives all files one owner."""
+"""Restores and imports into a bind mount, which no rename can replace."""
 
 import os
 import subprocess
-import time
 
 import pytest
 
@@ -12,12 +11,9 @@ from server.storage.backup.verify import verify
 from server.storage.migrate.importing import import_data
 from server.storage.migrate.source import ReadOptions, opened
 from server.storage.new_directory import check_finished
-from store.files.temporary import OWNER_FILE, UNCHANGED_MIN_S, TemporaryDirectory
 from tests.support.imported_data import QUIET
-from tests.support.shares import mounted
+from tests.support.original_store import OriginalStore
 from tests.unit.server.storage.backup.backups import make_backup
-from tests.unit.server.storage.migrate.test_importing import original  # noqa: F401  a fixture
-from tests.unit.store.files.test_temporary import owner
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux]
 
@@ -40,7 +36,8 @@ def fill(request, tmp_path):
     if request.param == "restore":
         backup = make_backup(tmp_path)
         return lambda directory: restore(backup, directory)
-    source = request.getfixturevalue("original").directory
+    source = tmp_path / "old"
+    OriginalStore(source).channel("orders").slice(1, seqs=range(1, 21))
     return lambda directory: import_data(opened(source, ReadOptions()), directory, None, QUIET)
 
 
@@ -70,41 +67,3 @@ def test_no_server_starts_on_a_bind_mount_that_lacks_the_store(fill, bind_mount,
     assert (bind_mount / "journal").exists()
     with pytest.raises(DataError, match="has not finished"):
         check_finished(bind_mount)
-
-
-@pytest.fixture
-def shares(tmp_path):
-    """Two mounts of a share that gives all files to one user."""
-    (tmp_path / "behind").mkdir()
-    with (
-        mounted(tmp_path / "behind", tmp_path / "here", "--force-user=nobody") as here,
-        mounted(tmp_path / "behind", tmp_path / "there", "--force-user=nobody") as there,
-    ):
-        yield here, there
-
-
-def set_age(paths, age_s):
-    for path in paths:
-        os.utime(path, (time.time() - age_s,) * 2)
-
-
-def test_files_of_a_killed_run_are_removed_from_a_share_and_those_of_a_live_one_stay(shares):
-    here, _ = shares
-    with owner(here) as (_, live), owner(here) as (killed, _):
-        killed.kill()
-        killed.wait()
-        set_age([live, *live.iterdir()], 2 * UNCHANGED_MIN_S)
-        TemporaryDirectory("ours-", here).remove()
-        assert list(here.iterdir()) == [live]
-
-
-def test_files_from_another_mount_stay_until_all_are_old(shares):
-    """A free lock proves nothing here, because a share may not pass locks on to other machines."""
-    here, there = shares
-    with owner(there) as (_, left):
-        pass
-    set_age([left, left / OWNER_FILE], 2 * UNCHANGED_MIN_S)
-    for age_s, stays in ((UNCHANGED_MIN_S - 600, True), (UNCHANGED_MIN_S + 600, False)):
-        set_age([here / left.name / "file"], age_s)
-        TemporaryDirectory("ours-", here).remove()
-        assert (here / left.name).exists() == stays
