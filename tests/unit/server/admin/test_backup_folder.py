@@ -411,9 +411,20 @@ def test_removing_a_file_of_another_server_names_prefix(member, add, stores, tmp
         Series(tmp_path, "stan", keep, f"2021-01-0{day}T03:00:00Z").extend(
             lambda path: shutil.copy(stores / "late.backup", path) and made
         )
-        warning = f"stan-admin: warning: --keep has removed backups of {named}: give each server its own --prefix\n"
-        assert capsys.readouterr().err == (warning if named and keep == 1 else "")
+        warning = f"warning: --keep also counts and removes the backups of {named}: give each server its own --prefix"
+        assert capsys.readouterr().err == (f"stan-admin: {warning}\n" if named and keep == 1 else "")
     assert not files[0].exists()
+
+
+@pytest.mark.parametrize(("position", "warns"), [(0, False), (2, True)])
+@pytest.mark.spec("O1183")
+def test_kept_file_of_another_server_causes_a_warning_only_while_it_counts(add, back_up, position, warns):
+    names = ["current"] * 3
+    names[position] = "lost"
+    relabel(add(*names)[position], cluster_id="eu")
+    done = back_up("--keep", 2)
+    assert "removed" in done.out
+    assert ("--prefix" in done.err) == warns
 
 
 @pytest.mark.spec("O1184")
