@@ -80,6 +80,16 @@ def test_manifests_have_the_commands_of_the_chart(name, file, values):
     assert command_of(manifest) == command_of(chart_job(name, **values))
 
 
+def test_backup_job_has_a_deadline_that_ends_before_the_next_night():
+    manifest = yaml.safe_load((REPOSITORY / "deploy/k8s/components/backup/cron-job.yaml").read_text())
+    for cron_job in (manifest, chart_job("stan-backup", schedule="@daily")):
+        assert cron_job["spec"]["jobTemplate"]["spec"]["activeDeadlineSeconds"] == 20 * 3600
+
+    longer = {"spec": {"jobTemplate": {"spec": {"activeDeadlineSeconds": 2_000_000}}}}
+    cron_job = chart_job("stan-backup", schedule="@monthly", cronJob={"merge": longer})
+    assert repr(cron_job["spec"]["jobTemplate"]["spec"]["activeDeadlineSeconds"]) == "2000000"
+
+
 def test_last_backup_of_an_earlier_store_is_kept_and_named(backups):
     files = add_daily(backups, "lost", "lost", "current", "current", "current")
     done = back_up(backups, keep=2)

@@ -168,6 +168,7 @@ backup:
   resources: {}
   # In these objects, the container is called stan-admin. restoreJob also applies to the verify Job, and as a strategic
   # merge patch to the Jobs of restore.sh, which sets their commands itself.
+  # A backup Job is stopped after 20 hours. To change that, merge spec.jobTemplate.spec.activeDeadlineSeconds.
   cronJob:
     merge: {}
   restoreJob:

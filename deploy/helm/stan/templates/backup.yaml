@@ -19,6 +19,8 @@ spec:
         {{- include "stan.jobLabels" . | nindent 8 }}
     spec:
       backoffLimit: 2
+      # A Job whose pod cannot start would otherwise block all later ones.
+      activeDeadlineSeconds: 72000
       template:
         metadata:
           labels:

@@ -11,6 +11,8 @@ spec:
         app.kubernetes.io/name: stan-backup
     spec:
       backoffLimit: 2
+      # A Job whose pod cannot start would otherwise block all later ones.
+      activeDeadlineSeconds: 72000
       template:
         spec:
           # The store's locks work only between processes on the same machine.
