@@ -4,12 +4,15 @@
 # installed it. See docs/operate/kubernetes.md.
 #
 #     restore.sh [OPTION...] NAMESPACE STATEFULSET [FILE]
+#     restore.sh --cancel NAMESPACE STATEFULSET
 #
 #     --yes          Do not ask. This is required without a terminal.
 #     --allow-empty  Accept a backup without messages.
 #     --claim=NAME   The claim with the backups. The default is the CronJob's, or else stan-backups.
-#     --image=IMAGE  The image with stan-admin, which must not be older than this script. The default is the CronJob's,
-#                    or else the servers'.
+#     --image=IMAGE  The image with stan-admin, of release 0.14.0 or later. The default is the CronJob's, or else the
+#                    servers'.
+#     --cancel       Put back the replicas and the CronJob's state after an interrupted restore. This deletes no data,
+#                    and is refused if the restore has deleted any.
 #
 # The script first verifies the backup, and stops at a damaged file, a wrong key, an empty backup, or that of another
 # cluster. Once you have confirmed, it suspends the CronJob, deletes the Jobs that mount the servers' claims, and
@@ -20,13 +23,16 @@
 # Every step can be repeated, so a later run finishes an interrupted one. It restores the file from the beginning, and
 # puts back the number of replicas and the CronJob's state. If the servers have started in the meantime, --yes does not
 # suffice to delete their data. Repeating a finished restore changes nothing. In both cases, the script prints the
-# command that overrides this. It has no timeout: if it keeps waiting for a Job, `kubectl describe` shows why.
+# command that overrides this. It has no timeout, but while it waits for a Job, it prints the Job's warning events.
 set -euf
 
 # These annotations of the StatefulSet exist while a restore is unfinished. The first three hold what it must put back.
 saved_replicas=stan/restore-replicas
 saved_schedules=stan/restore-schedules
 saved_claims=stan/restore-claims
+# The UIDs of the claims before the first run. The restore can be cancelled while all of them exist. The annotation is
+# removed before data is deleted from a claim that stays.
+intact_claims=stan/restore-intact-claims
 # The StatefulSet's UID and generation when its servers were stopped. Starting them changes the generation.
 # The new claims have this annotation too, so a claim on which it is still current has never been served.
 stopped_at=stan/restore-stopped-at
@@ -39,6 +45,7 @@ server="$pod_spec.containers[?(@.name==\"stan\")]"
 
 usage() {
     echo "usage: $0 [--yes] [--allow-empty] [--claim=BACKUP_CLAIM] [--image=IMAGE] NAMESPACE STATEFULSET [FILE]" >&2
+    echo "       $0 --cancel NAMESPACE STATEFULSET" >&2
     echo "Without FILE, this lists the backups." >&2
     exit 2
 }
@@ -50,10 +57,15 @@ fail() {
 
 kube() { kubectl --namespace "$namespace" "$@"; }
 
-# Print a line, unless it repeats the previous one.
+# Print each line of $1 that has not been reported since $reported was cleared.
 report() {
-    [ "$1" = "${reported-}" ] || echo "$1"
-    reported=$1
+    while IFS= read -r line; do
+        case "$reported" in *"<$line>"*) continue ;; esac
+        [ -z "$line" ] || printf '%s\n' "$line"
+        reported="$reported<$line>"
+    done <<END
+$1
+END
 }
 
 # Print the fields of object $1 that the JSONPath template $2 selects, or nothing if there is no such object.
@@ -67,6 +79,9 @@ merge() { kube patch "$1" --field-manager="$manager" --type=merge --patch="$2" >
 
 # Print the manifest on standard input after applying patch $1. The API server is not involved.
 patched() { kube patch --local --filename=- --output=json --patch="$1"; }
+
+# Print the fields of $job that the JSONPath template $1 selects.
+job_field() { printf %s "$job" | kube patch --local --filename=- --output="jsonpath=$1" --patch='{}'; }
 
 # Print the value of the keys $1 in the streaming section of the servers' configuration. The last one counts.
 setting() {
@@ -142,7 +157,8 @@ users_of_claims() {
 }
 
 # Set $schedules to a word "CRONJOB/SUSPEND" for each CronJob that mounts the servers' data, and $job to the manifest
-# of a Job without a command. It has the servers' key and permissions, and the backup CronJob's image and volume.
+# of a Job without a command. It has the servers' key and permissions, and the backup CronJob's metadata, image and
+# volume.
 read_jobs() {
     job=$(field "
 apiVersion: batch/v1
@@ -193,11 +209,12 @@ spec:
         folder=$(field_of "cronjob/$cron_job" "{$admin.workingDir}")
         own_image=$(field_of "cronjob/$cron_job" "{$admin.image}")
         resources=$(field_of "cronjob/$cron_job" "{$admin.resources}")
+        copy_metadata "$cron_job"
     done
     change_pod "volumes: [$backup_volume], containers: [{name: stan-admin, image: '$own_image',
         resources: $resources, workingDir: '$folder', volumeMounts: [$backup_mount]}]"
 
-    # The chart stores backup.restoreJob.merge here.
+    # The chart stores backup.restoreJob.merge here, and commonLabels if there is no CronJob.
     changes=$(annotation stan/restore-job)
     [ -z "$changes" ] || job=$(printf %s "$job" | patched "$changes")
     [ -z "$image" ] || change_pod "containers: [{name: stan-admin, image: '$image'}]"
@@ -210,19 +227,56 @@ spec:
     fi
 }
 
+# Give $job the labels and annotations that CronJob $1 gives its Jobs and their pods.
+copy_metadata() {
+    metadata=$(field_of "cronjob/$1" "
+metadata:
+  labels: {.spec.jobTemplate.metadata.labels}
+  annotations: {.spec.jobTemplate.metadata.annotations}
+spec:
+  template:
+    metadata:
+      labels: {.spec.jobTemplate.spec.template.metadata.labels}
+      annotations: {.spec.jobTemplate.spec.template.metadata.annotations}")
+    # In a patch, a key without a value would remove the Job's own labels.
+    metadata=$(printf '%s\n' "$metadata" | sed 's/: $/: {}/')
+    job=$(printf %s "$job" | patched "$metadata")
+}
+
+# A pod whose claim does not exist would stay pending.
+require_backup_claim() {
+    claim=$(job_field "{$pod_spec.volumes[?(@.name==\"backups\")].persistentVolumeClaim.claimName}")
+    [ -n "$claim" ] || return 0
+    found=$(field_of "pvc/$claim" '{.metadata.name}')
+    [ -n "$found" ] || fail "Namespace \"$namespace\" has no claim \"$claim\": pass --claim=NAME for the backups' claim"
+}
+
 # Merge the YAML fields $1 into the pod spec of $job. A patch that begins with a brace would have to be JSON.
 change_pod() { job=$(printf %s "$job" | patched "spec: {template: {spec: {$1}}}"); }
+
+# Print the warning events of the current Job and its pod. The UIDs exclude those of an earlier Job of that name.
+job_warnings() {
+    job_uid=$(field_of "job/$job_name" '{.metadata.uid}')
+    pod_uids=$(kube get pods --selector="job-name=$job_name" --output='jsonpath={.items[*].metadata.uid}')
+    for uid in $job_uid $pod_uids; do
+        kube get events --field-selector="type=Warning,involvedObject.uid=$uid" \
+            --output='jsonpath={range .items[*]}Warning: {.reason}: {.message}{"\n"}{end}'
+    done
+}
 
 # Run $job with the command $1, a YAML list. Set $log to its output, and $outcome to Complete or Failed.
 run_job() {
     change_pod "containers: [{name: stan-admin, command: $1, args: null}]"
     kube delete "job/$job_name" --ignore-not-found --cascade=foreground >/dev/null
     printf %s "$job" | patched "metadata: {name: $job_name}" | kube create --filename=- >/dev/null
+    reported=""
     while :; do
         conditions=$(kube get "job/$job_name" --output='jsonpath={.status.conditions[?(@.status=="True")].type}')
         outcome=$(echo "$conditions" | grep -Eo 'Complete|Failed') && break
         report "Waiting for job/$job_name"
         sleep "$poll_s"
+        # The restore does not depend on the permission to list events.
+        report "$(job_warnings 2>&1)"
     done
     log=$(kube logs "job/$job_name" --container=stan-admin)
     kube delete "job/$job_name" --cascade=foreground >/dev/null
@@ -232,7 +286,14 @@ run_job() {
 require_job() {
     run_job "$1"
     [ -z "$log" ] || printf '%s\n' "$log"
-    [ "$outcome" = Complete ] || fail "$2"
+    [ "$outcome" != Complete ] || return 0
+    case "$log" in
+    *"No such option"* | *"No such command"*)
+        fail "The stan-admin in $(job_field "{$pod_spec.containers[?(@.name==\"stan-admin\")].image}") is too old" \
+            "for this script: pass --image=IMAGE with release 0.14.0 or later. The servers keep their image."
+        ;;
+    esac
+    fail "$2"
 }
 
 verify() {
@@ -267,12 +328,17 @@ plan_claims() {
     live=$(kube get pvc --output="jsonpath={range .items[*]}{.metadata.name}/$spec {end}")
     # shellcheck disable=SC2086 # several words
     sizes=$(printf '%s\n' $saved $live | awk -F / -v prefix="$volume-$name-" -v replicas="$replicas" -v new="$default" '
+        # BusyBox may be built without the operator ^.
+        function scaled(number, base, exponent) {
+            while (exponent-- > 0) number *= base
+            return number + 0
+        }
         function bytes(size, unit) {
             unit = size
             sub(/^[0-9.e]+/, "", unit)
             if (unit == "m") return size / 1000
-            if (unit ~ /i/) return size * 1024 ^ index("KMGTPE", substr(unit, 1, 1))
-            return unit == "" ? size + 0 : size * 1000 ^ index("kMGTPE", unit)
+            if (unit ~ /i/) return scaled(size, 1024, index("KMGTPE", substr(unit, 1, 1)))
+            return unit == "" ? size + 0 : scaled(size, 1000, index("kMGTPE", unit))
         }
         !($1 in size) || bytes($2) > bytes(size[$1]) { size[$1] = $2; class[$1] = $3 }
         END {
@@ -293,6 +359,13 @@ old_claims() {
         {.metadata.name} {.metadata.annotations.$stopped_at}{end}")
     now=$(generation)
     echo "$all" | awk -v claims="^$claims\$" -v now="$now" '$1 ~ claims && $2 != now { printf "%s ", $1 }'
+}
+
+# Print the UIDs of the servers' claims, except those that are being deleted.
+claim_uids() {
+    all=$(kube get pvc --output="jsonpath={range .items[*]}
+        {.metadata.name} {.metadata.uid} {.metadata.deletionTimestamp}{end}")
+    echo "$all" | awk -v claims="^$claims\$" '$1 ~ claims && NF == 2 { printf "%s ", $2 }'
 }
 
 generation() { field '{.metadata.uid}.{.metadata.generation}'; }
@@ -323,24 +396,49 @@ confirm() {
 stop_servers() {
     state=$(field '{.metadata.uid} {.metadata.generation} {.spec.replicas}')
     stopped=$(echo "$state" | awk '{ print $1 "." ($2 + ($3 > 0)) }')
+    if [ -n "$unfinished" ]; then
+        intact=$(annotation "$intact_claims")
+    else
+        intact=$(claim_uids)
+    fi
     merge "statefulset/$name" "{\"spec\": {\"replicas\": 0}, \"metadata\": {\"annotations\": {
         \"$saved_replicas\": \"$replicas\", \"$saved_schedules\": \"$schedules\",
-        \"$saved_claims\": \"$sizes\", \"$stopped_at\": \"$stopped\"}}}"
+        \"$saved_claims\": \"$sizes\", \"$intact_claims\": \"$intact\", \"$stopped_at\": \"$stopped\"}}}"
     for schedule in $schedules; do
         set_suspend "${schedule%/*}" true
     done
 
     # Even a finished pod blocks the deletion of its claim, and a running backup could prune the file.
+    reported="" deleted_jobs=""
     while :; do
         require_stopped
         jobs=$(users_of_claims jobs "$pod_spec")
-        # shellcheck disable=SC2086 # several words
-        [ -z "$jobs" ] || kube delete job $jobs --ignore-not-found --cascade=foreground
+        if [ -n "$jobs" ] && [ "$jobs" != "$deleted_jobs" ]; then
+            # kubectl would wait silently for a pod on a dead machine.
+            # shellcheck disable=SC2086 # several words
+            kube delete job $jobs --ignore-not-found --cascade=foreground --wait=false
+        fi
+        deleted_jobs=$jobs
         pods=$(users_of_claims pods .spec)
-        [ -n "$pods" ] || break
-        report "Waiting until these pods are deleted: $(echo "$pods" | awk '{ printf "%s ", $1 }')"
+        [ -n "$jobs$pods" ] || break
+        # shellcheck disable=SC2086 # several words
+        report "Waiting until these are deleted:$(printf ' %s' $jobs $pods)"
+        for pod in $pods; do
+            report_if_overdue "$pod"
+        done
         sleep "$poll_s"
     done
+}
+
+# Kubernetes keeps a pod until its machine confirms that it has stopped. Only the operator knows if a machine is dead.
+report_if_overdue() {
+    # The deletion timestamp is the end of the grace period.
+    state=$(field_of "pod/$1" '{.spec.nodeName} {.metadata.deletionTimestamp}')
+    machine=$(echo "$state" | awk -v now="$(date -u +%Y-%m-%dT%H:%M:%SZ)" 'NF == 2 && $2 < now { print $1 }')
+    [ -n "$machine" ] || return 0
+    report "Pod $1 has not stopped within its grace period, so its machine $machine may be dead.
+Force the deletion of $1 only if $machine is powered off: a pod that still runs could serve or write the old data.
+kubectl -n $namespace delete pod $1 --force --grace-period=0"
 }
 
 require_stopped() {
@@ -394,6 +492,8 @@ restore() {
 
     # An existing claim has the old data, and a new one may have that of an interrupted run. The image may have no shell.
     require_stopped
+    merge "statefulset/$name" "{\"metadata\": {\"annotations\": {\"$intact_claims\": null}}}"
+    trap 'echo "$incomplete" >&2' EXIT
     require_job "[python3, -Ic, \"import pathlib, shutil, sys\\n\
 for directory in filter(None, sys.argv[1:]):\\n\
     for path in pathlib.Path(directory).glob('*'):\\n\
@@ -416,14 +516,54 @@ finish() {
     done
     release_fields "statefulset/$name"
     merge "statefulset/$name" "{\"metadata\": {\"annotations\": {
-        \"$saved_replicas\": null, \"$saved_schedules\": null, \"$saved_claims\": null, \"$stopped_at\": null}}}"
+        \"$saved_replicas\": null, \"$saved_schedules\": null, \"$saved_claims\": null,
+        \"$intact_claims\": null, \"$stopped_at\": null}}}"
     trap - EXIT
 }
 
-is_confirmed="" allows_empty="" backup_claim="" image="" poll_s=${RESTORE_POLL_S:-2}
+# Set $replicas to the number of servers to start. If a restore is unfinished, set $unfinished and take its $schedules.
+read_progress() {
+    replicas=$(field '{.spec.replicas}')
+    unfinished=$(annotation "$saved_replicas")
+    [ -n "$unfinished" ] || return 0
+    [ "$replicas" != 0 ] || replicas=$unfinished
+    schedules=$(annotation "$saved_schedules")
+}
+
+# The servers must not start without their data, and the CronJob must not back them up.
+cancel() {
+    read_progress
+    if [ -z "$unfinished" ]; then
+        echo "$name has no unfinished restore, so nothing was changed."
+        return
+    fi
+
+    too_late="Cannot cancel: the restore may have deleted data of $name. To finish it, run this script with its FILE."
+    intact=$(annotation "$intact_claims")
+    [ -n "$intact" ] || fail "$too_late"
+    existing=$(claim_uids)
+    for uid in $intact; do
+        case "$existing" in *"$uid"*) ;; *) fail "$too_late" ;; esac
+    done
+
+    kube delete "job/$name-verify" --ignore-not-found --wait=false >/dev/null
+    finish
+    echo "Cancelled the restore. $name has its data and $replicas replica(s), and its backup schedule is as before."
+}
+
+# From now on, explain on any exit how to go on.
+explain_exit() {
+    incomplete="The restore is incomplete. To finish it, run this script again."
+    cancellation="If it has not deleted any data yet, you can cancel it: $0 --cancel $namespace $name"
+    trap 'printf "%s\n" "$incomplete" "$cancellation" >&2' EXIT
+    trap 'exit 1' HUP INT TERM
+}
+
+is_cancelling="" is_confirmed="" allows_empty="" backup_claim="" image="" poll_s=${RESTORE_POLL_S:-2}
 while :; do
     case "${1-}" in
     --yes) is_confirmed=yes ;;
+    --cancel) is_cancelling=yes ;;
     --allow-empty) allows_empty=yes ;;
     --claim=*) backup_claim=${1#*=} ;;
     --image=*) image=${1#*=} ;;
@@ -434,25 +574,28 @@ while :; do
 done
 [ $# = 2 ] || [ $# = 3 ] || usage
 namespace=$1 name=$2 file=${3-}
+[ -z "$is_cancelling" ] || [ $# = 2 ] || usage
 case "$file" in
 -* | *[!A-Za-z0-9._/-]*) fail "The file cannot be \"$file\", allowed: one name with letters, digits and ._/-" ;;
 esac
 
 read_configuration
 read_volume
+if [ -n "$is_cancelling" ]; then
+    cancel
+    exit
+fi
+
 read_jobs
 if [ -z "$file" ]; then
+    require_backup_claim
     job_name=$name-list
     require_job "[stan-admin, backups, .]" "Cannot list the backups"
     exit
 fi
 
-replicas=$(field '{.spec.replicas}')
-unfinished=$(annotation "$saved_replicas")
-if [ -n "$unfinished" ]; then
-    [ "$replicas" != 0 ] || replicas=$unfinished
-    schedules=$(annotation "$saved_schedules")
-fi
+read_progress
+[ -z "$unfinished" ] || explain_exit
 [ -z "$existing_claim" ] || [ "$replicas" -le 1 ] || fail "Cannot restore $name: its servers share $existing_claim"
 
 # The servers may have new messages by now, and the command may be a repetition of one that was killed as it exited.
@@ -464,13 +607,13 @@ if [ "$last_restored" = "$file" ]; then
     exit
 fi
 
+require_backup_claim
 job_name=$name-verify
 verify
 plan_claims
 confirm
 
-trap 'echo "The restore is incomplete. To finish it, run this script again." >&2' EXIT
-trap 'exit 1' HUP INT TERM
+explain_exit
 stop_servers
 run_job "[python3, -Ic, 'import sys; open(sys.argv[1])', './$file']"
 if [ "$outcome" != Complete ]; then

@@ -4,12 +4,15 @@ A Job's command runs as a process, with the real `stan-admin`. Each claim is a d
 """
 
 import base64
+import json
 import os
+import shlex
 import shutil
 import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -46,6 +49,8 @@ class Scene:
         self._plane = plane
         self._home = home
         self.namespace = namespace
+        self.admin: Callable[..., tuple[int, str, str]] = in_process
+        """Runs the `stan-admin` of the Jobs' image."""
         self.jobs: list[Manifest] = []
         """The Jobs that have run."""
 
@@ -57,6 +62,9 @@ class Scene:
 
     def run(self, command: str) -> str:
         return self._plane.run(f"{command} -n {self.namespace}")
+
+    def create(self, manifest: Manifest) -> None:
+        self.run(f"echo {shlex.quote(json.dumps(manifest))} | kubectl create -f -")
 
     def create_claim(self, name: str) -> None:
         self.run(f"echo '{CLAIM.format(name)}' | kubectl create -f -")
@@ -97,8 +105,19 @@ class Scene:
         """Return a line for each change that the script's last run has made."""
         return (self._home / "changes").read_text().splitlines()
 
-    def restore(self, command: str, *, status: int = 0, after_change: str = "", answer: str | None = None) -> str:
-        """Run a command line of the script, and return its output. With `answer`, its input is a terminal."""
+    def restore(
+        self,
+        command: str,
+        *,
+        status: int = 0,
+        after_change: str = "",
+        answer: str | None = None,
+        may_run_jobs: Callable[[str], bool] = lambda _: True,
+    ) -> str:
+        """Run a command line of the script, and return its output. With `answer`, its input is a terminal.
+
+        `may_run_jobs` is called repeatedly with the output so far. Jobs stay pending while it returns False.
+        """
         (self._home / "changes").write_text("")
         environment = self._plane.environment | {"RESTORE_POLL_S": "0.1", "AFTER_CHANGE": after_change}
         environment["GOGC"] = "off"  # each kubectl is short-lived
@@ -119,7 +138,8 @@ class Scene:
         try:
             deadline = time.monotonic() + TIMEOUT_S
             while script.poll() is None and time.monotonic() < deadline:
-                self._run_jobs()
+                if may_run_jobs((self._home / "output").read_text()):
+                    self._run_jobs()
                 time.sleep(0.1)
         finally:
             if script.poll() is None:
@@ -170,7 +190,7 @@ class Scene:
 
         program, *arguments = map(on_host, container["command"] + container.get("args", []))
         if program == "stan-admin":
-            status, out, err = in_process(*arguments, **variables)
+            status, out, err = self.admin(*arguments, **variables)
         else:
             done = subprocess.run([sys.executable, *arguments], capture_output=True, text=True, check=False)
             status, out, err = done.returncode, done.stdout, done.stderr

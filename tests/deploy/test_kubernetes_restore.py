@@ -4,6 +4,8 @@ import json
 import re
 import shutil
 import signal
+import subprocess
+import sys
 from secrets import token_hex
 
 import pytest
@@ -31,7 +33,9 @@ EXISTING_CLAIM = (
     "formerChart=true,store.cluster.enabled=false,store.volume.persistentVolumeClaim.existingClaim=true,"
     "store.volume.persistentVolumeClaim.claimName"
 )
+CANCEL = LIST.replace(" ", " --cancel ", 1)
 KILLED = -signal.SIGKILL
+INTERRUPT_AT_SUSPEND = """case "$*" in *'"suspend": true'*) kill -INT "$PPID" ;; esac"""
 
 
 @pytest.fixture(scope="module")
@@ -333,3 +337,200 @@ def test_later_restore_keeps_an_enlarged_claim_and_a_dated_copy(scene):
     scene.restore(UNATTENDED)
     assert scene.claims()["data-stan-1"]["spec"]["resources"]["requests"]["storage"] == "1Ti"
     assert scene.claims()["data-stan-20270102"]["metadata"]["uid"] == copy
+
+
+@pytest.mark.full
+def test_claim_sizes_are_compared_with_the_awk_of_busybox(scene, tmp_path):
+    (tmp_path / "awk").symlink_to(shutil.which("busybox") or pytest.skip("needs busybox: run tools/setup all"))
+    install(scene, f"{NIGHTLY},stan.replicas=3,store.volume.storageClass=fast")
+    # The template's 10Gi are 10.7G.
+    for claim, size in (("data-stan-1", "11G"), ("data-stan-2", "1Ti")):
+        scene.get(f"persistentvolumeclaims/{claim}/status", {"status": {"phase": "Bound"}})
+        scene.get(f"persistentvolumeclaims/{claim}", {"spec": {"resources": {"requests": {"storage": size}}}})
+    scene.restore(UNATTENDED)
+    assert_restored(scene)
+    sizes = [one["spec"]["resources"]["requests"]["storage"] for one in scene.claims().values()]
+    assert sizes == ["10Gi", "11G", "1Ti"]
+
+
+@pytest.mark.parametrize("has_schedule", [True, pytest.param(False, marks=pytest.mark.full)])
+def test_jobs_have_the_metadata_of_the_backup_jobs(scene, tmp_path, has_schedule):
+    annotations = {"sidecar.istio.io/inject": "false", "note": 'a: "b"\n\\n {c}: '}
+    metadata = {"metadata": {"annotations": annotations}}
+    merge = metadata | {"spec": {"template": metadata}}
+    backup = {"cronJob": {"merge": {"spec": {"jobTemplate": merge}}}}
+    if not has_schedule:
+        backup = {"schedule": "", "restoreJob": {"merge": merge}}
+    values = {
+        "commonLabels": {"team": "orders"},
+        "backup": {"claimName": "stan-backups", "schedule": "@daily"} | backup,
+    }
+    (tmp_path / "values.json").write_text(json.dumps(values))
+    scene.run(f"{INSTALL} --values {tmp_path}/values.json")
+
+    scene.restore(LIST)
+    (job,) = scene.jobs
+    for found in (job["metadata"], job["spec"]["template"]["metadata"]):
+        assert found["labels"].items() >= {"team": "orders", "app.kubernetes.io/name": "stan-backup"}.items()
+        assert found["annotations"] == annotations
+
+
+@pytest.mark.full
+def test_cron_job_without_pod_labels_leaves_those_of_the_script(scene):
+    install(scene)
+    scene.get("cronjobs/stan-backup", {"spec": {"jobTemplate": {"spec": {"template": {"metadata": None}}}}})
+    scene.restore(LIST)
+    assert scene.jobs[0]["spec"]["template"]["metadata"]["labels"]["app.kubernetes.io/name"] == "stan-backup"
+
+
+@pytest.mark.full
+def test_missing_claim_of_the_backups_is_refused(scene):
+    install(scene, "backup.claimName=copies")
+    scene.create_claim("copies")
+    scene.run("kubectl delete pvc stan-backups")
+    for command in (LIST, UNATTENDED):
+        assert 'no claim "stan-backups": pass --claim=NAME' in scene.restore(command, status=1)
+        assert scene.changes() == []
+    scene.restore(LIST.replace(" ", " --claim=copies ", 1))
+
+
+@pytest.mark.full
+def test_warnings_of_a_waiting_job_and_its_pod_are_printed_once(scene):
+    def add_event(kind, uid, message):
+        subject = {"namespace": scene.namespace, "name": "stan-list", "uid": uid}
+        event = {"type": kind, "reason": "Cause", "message": message, "involvedObject": subject}
+        scene.create({"apiVersion": "v1", "kind": "Event", "metadata": {"name": token_hex(4)}, **event})
+
+    has_pod = has_later_event = False
+
+    def has_printed_all(output):
+        nonlocal has_pod, has_later_event
+        if "Waiting for job" in output and not has_pod:
+            scene.run("kubectl run waiting --image=none --labels=job-name=stan-list")
+            add_event("Warning", "earlier-job", "outdated")
+            add_event("Normal", scene.get("pods/waiting")["metadata"]["uid"], "ordinary")
+            add_event("Warning", scene.get("jobs/stan-list")["metadata"]["uid"], "over the [limit] *")
+            has_pod = True
+        if "limit" in output and not has_later_event:
+            add_event("Warning", scene.get("pods/waiting")["metadata"]["uid"], "no machine")
+            has_later_event = True
+        return "no machine" in output
+
+    install(scene)
+    assert scene.restore(LIST, may_run_jobs=has_printed_all).splitlines()[:3] == [
+        "Waiting for job/stan-list",
+        "Warning: Cause: over the [limit] *",
+        "Warning: Cause: no machine",
+    ]
+
+
+@pytest.mark.full
+def test_forced_deletion_is_printed_only_for_pods_whose_grace_period_is_over(scene):
+    """No kubelet confirms that a pod on a machine has stopped."""
+    install(scene, f"{NIGHTLY},stan.replicas=3")
+    scene.run("kubectl create job running --from=cronjob/stan-backup")
+    job = scene.get("jobs/running")
+    owner = {"apiVersion": "batch/v1", "kind": "Job", "name": "running", "uid": job["metadata"]["uid"]}
+    backup = {"name": "backup", "ownerReferences": [owner | {"blockOwnerDeletion": True}]}
+    scene.create({"apiVersion": "v1", "kind": "Pod", "metadata": backup, "spec": job["spec"]["template"]["spec"]})
+    for pod, grace_s in (("backup", 1), ("stan-0", 3600), ("stan-1", 1)):
+        scene.create({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": pod}, "target": {"name": "dead"}})
+        scene.run(f"kubectl delete pod {pod} --wait=false --grace-period={grace_s}")
+
+    forced = []
+
+    def follow_advice(output):
+        commands = re.findall(r"(?m)^kubectl .* --force.*(?=\n)", output)
+        if len(commands) == 2 and not forced:
+            assert with_old_data(scene) == scene.claims().keys()
+            forced.extend(commands)
+            scene.run(" && ".join([*commands, "kubectl delete pod stan-0 --force"]))
+        return True
+
+    output = scene.restore(UNATTENDED, may_run_jobs=follow_advice)
+    assert "stan-1 only if dead is powered off" in output
+    assert re.findall(r"delete pod (\S+) --force", output) == ["backup", "stan-1"]
+    assert_restored(scene)
+
+
+@pytest.mark.parametrize("is_scaled_up", [True, pytest.param(False, marks=pytest.mark.full)])
+@pytest.mark.spec("O1196")
+def test_last_line_of_an_interrupted_restore_cancels_it(scene, is_scaled_up):
+    install(scene, f"{NIGHTLY},stan.replicas=3")
+    before = specs(scene), scene.claims()
+    output = scene.restore(UNATTENDED, status=1, after_change=INTERRUPT_AT_SUSPEND)
+    assert scene.get("cronjobs/stan-backup")["spec"]["suspend"]
+    if is_scaled_up:
+        scene.run("kubectl scale statefulset/stan --replicas=3")
+
+    assert "Cancelled" in scene.restore(output.splitlines()[-1].partition(": ")[2])
+    assert (specs(scene), scene.claims()) == before
+    assert with_old_data(scene) == scene.claims().keys()
+    assert "stan/restore" not in str(scene.get("statefulsets/stan")["metadata"]["annotations"])
+
+
+@pytest.mark.spec("O1196")
+@pytest.mark.full
+def test_cancellation_survives_repetitions_and_keeps_a_suspended_schedule(scene):
+    install(scene, f"{NIGHTLY},{EXISTING_CLAIM}=mine")
+    scene.create_claim("mine")
+    fill(scene)
+    scene.get("cronjobs/stan-backup", {"spec": {"suspend": True}})
+    before = specs(scene)
+    for _ in range(2):
+        scene.restore(UNATTENDED, status=1, after_change=INTERRUPT_AT_SUSPEND)
+    assert "--cancel" in scene.restore(RESTORE, status=1, answer="no").splitlines()[-1]
+    scene.restore(f"{CANCEL} {FILE}", status=2)
+
+    scene.restore(CANCEL, status=KILLED, after_change='[ "$3" != patch ] || kill -KILL 0')
+    assert "Cancelled" in scene.restore(CANCEL)
+    assert "nothing was changed" in scene.restore(CANCEL)
+    assert specs(scene) == before
+    assert with_old_data(scene) == {"mine"}
+
+
+@pytest.mark.spec("O1196")
+@pytest.mark.full
+def test_restore_cannot_be_cancelled_once_a_claim_is_deleted(scene):
+    install(scene, f"{NIGHTLY},stan.replicas=3")
+    scene.restore(UNATTENDED, status=1, after_change=INTERRUPT_AT_SUSPEND)
+    scene.get("persistentvolumeclaims/data-stan-2", {"metadata": {"finalizers": ["example.com/hold"]}})
+    scene.run("kubectl delete pvc data-stan-2 --wait=false")
+    assert_refuses(scene, CANCEL, "Cannot cancel")
+
+    # The StatefulSet creates an empty claim of the same name, which a later run must not take for an old one.
+    scene.get("persistentvolumeclaims/data-stan-2", {"metadata": {"finalizers": None}})
+    scene.run("kubectl scale statefulset/stan --replicas=3")
+    scene.wait_pods()
+    scene.restore(RESTORE, status=1, after_change=INTERRUPT_AT_SUSPEND, answer="yes")
+    assert_refuses(scene, CANCEL, "Cannot cancel")
+
+
+@pytest.mark.spec("O1196")
+@pytest.mark.full
+def test_restore_cannot_be_cancelled_once_a_job_may_be_emptying_an_existing_claim(scene):
+    scene.create_claim("mine")
+    install(scene, f"{NIGHTLY},{EXISTING_CLAIM}=mine")
+    lose_reply = '[ "$reply" != "job.batch/stan-restore created" ]'
+    assert "--cancel" not in scene.restore(UNATTENDED, status=1, after_change=lose_reply)
+    assert "Cannot cancel" in scene.restore(CANCEL, status=1)
+    assert scene.changes() == []
+
+
+@pytest.mark.full
+def test_image_of_0_13_0_is_named_as_the_cause(scene, tmp_path):
+    archive = subprocess.check_output(["git", "archive", "be0a78b", "server", "raft", "st*"], cwd=REPOSITORY)
+    subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive, check=True)
+
+    def earlier_admin(*arguments):
+        command = [sys.executable, "-m", "server.admin", *arguments]
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+        return done.returncode, done.stdout, done.stderr
+
+    install(scene, "image.tag=0.13.0")
+    scene.admin = earlier_admin
+    for command in (LIST, UNATTENDED):
+        output = scene.restore(command, status=1)
+        assert "nats-streaming-server:0.13.0 is too old for this script: pass --image=IMAGE" in output
+        assert "--allow-empty" not in output
+    assert with_old_data(scene) == {"data-stan-0"}

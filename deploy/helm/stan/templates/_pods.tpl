@@ -124,6 +124,17 @@ app.kubernetes.io/name: {{ include "stan.name" . }}-backup
 {{- merge (include "stan.jobSelector" . | fromYaml) (include "stan.commonLabels" . | fromYaml) | toYaml -}}
 {{- end -}}
 
+{{/* The patch for the Jobs of restore.sh, as JSON. If there is a CronJob, the script takes the labels from it. */}}
+{{- define "stan.restoreJobPatch" -}}
+{{- $patch := ((.Values.backup).restoreJob).merge | default dict | deepCopy -}}
+{{- if and .Values.commonLabels (not (.Values.backup).schedule) -}}
+  {{- $labelled := dict "metadata" (dict "labels" (include "stan.jobLabels" . | fromYaml)) -}}
+  {{- $defaults := set (deepCopy $labelled) "spec" (dict "template" $labelled) -}}
+  {{- $patch = mergeOverwrite $defaults $patch -}}
+{{- end -}}
+{{- toJson $patch -}}
+{{- end -}}
+
 {{/* A job's pod spec, with the first server's data and the backups. It ends inside the container, so that a command can follow. */}}
 {{- define "stan.job" -}}
 {{ include "stan.pod" . }}

@@ -11,7 +11,7 @@ metadata:
   name: {{ $name }}
   labels:
     {{- include "stan.labels" . | nindent 4 }}
-  {{- $restoreJob := ((.Values.backup).restoreJob).merge }}
+  {{- $restoreJob := include "stan.restoreJobPatch" . | fromJson }}
   {{- if or (include "stan.onDelete" .) $restoreJob }}
   annotations:
     {{- if include "stan.onDelete" . }}
