@@ -1,5 +1,6 @@
 """`stan-admin backup` finds the running server's directory, and warns if it was pointed at another."""
 
+import asyncio
 import os
 import sys
 
@@ -9,8 +10,8 @@ from server.admin import backup_source, local
 from server.admin.monitoring_client import Monitor
 from server.monitoring.routes import DIRECTORY
 from server.storage.last_backup import LAST_BACKUP_FILE
-from tests.integration.test_admin_socket import fill
 from tests.support.admin_process import in_process
+from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import ThreeNodes
 
@@ -33,6 +34,14 @@ def servers(monkeypatch):
     return own
 
 
+def publish_one(url):
+    async def run():
+        async with await RawClient.connect(url, "till", cluster_id="test-cluster") as client:
+            assert not (await client.publish("orders", b"one tea")).error
+
+    asyncio.run(run())
+
+
 def backup(line, **variables):
     return in_process("backup", *line.split(), **variables)
 
@@ -48,7 +57,7 @@ def test_job_follows_a_server_that_has_moved_or_else_warns(tmp_path, servers):
 
     with ServerProcess(directory=new) as server:
         servers.append(server)
-        fill(server.url)
+        publish_one(server.url)
         stale = backup(f"--dir {old} --into {tmp_path} --prefix stale --json", STAN_SERVER="local://")
         assert stale.document["messages"] == 0
         assert f'warning: no server is running on "{old}"' in stale.err
@@ -121,7 +130,7 @@ def test_monitor_of_another_cluster_causes_a_warning(tmp_path):
 
     with ThreeNodes(cluster_id="test-cluster", is_patient=True, monitoring=True) as cluster:
         follower, _ = cluster.followers()
-        fill(cluster.url)
+        publish_one(cluster.url)
         for node in (follower, cluster.wait_leader()):
             assert "warning" not in errors(node, *cluster.running)
         with ServerProcess(cluster_id="staging", monitoring=True) as other:
