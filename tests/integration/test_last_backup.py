@@ -1,0 +1,84 @@
+"""A server shows the time of its last backup in its status, its metrics and the console."""
+
+import json
+import time
+from datetime import UTC, datetime
+
+import pytest
+
+from server.storage.last_backup import LAST_BACKUP_FILE
+from tests.support import browser
+from tests.support.admin_process import in_process
+from tests.support.console_page import OVERFLOWING, PATH
+from tests.support.processes import wait_until
+from tests.support.server_process import ServerProcess
+from tests.support.three_nodes import ThreeNodes
+
+METRIC = "stan_last_backup_timestamp_seconds"
+
+AGE = (
+    "[...totals.children].find((one) => !one.hidden && one.firstChild.innerText === 'Backup age')?.lastChild.innerText"
+)
+"""A JavaScript expression for the age that the console shows."""
+
+
+def admin(*words):
+    done = in_process(*map(str, words))
+    assert done.status == 0, done
+    return done
+
+
+def back_up(server, file):
+    """Back up `server`, wait until it knows, and return the backup's time."""
+    created = admin("backup", "--dir", server.directory, file, "--json").document["created"]
+    time_s = int(datetime.fromisoformat(created).timestamp())
+    wait_until(lambda: server.metric(METRIC) == time_s, "the metric", server)
+    return time_s
+
+
+def shift_record(directory, seconds):
+    record = json.loads((directory / LAST_BACKUP_FILE).read_text())
+    record["created"] = datetime.fromtimestamp(time.time() + seconds, UTC).isoformat()
+    (directory / LAST_BACKUP_FILE).write_text(json.dumps(record))
+
+
+def status(server):
+    return admin("status", "--monitor", server.monitoring_url).out
+
+
+@pytest.mark.slow
+def test_backup_and_restore_record_the_time_of_the_backup(tmp_path):
+    with ServerProcess(monitoring=True) as server:
+        assert "BACKUP_AGE" not in status(server)
+        time_s = back_up(server, tmp_path / "backup")
+        assert "BACKUP_AGE" in status(server)
+
+        shift_record(server.directory, 7200)
+        wait_until(lambda: "future" in status(server), "the wrong time", server)
+
+    admin("restore", tmp_path / "backup", "--dir", tmp_path / "restored")
+    with ServerProcess(directory=tmp_path / "restored", monitoring=True) as server:
+        wait_until(lambda: server.metric(METRIC) == time_s, "the metric", server)
+
+
+@pytest.mark.skipif(browser.PROGRAM is None, reason="Chromium is not installed")
+@pytest.mark.asyncio
+async def test_console_and_status_show_the_age_of_a_backup_of_another_node(tmp_path):
+    with ThreeNodes(is_patient=True, monitoring=True) as cluster:
+        backed_up, other = cluster.followers()
+        async with browser.Browser() as chromium:
+            page = await chromium.open(other.monitoring_url + PATH)
+            await page.until("document.getElementById('status').innerText === 'Live'")
+            assert await page.run(f"{AGE} ?? 'hidden'") == "hidden"
+
+            back_up(backed_up, tmp_path / "backup")
+            shift_record(backed_up.directory, -50 * 3600)
+            await page.until(f"{AGE} === '2.1 d'")
+            await page.resize(360)
+            assert await page.run(OVERFLOWING) == []
+            ages = {row.split()[0]: row.split()[-1] for row in status(other).splitlines()[1:4]}
+            assert (ages[backed_up.node_id], ages[other.node_id]) == ("50h", "-")
+
+            shift_record(backed_up.directory, 7200)
+            await page.until(f"{AGE} === 'future'")
+            assert page.complaints == []
