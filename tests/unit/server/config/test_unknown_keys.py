@@ -52,3 +52,29 @@ def test_every_key_is_suggested_for_a_doubled_letter() -> None:
         for key in keys:
             name = max(key.names, key=len)
             assert suggestion(name[0] + name, place, is_flat=False) in [f': did you mean "{one}"?' for one in key.names]
+
+
+@pytest.mark.spec("O681")
+@pytest.mark.parametrize(
+    ("block", "name", "expected"),
+    [
+        ("tls", "verify", ""),
+        ("tls", "verfy", ""),
+        ("tls", "verify_cert", ""),
+        ("tls", "secured", ': did you mean "secure" in streaming?'),
+        ("sql_options", "caching", ""),
+        ("cluster", "no_sync", ""),
+        ("cluster", "noBootstrap", ""),
+        ("cluster", "deny_add_remove_node", ""),
+        ("file_options", "compact_disabled", ""),
+        ("store_limits", "min_bytes", ""),
+        ("jetstream", "accept_publishes", ""),
+        ("tls", "skp_verify", ': did you mean "skip_verify"?'),
+        ("tls", "InsecureSkipVerify", ': did you mean "skip_verify"?'),
+        ("sql_options", "no_cache", ': did you mean "no_caching"?'),
+        ("cluster", "node", ': did you mean "node_id"?'),
+        ("store_limits", "mim_age", ': did you mean "min_age"?'),
+    ],
+)
+def test_opposite_of_a_key_is_not_suggested(block: str, name: str, expected: str) -> None:
+    assert suggestion(name, (*STREAMING, block), is_flat=False) == expected
