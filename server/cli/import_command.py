@@ -5,6 +5,7 @@ import os
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Final, NoReturn
 
@@ -15,11 +16,12 @@ from raft.errors import RaftError
 from server.admin.output import AsJson, clean, show
 from server.admin.progress import shown_phases
 from server.cli.file_errors import explained_file_errors
-from server.cli.printing import fail, print_output
+from server.cli.printing import fail, print_output, print_warning
 from server.config.encryption import KEY_VARIABLE, EncryptionOptions, KeyText
-from server.config.files import read_secret
+from server.config.files import has_editor_marks, read_secret
 from server.config.pasted_text import check_path
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
+from server.config.units import quote
 from server.errors import OptionError, ServerError
 from server.storage.migrate.importing import examine, import_data
 from server.storage.migrate.message_import import Progress
@@ -137,10 +139,8 @@ def stan_file(  # noqa: PLR0913, PLR0917  options of a command
     if len(log_paths) != len(sources):
         _abort("pass one --source-log-path for each directory, in the same order")
     with _exit_on_error(directory, is_clustered=source_log_path is not None):
-        nodes = [
-            (source, _read_options(drop_damaged, key_file, not_encrypted, path, file_crc_poly))
-            for source, path in zip(sources, log_paths, strict=True)
-        ]
+        reading = _read_options(drop_damaged, key_file, not_encrypted, None, file_crc_poly)
+        nodes = [(source, replace(reading, log_path=path)) for source, path in zip(sources, log_paths, strict=True)]
         original = opened(*nodes[0]) if len(nodes) == 1 else opened_latest(nodes)
         _run_import(original, directory, node, as_json=as_json, is_compressing=file_compress)
 
@@ -243,10 +243,18 @@ def _abort(text: str) -> NoReturn:
 
 def read_key(file: Path | None) -> bytes:
     """Return the encryption key from `file` or the environment, or else b""."""
-    if file is not None:
-        secret, _ = read_secret(str(file), "key file", "--key-file")
-        return secret.get_secret_value().encode()
-    return os.environ.get(KEY_VARIABLE, "").encode()
+    if file is None:
+        return os.environ.get(KEY_VARIABLE, "").encode()
+
+    secret, _ = read_secret(str(file), "key file", "--key-file")
+    key = secret.get_secret_value()
+    if has_editor_marks(key):
+        # They are not removed, because data may have been encrypted with them.
+        print_warning(
+            f"key file {quote(str(file))} has a byte order mark or a trailing carriage return, as added by Windows "
+            "editors. These count as part of the key: remove them unless the server's key has them too"
+        )
+    return key.encode()
 
 
 @contextmanager

@@ -17,6 +17,10 @@ def print_output(text: str) -> None:
     _write(text, sys.stdout)
 
 
+def print_warning(text: str) -> None:
+    _write(f"warning: {text}\n", sys.stderr)
+
+
 def fail(text: str) -> int:
     """Print an error line on stderr, bypassing the log (O10), and return `EXIT_FAILED`."""
     _write(f"{text}\n", sys.stderr)

@@ -147,3 +147,16 @@ def test_unencrypted_messages_in_an_encrypted_store_are_imported_unchanged(tmp_p
     assert run(capsys, store.directory, "--dir", tmp_path / "new")[0] == 0
     found = imported(tmp_path / "new")[1]["foo"]
     assert found == {seq: message(seq, "foo", data) for seq, data in enumerate([*plain, b"data"], 1)}
+
+
+@pytest.mark.parametrize("text", ["secret\r", "\ufeffsecret"])
+@pytest.mark.parametrize("is_in_key", [False, True])
+def test_what_a_windows_editor_adds_to_a_key_file_is_named_and_stays_in_the_key(tmp_path, capsys, text, is_in_key):
+    cipher = PayloadCipher(text if is_in_key else "secret")
+    cipher.begin("foo", b"rand" + (1).to_bytes(8))
+    store = OriginalStore(tmp_path / "old")
+    store.channel("foo").slice(1, *(message(seq, "foo", cipher.seal("foo", b"data")) for seq in (1, 2)))
+    (tmp_path / "key").write_bytes(f"{text}\n".encode())
+    status, _, errors = run(capsys, store.directory, "--dry-run", "--key-file", tmp_path / "key")
+    assert status == (0 if is_in_key else 1)
+    assert "has a byte order mark or a trailing carriage return" in errors
