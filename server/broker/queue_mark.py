@@ -50,7 +50,7 @@ _LAST_FLOOR: Final = struct.Struct(">6sQ")
 @lru_cache(maxsize=2048)
 def digest(text: str) -> str:
     """Return a short hash that is stored in place of `text`, so that stored values have a bounded size."""
-    return blake2b(text.encode(), digest_size=6).hexdigest()
+    return blake2b(text.encode(), digest_size=6, usedforsecurity=False).hexdigest()
 
 
 def position_key(name: str, client_id: str) -> str:

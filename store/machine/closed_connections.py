@@ -28,7 +28,8 @@ PAGES_MAX: Final = 512
 
 def digest(heartbeat_inbox: str, conn_id: bytes) -> bytes:
     """Return a connection's digest. Each connection has a new heartbeat inbox, and in most clients a new `conn_id`."""
-    return blake2b(b"%b %b" % (heartbeat_inbox.encode(), conn_id), digest_size=DIGEST_BYTES).digest()
+    identity = b"%b %b" % (heartbeat_inbox.encode(), conn_id)
+    return blake2b(identity, digest_size=DIGEST_BYTES, usedforsecurity=False).digest()
 
 
 def split(digests: bytes) -> Iterator[bytes]:

@@ -30,7 +30,7 @@ def doubtful_mark(conn_id: bytes) -> bytes:
 
 
 def _mark(key: bytes) -> bytes:
-    return MARK_PREFIX + blake2b(key, digest_size=DIGEST_BYTES - len(MARK_PREFIX)).digest()
+    return MARK_PREFIX + blake2b(key, digest_size=DIGEST_BYTES - len(MARK_PREFIX), usedforsecurity=False).digest()
 
 
 @dataclass(slots=True)
