@@ -8,9 +8,10 @@ import json
 import os
 import secrets
 import shutil
+import signal
 import subprocess
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -142,6 +143,42 @@ class Kubernetes:
             "--namespace", namespace, "get", "pod", pod, f"--output=jsonpath={path}"
         ).split()
         self._containerd(machine, "tasks", "kill", "--signal=SIGKILL", container.removeprefix("containerd://"))
+
+    @contextmanager
+    def dead_machine(self, namespace: str, pod: str) -> Iterator[None]:
+        """Freeze the kubelet of the pod's machine, kill the pod, and wait until Kubernetes has noticed."""
+        machine = self.kubectl("--namespace", namespace, "get", "pod", pod, "--output=jsonpath={.spec.nodeName}")
+        (kubelet,) = (program for program in self._programs if program.name == f"kubelet {machine}")
+        os.kill(kubelet.pid, signal.SIGSTOP)
+        try:
+            self.kill(namespace, pod)
+            self.kubectl("wait", "--for=condition=Ready=Unknown", f"node/{machine}", "--timeout=110s")
+            yield
+        finally:
+            os.kill(kubelet.pid, signal.SIGCONT)
+
+    def add_release(self, commit: str, tag: str) -> None:
+        """Build the minimal image of an earlier release from the Git history, and give it to every machine."""
+        image = f"{SERVER_IMAGE.rpartition(':')[0]}:{tag}"
+        source, archive = self._folder / commit, str(self._folder / f"{commit}.tar")
+        source.mkdir()
+        run("git", "archive", f"--output={archive}", commit)
+        run("tar", "-xf", archive, "-C", str(source))
+        Path(archive).unlink()
+
+        # With the arguments of run.sh, the layer of the dependencies is in the cache.
+        arguments = (
+            f"BASE_IMAGE={os.environ['BASE_IMAGE']}",
+            f"BUILD_IMAGE=localhost/python:{Path(os.environ['BUILDER']).stem}",
+            "PIP_NO_INDEX=1",
+            "PIP_FIND_LINKS=/wheels",
+        )
+        offline = ("--pull=never", "--network=none", f"--volume={os.environ['WHEELS']}:/wheels:ro")
+        options = (*offline, *(f"--build-arg={argument}" for argument in arguments))
+        podman("build", "--quiet", "--format=docker", *options, "--target=minimal", f"--tag={image}", str(source))
+        podman("save", "--output", archive, image)
+        for machine in self.network.places:
+            self._containerd(machine, "images", "import", archive)
 
     def report(self, namespace: str) -> str:
         """Return the pods, events and log tails for a failure report."""

@@ -54,8 +54,8 @@ CHECKOUT_GID=$(stat -c %g deploy)
 export CHECKOUT_GID
 export GOGC=400 # podman and Kubernetes collect garbage less often
 # tools/checks/docker runs the manual's rolling upgrade. `tools/soak --only podman` runs it here too.
-# `tools/soak --only kubernetes` runs the life cycle of a Helm release.
+# `tools/soak --only kubernetes` runs the life cycle of a Helm release, and `--only obstacles` the hindered restores.
 # A test that waits for containers is not stuck: no stacks of its threads.
 .venv/bin/python -m pytest -q -n 2 --dist loadfile --no-loadscope-reorder -p no:cacheprovider -o faulthandler_timeout=0 \
     --durations=0 --durations-min=1 tests/containers \
-    -k "not rolling_upgrade_of_the_manual and not life_cycle_of_a_helm_release" "$@"
+    -k "not rolling_upgrade_of_the_manual and not life_cycle_of_a_helm_release and not obstacles" "$@"

@@ -6,6 +6,7 @@ The commands are those of docs/operate/kubernetes.md and docs/reference/kubernet
 import json
 import re
 import shlex
+import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
@@ -155,6 +156,23 @@ class Installation:
         self.wait_rollout()
         self.wait_members()
         self.check_earlier_messages()
+
+    def interrupt(self, command: str, text: str) -> str:
+        """Run a command until it has printed `text`, terminate it, and return its output."""
+        script = f"""
+            output=$(mktemp)
+            {command.strip()} >"$output" 2>&1 &
+            until grep -qF -e {shlex.quote(text)} "$output"; do
+                kill -0 $! || {{ cat "$output"; exit 1; }}
+                sleep 1
+            done
+            kill $!
+            wait
+            cat "$output"
+        """
+        output = self.cluster.shell(script)
+        print(output)
+        return output
 
     def consume(self, count: int) -> list[int]:
         """Let a durable acknowledge its next `count` messages, and return their sequences."""
@@ -390,6 +408,116 @@ def test_standalone_server_that_has_lost_its_volume_is_restored_from_the_manual(
         (compact,) = manual_blocks("Compact or encrypt the stores", page=DETAILS)
         cluster.shell(f"set -e\n{compact}")
         installation.check_earlier_messages()
+
+
+@pytest.mark.timeout(900)
+def test_obstacles_to_the_jobs_of_a_0_13_0_server_are_overcome(installation: Installation) -> None:
+    cluster, kubectl = installation.cluster, installation.kubectl
+    cluster.add_release("be0a78b", "0.13.0")
+    backups = cluster.create_shared_claim(NAMESPACE, "copies")
+    kubectl("delete", "pvc", "stan-backups")
+
+    def apply(schedule: str, **job: object) -> None:
+        merge = {"spec": {"jobTemplate": {"spec": job}}} if job else {}
+        backup = {"claimName": "copies", "schedule": schedule, "cronJob": {"merge": merge}}
+        values = ("--set=image.tag=0.13.0", f"--set-json=backup={json.dumps(backup)}")
+        cluster.helm("upgrade", "--install", "stan", "deploy/helm/stan", "--namespace", NAMESPACE, *values)
+
+    apply("")
+    installation.wait_rollout()
+    installation.publish()
+    installation.check_messages()
+
+    # The first Job stays pending although the CronJob is corrected, and only its deadline admits the next one.
+    nowhere = {"spec": {"nodeSelector": {"machine": "none"}}}
+    apply("* * * * *", activeDeadlineSeconds=20, template=nowhere)
+    pending = retry(lambda: kubectl("get", "jobs", "--output=jsonpath={.items[0].metadata.name}"))
+    apply("* * * * *")
+    kubectl("wait", f"job/{pending}", "--for=jsonpath={.status.conditions[0].reason}=DeadlineExceeded", "--timeout=60s")
+    retry(lambda: kubectl("wait", "cronjob/stan-backup", "--for=jsonpath={.status.lastSuccessfulTime}"))
+    apply("")
+    file = min(backups.glob("*.backup")).name
+
+    command = restore_command(file)
+    with pytest.raises(AssertionError, match='no claim "stan-backups": pass --claim'):
+        cluster.shell(command)
+
+    command = command.replace("--yes", "--yes --claim=copies")
+    limits = {"limits": [{"type": "Container", "max": {"memory": "8Mi"}}]}
+    metadata = {"name": "small", "namespace": NAMESPACE}
+    cluster.apply({"apiVersion": "v1", "kind": "LimitRange", "metadata": metadata, "spec": limits})
+    assert "memory" in installation.interrupt(command, "Warning: FailedCreate")
+    kubectl("delete", "limitrange", "small")
+    kubectl("cordon", "--selector=kubernetes.io/hostname")
+    assert "unschedulable" in installation.interrupt(command, "Warning: FailedScheduling")
+    kubectl("uncordon", "--selector=kubernetes.io/hostname")
+
+    with pytest.raises(AssertionError, match=r"0\.13\.0 is too old for this script: pass --image"):
+        cluster.shell(command)
+    print(cluster.shell(command.replace("--yes", f"--yes --image=nats-streaming-server:{VERSION}")))
+    installation.wait_rollout()
+    installation.check_earlier_messages()
+
+
+def require_metadata(cluster: Kubernetes) -> None:
+    """Admit only Jobs and pods that have the label `team`, and only those pods of a Job that opt out of a sidecar."""
+    rule = {"apiGroups": ["", "batch"], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods", "jobs"]}
+    expressions = (
+        "'team' in object.metadata.labels",
+        "object.kind == 'Job' || !('job-name' in object.metadata.labels) || object.metadata.annotations.mesh == 'off'",
+    )
+    policy = {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": e} for e in expressions]}
+    binding = {"policyName": "team", "validationActions": ["Deny"]}
+    common = {"apiVersion": "admissionregistration.k8s.io/v1", "metadata": {"name": "team"}}
+    cluster.apply(
+        {**common, "kind": "ValidatingAdmissionPolicy", "spec": policy},
+        {**common, "kind": "ValidatingAdmissionPolicyBinding", "spec": binding},
+    )
+
+
+@pytest.mark.spec("O1196")
+@pytest.mark.timeout(900)
+def test_obstacles_to_the_restore_of_a_cluster_are_overcome(
+    installation: Installation, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    """A policy requires metadata, a machine is dead, awk is BusyBox's, and the Jobs have the image of 0.14.0."""
+    cluster, kubectl = installation.cluster, installation.kubectl
+    cluster.add_release("0f7c7087", "previous")
+    require_metadata(cluster)
+    request.addfinalizer(partial(cluster.kubectl, "delete", "validatingadmissionpolicybinding/team"))
+    (tmp_path / "awk").symlink_to(shutil.which("busybox") or pytest.skip("needs busybox: run tools/setup all"))
+
+    pod = {"metadata": {"annotations": {"mesh": "off"}}}
+    values = "stan.replicas=3,commonLabels.team=orders,backup.claimName=stan-backups,backup.schedule=@yearly"
+    merge = f"--set-json=backup.cronJob.merge.spec.jobTemplate.spec.template={json.dumps(pod)}"
+    cluster.helm("install", "stan", "deploy/helm/stan", "--namespace", NAMESPACE, f"--set={values}", merge)
+    installation.wait_rollout()
+    installation.wait_members()
+    with pytest.raises(AssertionError, match="denied request"):
+        kubectl("create", "job", "unlabelled", "--image=none")
+    installation.publish()
+    installation.check_messages()
+    print(installation.back_up("current"))
+    find = "import pathlib; print(*(one.read_text() for one in pathlib.Path('/data').rglob('last-backup.json')))"
+    assert "created" in kubectl("exec", NODES[0], "--", "python3", "-c", find)
+    kubectl("set", "image", "cronjob/stan-backup", "stan-admin=nats-streaming-server:previous")
+    file = listed_backups(installation.back_up("previous"))[-1]
+    command = f"PATH={tmp_path}:$PATH {restore_command(file)}"
+
+    with cluster.dead_machine(NAMESPACE, NODES[2]):
+        output = installation.interrupt(command, "--force")
+        assert kubectl("get", "cronjob/stan-backup", "--output=jsonpath={.spec.suspend}") == "true"
+        kubectl("scale", "statefulset/stan", "--replicas=3")
+        print(cluster.shell(output.splitlines()[-1].partition(": ")[2]))
+        assert kubectl("get", "cronjob/stan-backup", "--output=jsonpath={.spec.suspend}") == "false"
+        installation.check_earlier_messages()
+
+        (forced_deletion,) = re.findall(r"(?m)^kubectl .* stan-2 --force.*", output)
+        follow_advice = f'while read -r line; do echo "$line"; [ "$line" != "{forced_deletion}" ] || $line; done'
+        assert "Restored" in cluster.shell(f"{command.strip()} | {follow_advice}")
+    installation.wait_rollout()
+    installation.wait_members()
+    installation.check_earlier_messages()
 
 
 def test_tls_overlay_forms_a_cluster_with_certificates_from_a_kubernetes_secret(
