@@ -254,3 +254,15 @@ async def test_accepting_resumes_after_running_out_of_file_descriptors(caplog: p
     assert [record.getMessage() for record in caplog.records] == [
         "monitoring cannot accept connections: [Errno 24] Too many open files"
     ]
+
+
+@pytest.mark.asyncio
+async def test_connection_that_arrives_during_a_stop_causes_no_error() -> None:
+    failures = []
+    async with serving() as server:
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: failures.append(context))
+        assert (await fetch(server.port, "/streaming/small")).status == 200
+        with socket.create_connection((HOST, server.port)):
+            await asyncio.sleep(0)  # the stop then begins in the loop iteration in which the accept is due
+            await server.stop()
+    assert failures == []
