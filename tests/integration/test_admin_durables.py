@@ -7,6 +7,8 @@ import re
 import pytest
 
 from tests.support.admin_process import Terminal, in_process
+from tests.support.nats_process import NatsProcess
+from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 
@@ -112,3 +114,55 @@ def test_durables_are_removed_by_name_patterns_and_age(server):
     assert remove("left.*", "tmp-*", "--offline-for", "1ns", "--yes").out == "removed: 103 durables\n"
     assert remove("left.*", "tmp-*", "--yes") == (1, "", 'stan-admin: no durable on "left.*" matches "tmp-*"\n')
     assert [one["durable"] for one in remove("left.*", "*", "--dry-run", "--json").document] == ["keep"]
+
+
+DURABLE_SUBJECTS = [
+    f"_STAN.data.test-cluster.{verb}" for verb in ("read.leader", "read.durables", "read.messages", "change.durables.>")
+]
+
+
+def assert_durable_can_be_reset_and_removed(server, operator_url):
+    prepare(server, "jobs", "billing", count=3)
+    options = ("--yes", "--json", "--server", operator_url)
+    assert in_process("durables", "reset", "jobs", "billing", "--to", "2", *options).document["next"] == 2
+    assert in_process("durables", "rm", "jobs", "billing", *options).document["durable"] == "billing"
+
+
+@pytest.mark.spec("O1175")
+def test_operator_whose_account_imports_only_the_requests_about_durables_can_change_them():
+    exports = ", ".join(f'{{service: "{subject}"}}' for subject in DURABLE_SUBJECTS)
+    imports = ", ".join(f'{{service: {{account: STAN, subject: "{subject}"}}}}' for subject in DURABLE_SUBJECTS)
+    configuration = f"""
+        accounts {{
+            STAN {{ users: [{{user: stan, password: x}}], exports: [{exports}] }}
+            OPS {{ users: [{{user: ops, password: x}}], imports: [{imports}] }}
+        }}
+        no_auth_user: stan
+    """
+    with (
+        NatsProcess(configuration=configuration) as nats,
+        ServerProcess(nats_url=nats.url, options=("-allow_data_requests",)) as server,
+    ):
+        assert_durable_can_be_reset_and_removed(server, f"nats://ops:x@{HOST}:{nats.port}")
+
+
+@pytest.mark.spec("O1175")
+@pytest.mark.parametrize("blocker", ["leaf", "hub"])
+def test_operator_behind_a_leaf_node_that_blocks_the_channel_lookup_can_change_durables(blocker):
+    address = f"{HOST}:{free_port()}"
+    lookup = '"_STAN.data.test-cluster.read.channels"'
+    denial = f"deny_exports: [{lookup}]" if blocker == "leaf" else ""
+    permissions = f"permissions: {{publish: {{deny: [{lookup}]}}}}" if blocker == "hub" else ""
+    hub_configuration = f"""
+        authorization {{ users: [{{user: stan, password: x}}, {{user: leaf, password: x, {permissions}}}] }}
+        no_auth_user: stan
+        leafnodes {{ listen: "{address}" }}
+    """
+    leaf_configuration = f'leafnodes {{ remotes: [{{url: "nats://leaf:x@{address}", {denial}}}] }}'
+    with (
+        NatsProcess(configuration=hub_configuration) as hub,
+        NatsProcess(configuration=leaf_configuration) as leaf,
+        ServerProcess(nats_url=hub.url, options=("-allow_data_requests",)) as server,
+    ):
+        leaf.wait_for_log("Leafnode connection created")
+        assert_durable_can_be_reset_and_removed(server, leaf.url)

@@ -1,5 +1,6 @@
 """How `stan-admin` handles the replies of other releases, and arguments that no request can carry."""
 
+import asyncio
 import json
 from contextlib import nullcontext
 from types import SimpleNamespace
@@ -291,3 +292,21 @@ def test_request_names_the_person_who_runs_the_command(server, monkeypatch, word
     done = CliRunner().invoke(app, ["durables", "rm", "foo", "d", "--yes", *words], env=unset | variables)
     assert done.exit_code == 0
     assert server.sender.partition("@")[0] == name
+
+
+@pytest.mark.spec("O1175")
+def test_channel_lookup_is_repeated_if_a_leader_change_left_it_without_responders(monkeypatch):
+    leaders = ["old"]
+
+    async def exchange(request):
+        if request.verb == "read.leader":
+            return {"result": leaders[-1]}
+        if leaders == ["old"]:
+            leaders.append("new")
+            raise NoRespondersError
+        return {"result": "page"}
+
+    data = data_requests.DataLink(Mock(), "c")
+    monkeypatch.setattr(data, "_exchange", exchange)
+    monkeypatch.setattr(data_requests, "_result_of", lambda *_: SimpleNamespace(channels=[SimpleNamespace(group="eu")]))
+    assert asyncio.run(data.owner_of("orders")) == "eu"

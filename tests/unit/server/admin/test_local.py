@@ -103,7 +103,9 @@ def test_error_names_no_old_release_if_no_leader_answers(monkeypatch):
     monkeypatch.setattr(local, "find_sockets", lambda _url: ["stan-admin.7.A"])
     monkeypatch.setattr(local, "exchange", AsyncMock(side_effect=NoRespondersError))
     monkeypatch.setattr(retries, "REQUEST_TIMEOUT_S", 0.01)
-    with pytest.raises(
-        ServerError, match=r"^no leader responds to the local server, or that has stopped: check `[a-z -]+`$"
-    ):
-        asyncio.run(LocalDataLink(ClusterAddress("local://")).request(ReadLeader(channel=None)))
+    with pytest.raises(ServerError) as caught:
+        asyncio.run(LocalDataLink(ClusterAddress("local://7")).request(ReadLeader(channel=None)))
+    assert str(caught.value) == (
+        "no leader responds: the cluster has no quorum, or the local server is cut off or has stopped."
+        " Check `stan-admin status --server local://7`"
+    )
