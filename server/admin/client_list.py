@@ -7,9 +7,9 @@ from typing import Annotated, Final
 import typer
 
 from server.admin.columns import Column, Columns, rate, short, uptime
-from server.admin.listings import OFFLINE, Limit, Offset, listable_server, read_from_best
+from server.admin.listings import OFFLINE, Limit, Offset, listable_server, read_listing
 from server.admin.monitoring_client import Entry, Monitor
-from server.admin.monitors import LocalServer, Urls, open_monitors
+from server.admin.monitors import LocalServer, Urls
 from server.admin.output import AsJson, fail, show, warn
 from server.config.units import SECOND_NS
 from server.monitoring import json_text
@@ -64,8 +64,7 @@ def list_clients(
         page = monitor.get_json(CLIENTS_PATH, rates=1, leader=1, offset=offset, limit=limit or ALL, **by_rate)
         return monitor, serverz, page
 
-    with open_monitors(urls, server) as monitors:
-        monitor, serverz, page = read_from_best(monitors, read)
+    monitor, serverz, page = read_listing(urls, server, read)
     url = monitor.url
     is_follower = serverz.get("role") in ("Follower", "Candidate")
     too_old = f"{url} is not the leader, which alone measures publish rates: pass the leader or all nodes to --monitor"

@@ -90,7 +90,7 @@ def list_channels(
     as_json: AsJson = False,
 ) -> None:
     """List channels, sorted by name."""
-    channels = _read(
+    channels = read_listing(
         urls,
         server,
         lambda monitor: (
@@ -109,7 +109,7 @@ def show_channel(
     as_json: AsJson = False,
 ) -> None:
     """Show one channel with its subscriptions."""
-    channel = _read(urls, server, lambda monitor: read_channel(monitor, name))
+    channel = read_listing(urls, server, lambda monitor: read_channel(monitor, name))
     subscriptions = subscriptions_of(channel)
 
     def render() -> Group:
@@ -137,7 +137,7 @@ def list_subscriptions(
         every = (subscription for entry in channels for subscription in subscriptions_of(entry))
         return list(islice(every, offset, offset + limit if limit else None))
 
-    subscriptions = _read(urls, server, read)
+    subscriptions = read_listing(urls, server, read)
     show(subscriptions, as_json=as_json, render=lambda: subscriptions_table(subscriptions))
 
 
@@ -151,7 +151,7 @@ def list_durables(
     as_json: AsJson = False,
 ) -> None:
     """List online and offline durables, sorted by channel. A durable queue group has one row."""
-    every = _read(urls, server, lambda monitor: consumers_of(_selected(monitor, name, channel)))
+    every = read_listing(urls, server, lambda monitor: consumers_of(_selected(monitor, name, channel)))
     durables = [consumer for consumer in every if consumer["is_durable"]][offset:][: limit or None]
     show(durables, as_json=as_json, render=lambda: durables_table(durables))
 
@@ -176,7 +176,7 @@ def pending(
         every = pending_of(_selected(monitor, name, channel, leader=1))
         return every[offset:][: limit or None], monitor.take_fallback()
 
-    rows, fallback = _read(urls, server, read)
+    rows, fallback = read_listing(urls, server, read)
     show(rows, as_json=as_json, render=lambda: subscriptions_table(rows, has_rates=True))
     if fallback and not as_json:
         warn(fallback)
@@ -191,9 +191,28 @@ def _selected(monitor: Monitor, argument: str, option: str, **parameters: int) -
     return read_channels(monitor, **parameters)
 
 
-def _read(urls: list[str] | None, server: str | None, read: Callable[[Monitor], Result]) -> Result:
+def read_listing(urls: list[str] | None, server: str | None, read: Callable[[Monitor], Result]) -> Result:
+    """Return `read` applied to the best of the nodes that the options select, and warn if that node is not ready."""
+
+    def check_and_read(monitor: Monitor) -> Result:
+        # The check comes first, because the node may become ready just after it has answered.
+        if reason := _unready_reason(monitor):
+            warn(f"warning: {monitor.url} is not ready, so its answer may be incomplete or outdated: {reason}")
+        return read(monitor)
+
     with open_monitors(urls, server) as monitors:
-        return read_from_best(monitors, read)
+        return read_from_best(monitors, check_and_read)
+
+
+def _unready_reason(monitor: Monitor) -> str:
+    serverz = listable_server(monitor)
+    if original.is_original(serverz):
+        _, reason = original.health(serverz)
+        return reason
+    try:
+        return monitor.unready_reason()
+    except MonitorError:  # a proxy may pass on only the paths below /streaming
+        return ""
 
 
 def read_from_best(monitors: Sequence[Monitor], read: Callable[[Monitor], Result]) -> Result:

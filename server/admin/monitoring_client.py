@@ -8,7 +8,7 @@ import os
 import re
 import socket
 import sys
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, Self
@@ -27,6 +27,11 @@ TIMEOUT_S: Final = 5.0
 
 FORWARDED_TIMEOUT_S: Final = 15.0
 """The timeout of a request with `leader=1`. A follower waits up to 10 seconds for the leader's answer."""
+
+RESPONSE_MIB_MAX: Final = 1024
+"""The most that is read of one response. A real one needs about 400 bytes for each subscription or client."""
+
+MIB: Final = 2**20
 
 REDIRECTS: Final = (301, 302, 303, 307, 308)
 REDIRECTS_MAX: Final = 10
@@ -151,6 +156,11 @@ class Monitor:
             return "not ready", error or text
         return "degraded" if error else "ready", error
 
+    def unready_reason(self) -> str:
+        """Return why the node is not ready or has no leader, or "" if it reports neither."""
+        status, text = self.fetch("/healthz", kind="ready", leader=1)
+        return str(self._document(text).get("error", "")) if status == HTTPStatus.SERVICE_UNAVAILABLE else ""
+
     def entries(
         self, path: str, field: str, *, has_subs: bool = True, offset: int = 0, limit: int = 0, **parameters: int
     ) -> Iterator[Entry]:
@@ -171,7 +181,8 @@ class Monitor:
         """Return those of the single-sample metrics `names` that exist. `/metrics` is long, so reading stops early."""
         by_name: dict[str, MetricSample] = {}
         with self._response("/metrics", {"subs": 0}) as response:
-            while response.status == HTTPStatus.OK and len(by_name) < len(names) and (line := response.readline()):
+            lines = self._limited(response.readline)
+            while response.status == HTTPStatus.OK and len(by_name) < len(names) and (line := next(lines, b"")):
                 series, _, value = line.decode().rpartition(" ")
                 name, _, labels = series.partition("{")
                 if name in names and value.endswith("\n"):  # a response may break off within a number
@@ -182,7 +193,8 @@ class Monitor:
         """Read all samples of one metric that has labels. Reading stops after the last of them."""
         samples: list[MetricSample] = []
         with self._response("/metrics", {"subs": 0}) as response:
-            while response.status == HTTPStatus.OK and (line := response.readline().decode()):
+            lines = self._limited(response.readline)
+            while response.status == HTTPStatus.OK and (line := next(lines, b"").decode()):
                 if line.startswith(f"{name}{{"):
                     labels, _, value = line.removeprefix(name).rpartition(" ")
                     samples.append(MetricSample(float(value), dict(_LABEL.findall(labels))))
@@ -194,7 +206,19 @@ class Monitor:
         """Return the HTTP status and body of a GET request. Raises MonitorError."""
         with self._response(path, parameters) as response:
             self._fallback = response.getheader(FALLBACK_HEADER, self._fallback)
-            return response.status, response.read().decode(errors="replace")
+            body = b"".join(self._limited(response.read))
+            if response.length:  # a read with a size does not report that the response broke off
+                raise http.client.IncompleteRead(body, response.length)
+            return response.status, body.decode(errors="replace")
+
+    def _limited(self, read: Callable[[int], bytes]) -> Iterator[bytes]:
+        """Yield the parts of a response that `read` returns. Raises MonitorError beyond `RESPONSE_MIB_MAX`."""
+        size = 0
+        while part := read(MIB):
+            size += len(part)
+            if size > RESPONSE_MIB_MAX * MIB:
+                raise MonitorError(f"{self.url}: the response exceeds the limit of {RESPONSE_MIB_MAX} MiB")
+            yield part
 
     @contextmanager
     def _response(self, path: str, parameters: Mapping[str, str | int]) -> Iterator[http.client.HTTPResponse]:

@@ -109,6 +109,7 @@ def test_every_command_that_talks_to_a_server_works_through_a_follower(tmp_path)
             done = at(follower, f"{name} {arguments.format(scratch=tmp_path)}")
             assert expected in done.out + done.err, (name, done)
             assert "shows only what it knows itself" not in done.err, name
+            assert "incomplete or outdated" not in done.err, name
         assert bad_lines(cluster.nodes.values()) == []
 
         for node in cluster.running:
@@ -116,6 +117,9 @@ def test_every_command_that_talks_to_a_server_works_through_a_follower(tmp_path)
                 node.kill()
         wait_until(lambda: '"no_quorum"' in at(follower, "status --json").out, "the lost quorum")
         assert at(follower, "status").status == 1
+        for name in ("channels ls", "channels info orders", "subs ls", "durables ls", "clients ls", "pending"):
+            done = at(follower, name)
+            assert (done.status, "may be incomplete or outdated" in done.err) == (0, True), (name, done)
 
 
 def test_commands_without_a_server_take_no_address():

@@ -1,11 +1,14 @@
 """How listings show lagging subscribers."""
 
 import io
+import json
 
 import pytest
 from rich.console import Console
 
 from server.admin.listings import pending_of, state, subscriptions_of, subscriptions_table
+from tests.support.admin_process import in_process
+from tests.unit.server.admin.web_server import web_server
 
 
 def subscription(client_id="", *, last_sent, pending=0, **more):
@@ -95,3 +98,42 @@ def test_pending_fits_80_columns_without_wrapping_ordinary_names():
     table = subscriptions_table([row | {"channel": "orders", "lag": 9999, "is_falling_behind": True}], has_rates=True)
     _, line = Console(width=80).render_lines(table)
     assert line[0].text.endswith("growing  late acks")
+
+
+LISTINGS = ["channels ls", "channels info orders", "subs ls", "durables ls", "clients ls", "pending"]
+
+
+def list_empty_node(command, health, **serverz):
+    """Run a command against a node without any data, whose `/healthz` has the status and text in `health`."""
+
+    def respond(request):
+        if request.path.startswith("/healthz"):
+            return health[0], {}, health[1]
+        if "channel=" in request.path:
+            return 404, {}, "Channel orders not found"
+        document = {"cluster_id": "c", "state": "STANDALONE", "version": "1", "uptime": "1s", "total": 0}
+        return 200, {}, json.dumps(document | serverz)
+
+    with web_server(respond) as address:
+        return in_process(*command.split(), "--monitor", address)
+
+
+@pytest.mark.parametrize("command", [*LISTINGS, "channels ls --json"])
+def test_listing_of_a_node_that_is_not_ready_has_a_warning_and_the_same_output(command):
+    ready = list_empty_node(command, (200, "{}"))
+    unready = list_empty_node(command, (503, '{"error": "the state is not recovered yet"}'))
+    assert "warning" not in ready.err
+    assert "may be incomplete or outdated: the state is not recovered yet" in unready.err
+    assert (unready.status, unready.out) == (ready.status, ready.out)
+
+
+@pytest.mark.parametrize("health", [(200, '{"error": "low disk"}'), (403, '{"error": "denied"}'), (503, "<html>")])
+def test_listing_has_no_warning_if_the_node_is_only_degraded_or_a_proxy_hides_its_health(health):
+    done = list_empty_node("channels ls", health)
+    assert (done.status, done.err) == (0, "")
+
+
+@pytest.mark.parametrize(("role", "is_warned"), [("Candidate", True), ("Follower", False)])
+def test_listing_of_the_original_has_a_warning_only_if_it_has_no_leader(role, is_warned):
+    done = list_empty_node("channels ls", (503, '{"error": "NATS is external"}'), go="go1.20", role=role)
+    assert (done.status, "warning" in done.err) == (0, is_warned)

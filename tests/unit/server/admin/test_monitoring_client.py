@@ -6,6 +6,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 from typer.testing import CliRunner
 
+from server.admin import monitoring_client
 from server.admin.main import app
 from server.admin.monitoring_client import Monitor, MonitorError, split_urls
 from tests.support.ports import HOST, free_port
@@ -133,3 +134,37 @@ def test_pinned_client_refuses_another_server_but_accepts_a_release_that_names_n
         assert monitor.pinned_to("a").get_json("/old") == monitor.get_json("/new") == {}
         with pytest.raises(MonitorError, match="session affinity"):
             monitor.pinned_to("a").get_json("/new")
+
+
+def framed(framing, text):
+    """Return a response whose end is marked by its length, by an empty chunk, or by closing the connection."""
+    if framing == "chunks":
+        return 200, {"Transfer-Encoding": "chunked"}, f"{len(text):x}\r\n{text}\r\n0\r\n\r\n"
+    return 200, {"Content-Length": len(text)} if framing == "length" else {}, text
+
+
+@pytest.mark.parametrize("framing", ["length", "chunks", "close"])
+@pytest.mark.parametrize(
+    ("read", "text"),
+    [
+        (lambda monitor: monitor.fetch("/x")[1].endswith(" 1\n"), "x" * (2**20 - 3) + " 1\n"),
+        (lambda monitor: monitor.samples(["up"]), ("#" * 1023 + "\n") * 1023 + "#" * 1018 + "\nup 1\n"),
+        (lambda monitor: monitor.series("up"), "#" * (2**20 - 8) + "\nup{} 1\n"),
+    ],
+    ids=["document", "many lines", "long line"],
+)
+def test_response_is_read_up_to_the_size_limit(monkeypatch, framing, read, text):
+    monkeypatch.setattr(monitoring_client, "RESPONSE_MIB_MAX", 1, raising=False)
+    with web_server(lambda _: framed(framing, text)) as address:
+        assert read(Monitor(address))
+    with (
+        web_server(lambda _: framed(framing, f"#{text}")) as address,
+        pytest.raises(MonitorError, match=f"^http://{address}: the response exceeds the limit of 1 MiB"),
+    ):
+        read(Monitor(address))
+
+
+@pytest.mark.parametrize("headers", [{"Content-Length": 9}, {"Transfer-Encoding": "chunked"}])
+def test_response_that_breaks_off_is_an_error(headers):
+    with web_server(lambda _: (200, headers, "9\r\n{}")) as address, pytest.raises(MonitorError, match="ncompleteRead"):
+        Monitor(address).fetch("/x")
