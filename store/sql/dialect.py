@@ -14,6 +14,9 @@ STREAM_ROWS: Final = 256
 CONNECT_TIMEOUT_S: Final = 10
 """The connect timeout, unless the DSN sets one. Without it, one dead database host would block failover to another."""
 
+KEEPALIVE_S: Final = 15
+"""Time before and between TCP keepalive probes, as in Go. They reveal that the database's address has moved."""
+
 IDLE_TRANSACTION_MAX_S: Final = 10
 """Time in seconds after which the database aborts an idle write transaction.
 

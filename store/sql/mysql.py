@@ -2,19 +2,20 @@
 
 import contextlib
 import math
+import socket
 import ssl
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, cast
 
 import pymysql
-from pymysql.constants import CLIENT, ER, FIELD_TYPE
+from pymysql.constants import CLIENT, CR, ER, FIELD_TYPE
 from pymysql.converters import conversions
 from pymysql.cursors import SSCursor
 
 from stan_common.tls import client_context, system_context
 from store.original.texts import file_name
 
-from .dialect import CONNECT_TIMEOUT_S, IDLE_TRANSACTION_MAX_S, SESSION_LOCK, Row
+from .dialect import CONNECT_TIMEOUT_S, IDLE_TRANSACTION_MAX_S, KEEPALIVE_S, SESSION_LOCK, Row
 from .source import DataSource
 
 STATEMENT_MAX_BYTES: Final = 256 * 1024
@@ -70,7 +71,9 @@ class MysqlSession:
             conv=_CONVERSIONS,  # type: ignore[arg-type]  # the driver's annotation is too narrow
             ssl=context,
             ssl_disabled=context is None and source.tls != "preferred",  # "preferred" is the driver's default
+            defer_connect=True,
         )
+        self._connection.connect(None if "unix_socket" in arguments else _dial(source))
         self._is_streaming = False
         try:
             ((version, packet_bytes),) = self.rows("SELECT @@version, @@max_allowed_packet", ())
@@ -92,6 +95,8 @@ class MysqlSession:
             source_settings = [f"SET {name}={value}" for name, value in source.variables.items()]
             for statement in (f"SET SESSION {limit}", *source_settings, *_SETTINGS):
                 self.execute(statement, ())
+            with contextlib.suppress(pymysql.err.DatabaseError):  # a proxy may refuse the variable
+                self.execute("SET SESSION sql_safe_updates = OFF", ())  # some statements need no key
             with contextlib.suppress(pymysql.err.OperationalError):  # OFF is implied if the variable is unknown
                 self.execute("SET SESSION innodb_snapshot_isolation = OFF", ())
         except BaseException:
@@ -207,6 +212,24 @@ _LITERALS: Final[dict[type, Callable[[object], str]]] = {
     type(None): lambda _: "NULL",
 }
 """Functions that format the common types as SQL literals, measured to be a third faster than the driver's."""
+
+
+def _dial(source: DataSource) -> socket.socket:
+    """Open a TCP connection with keepalive probes. PyMySQL would leave their timing to the system: two hours."""
+    host = str(source.arguments["host"])
+    timeout_s = int(source.arguments.get("connect_timeout", CONNECT_TIMEOUT_S))
+    try:
+        link = socket.create_connection((host, int(source.arguments["port"])), timeout_s)
+    except OSError as error:
+        reason = f"Can't connect to MySQL server on {host!r} ({error})"
+        raise pymysql.err.OperationalError(CR.CR_CONN_HOST_ERROR, reason) from None
+
+    link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name in ("TCP_KEEPIDLE", "TCP_KEEPALIVE", "TCP_KEEPINTVL"):  # the second is macOS's name for the first
+        with contextlib.suppress(AttributeError, OSError):
+            link.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), KEEPALIVE_S)
+    return link
 
 
 def _tls_context(mode: str) -> ssl.SSLContext | None:

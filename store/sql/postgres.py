@@ -6,7 +6,6 @@ connection it uses session settings and prepared statements, which are faster.
 """
 
 import contextlib
-import os
 import selectors
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, TypeVar, cast
@@ -17,7 +16,8 @@ from psycopg.abc import PQGen, QueryNoTemplate
 from psycopg.conninfo import make_conninfo
 from psycopg.waiting import Ready, Wait
 
-from .dialect import CONNECT_TIMEOUT_S, IDLE_TRANSACTION_MAX_S, STREAM_ROWS, Row
+from .dialect import IDLE_TRANSACTION_MAX_S, STREAM_ROWS, Row
+from .libpq import connection_arguments
 from .source import DataSource
 
 TIMEOUT: Final = "idle_in_transaction_session_timeout"
@@ -48,6 +48,9 @@ _CONFLICT_ERRORS: Final = frozenset(("40001", "40P01", "55P03"))
 COPY_ROWS_MIN: Final = 8
 """Minimum number of rows for COPY. It needs an extra round trip, so INSERT was measured to be faster for fewer rows."""
 
+INSERT_ROWS_MAX: Final = 100
+"""Maximum number of rows per INSERT, which keeps a statement far below PostgreSQL's 65,535 parameters."""
+
 
 class PostgresSession:
     """One PostgreSQL connection. `dialect.Session` documents the methods."""
@@ -57,10 +60,11 @@ class PostgresSession:
     packed_sizes = "string_agg(int4send(size), ''::bytea ORDER BY seq)"
 
     def __init__(self, source: DataSource) -> None:
-        self._connection = _Connection.connect(make_conninfo("", **_arguments(source)), autocommit=True)
+        self._connection = _Connection.connect(make_conninfo("", **connection_arguments(source)), autocommit=True)
         self._connection.read_timeout_s = source.read_timeout_s
         self._connection.write_timeout_s = source.write_timeout_s
         self._known_types: dict[tuple[str, str], list[int]] = {}
+        self._known_row_security: dict[str, bool] = {}
         self._settings = ""
         """SQL that applies the DSN's session settings in each transaction. Empty on a direct connection."""
         try:
@@ -141,19 +145,35 @@ class PostgresSession:
             yield from cursor.execute(_query(statement), parameters or None)
 
     def insert(self, table: str, columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
-        """Insert rows with a binary COPY, or with one INSERT if there are fewer than COPY_ROWS_MIN."""
+        """Insert rows with a binary COPY, unless they are few or row security applies, which forbids COPY."""
         names = ", ".join(f'"{name}"' for name in columns)
-        if len(rows) < COPY_ROWS_MIN:
-            placeholders = ", ".join(["(" + ", ".join(["%b"] * len(columns)) + ")"] * len(rows))
-            statement = f"INSERT INTO {table} ({names}) VALUES {placeholders}"  # noqa: S608  schema names only
-            self.execute(statement, [value for row in rows for value in row])
+        if len(rows) >= COPY_ROWS_MIN and not self._has_row_security(table):
+            self._copy(table, names, rows)
             return
+        for start in range(0, len(rows), INSERT_ROWS_MAX):
+            part = rows[start : start + INSERT_ROWS_MAX]
+            placeholders = ", ".join(["(" + ", ".join(["%b"] * len(columns)) + ")"] * len(part))
+            statement = f"INSERT INTO {table} ({names}) VALUES {placeholders}"  # noqa: S608  schema names only
+            self.execute(statement, [value for row in part for value in row])
+
+    def _copy(self, table: str, names: str, rows: Sequence[Sequence[object]]) -> None:
         types = self._types(table, names)
         statement = f"COPY {table} ({names}) FROM STDIN (FORMAT BINARY)"
-        with self._connection.cursor() as cursor, cursor.copy(_query(statement)) as copy:
-            copy.set_types(types)
-            for row in rows:
-                copy.write_row(row)
+        try:
+            with self._connection.cursor() as cursor, cursor.copy(_query(statement)) as copy:
+                copy.set_types(types)
+                for row in rows:
+                    copy.write_row(row)
+        except psycopg.errors.FeatureNotSupported:
+            # Row security was enabled meanwhile. The store repeats the transaction of a lost connection on another.
+            self.close()
+            raise
+
+    def _has_row_security(self, table: str) -> bool:
+        """Return whether row security applies to this user in the table. The result is cached."""
+        if table not in self._known_row_security:
+            self._known_row_security[table] = self.rows("SELECT row_security_active(%s::text)", (table,)) == [(True,)]
+        return self._known_row_security[table]
 
     def _types(self, table: str, names: str) -> list[int]:
         """Return the type OIDs of the columns, which the data of a binary COPY must match. The result is cached."""
@@ -203,26 +223,6 @@ class _Connection(psycopg.Connection[Row]):
             raise psycopg.OperationalError(f"i/o timeout: the server did not respond for {timeout_s:g} s")
         ((_, mask),) = events
         return Ready((Ready.R if mask & selectors.EVENT_READ else 0) | (Ready.W if mask & selectors.EVENT_WRITE else 0))
-
-
-def _arguments(source: DataSource) -> dict[str, str | int]:
-    """Return the libpq connection parameters, with the Go driver's defaults where they differ from libpq's."""
-    arguments: dict[str, str | int] = {
-        "gssencmode": "disable",
-        "keepalives_idle": 15,
-        "keepalives_interval": 15,
-        **source.arguments,
-        "client_encoding": "UTF8",  # regardless of the database's encoding, as in the Go driver
-    }
-    if "PGHOST" not in os.environ and "hostaddr" not in arguments and "service" not in arguments:
-        arguments.setdefault("host", "localhost")
-    if "PGSSLMODE" not in os.environ:
-        arguments.setdefault("sslmode", "require")
-    if "PGTARGETSESSIONATTRS" not in os.environ:  # with several hosts, find the current primary
-        arguments.setdefault("target_session_attrs", "read-write")
-    if "PGCONNECT_TIMEOUT" not in os.environ or source.read_timeout_s is not None:
-        arguments.setdefault("connect_timeout", max(1, round(source.read_timeout_s or CONNECT_TIMEOUT_S)))
-    return arguments
 
 
 def _query(statement: str) -> QueryNoTemplate:

@@ -129,7 +129,7 @@ def _mysql_tls(value: str) -> Tls:
     match value.lower():
         case "1" | "true":
             return "true"
-        case "0" | "false":
+        case "" | "0" | "false":
             return "false"
         case "skip-verify" | "preferred" as name:
             return name
@@ -204,8 +204,8 @@ _LIBPQ: Final = frozenset(
 )
 """The connection parameters of libpq. Any other parameter is a session setting, as in the Go driver."""
 
-_GO_POSTGRES_PARAMETERS: Final = frozenset(("binary_parameters", "disable_prepared_binary_result"))
-"""Ignored parameters, which affect only the internals of the Go PostgreSQL driver."""
+_GO_POSTGRES_PARAMETERS: Final = frozenset(("binary_parameters", "disable_prepared_binary_result", "krbspn"))
+"""Ignored parameters, which affect only the internals of the Go driver, or Kerberos, which the original lacks."""
 
 _LIBPQ_ITEM = re.compile(
     r"\s*([A-Za-z_][\w.$]*)\s*="
@@ -223,6 +223,8 @@ def _parse_postgres(text: str) -> DataSource:
     given = _postgres_url(text) if is_url else _postgres_items(text)
     if "database" in given:  # the Go driver sends it in the startup packet, where it selects the database
         given.setdefault("dbname", given.pop("database"))
+    if given.get("sslinline") != "true":  # the Go driver ignores any other value
+        given.pop("sslinline", None)
     limits: dict[str, float | None] = {}
     for name in [name for name in given if name.lower() in ("readtimeout", "writetimeout")]:
         kind = "readTimeout" if name.lower() == "readtimeout" else "writeTimeout"

@@ -226,6 +226,8 @@ def test_password_appears_in_neither_the_description_nor_the_repr(driver: str, t
     [
         ("postgres", "host = db password= 'a b' dbname =nss", "host=db password='a b' dbname=nss"),
         ("postgres", "database=nss", "dbname=nss"),
+        ("postgres", "dbname=nss krbspn=postgres/db sslinline=false", "dbname=nss"),
+        ("mysql", "/nss?tls=", "/nss"),
         ("mysql", "u:p@tcp4(db:1)/nss", "u:p@tcp(db:1)/nss"),
         ("mysql", "u:p@tcp(db)/nss?sql_mode=@@global.sql_mode", "u:p@tcp(db)/nss?sql_mode=%40%40global.sql_mode"),
     ],

@@ -1,6 +1,12 @@
 """TLS between this server and the database, as configured in the data source."""
 
-from collections.abc import Iterator
+import contextlib
+import os
+import re
+import shutil
+import ssl
+import tempfile
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -47,9 +53,10 @@ def postgres(authority: trustme.CA) -> Iterator[str]:
     """Yield the data source, without `sslmode`, of a PostgreSQL server with TLS."""
     server = shared_server("postgres")
     files = write_certificate(authority, server.folder, "tls", HOST)
-    for file in files:
+    ca = write_authority(authority, server.folder / "ca.pem")
+    for file in (*files, ca):
         server.give(Path(file))
-    with server.with_options("ssl=on", f"ssl_cert_file={files.cert}", f"ssl_key_file={files.key}"):
+    with server.with_options("ssl=on", f"ssl_cert_file={files.cert}", f"ssl_key_file={files.key}", f"ssl_ca_file={ca}"):
         yield server.created().replace(" sslmode=disable", "")
 
 
@@ -97,3 +104,101 @@ def test_required_tls_never_falls_back_to_plain_text() -> None:
             cipher("mysql", f"{mysql}?tls={mode}")
     with pytest.raises(DatabaseUnreachableError, match="server does not support SSL"):
         cipher("postgres", postgres.replace(" sslmode=disable", ""))
+
+
+def test_postgres_sources_in_the_manual_work_without_tls() -> None:
+    page = (Path(__file__).parents[4] / "docs/operate/sql.md").read_text(encoding="utf-8")
+    source = shared_server("postgres").created().replace(" sslmode=disable", "")
+    parameters = re.findall(r'"host=db user=nss password=secret dbname=nss_db([^"]*)"', page)
+    assert [cipher("postgres", source + rest) for rest in parameters] == ["", ""]
+
+
+@pytest.fixture
+def home(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """Yield an empty `~/.postgresql` in a home directory that any user can reach. No variable names a CA."""
+    for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
+        monkeypatch.delenv(name, raising=False)
+    with tempfile.TemporaryDirectory() as directory:
+        monkeypatch.setenv("HOME", directory)
+        (files := Path(directory, ".postgresql")).mkdir()
+        yield files
+
+
+@pytest.fixture
+def trust(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
+    """Return a function that makes a file the system's list of CAs."""
+    paths = ssl.get_default_verify_paths()
+    return lambda file: monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: paths._replace(cafile=file))
+
+
+def assert_refused(source: str, reason: str = "certificate verify failed") -> None:
+    with pytest.raises(DatabaseUnreachableError, match=reason):
+        cipher("postgres", source)
+
+
+@pytest.mark.spec("O564")
+def test_postgres_verifies_with_the_systems_cas_unless_another_is_named(
+    postgres: str, authority_file: str, home: Path, trust, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    other = write_authority(trustme.CA(), home / "other.pem")
+    verifying = ("sslmode=verify-full", "sslmode=verify-ca", "sslrootcert=system")
+    trust(authority_file)
+    for parameters in (*verifying, "sslmode=verify-full sslrootcert=system"):
+        assert cipher("postgres", f"{postgres} {parameters}") != ""
+        assert_refused(f"{postgres} {parameters} host=localhost", "does not match host name")
+    assert_refused(f"{postgres} sslmode=require sslrootcert=system", "weak sslmode")
+
+    full = f"{postgres} sslmode=verify-full"
+    assert_refused(f"{full} sslrootcert={other}")
+    assert_refused(f"{full} sslrootcert={home}/missing.pem", "does not exist")
+    (home / "services").write_text(f"[nss]\nsslrootcert={other}\n")
+    for variables in ({"PGSSLROOTCERT": other}, {"PGSERVICEFILE": f"{home}/services", "PGSERVICE": "nss"}):
+        with monkeypatch.context() as patch:
+            for name, value in variables.items():
+                patch.setenv(name, value)
+            assert_refused(full)
+    default = Path(shutil.copy(other, home / "root.crt"))
+    assert_refused(full)
+    default.unlink()
+
+    trust(other)
+    for parameters in verifying:
+        assert_refused(f"{postgres} {parameters}")
+    for parameters in ("", "sslmode=require", "sslmode=''"):
+        assert cipher("postgres", f"{postgres} {parameters}") != ""
+    monkeypatch.setenv("SSL_CERT_FILE", authority_file)
+    assert cipher("postgres", full) != ""
+    monkeypatch.setenv("PGSSLMODE", "verify-full")
+    assert_refused(f"{postgres} host=localhost", "does not match host name")
+
+
+@contextlib.contextmanager
+def hidden(directory: Path) -> Iterator[None]:
+    """Deny this process access to the directory, as systemd's ProtectHome does. Root must become another user."""
+    user = os.geteuid()
+    directory.chmod(0)
+    os.seteuid(user or 65534)
+    try:
+        yield
+    finally:
+        os.seteuid(user)
+        directory.chmod(0o700)
+
+
+@pytest.mark.spec("O564")
+def test_postgres_uses_a_client_certificate_in_the_home_directory_only_if_it_can_look_there(
+    postgres: str, authority: trustme.CA, home: Path
+) -> None:
+    def client_name() -> object:
+        database = Database.connect(parse_source("postgres", postgres))
+        with contextlib.closing(database), database.transaction() as connection:
+            return connection.rows("SELECT client_dn FROM pg_stat_ssl WHERE pid=pg_backend_pid()")[0][0]
+
+    certificate = authority.issue_cert("nss", common_name="nss")
+    certificate.cert_chain_pems[0].write_to_path(home / "postgresql.crt")
+    certificate.private_key_pem.write_to_path(home / "postgresql.key")
+    (home / "postgresql.key").chmod(0o600)
+    assert "CN=nss" in str(client_name())
+    with hidden(home.parent):
+        assert client_name() is None
+        assert_refused(f"{postgres} sslcert={home}/postgresql.crt", "Permission denied")
