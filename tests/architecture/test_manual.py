@@ -31,3 +31,15 @@ def test_old_releases_are_named_only_for_upgrades_and_test_results() -> None:
 def test_no_page_links_to_the_internals_or_cites_the_specification() -> None:
     reference = re.compile(r"\]\([./]*internals/[^)]*|\b[BO]\d{2,3}\b")
     assert [f"{name}: {found}" for name, text in pages().items() for found in reference.findall(text)] == []
+
+
+def test_pipx_installs_a_path_and_never_a_bare_name() -> None:
+    """For pipx, a directory's bare name is that of a package, which it downloads."""
+    sources = re.findall(r"pipx install (?:--\S+ )*([^\s`]+)", "\n".join(pages().values()))
+    assert sources
+    assert [source for source in sources if source != "." and "/" not in source] == []
+
+
+def test_security_policy_warns_that_raft_subjects_need_a_cluster_secret() -> None:
+    (row,) = re.findall(r"(?m)^\|.*`_STAN\.raft\.>`.*", pages()["SECURITY.md"])
+    assert re.search(r"Without a cluster secret.* data and .*members, whatever the `allow` options", row)
