@@ -26,8 +26,9 @@ Python and the system's packages come from the base image. On Debian, /var/lib/d
 has its notices in /usr/share/doc/PACKAGE/copyright, and https://snapshot.debian.org has their source code. The texts
 of the GPL, the LGPL and the Apache License are in /usr/share/common-licenses.
 
-The Python packages below are unmodified. Where a package includes a component without its notices, they are in
-that component's source code. For a Go module, see https://pkg.go.dev/MODULE@VERSION?tab=licenses.
+The Python packages below are unmodified, and PyPI has them under these names and versions. Where a package includes a
+component without its notices, they are in that component's source code.
+For a Go module, see https://pkg.go.dev/MODULE@VERSION?tab=licenses.
 """
 
 UNDECLARED_LICENCES = {
@@ -111,7 +112,6 @@ def describe(package: importlib.metadata.Distribution) -> str:
     included = {component for file in files for component in included_components(file)}
     lines = [
         f"{package.name} {package.version}: {declared_licence(package)}",
-        f"    source: https://pypi.org/project/{package.name}/{package.version}/",
         *(f"    text: {file}" for file in files if NOTICE_FILE.match(file.name)),
         *(f"    includes {component}" for component in sorted(included)),
     ]

@@ -13,7 +13,7 @@ COPY requirements/build.txt requirements/runtime.txt requirements/
 RUN python -m pip install --require-hashes -r requirements/build.txt && `
     python -m pip install --require-hashes --no-build-isolation -r requirements/runtime.txt
 COPY . .
-RUN python deploy\docker\install.py && python deploy\docker\components.py C:/
+RUN python deploy\docker\install.py && python deploy/docker/components.py C:/
 # Relative paths in options are resolved in this directory.
 WORKDIR C:\data
 VOLUME C:\data
