@@ -26,7 +26,10 @@ async def main(channel):
         print(f"subscribed to {channel}", flush=True)
         async for message in subscription:
             if not message.data.isdigit():
-                await message.term()  # if a retry could succeed, use `message.nak(delay)`
+                try:
+                    await message.term()  # if a retry could succeed, use `message.nak(delay)`
+                except (asyncio.TimeoutError, stan.StanError) as error:  # the message will be redelivered
+                    print(f"term failed: {error}", file=sys.stderr)
                 continue
             print(f"#{message.sequence} started", flush=True)
             await asyncio.sleep(int(message.data))

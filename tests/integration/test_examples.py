@@ -233,6 +233,27 @@ def test_long_job_example_processes_a_job_once_although_it_takes_ten_ack_waits()
     ]
 
 
+FULL_DEAD_LETTERS = """store_limits {
+  max_deliveries: 100, dead_letters: "dead.{channel}"
+  channels { "dead.>": { max_age: "0s", max_inactivity: "0s", refuse_when_full: true, max_msgs: 1 } }
+}"""
+
+
+@pytest.mark.spec("B463")
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_long_job_example_outlives_a_refused_term(language: str, tmp_path: Path) -> None:
+    (tmp_path / "stan.conf").write_text(FULL_DEAD_LETTERS)
+    with ServerProcess(options=("-sc", str(tmp_path / "stan.conf"))) as server:
+        examples = Examples(language, server.url)
+        with examples.running("long_job", "jobs") as worker:
+            examples.publish("jobs", "bad", "bad", "0")
+            worker.wait_for("term failed", timeout_s=TIMEOUT_S)
+            purge = in_process("channels", "purge", "dead.jobs", "--server", f"local://{server.pid}", "--yes")
+            assert purge.status == 0, purge.err
+            worker.wait_for("#3 done", timeout_s=TIMEOUT_S)
+    assert messages(worker) == ["#3 started", "#3 done"]
+
+
 @pytest.mark.parametrize("language", LANGUAGES)
 def test_example_exits_with_an_error_without_a_server(language: str) -> None:
     examples = Examples(language, f"nats://{HOST}:{free_port()}")
