@@ -25,7 +25,7 @@ from server.nats.address import Login, parse
 from server.nats.dial import DialError, Security, dial
 from server.nats.embedded import supervisor
 from server.nats.embedded.binary import find
-from server.nats.embedded.command import ChildConfig
+from server.nats.embedded.command import ChildConfig, max_pending
 from server.nats.embedded.supervisor import (
     DELAY_MAX_NS,
     DELAY_MIN_NS,
@@ -89,6 +89,11 @@ def private_temp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     folder.mkdir()
     monkeypatch.setattr(tempfile, "tempdir", str(folder))
     return folder
+
+
+@pytest.fixture
+def small_memory_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(max_pending, "__defaults__", (8 << 20,))
 
 
 @pytest_asyncio.fixture
@@ -284,7 +289,12 @@ async def test_killed_child_is_restarted_on_the_same_ports() -> None:
         before, ports = child.statistics(), (child.port, child.http_port)
         os.kill(before.pid, signal.SIGKILL)
         await watched.until(lambda: watched.exits)
-        assert watched.exits == ["nats-server exited unexpectedly: killed by SIGKILL"]
+        assert watched.exits == [
+            (
+                "nats-server exited unexpectedly: killed by SIGKILL. It is restarted automatically: "
+                f"to free its port, stop nats-streaming-server (process {os.getpid()}) instead"
+            )
+        ]
         await watched.until(lambda: watched.lines.count(("INF", "Server is ready")) == 2)
         async with await RawNats.connect(child.url):
             after = child.statistics()
@@ -416,6 +426,21 @@ async def test_reload_keeps_random_ports_and_survives_invalid_settings(watched: 
     assert dialled.info["max_payload"] == 3_000_000
     await dialled.close()
     assert (watched.supervisor.port, watched.supervisor.http_port) == (port, http_port)
+
+
+@pytest.mark.spec("O227", "O882")
+@pytest.mark.asyncio
+@pytest.mark.usefixtures("small_memory_budget")
+async def test_max_payload_is_reloaded_although_the_default_max_pending_depends_on_it(watched: Watched) -> None:
+    child = watched.supervisor
+    for mib in (5, 1, 8):
+        assert await child.reload(replace(CONFIG, settings={"max_payload": mib << 20})) == ""
+        async with await RawNats.connect(child.url) as client:
+            assert client.server_info["max_payload"] == mib << 20
+    assert len([text for level, text in watched.lines if level == "WRN" and "max_pending stays at 8 MiB" in text]) == 2
+
+    assert "max_pending" in await child.reload(replace(CONFIG, settings={"max_payload": (8 << 20) + 1}))
+    assert "MaxPending" in await child.reload(replace(CONFIG, settings={"max_pending": 9 << 20}))
 
 
 @pytest.mark.spec("O227")
