@@ -5,6 +5,7 @@ and says nothing about streaming: it is missing before release 0.24.0, and alway
 """
 
 from collections import defaultdict
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any, Final
 
@@ -14,6 +15,9 @@ from server.monitoring.status.problems import Problem, find_problems
 
 Document = dict[str, Any]
 
+MIGRATION_ADVICE: Final = "Finish the migration or its rollback: `stan-admin manual migrate`"
+
+_UNCHECKED: Final = "not checked, because the original server does not report them"
 _NEVER_REPORTED: Final = "disk space, load, lost messages, its connection to NATS"
 _NOT_REPORTED_BY_ROLE: Final = {
     "Leader": ", whether its followers are up and up to date",
@@ -62,11 +66,16 @@ def problems(serverz: Document) -> list[Problem]:
     )
     detected, _ = find_problems(Facts(own=own, has_leader=verdict != "no leader", is_partial=True))
     more = _NOT_REPORTED_BY_ROLE.get(serverz.get("role") or serverz["state"], "")
-    text = f"not checked, because the original server does not report them: {_NEVER_REPORTED}{more}"
+    text = f"{_UNCHECKED}: {_NEVER_REPORTED}{more}"
     advice = "See its log, and pass all nodes to `--monitor`" if more else "See its log"
     return [
         replace(problem, text=text, advice=advice) if problem.kind == "unchecked" else problem for problem in detected
     ]
+
+
+def is_source_of(found: Iterable[Problem]) -> bool:
+    """Return whether a node's problems come from `problems`, which means that it runs the original."""
+    return any(problem.text.startswith(_UNCHECKED) for problem in found)
 
 
 def convert_channel(channel: Document) -> Document:

@@ -11,7 +11,7 @@ from rich.console import Console
 
 from server.admin import listings
 from server.admin.listings import best, read_from_best
-from server.admin.monitoring_client import MetricSample, Monitor, MonitorError, UnknownNameError
+from server.admin.monitoring_client import LocalMonitor, MetricSample, Monitor, MonitorError, UnknownNameError
 from server.admin.status import NodeRow, nodes_table, nodes_text, read_nodes
 from server.monitoring.endpoints import health
 from server.monitoring.node_status import DIVERGED
@@ -145,7 +145,10 @@ def test_status_lists_each_problem_once_and_escapes_control_characters():
     old.status, old.document["version"] = None, "0"
     assert lines(follower, old, leader)[4:] == [
         'error: durable "x\\u202e\\x1b": 2 lost. Fix it',
-        'warning: node "c": it runs version 0, and the leader runs 1. Finish the upgrade: `stan-admin manual upgrade`',
+        (
+            'warning: node "c": it runs version 0, and the leader runs 1.'
+            " Finish the upgrade or rollback: `stan-admin manual upgrade`"
+        ),
         "Further problems that are not listed: at least 3",
     ]
     assert lines(old)[2].startswith('unknown: node "c"')
@@ -412,3 +415,39 @@ def test_removed_node_does_not_list_its_former_cluster():
 def test_unreachable_address_stands_for_a_member_only_if_that_is_certain(urls, names):
     node = knowing(Node("a"), *(member(name, last_monitoring_url=url) for name, url in zip("abc", urls, strict=True)))
     assert [row[0] for row in nodes_table(read_nodes([node, Gone("x:1")])).rows] == names
+
+
+@pytest.mark.parametrize("original_role", ["Leader", "Follower"])
+def test_node_beside_the_original_is_referred_to_the_migration_guide(original_role):
+    nodes = {"Leader": Node("a"), "Follower": Node("b", "Follower")}
+    nodes[original_role].document |= {"go": "go1.20.11", "version": "0.25.6"}
+    (warning,) = (line for line in lines(*nodes.values()) if "it runs version" in line)
+    assert warning.endswith("Finish the migration or its rollback: `stan-admin manual migrate`")
+
+
+def test_advice_for_a_local_server_mentions_neither_credentials_nor_a_monitoring_port():
+    (local,), (remote,) = (node.problems for node in read_nodes([LocalMonitor("local://7", None), Gone("x:1")]))
+    for word in ("credentials", "`-m`"):
+        assert word in remote.advice
+        assert word not in local.advice
+
+
+@pytest.mark.parametrize(
+    ("suggested", "shown"),
+    [
+        ("pending", "pending --server local://7"),
+        ("cluster peers", "cluster peers --server local://7"),
+        ("groups ls", "groups ls --server local://7"),
+        ("durables rm --cluster=c -- a -b", "durables rm --server local://7 --cluster=c -- a -b"),
+        ("messages skip a 1 --server=local://tag", "messages skip a 1 --server=local://tag"),
+        ("manual groups/README", "manual groups/README"),
+        ("migrate finish", "migrate finish"),
+    ],
+)
+def test_suggested_commands_have_the_server_option_that_status_was_given(monkeypatch, suggested, shown):
+    node = Node("a")
+    node.status["problems"] = [vars(Problem("lost", "error", "x", "y", f"See `stan-admin {suggested}`"))]
+    monkeypatch.setattr("server.admin.monitors._local_monitors", lambda _server: [node])
+    monkeypatch.setattr("server.admin.monitors._default_monitors", lambda: [node])
+    assert f"`stan-admin {shown}`" in in_process("status", "--server", "local://7").out
+    assert f"`stan-admin {suggested}`" in in_process("status").out
