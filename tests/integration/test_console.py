@@ -3,13 +3,16 @@
 import asyncio
 import shlex
 import time
+from base64 import b64encode
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import pytest_asyncio
+from aiohttp import ClientSession, web
+from aiohttp.test_utils import TestServer
 
 from server.config.model import Options
 from server.monitoring.console.statistics import SERIES, RateHistory
@@ -418,3 +421,38 @@ async def test_console_shows_a_lost_connection_and_recovers(chromium: Browser) -
         await page.until(STATUS, lambda text: text == "Live")
         await rows(page, "channels", 0)
         assert "not connected to the node" not in await page.run("problems.innerText")
+
+
+@asynccontextmanager
+async def behind_a_password(url: str) -> AsyncIterator[str]:
+    """Run a proxy that demands basic authentication, and yield its URL for `url`, with the credentials in it."""
+    origin = url.removesuffix(PATH)
+
+    async def forward(request: web.Request) -> web.StreamResponse:
+        if request.headers.get("Authorization") != f"Basic {b64encode(b'user:password').decode()}":
+            return web.Response(status=401, headers={"WWW-Authenticate": 'Basic realm="console"'})
+        async with session.get(origin + request.raw_path.removeprefix("/stan")) as answer:
+            headers = {name: value for name, value in answer.headers.items() if name.startswith("Content-")}
+            response = web.StreamResponse(status=answer.status, headers=headers)
+            with suppress(ConnectionError):
+                await response.prepare(request)
+                async for data in answer.content.iter_any():
+                    await response.write(data)
+        return response
+
+    app = web.Application()
+    app.router.add_get("/stan/{path:.*}", forward)
+    async with ClientSession(auto_decompress=False) as session, TestServer(app, host=HOST) as proxy:
+        yield f"http://user:password@{HOST}:{proxy.port}/stan{PATH}"
+
+
+async def test_console_works_with_credentials_in_its_url(chromium: Browser) -> None:
+    async with serving(busy().state) as url, behind_a_password(url) as proxied:
+        page = await chromium.open(proxied)
+        await page.until("document.getElementById('channels').innerText.includes('orders')")
+        await page.until(STATUS, lambda text: text.startswith("Live"))
+        await page.run("location.hash = 'channel=orders'")
+        for endpoint in ("events", "historyz", "diskz", "console/"):
+            await page.until("0", lambda _, endpoint=endpoint: any(f"/{endpoint}" in one for one in page.requests))
+        assert page.complaints == []
+        await chromium.open("about:blank")  # ends the stream of events, for which the proxy would wait

@@ -83,7 +83,7 @@ class Disk {
   async load() {
     try {
       const options = { signal: AbortSignal.timeout(TIMEOUT_MS), cache: "no-store" }
-      const response = await fetch(`diskz?limit=${DISK_ROWS}`, options)
+      const response = await fetchFromNode(`diskz?limit=${DISK_ROWS}`, options)
       if (!response.ok) throw new Error((await response.text()).trim())
       this.show(await response.json())
     } catch (error) {

@@ -1,11 +1,17 @@
-// Requests the leader's statistics through this node, and shows a notice while the node answers for itself instead.
+// Sends requests to this node, and through it to the leader. Shows a notice while the node answers for itself instead.
 
 const FALLBACKS = new Map() // for each endpoint, why its last response was not the leader's, or null if it was
+
+// A relative URL would inherit the `user:password@` of the page's URL, which `fetch` rejects. The browser still sends
+// the credentials with which it has loaded the page.
+function fetchFromNode(path, options) {
+  return fetch(new URL(path, location.origin + location.pathname), options)
+}
 
 async function fetchFromLeader(url) {
   const [endpoint, query = ""] = url.split("?")
   const options = { signal: AbortSignal.timeout(TIMEOUT_MS), cache: "no-store" }
-  const response = await fetch(`${endpoint}?leader=1&${query}`, options)
+  const response = await fetchFromNode(`${endpoint}?leader=1&${query}`, options)
   FALLBACKS.set(endpoint, response.headers.get("Stan-Fallback"))
 
   // Only these two are polled in every view. The reason of another endpoint could be long out of date.

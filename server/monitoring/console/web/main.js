@@ -129,7 +129,7 @@ async function listen(aborter) {
   }
   try {
     resetTimer()
-    const response = await fetch("events", { signal: aborter.signal, cache: "no-store" })
+    const response = await fetchFromNode("events", { signal: aborter.signal, cache: "no-store" })
     if (!response.ok) throw new Error((await response.text()).trim())
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader()
     let text = ""

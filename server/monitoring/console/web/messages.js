@@ -19,7 +19,7 @@ function parseTime(text) {
 async function readConsole(path, query, headers = {}) {
   const url = `console/${path}?${new URLSearchParams(query)}`
   try {
-    const response = await fetch(url, { headers, signal: AbortSignal.timeout(TIMEOUT_MS) })
+    const response = await fetchFromNode(url, { headers, signal: AbortSignal.timeout(TIMEOUT_MS) })
     return response.ok ? await response.json() : { error: `The node answered with status ${response.status}.` }
   } catch {
     return { error: "The node does not respond." }

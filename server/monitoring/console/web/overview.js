@@ -55,7 +55,7 @@ class Overview {
   async loadHistory() {
     this.historyAt = performance.now()
     try {
-      const response = await fetch("historyz", { signal: AbortSignal.timeout(TIMEOUT_MS), cache: "no-store" })
+      const response = await fetchFromNode("historyz", { signal: AbortSignal.timeout(TIMEOUT_MS), cache: "no-store" })
       const [throughput, writes] = this.charts
       const history = await response.json()
       // Each node has its own journal, and a load balancer may have chosen another node.
