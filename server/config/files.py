@@ -104,17 +104,12 @@ def read_secret(
     warnings = []
     if mode & (stat.S_IRGRP | stat.S_IROTH):
         warnings.append(f"{name} is readable by other users")
-    if has_editor_marks(secret):
+    if secret.startswith("\ufeff") or secret.endswith("\r"):
         warnings.append(
             f"{name} has a byte order mark or a trailing carriage return, as added by"
             " Windows editors: these are part of the secret and must be the same on all nodes"
         )
     return SecretStr(secret), tuple(warnings)
-
-
-def has_editor_marks(secret: str) -> bool:
-    """Return whether `secret` has a byte order mark or a carriage return, which Windows editors add to a file."""
-    return secret.startswith("\ufeff") or secret.endswith("\r")
 
 
 def _parse(path: str, option: str, environ: Mapping[str, str], warnings: list[str]) -> ParsedFile:

@@ -105,6 +105,7 @@ def test_encrypted_store_needs_its_key_from_a_file_or_the_environment(tmp_path, 
     )
     assert run(capsys, *look, "--not-encrypted")[0] == 0
     assert run(capsys, *look, "--key-file", tmp_path / "key")[0] == 0
+    assert "warning" not in run(capsys, *look, "--key-file", tmp_path / "key")[2]
     monkeypatch.setenv("NATS_STREAMING_ENCRYPTION_KEY", "secret")
     status, output, _ = run(capsys, *look)
     assert status == 0
@@ -149,9 +150,9 @@ def test_unencrypted_messages_in_an_encrypted_store_are_imported_unchanged(tmp_p
     assert found == {seq: message(seq, "foo", data) for seq, data in enumerate([*plain, b"data"], 1)}
 
 
-@pytest.mark.parametrize("text", ["secret\r", "\ufeffsecret"])
+@pytest.mark.parametrize("text", ["secret\r", "\ufeffsecret", "secret ", "secret\n"])
 @pytest.mark.parametrize("is_in_key", [False, True])
-def test_what_a_windows_editor_adds_to_a_key_file_is_named_and_stays_in_the_key(tmp_path, capsys, text, is_in_key):
+def test_what_an_editor_adds_to_a_key_file_is_named_and_stays_in_the_key(tmp_path, capsys, text, is_in_key):
     cipher = PayloadCipher(text if is_in_key else "secret")
     cipher.begin("foo", b"rand" + (1).to_bytes(8))
     store = OriginalStore(tmp_path / "old")
@@ -159,4 +160,4 @@ def test_what_a_windows_editor_adds_to_a_key_file_is_named_and_stays_in_the_key(
     (tmp_path / "key").write_bytes(f"{text}\n".encode())
     status, _, errors = run(capsys, store.directory, "--dry-run", "--key-file", tmp_path / "key")
     assert status == (0 if is_in_key else 1)
-    assert "has a byte order mark or a trailing carriage return" in errors
+    assert "has a byte order mark, or a trailing carriage return, space or empty line" in errors
