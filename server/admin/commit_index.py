@@ -80,7 +80,8 @@ def committed_index(urls: Sequence[str], node: JournalIdentity | None = None) ->
             monitor = Monitor(url if "://" in url else f"http://{url}")
             for _ in range(LEADER_POLLS):
                 if (index := _leader_index(monitor)) is not None:
-                    return monitor, index
+                    # Behind a load balancer, further requests could reach a follower.
+                    return monitor.pinned_to(monitor.last_server_id), index
                 if finished.wait(LEADER_TIMEOUT_S / LEADER_POLLS):
                     break
         except MonitorError as error:

@@ -106,6 +106,8 @@ class Monitor:
         self._authorization = _authorization(parts)
         self._timeout_s = timeout_s or TIMEOUT_S
         self.required_server_id = ""
+        self.last_server_id = ""
+        """The server that sent the last response, or "" if that did not name one."""
         self._fallback = ""
 
     def pinned_to(self, server_id: str) -> Self:
@@ -229,6 +231,7 @@ class Monitor:
                 with self._get(f"{self.url}{path}{query}", timeout_s) as response:
                     server_id = response.getheader(SERVER_HEADER)
                     if server_id is None or self.required_server_id in ("", server_id):
+                        self.last_server_id = server_id or ""
                         yield response
                         return
         except (OSError, http.client.HTTPException, ValueError) as error:  # ValueError: invalid host name or redirect

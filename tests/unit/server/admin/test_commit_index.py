@@ -1,14 +1,17 @@
 """A backup's search for the leader's commit index."""
 
+import itertools
 import socket
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from types import SimpleNamespace
 
 import pytest
 
 from server.admin import commit_index
 from server.admin.commit_index import committed_index
 from server.errors import UnavailableError
+from server.monitoring.routes import SERVER_HEADER
 from tests.unit.server.admin.web_server import web_server
 
 
@@ -30,6 +33,23 @@ def test_commit_index_is_taken_only_from_a_complete_line_of_a_serving_leader(met
 def test_invalid_url_beside_the_leaders_is_tolerated():
     with web_server(lambda _: (200, {}, "stan_serving 1\nstan_raft_commit_index 7\n")) as address:
         assert committed_index(["", f"http://,{address}"]) == 7
+
+
+@pytest.mark.parametrize(("node_id", "is_member"), [("a", True), ("b", True), ("x", False)])
+def test_followers_behind_a_load_balancer_do_not_answer_for_the_leader(node_id, is_member, capsys):
+    nodes = itertools.cycle("bca")
+
+    def respond(_):
+        node = next(nodes)
+        text = f'stan_build_info{{cluster_id="shop",node_id="{node}"}} 1\n'
+        text += f"stan_serving {node == 'b':d}\nstan_raft_commit_index 7\n"
+        if node == "b":
+            text += 'stan_raft_peer_up{peer="a"} 1\nstan_raft_peer_up{peer="c"} 1\n'
+        return 200, {SERVER_HEADER: node}, text
+
+    with web_server(respond) as address:
+        assert committed_index([address], SimpleNamespace(cluster_id="shop", node_id=node_id)) == 7
+    assert ("has no cluster member" not in capsys.readouterr().err) == is_member
 
 
 class LeaderPage(BaseHTTPRequestHandler):
