@@ -406,9 +406,11 @@ def test_encryption_of_a_database(terminal: Terminal, tmp_path: Path) -> None:
     terminal.start(server, READY)
     terminal.run("stan-pub orders tea")
     terminal.stop()
-    (commands,) = Page("docs/operate/sql.md").take("stan-admin encrypt")
+    page = Page("docs/operate/sql.md")
+    (commands,) = page.take("stan-admin encrypt")
     terminal.run(alone(re.sub(r'"host=db[^"]+"', shlex.quote(source), commands)))
-    terminal.start(f"NATS_STREAMING_ENCRYPTION_KEY=secret {server} --encrypt", READY)
+    (tmp_path / "sql.conf").write_text(f'streaming {{ sql {{ source: "{source}" }} }}')
+    terminal.start(*page.take("sql.conf --encrypt"), READY)
     read_and_stop(terminal, 1)
 
 
