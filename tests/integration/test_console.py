@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 from aiohttp import ClientSession, web
-from aiohttp.test_utils import TestServer
 
 from server.config.model import Options
 from server.monitoring.console.statistics import SERIES, RateHistory
@@ -442,8 +441,14 @@ async def behind_a_password(url: str) -> AsyncIterator[str]:
 
     app = web.Application()
     app.router.add_get("/stan/{path:.*}", forward)
-    async with ClientSession(auto_decompress=False) as session, TestServer(app, host=HOST) as proxy:
-        yield f"http://user:password@{HOST}:{proxy.port}/stan{PATH}"
+    proxy = web.AppRunner(app, handler_cancellation=True)
+    await proxy.setup()
+    async with ClientSession(auto_decompress=False) as session:
+        try:
+            await web.TCPSite(proxy, HOST, 0).start()
+            yield f"http://user:password@{HOST}:{proxy.addresses[0][1]}/stan{PATH}"
+        finally:
+            await proxy.cleanup()
 
 
 async def test_console_works_with_credentials_in_its_url(chromium: Browser) -> None:
