@@ -4,6 +4,7 @@ Data that is changed in place is written inside `keep_owner`. A directory that i
 `hand_over` before it is renamed into place. These functions change no owner unless root calls them for another user.
 """
 
+import errno
 import logging
 import os
 import shutil
@@ -79,6 +80,23 @@ def keep_owner(owner: Owner, paths: Sequence[Path]) -> Iterator[None]:
         _give_trees(paths, owner)
 
 
+@contextmanager
+def only_as(user: Owner | None) -> Iterator[None]:
+    """Let root write only what `user` may write, for paths that this user controls. Raises PermissionError."""
+    if user is None or not _is_root_for(user):
+        yield
+        return
+
+    with ExitStack() as stack:
+        groups = os.getgroups()
+        with suppress(PermissionError):  # a user namespace may forbid it
+            os.setgroups([])
+            stack.callback(os.setgroups, groups)
+        if not stack.enter_context(_file_system_user(user, may_override=False)):
+            raise PermissionError(errno.EPERM, f"cannot write as user ID {user.uid}, which requires CAP_SETUID")
+        yield
+
+
 def hand_over(directory: Path, owner: Owner) -> None:
     """Give a directory that this command has created, and its contents, to `owner`."""
     if sys.platform != "win32" and _is_root_for(usable_owner(owner)):
@@ -108,11 +126,12 @@ def _is_root_for(owner: Owner) -> bool:
 
 
 @contextmanager
-def _file_system_user(owner: Owner) -> Iterator[None]:
-    """Let this thread write files as `owner`, and still read as root. Does nothing without Linux's CAP_SETUID.
+def _file_system_user(owner: Owner, *, may_override: bool = True) -> Iterator[bool]:
+    """Let this thread write files as `owner`, and still read as root. Yields False without Linux's CAP_SETUID.
 
     seteuid(2) would not do, because systemd keeps a dynamic user's state below a directory that only root can enter.
     """
+    is_changed = False
     with ExitStack() as undo:
         if sys.platform == "linux":
             import ctypes  # noqa: PLC0415  rarely needed, and slow to import
@@ -126,11 +145,13 @@ def _file_system_user(owner: Owner) -> Iterator[None]:
             sets = (ctypes.c_uint32 * 6)()
             effective, permitted = range(2)
             is_known = libc.capget(header, sets) == 0
-            # A container's root usually has only the broader capability.
-            sets[effective] |= sets[permitted] & _CAP_DAC_READ_SEARCH or sets[permitted] & _CAP_DAC_OVERRIDE
+            # A container's root usually has only the broader capability, which also permits every write.
+            broader = _CAP_DAC_OVERRIDE if may_override else 0
+            sets[effective] |= sets[permitted] & _CAP_DAC_READ_SEARCH or sets[permitted] & broader
             if not is_known or libc.capset(header, sets) != 0:
                 undo.close()
-        yield
+            is_changed = ctypes.c_uint32(libc.setfsuid(-1)).value == owner.uid  # an invalid ID only queries
+        yield is_changed
 
 
 def _is_writable(path: Path, owner: Owner) -> bool:

@@ -99,25 +99,61 @@ def test_server_that_cannot_name_its_directory_is_still_backed_up_with_dir(tmp_p
         assert backup(f"{line} --dir {server.directory}").status == 0
 
 
-@pytest.mark.spec("O1193")
-@pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="changing the user needs root")
-def test_root_follows_another_users_server_only_to_that_users_store(tmp_path):
+@pytest.fixture(scope="module")
+def others():
+    """A server of another user."""
+    if sys.platform != "linux" or os.geteuid() != 0:
+        pytest.skip("changing the user needs root")
     # The capability lets the server read a checkout that only root can enter.
     capability = ("--inh-caps=+dac_override", "--ambient-caps=+dac_override")
     as_nobody = ("setpriv", f"--reuid={NOBODY}", *capability, sys.executable, "-m", "server")
     with ServerProcess(command=as_nobody) as server:
         os.chown(server.directory, NOBODY, -1)
-        line = f"{tmp_path}/orders.backup --server local://{server.pid}"
-        for name in ("store/data.mdb", "store/lock.mdb", "store.lock"):
-            os.chown(server.directory / name, 0, -1)
-            done = backup(line)
-            assert (done.status, f"(ID {NOBODY}) does not own the store" in done.err) == (1, True)
-            os.chown(server.directory / name, NOBODY, -1)
-        assert not list(tmp_path.iterdir())
-        assert not (server.directory / LAST_BACKUP_FILE).exists()
+        yield server
 
-        assert backup(line).status == 0
-        assert (server.directory / LAST_BACKUP_FILE).stat().st_uid == NOBODY
+
+@pytest.mark.slow
+@pytest.mark.spec("O1193")
+def test_root_follows_another_users_server_only_to_that_users_store(tmp_path, others):
+    (others.directory / LAST_BACKUP_FILE).unlink(missing_ok=True)
+    line = f"{tmp_path}/orders.backup --server local://{others.pid}"
+    for name in ("store/data.mdb", "store/lock.mdb", "store.lock"):
+        os.chown(others.directory / name, 0, -1)
+        done = backup(line)
+        assert (done.status, f"(ID {NOBODY}) does not own the store" in done.err) == (1, True)
+        os.chown(others.directory / name, NOBODY, -1)
+    assert not list(tmp_path.iterdir())
+    assert not (others.directory / LAST_BACKUP_FILE).exists()
+
+    assert backup(line).status == 0
+    assert (others.directory / LAST_BACKUP_FILE).stat().st_uid == NOBODY
+    assert (tmp_path / "orders.backup").stat().st_uid == 0
+
+
+@pytest.mark.slow
+@pytest.mark.spec("O1193")
+@pytest.mark.parametrize("name", ["store/lock.mdb", "."])
+def test_root_writes_only_what_the_servers_user_may_write(tmp_path, others, monkeypatch, name):
+    record, path = others.directory / LAST_BACKUP_FILE, others.directory / name
+    record.unlink(missing_ok=True)
+    find_source = backup_source.find_source
+
+    def change_after_the_check(*arguments, **options):
+        source = find_source(*arguments, **options)
+        os.chown(path, 0, -1)
+        return source
+
+    monkeypatch.setattr(backup_source, "find_source", change_after_the_check)
+    line = f"{tmp_path}/orders.backup --yes --server local://{others.pid}"
+    try:
+        done = backup(line)
+        assert ("permission denied" in done.err.lower()) == (done.status == 1) == path.is_file()
+        assert not record.exists()
+
+        assert backup(f"{line} --dir {others.directory}").status == 0
+        assert record.exists()
+    finally:
+        os.chown(path, NOBODY, -1)
 
 
 @pytest.mark.spec("O643")

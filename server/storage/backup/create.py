@@ -34,6 +34,7 @@ from server.storage.streams.layout import consumers, location_of, streams
 from server.version import VERSION
 from store.constants import POSTPONED_MAX_S
 from store.files.directory import is_in_use
+from store.files.ownership import Owner
 from store.files.room import NoRoomError
 from store.lmdb.environment import DATA_FILE
 from store.lmdb.reading.structure import check_structure
@@ -67,6 +68,7 @@ def make_backup(
     wait_s: float,
     read_commit_index: Callable[[], int] | None = None,
     begin: BeginPhase = no_phases,
+    user: Owner | None = None,
 ) -> VerifiedContents:
     """Write a backup of the data directory to `target`, replacing any existing file, and return a summary. Blocks.
 
@@ -76,7 +78,7 @@ def make_backup(
     has no trailer.
     """
     created = current_timestamp()
-    paths = find_data_paths(directory)
+    paths = replace(find_data_paths(directory), user=user)
     if paths.is_diverged:
         raise DataError(f"{paths.warnings()[0]}: back up another node, or stop this one and use --survivor")
     if not is_in_use(paths.path):  # a running server has checked this at startup
@@ -99,7 +101,7 @@ def check_backup_room(paths: DataPaths, target: Target) -> None:
     except NoRoomError:  # the exact size omits the free pages, but LMDB may read only a file that has been checked
         if not is_in_use(paths.path):
             check_structure(paths.store / DATA_FILE)
-        require_backup_room(target, paths, used_bytes(paths.store))
+        require_backup_room(target, paths, used_bytes(paths.store, paths.user))
 
 
 def current_timestamp() -> str:
@@ -118,7 +120,7 @@ def write_backup(
 
     def attempt() -> VerifiedContents:
         with open_target(target) as write:
-            with sequential_copy(store) as copy:
+            with sequential_copy(store, source.user) as copy:
                 checked = copy.content
                 if checked.state.is_incomplete:
                     raise DataError(INCOMPLETE_TEXT)
@@ -158,12 +160,12 @@ def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
     deadline_s = time.monotonic() + wait_s
     checked_s = time.monotonic() + POSTPONED_MAX_S  # until then, a missing entry is no reason to read the journal
 
-    while is_incomplete(paths.store):
+    while is_incomplete(paths.store, paths.user):
         if time.monotonic() > deadline_s or not is_in_use(paths.path):
             raise DataError(INCOMPLETE_TEXT)
         time.sleep(POLL_S)
 
-    while (applied := read_applied(paths.store)[1]) < max(wanted, last_index):
+    while (applied := read_applied(paths.store, paths.user)[1]) < max(wanted, last_index):
         now_s = time.monotonic()
         missing = f'"{paths.path}" has entry {applied} in its store and needs entry {max(wanted, last_index)}'
         if not is_in_use(paths.path):

@@ -7,6 +7,8 @@ after the second rename.
 
 A copy to a pipe cannot start again. It continues to read a data file that has been replaced, which nothing writes any
 more. It is valid if its lock file records that file's last commit, which shows that the writer has used that lock file.
+
+Even a reader writes to the lock file. If a function is given a `user`, root opens the store with that user's rights.
 """
 
 import errno
@@ -20,7 +22,7 @@ from typing import Final, TypeVar
 import lmdb
 
 from store.errors import CorruptionError, ProcessIdInUseError, StoreError
-from store.files.ownership import keep_owner, owner_of
+from store.files.ownership import Owner, keep_owner, only_as, owner_of
 from store.files.random_reads import RandomReads
 from store.lmdb import layout, records
 from store.lmdb.environment import (
@@ -46,26 +48,26 @@ class UnprotectedReadError(StoreError):
     """A server has opened the store with a new lock file, so it may have overwritten the pages that were being read."""
 
 
-def read_applied(directory: Path) -> tuple[StoreIdentity, int]:
+def read_applied(directory: Path, user: Owner | None = None) -> tuple[StoreIdentity, int]:
     """Return the identity of the store in `directory` and the index of the last entry that it has persisted.
 
     Raises CorruptionError, FormatVersionError or StoreError.
     """
-    return _read(directory, lambda environment: (environment.identity, _applied_index(environment)))
+    return _read(directory, user, lambda environment: (environment.identity, _applied_index(environment)))
 
 
-def is_incomplete(directory: Path) -> bool:
+def is_incomplete(directory: Path, user: Owner | None = None) -> bool:
     """Return whether the store in `directory` is flagged, because its node is copying messages. Raises StoreError."""
-    return _read(directory, lambda environment: records.is_incomplete(_meta(environment, layout.FORMAT_KEY)))
+    return _read(directory, user, lambda environment: records.is_incomplete(_meta(environment, layout.FORMAT_KEY)))
 
 
-def used_bytes(directory: Path) -> int:
+def used_bytes(directory: Path, user: Owner | None = None) -> int:
     """Return the size of the store in `directory` without its free pages. Raises StoreError."""
-    return _read(directory, lambda environment: _with_databases(environment).usage().live_bytes)
+    return _read(directory, user, lambda environment: _with_databases(environment).usage().live_bytes)
 
 
 @contextmanager
-def sequential_copy(directory: Path) -> Iterator[SequentialCopy]:
+def sequential_copy(directory: Path, user: Owner | None = None) -> Iterator[SequentialCopy]:
     """Yield a copy of the newest commit in `directory`, whose pages the server cannot reuse during the `with` block.
 
     What was written is valid only if the block ends without an error. Raises UnprotectedReadError, another StoreError,
@@ -80,7 +82,7 @@ def sequential_copy(directory: Path) -> Iterator[SequentialCopy]:
                 environment = replace(environment, file=file)
             yield SequentialCopy(environment, transaction), environment, _files(directory)
 
-    with _reading(directory, begin) as (copy, environment, files):
+    with _reading(directory, user, begin) as (copy, environment, files):
         try:
             yield copy
         except CorruptionError:
@@ -107,20 +109,22 @@ def _with_databases(environment: Environment) -> Environment:
     )
 
 
-def _read(directory: Path, action: Callable[[Environment], Result]) -> Result:
-    with _reading(directory, lambda environment: nullcontext(action(environment))) as result:
+def _read(directory: Path, user: Owner | None, action: Callable[[Environment], Result]) -> Result:
+    with _reading(directory, user, lambda environment: nullcontext(action(environment))) as result:
         return result
 
 
 @contextmanager
-def _reading(directory: Path, begin: Callable[[Environment], AbstractContextManager[Result]]) -> Iterator[Result]:
+def _reading(
+    directory: Path, user: Owner | None, begin: Callable[[Environment], AbstractContextManager[Result]]
+) -> Iterator[Result]:
     """Open the store and enter `begin`. If the files were replaced meanwhile, discard its result or error and retry."""
     for _ in range(COPY_TRIES):
         files = _files(directory)
         with ExitStack() as stack:
             try:
                 with translate_errors(str(directory / DATA_FILE)):
-                    result = stack.enter_context(begin(stack.enter_context(_opened(directory))))
+                    result = stack.enter_context(begin(stack.enter_context(_opened(directory, user))))
             except StoreError:
                 if files == _files(directory):
                     raise
@@ -135,23 +139,26 @@ def _reading(directory: Path, begin: Callable[[Environment], AbstractContextMana
 
 
 @contextmanager
-def _opened(directory: Path) -> "Iterator[Environment]":
+def _opened(directory: Path, user: Owner | None) -> "Iterator[Environment]":
     data_path = str(directory / DATA_FILE)
-    with translate_errors(data_path), _open_shared(directory) as handle:
+    with translate_errors(data_path), _open_shared(directory, user) as handle:
         meta = handle.open_db(layout.META, create=False)
         with handle.begin() as transaction:
             identity = checked_identity(transaction, meta, data_path)
         yield Environment(handle, {layout.META: meta}, data_path, identity, is_synced=False)
 
 
-def _open_shared(directory: Path) -> lmdb.Environment:
+def _open_shared(directory: Path, user: Owner | None) -> lmdb.Environment:
     """Open the store read-only with LMDB's locks, alongside a running server.
 
     Raises ProcessIdInUseError if a reader in another container has the same process ID.
     """
     lock_file = directory / "lock.mdb"  # even a reader creates it
+    rights = only_as(user)
+    if user is None and not lock_file.exists():
+        rights = keep_owner(owner_of(directory / DATA_FILE), [lock_file])
     try:
-        with nullcontext() if lock_file.exists() else keep_owner(owner_of(directory / DATA_FILE), [lock_file]):
+        with rights:
             return open_handle(directory, is_read_only=True, is_shared=True)
     except lmdb.Error as error:
         if getattr(error, "code", 0) != errno.EAGAIN:

@@ -1,9 +1,12 @@
 """The record of a store's last backup is a hint, whose failures affect nothing else."""
 
+import errno
 import os
+from unittest.mock import Mock
 
 import pytest
 
+from server.storage import last_backup
 from server.storage.last_backup import LAST_BACKUP_FILE, read_backup_time, record_backup
 from store.files.ownership import owner_of
 
@@ -46,3 +49,16 @@ def test_failure_warns_only_if_there_was_a_record(tmp_path, caplog):
     (tmp_path / LAST_BACKUP_FILE).mkdir()
     record_backup(tmp_path, "a", CREATED, owner_of(tmp_path))
     assert "monitoring will not show this backup" in caplog.text
+
+
+@pytest.mark.parametrize("has_record", [False, True])
+def test_failed_write_changes_nothing(tmp_path, monkeypatch, caplog, has_record):
+    if has_record:
+        record_backup(tmp_path, "a", CREATED, owner_of(tmp_path))
+    before = {file: file.read_bytes() for file in tmp_path.iterdir()}
+
+    monkeypatch.setattr(last_backup, "sync_file", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+    for _ in range(2):
+        record_backup(tmp_path, "a", "2030-01-01T00:00:00Z", owner_of(tmp_path))
+    assert {file: file.read_bytes() for file in tmp_path.iterdir()} == before
+    assert ("monitoring will not show this backup" in caplog.text) == has_record

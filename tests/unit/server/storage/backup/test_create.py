@@ -48,7 +48,7 @@ def test_killed_server_whose_store_is_behind_its_journal_is_refused(folder, tmp_
 @pytest.mark.spec("O975")
 def test_pause_between_transactions_does_not_count_towards_the_timeout(folder, tmp_path, monkeypatch):
     indexes = [backups.INDEX, backups.INDEX - 1, backups.INDEX - 1]
-    monkeypatch.setattr(create, "read_applied", lambda _: (None, indexes.pop()))
+    monkeypatch.setattr(create, "read_applied", lambda _, _user: (None, indexes.pop()))
     lock = DataDirectory(folder)
     assert make_backup(folder, tmp_path / "new", wait_s=0).index == backups.INDEX
     assert not indexes
