@@ -313,7 +313,8 @@ def test_restore_expands_a_pattern_only_on_request(add, tmp_path):
 
 def series(line):
     """Describe files such as `a7`, a backup of store `a` at index 7. Their names are their positions."""
-    return [BackupFile(name=str(at), store=word[0], index=int(word[1:])) for at, word in enumerate(line.split())]
+    words = enumerate(line.split())
+    return [BackupFile(name=str(at), bytes=100, store=word[0], index=int(word[1:])) for at, word in words]
 
 
 @pytest.mark.parametrize(
@@ -336,11 +337,19 @@ def test_keep_prefers_different_backups_and_protects_the_highest_index(line, kee
     assert [word for at, word in enumerate(line.split()) if verdicts[str(at)] is not Verdict.SURPLUS] == kept.split()
 
 
+@pytest.mark.parametrize(("size", "surplus"), [(100, "1"), (99, "0"), (None, "0")])
+@pytest.mark.spec("O1183")
+def test_backup_with_losses_is_not_a_duplicate_of_the_last_good_one(size, surplus):
+    older, good, survivor = series("a5 a9 a9")
+    verdicts = judge([older, good, dataclasses.replace(survivor, bytes=size)], 2)
+    assert [name for name, verdict in verdicts.items() if verdict is Verdict.SURPLUS] == [surplus]
+
+
 @pytest.mark.parametrize("keep", [1, 2, 5])
 def test_series_stays_bounded_whatever_the_indexes_are(keep):
     chance, files = random.Random(keep), []
     for night in range(200):
-        files.append(BackupFile(name=str(night), store=chance.choice("ab"), index=chance.randrange(6)))
+        files.append(BackupFile(name=str(night), bytes=100, store=chance.choice("ab"), index=chance.randrange(6)))
         verdicts = judge(files, keep)
         files = [file for file in files if verdicts[file.name] is not Verdict.SURPLUS]
         assert files[-1].name == str(night)
@@ -376,6 +385,7 @@ def test_copies_of_a_stopped_directory_do_not_replace_other_backups(add, back_up
     different, duplicate = add("current", "current")
     relabel(different, index=1)
     assert back_up("--keep", 2, "--dry-run", "--json").document["removes"] == [duplicate.name]
+    assert back_up("--keep", 2, "--dry-run", "--json", "--survivor").document["removes"] == [different.name]
     assert back_up("--keep", 2).status == 0
     assert files_in(tmp_path)[:-1] == [different]
 
