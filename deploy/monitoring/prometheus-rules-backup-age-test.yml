@@ -1,4 +1,4 @@
-# Tests of the alert on the age of the last backup. They span days. A sample of 1 is a backup at the start of the test.
+# Tests of the alert on the age of the last backup. They span days. A timestamp of 1 is a backup at the start of the test.
 rule_files:
   - prometheus-rules.yml
 
@@ -8,36 +8,58 @@ tests:
   - name: the alert fires once the newest backup of a cluster is 30 hours old
     interval: 30m
     input_series:
-      - series: stan_last_backup_timestamp_seconds{cluster_id="never", instance="a"}
+      - series: stan_backup_recorded{cluster_id="never", instance="a"}
         values: "0x70"
       - series: stan_last_backup_timestamp_seconds{cluster_id="nightly", instance="b"}
         values: "1x47 86400x22"
+      - series: stan_backup_recorded{cluster_id="nightly", instance="b"}
+        values: "1x70"
       - series: stan_last_backup_timestamp_seconds{cluster_id="nightly", instance="c"}
         values: "1x70"
-      - series: stan_last_backup_timestamp_seconds{cluster_id="nightly", instance="d"}
+      - series: stan_backup_recorded{cluster_id="nightly", instance="c"}
+        values: "1x70"
+      - series: stan_backup_recorded{cluster_id="nightly", instance="d"}
         values: "0x70"
       - series: stan_last_backup_timestamp_seconds{cluster_id="removed", instance="e"}
         values: "1x70"
-      - series: stan_last_backup_timestamp_seconds{cluster_id="removed", instance="f"}
+      - series: stan_backup_recorded{cluster_id="removed", instance="e"}
+        values: "1x70"
+      - series: stan_backup_recorded{cluster_id="removed", instance="f"}
         values: "0x70"
       - series: stan_last_backup_timestamp_seconds{cluster_id="down", instance="g"}
         values: "1x4 stale"
-      - series: stan_last_backup_timestamp_seconds{cluster_id="down", instance="h"}
+      - series: stan_backup_recorded{cluster_id="down", instance="g"}
+        values: "1x4 stale"
+      - series: stan_backup_recorded{cluster_id="down", instance="h"}
         values: "0x70"
       - series: stan_last_backup_timestamp_seconds{cluster_id="down-briefly", instance="i"}
         values: "1x47 86400x4 stale"
+      - series: stan_backup_recorded{cluster_id="down-briefly", instance="i"}
+        values: "1x52 stale"
       - series: stan_last_backup_timestamp_seconds{cluster_id="down-briefly", instance="j"}
         values: "1x70"
+      - series: stan_backup_recorded{cluster_id="down-briefly", instance="j"}
+        values: "1x70"
       - series: stan_last_backup_timestamp_seconds{cluster_id="wiped", instance="k"}
+        values: "1x4 stale"
+      - series: stan_backup_recorded{cluster_id="wiped", instance="k"}
         values: "1x4 0x65"
       - series: stan_last_backup_timestamp_seconds{cluster_id="retired", instance="l"}
         values: "1x4 stale"
+      - series: stan_backup_recorded{cluster_id="retired", instance="l"}
+        values: "1x4 stale"
       - series: stan_last_backup_timestamp_seconds{cluster_id="resumed", instance="m"}
         values: "1x63 115000x6"
+      - series: stan_backup_recorded{cluster_id="resumed", instance="m"}
+        values: "1x70"
       - series: stan_last_backup_timestamp_seconds{cluster_id="groups", instance="n", cluster_group="eu"}
+        values: "1x70"
+      - series: stan_backup_recorded{cluster_id="groups", instance="n", cluster_group="eu"}
         values: "1x70"
       - series: stan_last_backup_timestamp_seconds{cluster_id="groups", instance="o", cluster_group="us"}
         values: "1x47 86400x22"
+      - series: stan_backup_recorded{cluster_id="groups", instance="o", cluster_group="us"}
+        values: "1x70"
     promql_expr_test:
       - expr: count by (cluster_id, cluster_group) (ALERTS{alertname=~"StanBackupOverdue", alertstate="firing"})
         eval_time: 30h30m
@@ -63,15 +85,25 @@ tests:
     input_series:
       - series: stan_last_backup_timestamp_seconds{cluster_id="skewed", instance="a"}
         values: "3600+1800x70"
+      - series: stan_backup_recorded{cluster_id="skewed", instance="a"}
+        values: "1x70"
       - series: stan_last_backup_timestamp_seconds{cluster_id="future", instance="b"}
         values: "3601+1800x70"
+      - series: stan_backup_recorded{cluster_id="future", instance="b"}
+        values: "1x70"
       - series: stan_last_backup_timestamp_seconds{cluster_id="other-node", instance="c"}
         values: "999999x70"
+      - series: stan_backup_recorded{cluster_id="other-node", instance="c"}
+        values: "1x70"
       - series: stan_last_backup_timestamp_seconds{cluster_id="other-node", instance="d"}
         values: "1x47 86400x22"
+      - series: stan_backup_recorded{cluster_id="other-node", instance="d"}
+        values: "1x70"
       - series: stan_last_backup_timestamp_seconds{cluster_id="corrected", instance="e"}
         values: "999999x47 86400 stale"
-      - series: stan_last_backup_timestamp_seconds{cluster_id="corrected", instance="f"}
+      - series: stan_backup_recorded{cluster_id="corrected", instance="e"}
+        values: "1x48 stale"
+      - series: stan_backup_recorded{cluster_id="corrected", instance="f"}
         values: "0x70"
     promql_expr_test:
       - expr: count by (cluster_id, cluster_group) (ALERTS{alertname=~"StanBackupOverdue", alertstate="firing"})
