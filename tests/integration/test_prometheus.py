@@ -13,6 +13,7 @@ import pytest
 
 from server.monitoring.metrics.prometheus import METRICS
 from server.protocol import stan_pb2 as pb
+from tests.support.admin_process import in_process
 from tests.support.dashboard import DASHBOARD, bound, panel_named, query_of, wait_shown
 from tests.support.pages import fetch
 from tests.support.prometheus import POLL_S, TIMEOUT_S, prometheus, target, until, value
@@ -235,6 +236,8 @@ async def test_queries_and_alerts_work_in_a_real_prometheus(nodes: ThreeNodes, t
         await client.close_subscription(offline)
         for _ in range(9):
             assert (await client.publish("foo", b"12345678")).error == ""
+        # The dashboard shows no age until there is a backup.
+        assert in_process("backup", "--dir", str(leader.directory), str(tmp_path / "backup")).status == 0
         targets = {node.node_id: target(node) for node in nodes.running}
         text = fetch(f"http://{targets[leader.node_id]}/metrics").text
         ours = "".join(
