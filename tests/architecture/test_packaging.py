@@ -62,7 +62,8 @@ def test_pyproject_declares_the_five_libraries_that_the_design_depends_on() -> N
 def test_upgrade_in_place_replaces_a_vulnerable_dependency(name: str, vulnerable: str) -> None:
     """An installed version stays for as long as it satisfies the requirement."""
     declared = map(Requirement, project()["project"]["dependencies"])
-    (requirement,) = (requirement for requirement in declared if requirement.name == name)
+    on_linux = (one for one in declared if one.marker is None or one.marker.evaluate({"sys_platform": "linux"}))
+    (requirement,) = (requirement for requirement in on_linux if requirement.name == name)
     assert vulnerable not in requirement.specifier
 
 
