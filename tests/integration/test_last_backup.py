@@ -10,6 +10,7 @@ from server.storage.last_backup import LAST_BACKUP_FILE
 from tests.support import browser
 from tests.support.admin_process import in_process
 from tests.support.console_page import OVERFLOWING, PATH
+from tests.support.pages import fetch
 from tests.support.processes import wait_until
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import ThreeNodes
@@ -50,8 +51,11 @@ def status(server):
 def test_backup_and_restore_record_the_time_of_the_backup(tmp_path):
     with ServerProcess(monitoring=True) as server:
         assert "BACKUP_AGE" not in status(server)
+        metrics = fetch(f"{server.monitoring_url}/metrics").text
+        assert (METRIC in metrics, "stan_backup_recorded{" in metrics) == (False, True)
         time_s = back_up(server, tmp_path / "backup")
         assert "BACKUP_AGE" in status(server)
+        assert server.metric("stan_backup_recorded") == 1
 
         shift_record(server.directory, 7200)
         wait_until(lambda: "future" in status(server), "the wrong time", server)
