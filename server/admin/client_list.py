@@ -64,7 +64,7 @@ def list_clients(
         page = monitor.get_json(CLIENTS_PATH, rates=1, leader=1, offset=offset, limit=limit or ALL, **by_rate)
         return monitor, serverz, page
 
-    monitor, serverz, page = read_listing(urls, server, read)
+    monitor, serverz, page = read_listing(urls, server, read, as_json=as_json)
     url = monitor.url
     is_follower = serverz.get("role") in ("Follower", "Candidate")
     too_old = f"{url} is not the leader, which alone measures publish rates: pass the leader or all nodes to --monitor"

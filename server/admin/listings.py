@@ -96,6 +96,7 @@ def list_channels(
         lambda monitor: (
             [read_channel(monitor, name)][offset:] if name else list(read_channels(monitor, offset=offset, limit=limit))
         ),
+        as_json=as_json,
     )
     for channel in channels:
         channel.pop("subscriptions", None)
@@ -109,7 +110,7 @@ def show_channel(
     as_json: AsJson = False,
 ) -> None:
     """Show one channel with its subscriptions."""
-    channel = read_listing(urls, server, lambda monitor: read_channel(monitor, name))
+    channel = read_listing(urls, server, lambda monitor: read_channel(monitor, name), as_json=as_json)
     subscriptions = subscriptions_of(channel)
 
     def render() -> Group:
@@ -137,7 +138,7 @@ def list_subscriptions(
         every = (subscription for entry in channels for subscription in subscriptions_of(entry))
         return list(islice(every, offset, offset + limit if limit else None))
 
-    subscriptions = read_listing(urls, server, read)
+    subscriptions = read_listing(urls, server, read, as_json=as_json)
     show(subscriptions, as_json=as_json, render=lambda: subscriptions_table(subscriptions))
 
 
@@ -151,7 +152,7 @@ def list_durables(
     as_json: AsJson = False,
 ) -> None:
     """List online and offline durables, sorted by channel. A durable queue group has one row."""
-    every = read_listing(urls, server, lambda monitor: consumers_of(_selected(monitor, name, channel)))
+    every = read_listing(urls, server, lambda monitor: consumers_of(_selected(monitor, name, channel)), as_json=as_json)
     durables = [consumer for consumer in every if consumer["is_durable"]][offset:][: limit or None]
     show(durables, as_json=as_json, render=lambda: durables_table(durables))
 
@@ -176,7 +177,7 @@ def pending(
         every = pending_of(_selected(monitor, name, channel, leader=1))
         return every[offset:][: limit or None], monitor.take_fallback()
 
-    rows, fallback = read_listing(urls, server, read)
+    rows, fallback = read_listing(urls, server, read, as_json=as_json)
     show(rows, as_json=as_json, render=lambda: subscriptions_table(rows, has_rates=True))
     if fallback and not as_json:
         warn(fallback)
@@ -191,12 +192,17 @@ def _selected(monitor: Monitor, argument: str, option: str, **parameters: int) -
     return read_channels(monitor, **parameters)
 
 
-def read_listing(urls: list[str] | None, server: str | None, read: Callable[[Monitor], Result]) -> Result:
-    """Return `read` applied to the best of the nodes that the options select, and warn if that node is not ready."""
+def read_listing(
+    urls: list[str] | None, server: str | None, read: Callable[[Monitor], Result], *, as_json: bool
+) -> Result:
+    """Return `read` applied to the best of the nodes that the options select, and warn if that node is not ready.
+
+    There is no warning with `as_json`, because a script may parse both output streams.
+    """
 
     def check_and_read(monitor: Monitor) -> Result:
         # The check comes first, because the node may become ready just after it has answered.
-        if reason := _unready_reason(monitor):
+        if not as_json and (reason := _unready_reason(monitor)):
             warn(f"warning: {monitor.url} is not ready, so its answer may be incomplete or outdated: {reason}")
         return read(monitor)
 

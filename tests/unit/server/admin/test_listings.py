@@ -118,7 +118,12 @@ def list_empty_node(command, health, **serverz):
         return in_process(*command.split(), "--monitor", address)
 
 
-@pytest.mark.parametrize("command", [*LISTINGS, "channels ls --json"])
+def test_json_listing_of_a_node_that_is_not_ready_prints_only_json():
+    done = list_empty_node("channels ls --json", (503, '{"error": "the state is not recovered yet"}'))
+    assert (done.status, done.out, done.err) == (0, "[]\n", "")
+
+
+@pytest.mark.parametrize("command", LISTINGS)
 def test_listing_of_a_node_that_is_not_ready_has_a_warning_and_the_same_output(command):
     ready = list_empty_node(command, (200, "{}"))
     unready = list_empty_node(command, (503, '{"error": "the state is not recovered yet"}'))
