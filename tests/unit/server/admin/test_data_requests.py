@@ -295,11 +295,14 @@ def test_request_names_the_person_who_runs_the_command(server, monkeypatch, word
 
 
 @pytest.mark.spec("O1175")
-def test_channel_lookup_is_repeated_if_a_leader_change_left_it_without_responders(monkeypatch):
+@pytest.mark.parametrize("may_probe", [True, False])
+def test_channel_lookup_is_repeated_if_a_leader_change_left_it_without_responders(monkeypatch, may_probe):
     leaders = ["old"]
 
     async def exchange(request):
         if request.verb == "read.leader":
+            if not may_probe:
+                raise ServerError("permissions violation")
             return {"result": leaders[-1]}
         if leaders == ["old"]:
             leaders.append("new")
