@@ -31,7 +31,9 @@ def connection_arguments(source: DataSource) -> dict[str, str | int]:
     if "PGHOST" not in os.environ and "hostaddr" not in arguments and "service" not in arguments:
         arguments.setdefault("host", "localhost")
     if not _given(arguments, "sslmode"):
-        arguments["sslmode"] = "verify-full" if _given(arguments, "sslrootcert") == _SYSTEM else "require"
+        # A service's file takes precedence over the variable, and may name another CA.
+        uses_system_cas = _given(arguments, "sslrootcert") == _SYSTEM and not _given(arguments, "service")
+        arguments["sslmode"] = "verify-full" if uses_system_cas else "require"
     if "PGTARGETSESSIONATTRS" not in os.environ:  # with several hosts, find the current primary
         arguments.setdefault("target_session_attrs", "read-write")
     if "PGCONNECT_TIMEOUT" not in os.environ or source.read_timeout_s is not None:

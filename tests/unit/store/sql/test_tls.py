@@ -202,3 +202,13 @@ def test_postgres_uses_a_client_certificate_in_the_home_directory_only_if_it_can
     with hidden(home.parent):
         assert client_name() is None
         assert_refused(f"{postgres} sslcert={home}/postgresql.crt", "Permission denied")
+
+
+@pytest.mark.spec("O564")
+def test_ca_of_a_service_is_not_replaced_by_the_variable(
+    postgres: str, authority_file: str, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (home / "services").write_text(f"[nss]\nsslrootcert={authority_file}\n")
+    monkeypatch.setenv("PGSERVICEFILE", f"{home}/services")
+    monkeypatch.setenv("PGSSLROOTCERT", "system")
+    assert cipher("postgres", f"{postgres} service=nss host=localhost") != ""  # the certificate has another name
