@@ -8,6 +8,8 @@ LABEL org.opencontainers.image.title="nats-streaming-server" `
       org.opencontainers.image.version="0.14.0" `
       org.opencontainers.image.licenses="Apache-2.0"
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
+# The base image selects Windows PowerShell, which has no &&.
+SHELL ["cmd", "/S", "/C"]
 WORKDIR C:\build
 COPY requirements/build.txt requirements/runtime.txt requirements/
 RUN python -m pip install --require-hashes -r requirements/build.txt && `
