@@ -5,9 +5,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from server.admin.data_requests import DataLink
-from server.admin.output import counted, counted_range
-from server.admin.retries import NoLeaderError
+from server.admin.access.data_requests import DataLink
+from server.admin.access.retries import NoLeaderError
+from server.admin.terminal.output import counted, counted_range
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.backlog_requests import Backlog, ConsumerBacklog, ReadBacklog

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from server.admin.output import fail
+from server.admin.terminal.output import fail
 
 _INSTALLED: Final = Path(__file__).with_name("pages")
 _ROOT: Final = _INSTALLED if _INSTALLED.is_dir() else Path(__file__).parents[2]

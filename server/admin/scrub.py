@@ -2,8 +2,8 @@
 
 import typer
 
-from server.admin.connection import ClusterAddress, with_connection_options
-from server.admin.data_requests import (
+from server.admin.access.connection import ClusterAddress, with_connection_options
+from server.admin.access.data_requests import (
     REPLY_TIMEOUT_S,
     DataLink,
     LocalDataLink,
@@ -11,7 +11,7 @@ from server.admin.data_requests import (
     if_unsupported,
     run_requests,
 )
-from server.admin.output import AsJson, show_result
+from server.admin.terminal.output import AsJson, show_result
 from server.errors import ServerError
 from server.protocol.group_requests import Scrub, ScrubStarted
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from rich.console import Console
 
-from server.admin.columns import Column, Columns
+from server.admin.terminal.columns import Column, Columns
 from server.config.channel_limits import EffectiveLimits
 from server.config.channel_settings import CHANNEL_SETTINGS, ORIGINAL_SETTINGS, ChannelSetting
 from server.config.model import Options

@@ -8,8 +8,8 @@ from typing import Annotated, Final
 import typer
 
 from raft.errors import RaftError
-from server.admin.output import AsJson, clean, counted, show
-from server.admin.progress import shown_phases
+from server.admin.terminal.output import AsJson, clean, counted, show
+from server.admin.terminal.progress import shown_phases
 from server.cli.file_errors import explained_file_errors
 from server.cli.import_command import KeyFile, new_app, read_key
 from server.cli.printing import fail, print_output

@@ -13,8 +13,8 @@ import typer
 from pydantic import SecretStr
 
 from raft.errors import RaftError
-from server.admin.output import AsJson, clean, show
-from server.admin.progress import shown_phases
+from server.admin.terminal.output import AsJson, clean, show
+from server.admin.terminal.progress import shown_phases
 from server.cli.file_errors import explained_file_errors
 from server.cli.printing import fail, print_output, print_warning
 from server.config.encryption import KEY_VARIABLE, EncryptionOptions, KeyText

@@ -7,7 +7,7 @@ import signal
 import pytest
 import pytest_asyncio
 
-from server.admin.connection import LOCAL_ADVICE
+from server.admin.access.connection import LOCAL_ADVICE
 from tests.support.admin_process import Terminal, in_process, stan_admin
 from tests.support.pages import wait_page
 from tests.support.ports import HOST, free_port

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from server.admin.connection import connected
-from server.admin.data_requests import DataLink
+from server.admin.access.connection import connected
+from server.admin.access.data_requests import DataLink
 from server.nats.dial import Security
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_requests import ReadChannels

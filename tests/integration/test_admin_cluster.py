@@ -6,7 +6,7 @@ import urllib.request
 
 import pytest
 
-from server.admin.monitoring_client import Monitor
+from server.admin.access.monitoring_client import Monitor
 from server.monitoring.node_status import NOT_A_MEMBER
 from server.version import UNKNOWN_COMMIT, VERSION
 from tests.conformance.cluster_steps import publish_again, read_all

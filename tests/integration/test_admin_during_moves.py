@@ -9,10 +9,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from server.admin import data_requests
+from server.admin.access import data_requests
+from server.admin.access.connection import connected
+from server.admin.access.data_requests import DataLink
 from server.admin.channels import moves
-from server.admin.connection import connected
-from server.admin.data_requests import DataLink
 from server.nats.dial import Security
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
@@ -134,7 +134,7 @@ def channel(groups):
 
 def at_the_prompt(monkeypatch, event):
     """Run the coroutine function `event` where a command prompts, or would without --yes, and then confirm."""
-    for module in ("durables", "skipping", "channels.removal"):
+    for module in ("consumers.durables", "consumers.skipping", "channels.removal"):
         monkeypatch.setattr(f"server.admin.{module}.confirm", lambda *_, **__: asyncio.run(event()))
 
 

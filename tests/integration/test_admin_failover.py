@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from server.admin.connection import connected
-from server.admin.data_requests import DataLink
-from server.admin.retries import UnknownOutcomeError
+from server.admin.access.connection import connected
+from server.admin.access.data_requests import DataLink
+from server.admin.access.retries import UnknownOutcomeError
 from server.nats.dial import Security
 from server.protocol.data_requests import CloseClientRequest, DeleteChannelRequest, ReadChannels
 from tests.conformance.cluster_steps import publish_again

@@ -7,8 +7,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from server.admin.connection import ClusterAddress, run_connected
-from server.admin.monitors import open_monitors
+from server.admin.access.connection import ClusterAddress, run_connected
+from server.admin.access.monitors import open_monitors
 from server.monitoring.console.details import DETAILS, MESSAGES
 from server.protocol.data_api import subject
 from tests.support.admin_process import in_process

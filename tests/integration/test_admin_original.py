@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from server.admin import data_requests, retries
+from server.admin.access import data_requests, retries
 from server.admin.groups import listing
 from server.protocol.responses import CLIENT_REPLACED
 from server.protocol.stan_pb2 import PingResponse

@@ -9,7 +9,7 @@ import sys
 import pytest
 import typer
 
-from server.admin import local, monitoring_client, monitors
+from server.admin.access import local, monitoring_client, monitors
 from server.admin.main import COMMANDS, app
 from tests.support.admin_process import in_process
 from tests.support.nats_process import NatsProcess

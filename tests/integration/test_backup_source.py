@@ -6,8 +6,9 @@ import sys
 
 import pytest
 
-from server.admin import backup_source, local
-from server.admin.monitoring_client import Monitor
+from server.admin.access import local
+from server.admin.access.monitoring_client import Monitor
+from server.admin.files import backup_source
 from server.monitoring.routes import DIRECTORY
 from server.storage.last_backup import LAST_BACKUP_FILE
 from tests.support.admin_process import in_process

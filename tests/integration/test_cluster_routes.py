@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from server.admin.connection import connected
-from server.admin.data_requests import DataLink
+from server.admin.access.connection import connected
+from server.admin.access.data_requests import DataLink
 from server.nats.dial import Security
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_requests import DeleteChannelRequest, ReadChannels

@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from server.admin.listings import state
+from server.admin.views.listings import state
 from server.protocol import stan_pb2 as pb
 from tests.support import browser
 from tests.support.admin_process import in_process

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from server.admin import data_requests
+from server.admin.access import data_requests
 from server.admin.groups import balancing, listing
 from server.protocol.group_requests import ChannelTraffic, GroupTraffic
 from tests.support.admin_process import Done, in_process

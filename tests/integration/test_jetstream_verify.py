@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from server.admin.connection import ClusterAddress
-from server.admin.data_requests import send_request
+from server.admin.access.connection import ClusterAddress
+from server.admin.access.data_requests import send_request
 from server.protocol.data_requests import BeginComparison, CompareMessages, ReadJetStream
 from tests.support.admin_process import Done, in_process
 from tests.support.nats_process import NatsProcess

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from server.admin.connection import ClusterAddress
-from server.admin.fetching import fetch
+from server.admin.access.connection import ClusterAddress
+from server.admin.messages.fetching import fetch
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.support.jetstream import TIMEOUT_S, Application, configure

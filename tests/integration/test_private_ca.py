@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 import trustme
 
-from server.admin.commit_index import committed_index
+from server.admin.files.commit_index import committed_index
 from server.config.client_tls import ClientTls
 from server.errors import UnavailableError
 from server.nats.address import parse

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from server.admin.connection import ClusterAddress
-from server.admin.fetching import fetch
+from server.admin.access.connection import ClusterAddress
+from server.admin.messages.fetching import fetch
 from server.extensions.jetstream.api import JetStream, JetStreamError
 from server.extensions.jetstream.reading import read_batches
 from server.nats.dial import Security

@@ -14,7 +14,7 @@ import typer
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 from typer.models import ParameterInfo
 
-from server.admin import server_config
+from server.admin.access import server_config
 from server.admin.main import app
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
 from server.config.sql import SOURCE_VARIABLE

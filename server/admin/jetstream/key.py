@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from server.admin.encryption_key import KeyOption, operator_key
-from server.admin.output import AsJson, fail, show_result
+from server.admin.terminal.encryption_key import KeyOption, operator_key
+from server.admin.terminal.output import AsJson, fail, show_result
 from server.errors import ServerError
 from server.storage.streams.encryption import read_key
 from store.errors import StoreError

@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import Any, Final, Self
 
-from server.admin.data_requests import DataLink
+from server.admin.access.data_requests import DataLink
 from server.admin.jetstream.status import collect
 from server.admin.jetstream.verify import compare
 from server.config.channel_limits import ChannelLimits

@@ -8,9 +8,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
+from server.admin.access.connection import ClusterAddress, connected
+from server.admin.access.data_requests import DataLink
 from server.admin.channels.moves import move
-from server.admin.connection import ClusterAddress, connected
-from server.admin.data_requests import DataLink
 from server.errors import ServerError
 from tests.support.cluster.sessions import RETRY_PAUSE_S
 

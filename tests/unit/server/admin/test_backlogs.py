@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from server.admin.access.retries import NoLeaderError
 from server.admin.backlogs import CONCURRENT_READS_MAX, NAMED_MAX, RemovalBacklogs, read_backlogs
-from server.admin.retries import NoLeaderError
 from server.protocol.backlog_requests import Backlog, ConsumerBacklog
 
 

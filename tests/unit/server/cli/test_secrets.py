@@ -9,7 +9,7 @@ from itertools import product
 
 import pytest
 
-from server.admin.monitoring_client import Monitor
+from server.admin.access.monitoring_client import Monitor
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse

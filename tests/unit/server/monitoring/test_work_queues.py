@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from raft.membership import Member
-from server.admin.listings import consumers_of, subscriptions_of, subscriptions_table
+from server.admin.views.listings import consumers_of, subscriptions_of, subscriptions_table
 from server.broker.channels import ChannelBridge, Uncopied
 from server.broker.recent_counts import RECENT_NS
 from server.cluster.feature_level import FeatureLevel

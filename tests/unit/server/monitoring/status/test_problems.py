@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from server.admin.status import sentence
+from server.admin.views.status import sentence
 from server.cluster.catch_up.progress import NO_SPACE, CatchUpProgress
 from server.extensions.jetstream.reports import TIMED_OUT
 from server.extensions.jetstream.status import STARTING

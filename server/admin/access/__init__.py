@@ -1,0 +1,1 @@
+"""How a command reaches a server: over NATS, a monitoring port or a local socket."""

@@ -1,0 +1,122 @@
+"""The options --from and --to, which have the same meaning for every command that takes a range of messages (O995).
+
+Each is a sequence or a time, and both ends are inclusive. A time is converted to a sequence with a request that servers
+of all releases know.
+"""
+
+import re
+from dataclasses import dataclass
+from typing import Annotated, Final
+
+import typer
+
+from server.admin.access.connection import ClusterAddress
+from server.admin.access.data_requests import DataLink, run_requests, send_request
+from server.admin.access.times import parse_sequence, past_time_ns, time_advice
+from server.admin.terminal.arguments import USAGE_STATUS
+from server.admin.terminal.output import fail, warn
+from server.errors import ServerError
+from server.protocol.data_api import INTEGER_MAX
+from server.protocol.data_requests import ReadMessages
+
+From = Annotated[
+    str | None,
+    typer.Option("--from", metavar="SEQ|TIME", help="Start at a sequence, a time, or a duration ago, such as 10m."),
+]
+To = Annotated[
+    str | None,
+    typer.Option(
+        "--to",
+        metavar="SEQ|TIME",
+        help="End at a sequence, a time, or a duration ago, inclusive. Defaults to the current newest message.",
+    ),
+]
+
+_INTEGER: Final = re.compile(r"(?!\d{8}_)\s*([-+]?\d(?:_?\d){0,99})(?:\.0+)?\s*", re.ASCII)
+"""The other spellings of a number, for the options that were integers. `20260131_0830` is a time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Bound:
+    """The value of --from or --to. At most one field is set, and none if the option is absent."""
+
+    sequence: int | None = None
+    time_ns: int | None = None
+
+    def as_first(self, address: ClusterAddress, channel: str) -> int | None:
+        """Return the sequence at which a range starts. It is beyond the channel's end if all messages are older."""
+        return self.sequence if self.time_ns is None else _first_since(address, channel, self.time_ns)
+
+    def as_last(self, address: ClusterAddress, channel: str) -> int | None:
+        """Return the sequence at which a range ends. It precedes the channel's start if all messages are newer."""
+        return self.sequence if self.time_ns is None else _first_since(address, channel, self.time_ns + 1) - 1
+
+
+def parse_range(
+    address: ClusterAddress,
+    channel: str,
+    begin: str | None,
+    end: str | None,
+    *,
+    is_strict: bool = False,
+    is_listing: bool = False,
+) -> tuple[Bound, Bound]:
+    """Parse --from and --to, or exit with an error. A command that destroys data sets `is_strict` (O670).
+
+    Scripts rely on the exit status, which is 1 for such a command and for a listing, and 2 for the others.
+    """
+    was_integer = not (is_listing or is_strict)
+    status = USAGE_STATUS if was_integer else 1
+
+    def parse(option: str, text: str | None) -> Bound:
+        if text is None:
+            return Bound()
+        sequence = parse_sequence(text)
+        if was_integer and (match := _INTEGER.fullmatch(text)):
+            sequence = max(int(match[1]), 0)
+        if sequence == 0 and not (is_listing and option == "--from"):  # other tools take it for "unlimited"
+            fail(f"{option} cannot be {text!r}, allowed: a sequence of at least 1, or a time", status)
+        if sequence is not None:
+            if not is_strict:  # such a command refuses a sequence beyond the channel's end
+                _warn_unless_stored(address, channel, option, text)
+            return Bound(sequence=min(sequence, INTEGER_MAX))
+        time_ns = past_time_ns(address, channel, option, text, "a sequence, ", is_strict=is_strict, status=status)
+        return Bound(time_ns=time_ns)
+
+    first, last = parse("--from", begin), parse("--to", end)
+    # Durations are easily swapped. Reversed sequences are normal for a script that copies whatever is new.
+    if first.time_ns and last.time_ns and first.time_ns > last.time_ns:
+        warn(f"the range is empty, because --from {begin} is after --to {end}")
+    return first, last
+
+
+def warn_if_time(option: str, text: str) -> None:
+    """Say that a number beyond the channel's end was read as a sequence, if it looks like a time (O949)."""
+    if advice := time_advice(text):
+        warn(f"warning: {option} {text} is read as a sequence, not as a time{advice}")
+
+
+def _warn_unless_stored(address: ClusterAddress, channel: str, option: str, text: str) -> None:
+    async def is_stored(data: DataLink) -> bool:
+        try:
+            return float(text) <= (await data.request(ReadMessages(channel=channel, count=0))).end + 1
+        except ServerError:  # the command reports its own error, or does not need this permission
+            return False
+
+    if time_advice(text) and not run_requests(address, is_stored):
+        warn_if_time(option, text)
+
+
+def stored_range(
+    address: ClusterAddress, channel: str, begin: str | None = None, end: str | None = None
+) -> tuple[int, int]:
+    """Resolve --from and --to to the first and last stored sequence. The range is empty if the first is greater."""
+    low, high = parse_range(address, channel, begin, end)
+    first, last = low.as_first(address, channel), high.as_last(address, channel)
+    page = send_request(address, ReadMessages(channel=channel, count=0))
+    first = max(first or 0, page.first)
+    return first, max(page.end if last is None else min(last, page.end), first - 1)
+
+
+def _first_since(address: ClusterAddress, channel: str, time_ns: int) -> int:
+    return send_request(address, ReadMessages(channel=channel, count=0, since=time_ns)).first

@@ -1,0 +1,1 @@
+"""The commands that change a durable, close a client or skip a consumer's message."""

@@ -1,0 +1,1 @@
+"""The commands that work directly on data directories, backup files and the SQL schema."""

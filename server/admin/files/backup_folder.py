@@ -1,0 +1,257 @@
+"""Implements `stan-admin backups`, and the part of `backup --into` that names, removes and reports files (O1183)."""
+
+import dataclasses
+import errno
+import os
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Annotated, Any, Final, NoReturn
+
+import typer
+from rich.console import RenderableType
+from rich.text import Text
+
+from server.admin.terminal.columns import Column, Columns
+from server.admin.terminal.output import AsJson, fail, show, warn
+from server.config.units import quote
+from server.storage.backup.folder import (
+    BackupFile,
+    Verdict,
+    describe,
+    judge,
+    last_backups,
+    list_backups,
+    other_server,
+    prefix_of,
+    series_name,
+)
+from server.storage.backup.output import DIRECTORY_PREFIX
+from server.storage.backup.verify import VerifiedContents
+from store.files.room import NoRoomError
+from store.files.system import sync_directory
+from store.files.temporary import TemporaryDirectory
+
+DEFAULT_PREFIX: Final = "stan"
+
+STORE_DIGITS: Final = 8
+"""The number of digits of a store's ID in a table."""
+
+COLUMNS: Final = (
+    Column("FILE"),
+    Column("CREATED", rank=2),
+    Column("BYTES", is_number=True, rank=1),
+    Column("NODE", rank=3),
+    Column("STORE", rank=1),
+    Column("NOTE"),
+)
+
+_MARKS: Final = {
+    Verdict.EARLIER_STORE: "the last backup of an earlier store",
+    Verdict.OUT_OF_ORDER: "possibly the last backup of its store, whose times and log indexes disagree",
+}
+
+_NOTES: Final = {
+    Verdict.NEWEST: "kept",
+    Verdict.EARLIER_STORE: f"kept until you delete it: {_MARKS[Verdict.EARLIER_STORE]}",
+    Verdict.OUT_OF_ORDER: f"kept: {_MARKS[Verdict.OUT_OF_ORDER]}",
+    Verdict.UNREADABLE: "kept",
+}
+
+
+def backups(
+    folder: Annotated[Path, typer.Argument(help="Directory that contains the backups.")],
+    as_json: AsJson = False,
+) -> None:
+    """List the backups in a directory, with their times, sizes and stores.
+
+    This lists the files whose names end in .backup, and does not verify them. A node gets a new store when it starts
+    without data, and when it is restored.
+    """
+    try:
+        files = list_backups(folder)
+    except OSError as error:
+        fail(f"cannot list the backups in {quote(str(folder))}: {_reason(error)}")
+
+    # Only within a series does the order of the names say which file is the newest.
+    notes: dict[str, str] = {}
+    for prefix in {prefix_of(file.name) for file in files} - {None}:
+        notes |= _marks([file for file in files if prefix_of(file.name) == prefix])
+    show(files, as_json=as_json, render=lambda: _table(files, notes))
+
+
+def warn_of_passed_files(paths: Sequence[str]) -> None:
+    """Name the backups among `paths` that may have data which the last one lacks."""
+    files = [dataclasses.replace(describe(Path(path)), name=path) for path in paths]
+    for name, mark in _marks(files).items():
+        warn(f"warning: this passes over {name}, {mark}: compare them with `stan-admin verify`")
+
+
+def _marks(files: Sequence[BackupFile]) -> dict[str, str]:
+    """Return a note for each file that may have data which the last backup in `files` lacks, by name."""
+    backups = [file for file in files if file.store is not None]
+    if not backups:
+        return {}
+    newest = backups[-1]
+    peers = set(newest.members.values()) - {newest.store}  # their stores are in use, not earlier ones
+    verdicts = last_backups([file for file in backups if file.store not in peers])
+    return {name: _MARKS[verdict] for name, verdict in verdicts.items() if verdict in _MARKS}
+
+
+class Series:
+    """The files in `folder` whose names consist of `prefix` and a time, and the backup that is added to them.
+
+    `keep` is the number of newest files that stay, or None for all.
+    """
+
+    def __init__(self, folder: Path, prefix: str, keep: int | None, timestamp: str) -> None:
+        if not prefix or os.sep in prefix:
+            fail(f"--prefix cannot be {prefix!r}, allowed: a name without a slash, such as stan")
+        if not os.path.isdir(folder):  # noqa: PTH112  this raises no PermissionError
+            fail(f"--into {quote(str(folder))} is not a directory: create it, or mount its volume")
+        self._folder = folder
+        self._prefix = prefix
+        self._keep = keep
+        self.new = folder / series_name(prefix, timestamp)
+        if os.path.lexists(self.new):
+            self._refuse_name()
+
+        self._removed: list[BackupFile] = []
+        self._verdicts: dict[str, Verdict] = {}
+        self._kept: list[BackupFile] = []
+        self.errors: dict[str, str] = {}
+        """The reason for each surplus file that could not be removed, by name."""
+
+    def extend(self, write: Callable[[Path], VerifiedContents]) -> VerifiedContents:
+        """Call `write`, which creates the file that it is given, and then remove the surplus files."""
+        # Files that appear later belong to another run. Two runs that judged each other's could remove both.
+        earlier = self._earlier()
+        try:
+            made, new = self._add(write)
+        except OSError as error:
+            if not self._make_room(error, earlier):
+                raise
+            earlier = self._kept
+            made, new = self._add(write)
+
+        # The new file counts as the newest, even if the clock was ahead when others were named.
+        self._prune([*earlier, new], judge([*earlier, new], self._keep))
+        self._warn_if_shared(new)
+        return dataclasses.replace(made, path=str(self.new))
+
+    def _warn_if_shared(self, new: BackupFile) -> None:
+        """Warn if this run has removed a file of another server, or one of its own to keep another server's."""
+        if self._keep is None or not self._removed:
+            return
+        counted = [*self._removed, *self._kept[-self._keep :]]
+        if others := sorted({name for file in counted if (name := other_server(file, new))}):
+            names = ", ".join(others)
+            warn(f"warning: --keep also counts and removes the backups of {names}: give each server its own --prefix")
+
+    def _add(self, write: Callable[[Path], VerifiedContents]) -> tuple[VerifiedContents, BackupFile]:
+        with TemporaryDirectory(DIRECTORY_PREFIX, self._folder) as staging:
+            staged = staging / self.new.name
+            made = write(staged)
+            new = describe(staged)
+            self._publish(staged)
+        return made, new
+
+    def _make_room(self, error: OSError, files: Sequence[BackupFile]) -> bool:
+        """Remove the surplus if the backup may fit without it, and return whether any file was removed.
+
+        After `keep` was lowered on a full volume, no backup could succeed otherwise.
+        """
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            return False
+        missing_bytes = error.missing_bytes if isinstance(error, NoRoomError) else 0
+
+        # The volume may have no room for the files that only their index protects. They go as a last resort.
+        for judged in (files, [dataclasses.replace(file, index=None) for file in files]):
+            verdicts = judge(judged, self._keep)
+            surplus = [file.bytes or 0 for file in files if verdicts[file.name] is Verdict.SURPLUS]
+            if surplus and sum(surplus) >= missing_bytes:
+                self._prune(files, verdicts)
+                break
+
+        if self._removed:
+            names = ", ".join(file.name for file in self._removed)
+            warn(f"warning: the backup does not fit, so files beyond --keep were removed: {names}")
+        return bool(self._removed)
+
+    def _publish(self, staged: Path) -> None:
+        """Give the backup its name, unless a run that started in the same second has taken that."""
+        try:
+            os.link(staged, self.new)
+        except OSError:  # the name exists, or the file system has no hard links
+            if os.path.lexists(self.new):
+                self._refuse_name()
+            staged.rename(self.new)
+        sync_directory(self._folder)
+
+    def _refuse_name(self) -> NoReturn:
+        advice = "give each server its own --prefix, and make at most one backup per second"
+        fail(f"{quote(str(self.new))} already exists: {advice}")
+
+    def plan(self, store: str | None, index: int | None, *, may_have_losses: bool = False) -> list[str]:
+        """Return the names of the files that a backup of `store` after log entry `index` would remove."""
+        earlier = self._earlier()
+        # Without losses, it has the size of the last backup of the same state.
+        sizes = {(file.store, file.index): file.bytes for file in earlier}
+        size = None if may_have_losses else sizes.get((store, index))
+        verdicts = judge([*earlier, BackupFile(name=self.new.name, bytes=size, store=store, index=index)], self._keep)
+        return [name for name, verdict in verdicts.items() if verdict is Verdict.SURPLUS]
+
+    def document(self) -> dict[str, Any]:
+        """Return the fields that `--json` adds to the summary of the backup."""
+        kept = [dataclasses.asdict(file) | {"reason": self._verdicts[file.name]} for file in self._kept]
+        return {"kept": kept, "removed": self._removed}
+
+    def table(self) -> RenderableType:
+        notes = {name: _NOTES.get(verdict, "cannot be removed") for name, verdict in self._verdicts.items()}
+        notes.update((file.name, "removed") for file in self._removed)
+        return _table(sorted([*self._removed, *self._kept], key=lambda file: file.name), notes)
+
+    def _earlier(self) -> list[BackupFile]:
+        return list_backups(self._folder, self._prefix)
+
+    def _prune(self, files: Sequence[BackupFile], verdicts: dict[str, Verdict]) -> None:
+        self._verdicts = verdicts
+        self._kept = []
+        self.errors = {}
+        for file in files:
+            if self._verdicts[file.name] is Verdict.SURPLUS and self._remove(file):
+                self._removed.append(file)
+            else:
+                self._kept.append(file)
+
+    def _remove(self, file: BackupFile) -> bool:
+        try:
+            (self._folder / file.name).unlink(missing_ok=True)
+        except OSError as error:
+            self.errors[file.name] = _reason(error)
+            return False
+        return True
+
+
+def _table(files: Sequence[BackupFile], notes: dict[str, str]) -> RenderableType:
+    rows = [
+        (
+            file.name,
+            file.created or "-",
+            "-" if file.bytes is None else f"{file.bytes:,}",
+            file.node_id or "-",
+            (file.store or "-")[:STORE_DIGITS],
+            ", ".join(filter(None, (notes.get(file.name), _defect(file)))),
+        )
+        for file in files
+    ]
+    return Columns(COLUMNS, rows) if rows else Text("There are no backups.")
+
+
+def _defect(file: BackupFile) -> str:
+    if file.error:
+        return f"cannot be read: {file.error}"
+    return "not a backup, or truncated" if file.store is None else ""
+
+
+def _reason(error: OSError) -> str:
+    return (error.strerror or str(error)).lower()

@@ -1,0 +1,1 @@
+"""The commands that list, copy, publish and replay stored messages and dead letters."""

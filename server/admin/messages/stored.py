@@ -1,0 +1,369 @@
+"""`stan-admin messages`: lists, shows and copies stored messages, in as many requests as needed."""
+
+import os
+import re
+import signal
+import sys
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from server.admin.access.connection import ClusterAddress, with_connection_options
+from server.admin.access.data_requests import DataLink, run_requests
+from server.admin.access.ranges import From, To, stored_range
+from server.admin.access.retries import UnknownOutcomeError
+from server.admin.messages.fetching import Gap, fetch
+from server.admin.messages.selection import Contains, ContainsHex, Count, Last, MessageSelection, searched_bytes
+from server.admin.terminal.arguments import Channel
+from server.admin.terminal.output import (
+    AsJson,
+    DryRun,
+    IgnoredYes,
+    clean,
+    counted,
+    counted_range,
+    fail,
+    finish_dry_run,
+    progress,
+    show,
+    show_each,
+    show_result,
+    warn,
+)
+from server.config.units import quote
+from server.errors import ServerError
+from server.monitoring.json_text import rfc3339
+from server.protocol import responses
+from server.protocol.data_api import UnknownRequestError
+from server.protocol.data_requests import ReadMessages
+from server.protocol.names import NAME_MAX_BYTES, is_channel
+from server.protocol.republishing_requests import CheckRepublish, ReplayDeadLetters, Republished, RepublishMessages
+from server.protocol.stan_pb2 import MsgProto
+from store.files.room import NoRoomError, step_check
+
+LISTED_FIELDS_BYTES: Final = 128
+"""The approximate size of a listed message without its payload."""
+
+TERMINAL_CHARS_MAX: Final = 1000
+
+AsHex = Annotated[bool, typer.Option("--hex", help="Show payloads in hexadecimal, even if they are text.")]
+
+HEX_LINE_BYTES: Final = 16
+
+_BINARY: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f\x7f-\x9f]")
+"""Control characters that mark a payload as binary. ESC is not among them, because coloured log lines contain it."""
+
+
+@with_connection_options
+def list_messages(  # noqa: PLR0913, PLR0917  options of a command
+    address: ClusterAddress,
+    channel: Channel,
+    begin: From = None,
+    end: To = None,
+    count: Count = None,
+    last: Last = None,
+    contains: Contains = None,
+    contains_hex: ContainsHex = None,
+    as_hex: AsHex = False,
+    as_json: AsJson = False,
+) -> None:
+    """List or search the messages of a channel in sequence order.
+
+    A search runs on the server, and covers the whole channel unless you limit it. The exit status is 1 if a selected
+    message is unreadable. Messages that are removed before the listing reaches them only cause a warning.
+    """
+
+    def line(message: MsgProto) -> str:
+        return f"{len(message.data):>7}  {line_text(message.data, as_hex=as_hex)}"
+
+    selection = MessageSelection(address, channel, (begin, end), count, last, searched_bytes(contains, contains_hex))
+    print_list(selection, document if as_json else None, f"{'SIZE':>7}  DATA", line)
+
+
+def print_list(
+    selection: MessageSelection,
+    document: Callable[[MsgProto], object] | None,
+    heading: str,
+    line: Callable[[MsgProto], str],
+) -> None:
+    """Print the selected messages as they are fetched. Exit with an error if any cannot be read.
+
+    If `document` is given, it converts each message to JSON. Otherwise each row has the sequence, the time and the text
+    that `line` returns for the message.
+    """
+    with selection.listing(as_json=document is not None) as selected:
+        messages = _while_room(selected)
+        if document is not None:
+            show_each(map(document, messages))
+            return
+        shown_max = TERMINAL_CHARS_MAX if sys.stdout.isatty() else sys.maxsize
+        shortened = 0
+        for number, message in enumerate(messages):
+            if not number:
+                print(f"{'SEQ':>9}  {'TIME':<30}  {heading}")
+            text = line(message)
+            if len(text) > shown_max:
+                text, shortened = f"{text[:shown_max]}…", shortened + 1
+            print(f"{message.sequence:>9}  {time_text(message):<30}  {text}".rstrip())
+        if shortened:
+            warn(f"{counted(shortened, 'payload')} shortened; `messages get` and --json show whole payloads")
+
+
+def _while_room(messages: Iterable[MsgProto]) -> Iterator[MsgProto]:
+    """Yield `messages`, but exit before a listing that is redirected to a file takes the space of a running server."""
+    output = Path(os.path.realpath("/dev/stdout"))
+    if not os.path.isfile(output):  # noqa: PTH113  `Path.is_file` raises PermissionError
+        yield from messages
+        return
+    check = step_check(output.parent, "the listing", "write it to another volume, or to a pipe")
+    for message in messages:
+        try:
+            check(LISTED_FIELDS_BYTES + 2 * len(message.data))
+        except NoRoomError as error:
+            fail(str(error))
+        yield message
+
+
+@with_connection_options
+def get_message(
+    address: ClusterAddress,
+    channel: Channel,
+    sequence: Annotated[int, typer.Argument(metavar="SEQ", min=1, help="Sequence of the message.")],
+    raw: Annotated[
+        bool, typer.Option("--raw", help="Write only the unmodified payload, for a file or a pipe.")
+    ] = False,
+    as_hex: AsHex = False,
+    as_json: AsJson = False,
+) -> None:
+    """Show one message with its metadata and complete payload."""
+    if raw and (as_hex or as_json):
+        fail("--raw cannot be used with --hex or --json")
+    if raw and sys.stdout.isatty():
+        fail("standard output is a terminal: redirect it to a file, because --raw may write binary data")
+    (message,) = fetch(address, channel, count=1, first=sequence, to=sequence)
+    if isinstance(message, Gap):
+        fail(str(message))
+    if raw:
+        sys.stdout.buffer.write(message.data)
+        sys.stdout.buffer.flush()
+        return
+    if as_json:
+        show(document(message), as_json=True, render=str)
+        return
+    fields = {
+        "sequence": message.sequence,
+        "time": time_text(message),
+        "size": len(message.data),
+        "reply": message.reply,
+    }
+    for name, value in fields.items():
+        if value != "":
+            print(f"{name:<8}  {clean(str(value))}")
+    print(f"\n{full_text(message.data, as_hex=as_hex)}")
+
+
+@with_connection_options
+def copy_messages(
+    address: ClusterAddress,
+    source: Annotated[str, typer.Argument(metavar="FROM", help="Channel to copy from.")],
+    target: Annotated[str, typer.Argument(metavar="TO", help="Channel to copy to. It may be the same as FROM.")],
+    begin: From = None,
+    end: To = None,
+    yes: IgnoredYes = False,  # noqa: ARG001
+    dry_run: DryRun = False,
+    as_json: AsJson = False,
+) -> None:
+    """Copy stored messages to a channel. The copies keep their order, but get new sequences and timestamps.
+
+    Without --from and --to, all messages are copied.
+    """
+
+    def describe_progress(count: int, next_sequence: int, *, is_certain: bool) -> str:
+        if is_certain:
+            return f"{count} copied, continue with --from {next_sequence}"
+        return (
+            f'at least {count} copied, check the end of "{target}" for more,'
+            f" then continue with --from {next_sequence} or later"
+        )
+
+    first, last = stored_range(address, source, begin, end)
+    _check_target(address, target)
+    effect = f'Copying channel "{source}" to "{target}" publishes {counted_range(first, last)}'
+    if dry_run:
+        run_requests(
+            address, partial(_check_room, CheckRepublish(channel=source, target=target, first=first, last=last))
+        )
+        finish_dry_run(effect, {"copied": last + 1 - first, "first": first, "last": last}, as_json=as_json)
+    count, is_complete = 0, True
+    if first <= last:
+        request = RepublishMessages(channel=source, target=target, first=first, last=last)
+        count, is_complete = republish(address, request, describe_progress)
+    show_result({"copied": count}, f"{count} copied", as_json=as_json)
+    if not is_complete:
+        raise typer.Exit(1)
+
+
+async def _check_room(request: CheckRepublish, data: DataLink) -> None:
+    with suppress(UnknownRequestError):  # releases up to 0.9.0 cannot check it
+        if text := await data.request(request):
+            raise ServerError(text)
+
+
+def _check_target(address: ClusterAddress, target: str) -> None:
+    """Exit with an error if `target` is an invalid channel name, unless an imported channel already has that name."""
+
+    async def check_exists(data: DataLink) -> None:
+        try:
+            await data.request(ReadMessages(channel=target, count=0))
+        except ServerError as error:
+            if not str(error).startswith("there is no channel"):
+                raise
+            raise ServerError(
+                f"{error}; cannot create the target channel: a name has at most {NAME_MAX_BYTES} bytes,"
+                " and no wildcards, slashes, spaces, control characters or empty tokens"
+            ) from error
+
+    if not is_channel(target):
+        run_requests(address, check_exists)
+
+
+# ---- formatting
+
+
+def document(message: MsgProto) -> dict[str, object]:
+    """Convert a message to a JSON object, whose `encoding` field tells whether `data` is text or base64."""
+    try:
+        data, encoding = message.data.decode(), "text"
+    except UnicodeDecodeError:
+        data, encoding = b64encode(message.data).decode(), "base64"
+    return {
+        "sequence": message.sequence,
+        "time": time_text(message),
+        "size": len(message.data),
+        "reply": message.reply,
+        "encoding": encoding,
+        "data": data,
+    }
+
+
+def time_text(message: MsgProto) -> str:
+    return rfc3339(message.timestamp, UTC)
+
+
+def line_text(data: bytes, *, as_hex: bool) -> str:
+    """Format a payload on one line: as escaped text, or in hexadecimal if it is binary or `as_hex` is set."""
+    text = None if as_hex else _readable(data)
+    return data.hex(" ") if text is None else clean(text)
+
+
+def full_text(data: bytes, *, as_hex: bool) -> str:
+    """Format a payload on several lines: as escaped text, or as a hex dump if it is binary or `as_hex` is set."""
+    text = None if as_hex else _readable(data)
+    if text is not None:
+        return "\n".join(map(clean, text.split("\n")))
+    lines = []
+    for begin in range(0, len(data), HEX_LINE_BYTES):
+        part = data[begin : begin + HEX_LINE_BYTES]
+        visible = "".join(chr(byte) if 0x20 <= byte < 0x7F else "." for byte in part)
+        lines.append(f"{begin:08x}  {part.hex(' '):<{3 * HEX_LINE_BYTES - 1}}  {visible}")
+    return "\n".join(lines)
+
+
+def _readable(data: bytes) -> str | None:
+    """Return the payload as text, or None if it is binary."""
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        return None
+    return None if _BINARY.search(text) else text
+
+
+# ---- republishing
+
+
+def republish(
+    address: ClusterAddress, request: RepublishMessages | ReplayDeadLetters, describe_progress: Callable[..., str]
+) -> tuple[int, bool]:
+    """Repeat `request` until the server has republished the whole range of messages.
+
+    Returns the number of messages published, and whether all were readable.
+
+    After a leader change, republishing continues if the request is idempotent, or if it is known exactly which messages
+    were published.
+
+    If the command stops early, its error includes `describe_progress(count, next_sequence, is_certain=...)`: `count`
+    messages before `next_sequence` were published, and possibly more if `is_certain` is false.
+    """
+    count, next_sequence, is_complete = 0, 0, True
+
+    async def run(data: DataLink) -> None:
+        nonlocal request, count, next_sequence, is_complete
+        begin, was_full = 0, False
+        if request.is_idempotent:
+            # The count is derived from sequences, so that it includes messages whose reply was lost.
+            begin = (await data.request(ReadMessages(channel=request.channel, count=0))).first
+        with _interruptible() as is_interrupted, progress() as report:
+            while True:
+                try:
+                    reply = await data.request(request)
+                except ServerError as error:
+                    is_certain = not isinstance(error, UnknownOutcomeError)
+                    raise ServerError(
+                        f"{error}; {describe_progress(count, next_sequence, is_certain=is_certain)}"
+                        if next_sequence
+                        else str(error)
+                    ) from error
+                next_sequence, last = reply.next, reply.last
+                count = next_sequence - begin if request.is_idempotent else count + reply.count
+                _warn_of_leftovers(reply)
+                is_complete = is_complete and not reply.damage
+                reason = reply.stopped
+                if reason in responses.LOST and (request.is_idempotent or not reply.uncertain):
+                    reason = ""
+                if not reason and next_sequence > last:
+                    return
+                if reason or is_interrupted():
+                    is_certain = not reply.uncertain
+                    raise ServerError(
+                        f"{reason or 'interrupted'}; {describe_progress(count, next_sequence, is_certain=is_certain)}"
+                    )
+                if reply.full and (reply.count or not was_full):
+                    left = last + 1 - next_sequence
+                    warn(f"{count} sent back, {left} waiting for room in channel {quote(reply.full)}; see `status`")
+                was_full = bool(reply.full)
+                report(count, count + last - next_sequence + 1)
+                request = request.model_copy(update={"first": next_sequence, "last": last})
+
+    run_requests(address, run)
+    return count, is_complete
+
+
+def _warn_of_leftovers(reply: Republished) -> None:
+    """Print which messages were skipped and, after the last request, which outboxes are not empty yet."""
+    for first, end, text in reply.damage:
+        warn(f"skipped unreadable messages {first} to {end}: {text}")
+    for name in reply.outboxes if reply.stopped or reply.next > reply.last else ():
+        warn(f"some messages are still in {quote(name)}, and will be forwarded when their cluster group responds")
+
+
+@contextmanager
+def _interruptible() -> Iterator[Callable[[], bool]]:
+    """Yield a function that says whether Ctrl-C was pressed, so a pending reply is not lost. A second Ctrl-C exits."""
+    seen: list[int] = []
+
+    def on_sigint(number: int, _frame: object) -> None:
+        if seen:
+            raise KeyboardInterrupt
+        seen.append(number)
+
+    previous_handler = signal.signal(signal.SIGINT, on_sigint)
+    try:
+        yield lambda: bool(seen)
+    finally:
+        signal.signal(signal.SIGINT, previous_handler)

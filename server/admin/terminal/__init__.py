@@ -1,0 +1,1 @@
+"""What every command shares with its terminal: arguments, prompts, tables, progress and errors."""

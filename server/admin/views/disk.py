@@ -1,0 +1,154 @@
+"""`stan-admin disk`: shows each node's `/streaming/diskz` (O990-O992)."""
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Annotated, Final
+
+import typer
+from rich.console import Group, RenderableType
+from rich.text import Text
+
+from server.admin.access.monitoring_client import SERVER_PATH, Entry, Monitor, MonitorError
+from server.admin.access.monitors import LocalServer, Urls, open_monitors
+from server.admin.terminal.columns import ALARMING, HEADING, Column, Columns, uptime
+from server.admin.terminal.output import AsJson, clean, counted, fail, show, warn
+from server.config.units import SECOND_NS, quote
+from server.monitoring import json_text
+from server.monitoring.routes import DISK
+from server.runtime.background import map_in_threads
+
+ATTEMPTS: Final = 20
+"""How often a node is asked while it is still measuring. It delays each such reply for three seconds."""
+
+ALARMING_S: Final = 24 * 3600
+
+LABELS: Final = {
+    "streams": "JetStream streams",
+    "set_aside": "set-aside files",
+    "copies": "snapshots and compaction",
+    "original": "the original's files",
+}
+
+PART_COLUMNS: Final = (Column("PART"), Column("SIZE", is_number=True), Column("SHARE", is_number=True))
+CHANNEL_COLUMNS: Final = (
+    Column("CHANNEL"),
+    Column("SIZE", is_number=True),
+    Column("GROWTH", is_number=True),
+    Column("STOPS"),
+)
+
+
+def disk(
+    urls: Urls = None,
+    server: LocalServer = None,
+    channel: Annotated[str, typer.Option(metavar="NAME", help="List only this channel.", show_default=False)] = "",
+    limit: Annotated[int, typer.Option(min=1, max=1000, metavar="N", help="List the N fastest channels.")] = 10,
+    as_json: AsJson = False,
+) -> None:
+    """Show what uses each node's disk, which channels grow, and when it will be full.
+
+    The exit status is 1 if a node cannot be queried.
+    """
+    with open_monitors(urls, server) as monitors:
+        nodes = map_in_threads(partial(_read, channel=channel, limit=limit), monitors)
+    answered = [node for node in nodes if "error" not in node]
+    if answered or as_json:
+        show(nodes, as_json=as_json, render=lambda: Group(*list(_render(answered, is_filtered=bool(channel)))[1:]))
+    for node in nodes:
+        if "error" in node:
+            warn(node["error"])
+    if len(answered) < len(nodes):
+        raise typer.Exit(1)
+    if channel and not any(node["channels"] for node in nodes):
+        fail(f"none of these nodes has channel {quote(channel)}")
+
+
+def _read(monitor: Monitor, *, channel: str, limit: int) -> Entry:
+    try:
+        document = monitor.get_optional_json(DISK, attempts=ATTEMPTS, channel=channel, limit=limit)
+        if document is None or "channels" not in document:  # another service may answer every path
+            version = monitor.get_json(SERVER_PATH).get("version")
+            reason = "only releases of this server after 0.9.0 do, and the original does not"
+            document = {"error": f"{monitor.url} (version {version}) does not report its disk use: {reason}"}
+    except MonitorError as error:
+        document = {"error": str(error)}
+    return {"url": monitor.url} | document
+
+
+def _render(nodes: list[Entry], *, is_filtered: bool) -> Iterator[RenderableType]:
+    """Yield the sections of the output, each after an empty line."""
+    # The nodes of a cluster have the same channels, so those are listed once, by the node that has measured longest.
+    clusters: dict[object, list[Entry]] = {}
+    for node in nodes:
+        key = (node["cluster_id"], node["cluster_group"]) if node["node_id"] else node["url"]
+        clusters.setdefault(key, []).append(node)
+    for members in clusters.values():
+        for node in members:
+            yield from _node(node)
+        best = max(members, key=lambda node: (node["window_s"] or 0, node["total_channels"]))
+        if rows := [_channel(row) for row in best["channels"]]:
+            window = f", growth over the last {best['window_s']}s" if best["window_s"] else ""
+            yield Text()
+            yield Text(f"{counted(best['total_channels'], 'channel')}, {_size(best['total_bytes'])}{window}", HEADING)
+            yield Columns(CHANNEL_COLUMNS, rows)
+            if not is_filtered and (omitted := best["total_channels"] - len(rows)):
+                yield Text(f"{omitted:,} more not shown: use --limit or --channel")
+
+
+def _node(node: Entry) -> Iterator[RenderableType]:
+    name = "/".join(filter(None, (node["cluster_group"], node["node_id"])))
+    yield Text()
+    yield Text(clean(f"Node {name} ({node['url']})" if name else f"Server {node['url']}"), HEADING)
+    yield from (Text(clean(note)) for note in node["notes"])
+    if saved := node.get("compression_saved_bytes"):  # release 0.10.0 does not report it
+        stored = sum(volume["parts"]["messages"] for volume in node["volumes"])
+        yield Text(f"Compression saves {_size(saved)}: {_size(stored + saved)} of messages take {_size(stored)}")
+    for number, volume in enumerate(node["volumes"]):
+        used, full_in_s = volume["used_bytes"], volume["full_in_s"]
+        if number:
+            yield Text()
+        yield Text(clean(f"{_size(used)} in {', '.join(volume['directories'])}"))
+        parts = ((LABELS.get(name, name.replace("_", " ")), size) for name, size in volume["parts"].items() if size)
+        yield Columns(PART_COLUMNS, [(label, _size(size), f"{size / used:.0%}") for label, size in parts])
+        if volume["size_bytes"]:
+            free, total, reserve = (_size(volume[f"{name}_bytes"]) for name in ("free", "size", "reserve"))
+            yield Text(f"Volume: {free} of {total} free, including a reserve of {reserve}")
+        yield Text(f"Full: {_outlook(volume)}", ALARMING if full_in_s is not None and full_in_s < ALARMING_S else "")
+
+
+def _outlook(volume: Entry) -> str:
+    match volume["outlook"]:
+        case "full":
+            return "now"
+        case "filling":
+            return f"in {_span(volume['full_in_s'])}, now growing by {_size(volume['growth_bytes_per_s'])}/s"
+        case "limited":
+            return f"never at these rates, the limits stop growth at {_size(volume['stops_at_bytes'])}"
+        case "steady":
+            return "never at these rates, no channel or stream is growing on this volume"
+        case _:
+            return "unknown"
+
+
+def _channel(row: Entry) -> tuple[str, ...]:
+    rate = row["growth_bytes_per_s"]
+    if row["stops_in_s"]:
+        stops = f"in {_span(row['stops_in_s'])} at {_size(row['stops_at_bytes'])} ({row['limit']})"
+    elif row["limit"]:
+        stops = f"has reached {row['limit']}"
+    else:
+        stops = "never: no limit" if (rate or 0) > 0 else "-"
+    return row["name"], _size(row["bytes"]), "unknown" if rate is None else f"{_size(rate)}/s", stops
+
+
+def _span(seconds: int) -> str:
+    return uptime(json_text.uptime(seconds * SECOND_NS))
+
+
+def _size(size: float) -> str:
+    """Format a number of bytes, which may be negative, as the console does."""
+    units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"]
+    while abs(size) >= 1024 and len(units) > 1:
+        size /= 1024
+        del units[0]
+    return f"{size:.{int(0 < abs(size) < 10)}f} {units[0]}"

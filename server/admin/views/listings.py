@@ -1,0 +1,435 @@
+"""The listings that need only a monitoring port: `pending`, `channels info` and most `ls` commands.
+
+They are kept apart from the other `channels` commands, to avoid importing the NATS client.
+
+Each row is the endpoint's JSON object. Subscriptions get two additional fields: `channel`, and `lag`, the number of
+stored messages that have not been sent yet.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import as_completed, wait
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+from typing import Annotated, Final, TypeVar
+
+import typer
+from rich.console import Group
+from rich.style import Style
+
+from server.admin.access import original
+from server.admin.access.monitoring_client import SERVER_PATH, Entry, Monitor, MonitorError, UnknownNameError
+from server.admin.access.monitors import LocalServer, Urls, open_monitors
+from server.admin.terminal.columns import ALARMING, Column, Columns, rate, short
+from server.admin.terminal.output import AsJson, fail, show, warn
+from server.admin.views.status import role_name
+from server.config.units import SECOND_NS, format_duration
+from server.runtime.background import start_in_thread
+
+Result = TypeVar("Result")
+Offset = Annotated[int, typer.Option(min=0, help="Number of rows to skip.")]
+Limit = Annotated[int, typer.Option(min=0, help="Maximum number of rows to show, or 0 for all.")]
+OnlyChannel = Annotated[str, typer.Argument(metavar="[CHANNEL]", help="Channel to list. Defaults to all channels.")]
+ChannelOption = Annotated[str, typer.Option("--channel", metavar="CHANNEL", help="The same as the argument.")]
+
+STRAGGLER_S: Final = 1.0
+"""Seconds to wait for the other nodes once one has responded, so that a hung node does not delay a listing."""
+
+CHANNELS_PATH: Final = "/streaming/channelsz"
+
+ROLES: Final[dict[bool | None, str]] = {True: "active", False: "standby"}
+
+PROBLEM_STATES: Final = {"stuck": "stuck", "late_acks": "late acks"}
+
+QUIET_S: Final = 10
+"""The time without an ack from which a busy consumer's state includes that time, in seconds."""
+
+CHANNEL_COLUMNS: Final = (
+    Column("CHANNEL"),
+    Column("MSGS", is_number=True),
+    Column("BYTES", is_number=True, rank=2),
+    Column("FIRST", is_number=True, rank=3),
+    Column("LAST", is_number=True, rank=1),
+    Column("SUBS", is_number=True),
+)
+SUBSCRIPTION_COLUMNS: Final = (
+    Column("CHANNEL"),
+    Column("SUBSCRIPTION"),
+    Column("CLIENT", rank=4),
+    Column("SENT", is_number=True, is_minor=True),
+    Column("UNACKED", is_number=True),
+    Column("LAG", is_number=True),
+    Column("LOST", is_number=True),
+    Column("STATE", rank=1),
+)
+PENDING_COLUMNS: Final = (
+    *SUBSCRIPTION_COLUMNS[:-1],
+    Column("ACKS/S", is_number=True, rank=2),
+    Column("DRAIN", is_number=True, rank=3),
+    SUBSCRIPTION_COLUMNS[-1],
+)
+DURABLE_COLUMNS: Final = (
+    Column("CHANNEL"),
+    Column("DURABLE"),
+    Column("GROUP"),
+    Column("CLIENT"),
+    Column("UNACKED", is_number=True, rank=2),
+    Column("LAG", is_number=True, rank=1),
+    Column("STATE"),
+)
+NEEDS_ATTENTION: Final = Style(color="yellow")
+OFFLINE: Final = Style(dim=True)
+
+
+def list_channels(
+    name: OnlyChannel = "",
+    urls: Urls = None,
+    server: LocalServer = None,
+    offset: Offset = 0,
+    limit: Limit = 0,
+    as_json: AsJson = False,
+) -> None:
+    """List channels, sorted by name."""
+    channels = read_listing(
+        urls,
+        server,
+        lambda monitor: (
+            [read_channel(monitor, name)][offset:] if name else list(read_channels(monitor, offset=offset, limit=limit))
+        ),
+        as_json=as_json,
+    )
+    for channel in channels:
+        channel.pop("subscriptions", None)
+    show(channels, as_json=as_json, render=lambda: channels_table(channels))
+
+
+def show_channel(
+    name: Annotated[str, typer.Argument(help="Name of the channel.")],
+    urls: Urls = None,
+    server: LocalServer = None,
+    as_json: AsJson = False,
+) -> None:
+    """Show one channel with its subscriptions."""
+    channel = read_listing(urls, server, lambda monitor: read_channel(monitor, name), as_json=as_json)
+    subscriptions = subscriptions_of(channel)
+
+    def render() -> Group:
+        tables = Group(channels_table([channel]))
+        if subscriptions:
+            tables.renderables.extend(("", subscriptions_table(subscriptions)))
+        return tables
+
+    show(channel | {"subscriptions": subscriptions}, as_json=as_json, render=render)
+
+
+def list_subscriptions(
+    name: OnlyChannel = "",
+    urls: Urls = None,
+    server: LocalServer = None,
+    channel: ChannelOption = "",
+    offset: Offset = 0,
+    limit: Limit = 0,
+    as_json: AsJson = False,
+) -> None:
+    """List subscriptions, sorted by channel. Each queue member has its own row."""
+
+    def read(monitor: Monitor) -> list[Entry]:
+        channels = _selected(monitor, name, channel)
+        every = (subscription for entry in channels for subscription in subscriptions_of(entry))
+        return list(islice(every, offset, offset + limit if limit else None))
+
+    subscriptions = read_listing(urls, server, read, as_json=as_json)
+    show(subscriptions, as_json=as_json, render=lambda: subscriptions_table(subscriptions))
+
+
+def list_durables(
+    name: OnlyChannel = "",
+    urls: Urls = None,
+    server: LocalServer = None,
+    channel: ChannelOption = "",
+    offset: Offset = 0,
+    limit: Limit = 0,
+    as_json: AsJson = False,
+) -> None:
+    """List online and offline durables, sorted by channel. A durable queue group has one row."""
+    every = read_listing(urls, server, lambda monitor: consumers_of(_selected(monitor, name, channel)), as_json=as_json)
+    durables = [consumer for consumer in every if consumer["is_durable"]][offset:][: limit or None]
+    show(durables, as_json=as_json, render=lambda: durables_table(durables))
+
+
+def pending(
+    name: OnlyChannel = "",
+    urls: Urls = None,
+    server: LocalServer = None,
+    channel: ChannelOption = "",
+    offset: Offset = 0,
+    limit: Limit = 0,
+    as_json: AsJson = False,
+) -> None:
+    """List the subscriptions that are falling behind, worst first.
+
+    A subscription is listed if it has unacknowledged messages, has stored messages still to be sent, or has lost
+    messages to the channel's limits. DRAIN is the time until the backlog is gone.
+    `stan-admin manual slow-consumers` explains the states.
+    """
+
+    def read(monitor: Monitor) -> tuple[list[Entry], str]:
+        every = pending_of(_selected(monitor, name, channel, leader=1))
+        return every[offset:][: limit or None], monitor.take_fallback()
+
+    rows, fallback = read_listing(urls, server, read, as_json=as_json)
+    show(rows, as_json=as_json, render=lambda: subscriptions_table(rows, has_rates=True))
+    if fallback and not as_json:
+        warn(fallback)
+
+
+def _selected(monitor: Monitor, argument: str, option: str, **parameters: int) -> Iterable[Entry]:
+    """Read the channel that the argument or --channel names, or all channels."""
+    if argument and option and argument != option:
+        fail(f"the channel is given twice, as {argument!r} and {option!r}, allowed: one channel")
+    if name := argument or option:
+        return [read_channel(monitor, name, **parameters)]
+    return read_channels(monitor, **parameters)
+
+
+def read_listing(
+    urls: list[str] | None, server: str | None, read: Callable[[Monitor], Result], *, as_json: bool
+) -> Result:
+    """Return `read` applied to the best of the nodes that the options select, and warn if that node is not ready.
+
+    There is no warning with `as_json`, because a script may parse both output streams.
+    """
+
+    def check_and_read(monitor: Monitor) -> Result:
+        # The check comes first, because the node may become ready just after it has answered.
+        if not as_json and (reason := _unready_reason(monitor)):
+            warn(f"warning: {monitor.url} is not ready, so its answer may be incomplete or outdated: {reason}")
+        return read(monitor)
+
+    with open_monitors(urls, server) as monitors:
+        return read_from_best(monitors, check_and_read)
+
+
+def _unready_reason(monitor: Monitor) -> str:
+    serverz = listable_server(monitor)
+    if original.is_original(serverz):
+        _, reason = original.health(serverz)
+        return reason
+    try:
+        return monitor.unready_reason()
+    except MonitorError:  # a proxy may pass on only the paths below /streaming
+        return ""
+
+
+def read_from_best(monitors: Sequence[Monitor], read: Callable[[Monitor], Result]) -> Result:
+    """Return `read` applied to the leader, or else to a ready node. If that node fails, try the best remaining one."""
+    remaining = list(monitors)
+    while True:
+        monitor = best(remaining)
+        try:
+            return read(monitor)
+        except MonitorError as error:
+            remaining.remove(monitor)
+            if not remaining or isinstance(error, UnknownNameError):
+                raise
+
+
+def best(monitors: Sequence[Monitor]) -> Monitor:
+    """Choose the node to query for lists of channels and clients.
+
+    The order of preference is a leader or the active server of an FT group, the first ready node, and any reachable
+    node. Raises MonitorError if no node is reachable, or if the nodes are in several cluster groups, since none of them
+    then has all channels.
+    """
+    if len(monitors) == 1:
+        return monitors[0]
+    futures = [start_in_thread(partial(_read_serverz, monitor)) for monitor in monitors]
+    if any(future.result() for future in as_completed(futures)):
+        wait(futures, STRAGGLER_S)
+    documents = [future.result() if future.done() else {} for future in futures]
+    groups = sorted({serverz["cluster_group"] for serverz in documents if "cluster_group" in serverz})
+    if len(groups) > 1:
+        raise MonitorError(
+            f"these nodes belong to several cluster groups, {', '.join(groups)}:"
+            " pass the nodes of only one to --monitor"
+        )
+    reached = {monitor: serverz for monitor, serverz in zip(monitors, documents, strict=True) if serverz}
+    if not reached:
+        raise MonitorError(f"no node can be reached at {', '.join(monitor.url for monitor in monitors)}")
+    return max(
+        reached,
+        key=lambda monitor: (role_name(reached[monitor]) in ("leader", "ft_active"), reached[monitor]["is_ready"]),
+    )
+
+
+def _read_serverz(monitor: Monitor) -> Entry:
+    """Return the node's `serverz` document with `is_ready` added, or an empty one if the node is unreachable."""
+    try:
+        serverz = monitor.get_json(SERVER_PATH)
+        health, _ = original.health(serverz) if original.is_original(serverz) else monitor.health()
+    except MonitorError:
+        return {}
+    return serverz | {"is_ready": health != "not ready"}
+
+
+def read_channels(monitor: Monitor, *, offset: int = 0, limit: int = 0, **parameters: int) -> Iterator[Entry]:
+    channels = monitor.entries(
+        CHANNELS_PATH, "channels", has_subs=True, offset=offset, limit=limit, progress=1, **parameters
+    )
+    return map(original.convert_channel, channels) if original.is_original(listable_server(monitor)) else channels
+
+
+def read_channel(monitor: Monitor, name: str, **parameters: int) -> Entry:
+    """Return the named channel with its subscriptions. Raises NotFoundError if it does not exist."""
+    is_original = original.is_original(listable_server(monitor))
+    channel = monitor.get_json(CHANNELS_PATH, channel=name, subs=1, progress=1, **parameters)
+    return original.convert_channel(channel) if is_original else channel
+
+
+def subscriptions_of(channel: Entry) -> list[Entry]:
+    """Return a channel's subscriptions, with the fields `channel` and `lag` added."""
+    entries = []
+    for subscription in channel.get("subscriptions") or ():
+        sent = max(subscription["last_sent"], channel["first_seq"] - 1)
+        entries.append({"channel": channel["name"], **subscription, "lag": max(channel["last_seq"] - sent, 0)})
+    return entries
+
+
+def pending_of(channels: Iterable[Entry]) -> list[Entry]:
+    """Return the subscriptions that have unacknowledged, unsent or lost messages, furthest behind first."""
+    lagging = filter(_backlog, consumers_of(channels))
+    return sorted(lagging, key=lambda subscription: (-_backlog(subscription), subscription["channel"]))
+
+
+def consumers_of(channels: Iterable[Entry]) -> list[Entry]:
+    """Return the subscriptions, with the members of a queue group in one row, because they share its messages."""
+    consumers: list[Entry] = []
+    for channel in channels:
+        groups: dict[str, Entry] = {}
+        for subscription in subscriptions_of(channel):
+            name = subscription.get("queue_name", "")
+            group = groups.get(name) if name else None
+            if group is None:
+                groups[name] = subscription | {"members": int(not subscription["is_offline"])}
+                consumers.append(groups[name])
+                continue
+            group["members"] += not subscription["is_offline"]
+            group["pending_count"] += subscription["pending_count"]
+            group["is_offline"] &= subscription["is_offline"]
+            combine = any if "is_active" in subscription else all  # a standby is never stalled
+            group["is_stalled"] = combine((group["is_stalled"], subscription["is_stalled"]))
+            group.pop("is_active", None)
+            group["client_id"] = ""
+    return consumers
+
+
+def channels_table(channels: Sequence[Entry]) -> Columns:
+    return Columns(
+        CHANNEL_COLUMNS,
+        [
+            (
+                channel["name"],
+                str(channel["msgs"]),
+                short(channel["bytes"], base=1024),
+                str(channel["first_seq"]),
+                str(channel["last_seq"]),
+                str(channel["subs_count"]),
+            )
+            for channel in channels
+        ],
+    )
+
+
+def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = False, has_rates: bool = False) -> Columns:
+    rows = [
+        (
+            subscription["channel"],
+            subscription.get("queue_name") or subscription.get("durable_name") or "-",
+            _client(subscription),
+            str(subscription["last_sent"]),
+            short(subscription["pending_count"]),
+            short(subscription["lag"]),
+            short(subscription["lost_count"])
+            if "lost_count" in subscription
+            else "-",  # older releases do not report it
+            *((rate(subscription.get("acks_per_s")), _drain(subscription)) if has_rates else ()),
+            ", ".join(filter(None, (ROLES.get(subscription.get("is_active")), state(subscription)))),
+        )
+        for subscription in subscriptions
+    ]
+    styles = {number: style for number, style in enumerate(map(_style, subscriptions)) if style}
+    has_losses = any(subscription.get("lost_count") for subscription in subscriptions)
+    columns = [
+        replace(column, is_minor=not has_losses) if column.heading == "LOST" else column
+        for column in (PENDING_COLUMNS if has_rates else SUBSCRIPTION_COLUMNS)
+    ]
+    return Columns(columns, rows, row_styles=styles, truncate=truncate)
+
+
+def _style(subscription: Entry) -> Style | None:
+    if subscription.get("lost_count"):
+        return ALARMING
+    if subscription["is_offline"]:
+        return OFFLINE
+    has_problem = subscription.get("state") in PROBLEM_STATES or "unresponsive_client" in subscription
+    is_troubled = has_problem or subscription.get("is_falling_behind")
+    return NEEDS_ATTENTION if is_troubled and subscription.get("is_active") is not False else None
+
+
+def _drain(subscription: Entry) -> str:
+    if subscription.get("is_falling_behind"):
+        return "growing"
+    return _roughly(subscription["drain_s"]) if subscription.get("drain_s") else "-"
+
+
+def _roughly(seconds: int) -> str:
+    for size, unit in ((86400, "d"), (3600, "h"), (60, "m")):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.0f}{unit}"
+    return f"{seconds}s"
+
+
+def durables_table(durables: Sequence[Entry]) -> Columns:
+    """Return a table with the names that `durables rm` and `durables reset` take."""
+    rows = []
+    for durable in durables:
+        name, _, group = durable.get("queue_name", "").partition(":")
+        names = (durable["channel"], name or durable["durable_name"], group or "-", _client(durable))
+        rows.append((*names, short(durable["pending_count"]), short(durable["lag"]), state(durable) or "online"))
+    return Columns(DURABLE_COLUMNS, rows)
+
+
+def state(subscription: Entry) -> str:
+    """Describe the state that the server reports. Without one, only `stalled` is known, which is busy or stuck."""
+    if subscription["is_offline"]:
+        return "offline"
+    is_standby = subscription.get("is_active") is False
+    if (client := subscription.get("unresponsive_client")) and not is_standby:
+        is_other = subscription.get("queue_name") and client != subscription["client_id"]
+        return "member unresponsive" if is_other else "unresponsive"
+    reported = "" if is_standby else subscription.get("state", "")
+    if reported in PROBLEM_STATES:
+        return PROBLEM_STATES[reported]
+    if seconds := subscription.get("retry_in_s"):
+        return f"retry in {format_duration(seconds * SECOND_NS)}"
+    if reported == "busy":
+        seconds = subscription.get("no_progress_s", 0)
+        return f"busy {_roughly(seconds)}" if seconds >= QUIET_S else "busy"
+    return "stalled" if subscription["is_stalled"] else ""
+
+
+def listable_server(monitor: Monitor) -> Entry:
+    """Return the node's `serverz` document. Raises MonitorError if the node has not loaded its channels and clients."""
+    serverz = monitor.get_json(SERVER_PATH)
+    if serverz.get("cluster_id") == "":  # a standby, or an original that has not read its store yet
+        raise MonitorError(f"{monitor.url} is an FT standby or is still starting: pass an active server to --monitor")
+    return serverz
+
+
+def _backlog(subscription: Entry) -> int:
+    return int(subscription["pending_count"] + subscription["lag"] + subscription.get("lost_count", 0))
+
+
+def _client(subscription: Entry) -> str:
+    members = subscription.get("members")
+    return str(subscription["client_id"]) or (f"{members} members" if members else "-")

@@ -1,0 +1,548 @@
+"""`stan-admin status`: queries the monitoring ports of several nodes, and lists the nodes and their problems (O350).
+
+The rules that find problems are in `server/monitoring/status/problems.py`. A node of a release before 0.5.0 does not
+list its problems, so this module gathers the facts from its endpoints, and applies the same rules.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, fields, replace
+from typing import Annotated, Final
+
+import typer
+from rich.console import Group
+from rich.text import Text
+
+from server.admin.access import original
+from server.admin.access.monitoring_client import SERVER_PATH, Entry, Monitor, MonitorError
+from server.admin.access.monitors import LocalServer, Urls, open_monitors
+from server.admin.terminal.columns import ALARMING, Column, Columns, short, uptime
+from server.admin.terminal.output import AsJson, clean, show
+from server.clock import now_ns
+from server.monitoring.node_status import DIVERGED, NO_LEADER, UNREADABLE
+from server.monitoring.status.backup_time import is_in_future
+from server.monitoring.status.facts import Facts, LeaderFacts, MemberStatus, NodeFacts
+from server.monitoring.status.problems import (
+    ERROR,
+    NO_ACTIVE,
+    SERVER,
+    SEVERITIES,
+    UNKNOWN,
+    Problem,
+    cut_off_node,
+    cut_off_standby,
+    find_problems,
+    lost_donor_warnings,
+    other_version,
+    several_leaders,
+    stalled_move,
+    unreachable,
+)
+from server.runtime.background import map_in_threads
+from server.version import UNKNOWN_COMMIT
+
+TERM: Final = "stan_raft_term"
+COMMITTED: Final = "stan_raft_commit_index"
+APPLIED: Final = "stan_raft_applied_index"
+BUILD: Final = "stan_build_info"
+IS_MEMBER: Final = "stan_raft_is_member"
+LEVEL: Final = "stan_feature_level"
+LEVEL_USED: Final = "stan_feature_level_used"
+LOAD: Final = "stan_event_loop_busy_ratio"
+HAS_LEADER: Final = "stan_leader_known"
+PEER_UP: Final = "stan_raft_peer_up"
+LEVEL_AWAITED: Final = "stan_feature_level_awaited"
+SCRUBBED: Final = "stan_store_scrub_finished_timestamp_seconds"
+FINDINGS: Final = "stan_store_scrub_findings"
+LAST_BACKUP: Final = "stan_last_backup_timestamp_seconds"
+
+HEALTH_KINDS: Final = ("not_ready", "store_unreadable", "publishes_refused", "disk_low")
+"""The kinds of problems that already appear in a node's `error` field, and so are left out of its `warning`."""
+
+GROUP: Final = Column("GROUP")
+"""The column that is shown first if the nodes belong to cluster groups."""
+
+BACKUP_AGE: Final = Column("BACKUP_AGE", is_number=True, rank=2)
+"""The column that is shown last if a node knows of a backup."""
+
+COLUMNS: Final = (
+    Column("NODE"),
+    Column("STATE"),
+    Column("TERM", is_number=True, rank=5),
+    Column("LOG_LAG", is_number=True, rank=1),
+    Column("VERSION", rank=7),
+    Column("COMMIT", rank=8),
+    Column("SCRUBBED", rank=9),
+    Column("FEATURE_LEVEL", is_number=True, rank=8),
+    Column("UPTIME", is_number=True, rank=6),
+    Column("CHANS", is_number=True, rank=3),
+    Column("CLIENTS", is_number=True, rank=2),
+    Column("MSGS", is_number=True, rank=4),
+    Column("LOAD", is_number=True, rank=2),
+)
+
+STATUS_PATH: Final = "/streaming/statusz"
+
+
+SERVING_ROLES: Final = ("leader", "ft_active", "standalone")
+
+_COMMAND_WITHOUT_SERVER: Final = re.compile(
+    r"`stan-admin (?:status|pending|disk|scrub|jetstream status"
+    r"|(?:channels|clients|cluster|dead-letters|durables|groups|messages) [a-z]+)\b(?![^`]* '?--server)"
+)
+"""Matches the name of a suggested command that takes --server, unless the suggestion already has that option."""
+
+
+def status(
+    urls: Urls = None,
+    server: LocalServer = None,
+    as_json: AsJson = False,
+    fail_on_error: Annotated[
+        bool, typer.Option("--fail-on-error", help="Also exit with status 1 if any listed problem is an error.")
+    ] = False,
+) -> None:
+    """Show the role, health and totals of each node, and list the current problems.
+
+    One address shows all members of its cluster. LOG_LAG is the number of Raft log entries that a node is behind.
+
+    The exit status is 1 if a node given in --monitor is unreachable, not ready, without a leader or low on disk space,
+    if a channel has no owner, or if a cluster has two leaders. Other errors, such as another node being down, count
+    only with --fail-on-error.
+    """
+    with open_monitors(urls, server) as monitors:
+        nodes = read_nodes(monitors)
+    show(nodes, as_json=as_json, render=lambda: nodes_text(nodes, server))
+    has_error = any(problem.severity == ERROR for node in nodes for problem in node.problems)
+    if not all(node.is_ready for node in nodes) or (fail_on_error and has_error):
+        raise typer.Exit(1)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeRow:
+    """One node as `status` shows it. The fields are the keys of `--json`, and None if the node does not report them."""
+
+    url: str
+    health: str
+    """`ready`, `degraded`, `no leader`, `not ready` or `unreachable`.
+
+    A degraded node is low on disk space, cannot read some messages, knows of a channel without an owner, or is one of
+    two leaders. One of `other_members` is `unknown` without a current report or a leader.
+    """
+    error: str = ""
+    """The reason why `health` is not `ready`."""
+    warning: str = ""
+    """The known `problems` that do not affect `health`, such as high load or an unreachable peer, as one text."""
+    cluster_id: str | None = None
+    cluster_group: str | None = None
+    """The node's cluster group, or empty if it is in none."""
+    node_id: str | None = None
+    role: str | None = None
+    """`leader`, `follower`, `candidate`, `non-member`, or `standalone`."""
+    term: int | None = None
+    lag: int | None = None
+    """Number of log entries between the node's applied index and the highest commit index seen in its cluster."""
+    version: str | None = None
+    commit: str | None = None
+    """Short hash of the commit that the node was built from."""
+    feature_level: int | None = None
+    """The feature level that is in effect in the node's cluster."""
+    feature_level_used: int | None = None
+    """The highest feature level used in the log, or 0. No node can be downgraded to a release that lacks it."""
+    uptime: str | None = None
+    channels: int | None = None
+    clients: int | None = None
+    subscriptions: int | None = None
+    messages: int | None = None
+    bytes: int | None = None
+    load: float | None = None
+    """Fraction of the last minute during which the node's event loop was busy, from 0 to 1."""
+    scrubbed: float | None = None
+    """Unix time at which the last complete scrub ended, or 0 if there has been none. Only a file store is scrubbed."""
+    scrub_findings: int | None = None
+    """Number of damaged places that this scrub found, whether or not they have been repaired."""
+    last_backup: int | None = None
+    """Unix time at which the last backup of this node started, if one is recorded."""
+    problems: Sequence[Problem] = ()
+    """The problems that the node knows of, including those elsewhere in its cluster."""
+    problems_omitted: int = 0
+    other_members: Sequence["NodeRow"] = ()
+    """The cluster members that no given address stands for, as this node knows them (O1190).
+
+    Only one node of each cluster lists them. Their `url` is the one that they last reported, or empty.
+    """
+    last_node_id: str | None = None
+    """For an unreachable address, the ID of the member that last reported it as its own (O1191)."""
+
+    @property
+    def cluster(self) -> tuple[str | None, str | None]:
+        """The identity of the node's Raft cluster: the cluster ID and, with partitioning, the group name."""
+        return self.cluster_id, self.cluster_group
+
+    @property
+    def is_ready(self) -> bool:
+        return self.health == "ready"
+
+
+def read_nodes(monitors: Sequence[Monitor]) -> list[NodeRow]:
+    readings = map_in_threads(_read, monitors)
+    newest: dict[tuple[str | None, str | None], int] = {}
+    for node, committed, _, _ in readings:
+        newest[node.cluster] = max(newest.get(node.cluster, 0), committed)
+    with_leader = [node.cluster for node, *_ in readings if node.role == "leader" or node.is_ready]
+    leaders = {node.cluster: node for node, *_ in readings if node.role == "leader"}
+    serving = Counter(node.cluster for node, *_ in readings if node.role == "leader" and node.is_ready)
+    nodes = []
+    for node, _, applied, donors in readings:
+        responding = {group or "" for cluster_id, group in with_leader if cluster_id == node.cluster_id}
+        problems = [*node.problems, *_other_version(node, leaders.get(node.cluster))]
+        if node.role == "non-member" and serving[node.cluster]:  # the leader does not contact a removed node
+            problems = [problem for problem in problems if problem.kind != "no_quorum"]
+        problems = [_beside_others(problem, node, [other for other, *_ in readings]) for problem in problems]
+        for channel, donor in donors.items():
+            texts = lost_donor_warnings(node.cluster_group or "", {channel: donor}, responding)
+            problems += (stalled_move(channel, text) for text in texts)
+        if node.role == "leader" and node.is_ready and serving[node.cluster] > 1:
+            problems.append(problem := several_leaders())
+            node = replace(node, health="degraded", error=problem.text)
+        lag = None if applied is None else max(newest[node.cluster] - applied, 0)
+        node = replace(node, lag=lag, problems=distinct(problems))
+        nodes.append(replace(node, warning=_warning(node)))
+    return _with_each_member_once(nodes)
+
+
+def _with_each_member_once(nodes: Sequence[NodeRow]) -> list[NodeRow]:
+    """Reduce `other_members`, in which each node has listed its whole cluster, to those that have no other row."""
+    reporters: dict[tuple[str | None, str | None], NodeRow] = {}
+    for node in sorted(nodes, key=lambda node: (not node.is_ready, node.role != "leader")):
+        if node.other_members:
+            reporters.setdefault(node.cluster, node)
+
+    # A reported URL may mean another machine here, as a loopback address does, unless the reporter's own is right.
+    by_url: dict[str, list[NodeRow]] = {}
+    for node in reporters.values():
+        if any((member.node_id, member.url) == (node.node_id, node.url) for member in node.other_members):
+            for member in node.other_members:
+                by_url.setdefault(member.url, []).append(member)
+
+    listed = {(node.cluster, node.node_id) for node in nodes}
+    last_ids = {}
+    for node in nodes:
+        if node.health == "unreachable" and len(by_url.get(node.url, ())) == 1:
+            (member,) = by_url[node.url]
+            last_ids[node.url] = member.node_id
+            listed.add((member.cluster, member.node_id))
+
+    rows = []
+    for node in nodes:
+        members = node.other_members if reporters.get(node.cluster) is node else ()
+        others = [member for member in members if (member.cluster, member.node_id) not in listed]
+        rows.append(replace(node, other_members=others, last_node_id=last_ids.get(node.url)))
+    return rows
+
+
+def nodes_table(nodes: Sequence[NodeRow], *, truncate: bool = False) -> Columns:
+    nodes = [*nodes, *(member for node in nodes for member in node.other_members)]
+    has_groups = any(node.cluster_group for node in nodes)
+    if has_groups:
+        nodes = sorted(nodes, key=lambda node: (node.cluster_group is None, node.cluster_group or ""))
+    columns = (GROUP, *COLUMNS) if has_groups else COLUMNS
+    rows = [(node.cluster_group or "-", *_row(node)) if has_groups else _row(node) for node in nodes]
+    if any(node.last_backup for node in nodes):
+        columns = (*columns, BACKUP_AGE)
+        rows = [(*row, _backup_age(node)) for row, node in zip(rows, nodes, strict=True)]
+    return Columns(
+        columns,
+        rows,
+        row_styles={number: ALARMING for number, node in enumerate(nodes) if not node.is_ready},
+        truncate=truncate,
+    )
+
+
+def nodes_text(nodes: Sequence[NodeRow], server: str | None = None) -> Group:
+    """Return the table and the problems. The commands that they suggest get `server`, the value of --server."""
+    by_scope: dict[tuple[str, str], list[Problem]] = {}
+    for node in sorted(nodes, key=lambda node: node.role not in SERVING_ROLES):  # a leader's findings are the newest
+        scope = (node.cluster_id or "", node.cluster_group or "") if node.node_id else (node.url, "")
+        by_scope.setdefault(scope, []).extend(
+            replace(problem, place=node.url) if problem.place == SERVER else problem
+            for problem in node.problems
+            if problem.kind != "unchecked" or not _is_covered(node, nodes)
+        )
+    listed = [(group, problem) for (_, group), problems in by_scope.items() for problem in distinct(problems)]
+    texts = [
+        Text(clean(f"{problem.severity}: {f'group {group}, ' if group else ''}{_sentence_for(server, problem)}"))
+        for group, problem in sorted(listed, key=lambda pair: severity_rank(pair[1]))
+    ]
+    if omitted := max((node.problems_omitted for node in nodes), default=0):
+        texts.append(Text(f"Further problems that are not listed: at least {omitted}"))
+    return Group(nodes_table(nodes), *texts)
+
+
+def _sentence_for(server: str | None, problem: Problem) -> str:
+    text = sentence(problem)
+    if server is None:
+        return text
+    return _COMMAND_WITHOUT_SERVER.sub(lambda command: f"{command[0]} --server {server}", text)
+
+
+def _is_covered(node: NodeRow, nodes: Sequence[NodeRow]) -> bool:
+    """Return whether `node` is a follower or a standby whose leader or active server was queried too."""
+    if node.role == "ft_standby":  # it reports no cluster ID
+        return any(other.role == "ft_active" for other in nodes)
+    return node.role != "leader" and any(other.role == "leader" and other.cluster == node.cluster for other in nodes)
+
+
+def _beside_others(problem: Problem, node: NodeRow, nodes: Sequence[NodeRow]) -> Problem:
+    """Return `problem`, unless `node` assumes that nobody serves and one of `nodes` does. Then only it is cut off."""
+    if problem.kind == "no_quorum" and problem.text.startswith((NO_LEADER, NO_ACTIVE)):
+        for other in nodes:
+            if other.health not in ("ready", "degraded") or other.url == node.url:
+                continue
+            if node.role == "ft_standby" and other.role == "ft_active":  # a standby reports no cluster ID
+                return cut_off_standby(other.url)
+            if node.node_id and other.role == "leader" and other.cluster == node.cluster:
+                return cut_off_node(node.node_id, other.node_id or other.url)
+    return problem
+
+
+def _other_version(node: NodeRow, leader: NodeRow | None) -> list[Problem]:
+    """Return a problem if a node runs another version than its leader. Nodes before 0.5.0 cannot notice that."""
+    if leader is None or not (node.node_id and node.version and leader.version) or node.version == leader.version:
+        return []
+    problem = other_version(node.node_id, node.version, leader.version)
+    if original.is_source_of(node.problems) != original.is_source_of(leader.problems):
+        problem = replace(problem, advice=original.MIGRATION_ADVICE)
+    return [problem]
+
+
+def _warning(node: NodeRow) -> str:
+    def is_in_error(problem: Problem) -> bool:
+        is_health = problem.kind in HEALTH_KINDS and not problem.channel
+        is_own = problem.place == node.url or (is_health and problem.node == (node.node_id or ""))
+        return bool(node.error) and (is_own or problem.kind in ("no_quorum", "unowned", "several_leaders"))
+
+    return "; ".join(
+        sentence(problem) for problem in node.problems if problem.severity != UNKNOWN and not is_in_error(problem)
+    )
+
+
+def _read(monitor: Monitor) -> tuple[NodeRow, int, int | None, dict[str, str]]:
+    """Query one node, and return its row, in which `lag` and `warning` are not set yet.
+
+    Its `other_members` still has all members of the cluster, including the node itself.
+
+    The other results are its commit index, its applied index if known, and the donor of each channel that is moving to
+    its cluster group.
+    """
+    try:
+        serverz = monitor.get_json(SERVER_PATH)
+        if original.is_original(serverz):
+            node = _from_serverz(monitor.url, serverz, *original.health(serverz))
+            return replace(node, problems=original.problems(serverz)), 0, None, {}
+        monitor = monitor.pinned_to(serverz.get("server_id", ""))
+        health, error = monitor.health()
+        of_raft = (TERM, COMMITTED, APPLIED, IS_MEMBER, HAS_LEADER, LEVEL, LEVEL_USED)
+        samples = monitor.samples((*of_raft, LOAD, BUILD, SCRUBBED, FINDINGS, LAST_BACKUP))
+        values = {name: sample.value for name, sample in samples.items()}
+        statusz = monitor.get_optional_json(STATUS_PATH)
+        problems, omitted = read_problems(monitor, serverz, statusz, (health, error), values)
+    except MonitorError as failure:
+        reason = str(failure).removeprefix(f"{monitor.url}: ")
+        problems = [unreachable(monitor.url, reason)]
+        return NodeRow(url=monitor.url, health="unreachable", error=reason, problems=problems), 0, None, {}
+    commit = samples[BUILD].labels.get("commit") if BUILD in samples else None
+    if error == NO_LEADER or (health == "ready" and values.get(HAS_LEADER) == 0):
+        health, error = "no leader", NO_LEADER
+    if unowned := serverz.get("unowned_channels"):
+        text = f"no cluster group owns {_channels(unowned)}: see `stan-admin channels assign`"
+        error = "; ".join(filter(None, (error, text)))
+        if health == "ready":
+            health = "degraded"
+    numbers = {name: int(value) for name, value in values.items()}
+    node = replace(
+        _from_serverz(monitor.url, serverz, health, error),
+        role="non-member" if values.get(IS_MEMBER) == 0 else role_name(serverz),
+        term=numbers.get(TERM),
+        commit=None if commit == UNKNOWN_COMMIT else commit,
+        feature_level=numbers.get(LEVEL),
+        feature_level_used=numbers.get(LEVEL_USED),
+        load=values.get(LOAD),
+        scrubbed=values.get(SCRUBBED),
+        scrub_findings=numbers.get(FINDINGS) if values.get(SCRUBBED) else None,
+        last_backup=numbers.get(LAST_BACKUP),
+        problems=problems,
+        problems_omitted=omitted,
+    )
+    if error == DIVERGED:  # its indexes belong to another history
+        return node, 0, None, {}
+    if statusz is not None and node.role != "non-member":  # a removed node no longer learns of changes
+        node = replace(node, other_members=[_member(entry, node) for entry in statusz.get("nodes", ())])
+    return node, numbers.get(COMMITTED, 0), numbers.get(APPLIED), serverz.get("arriving_channels", {})
+
+
+def _member(entry: Entry, reporter: NodeRow) -> NodeRow:
+    """Return the row for one of the `nodes` in the `/streaming/statusz` of `reporter`, without outdated values."""
+    member = NodeRow(
+        url=entry.get("last_monitoring_url") or entry.get("monitoring_url") or "",
+        health="unreachable",
+        cluster_id=reporter.cluster_id,
+        cluster_group=reporter.cluster_group,
+        node_id=entry["id"],
+    )
+    if entry["is_up"] is False:
+        return member
+
+    member = replace(member, health="unknown")
+    has_leader = not any(problem.kind == "no_quorum" for problem in reporter.problems)
+    if has_leader and entry["is_up"] is None:  # until the leader reports, this may be a node that has just failed
+        return member
+
+    member = replace(member, version=entry["version"], load=entry["load"], last_backup=entry.get("last_backup"))
+    if not has_leader:  # the reporter may still name the former leader
+        return member
+
+    kinds = {problem.kind for problem in reporter.problems if problem.node == entry["id"] and not problem.channel}
+    if kinds & {"not_ready", "diverged"}:
+        member = replace(member, health="not ready")
+    elif kinds.intersection(HEALTH_KINDS):
+        member = replace(member, health="degraded")
+    elif member.version:
+        member = replace(member, health="ready")
+    return replace(member, role=entry["role"].lower() or None, lag=entry["lag"])
+
+
+def _from_serverz(url: str, serverz: Entry, health: str, error: str) -> NodeRow:
+    """Return the part of a node's row that `/streaming/serverz` supplies. The original reports nothing more."""
+    stored = {} if original.is_original(serverz) and not original.has_state(serverz) else serverz
+    return NodeRow(
+        url=url,
+        health=health,
+        error=error,
+        cluster_id=stored.get("cluster_id"),
+        cluster_group=serverz.get("cluster_group", ""),
+        node_id=serverz.get("node_id"),
+        role=role_name(serverz),
+        version=serverz["version"],
+        uptime=serverz["uptime"],
+        channels=stored.get("channels"),
+        clients=stored.get("clients"),
+        subscriptions=stored.get("subscriptions"),
+        messages=stored.get("total_msgs"),
+        bytes=stored.get("total_bytes"),
+    )
+
+
+def _channels(names: Sequence[str]) -> str:
+    return f"channel{'s' * (len(names) > 1)} " + ", ".join(f'"{name}"' for name in names)
+
+
+def role_name(serverz: Entry) -> str:
+    return str(serverz.get("role") or serverz["state"]).lower()
+
+
+def _row(node: NodeRow) -> tuple[str, ...]:
+    address = node.url.removeprefix("http://").removeprefix("https://")
+    name = f"{node.last_node_id} ({address})" if node.last_node_id else node.node_id or address
+    numbers = [("-" if number is None else short(number)) for number in (node.channels, node.clients, node.messages)]
+    return (
+        name,
+        ", ".join(filter(None, (node.role, "" if node.is_ready else node.health))),
+        "-" if node.term is None else str(node.term),
+        "-" if node.lag is None else short(node.lag),
+        node.version or "-",
+        node.commit or "-",
+        _scrubbed(node),
+        _feature_level(node),
+        uptime(node.uptime or "-"),
+        *numbers,
+        "-" if node.load is None else f"{node.load:.0%}",
+    )
+
+
+def _feature_level(node: NodeRow) -> str:
+    """Return the level in effect, with the reason why it may have fallen: it needs every member to be reachable."""
+    if not node.feature_level:
+        return "-"
+    kinds = {problem.kind for problem in node.problems}
+    if "node_down" in kinds:
+        return f"{node.feature_level} (member down)"
+    return f"{node.feature_level} (no leader)" if "no_quorum" in kinds else str(node.feature_level)
+
+
+def _scrubbed(node: NodeRow) -> str:
+    if not node.scrubbed:
+        return "-" if node.scrubbed is None else "never"
+    age = _age(node.scrubbed)
+    return f"{age} ago, {node.scrub_findings} bad" if node.scrub_findings else f"{age} ago"
+
+
+def _backup_age(node: NodeRow) -> str:
+    if not node.last_backup:
+        return "-"
+    return "future" if is_in_future(node.last_backup, now_ns() / 1e9) else _age(node.last_backup)
+
+
+def _age(time_s: float) -> str:
+    minutes = max(int(now_ns() / 1e9 - time_s), 0) // 60
+    return f"{minutes}m" if minutes < 120 else f"{minutes // 60}h"
+
+
+def read_problems(
+    monitor: Monitor, serverz: Entry, status: Entry | None, health: tuple[str, str], metrics: Mapping[str, float]
+) -> tuple[list[Problem], int]:
+    """Return the problems that a node knows of, and the number that did not fit in the list. Raises MonitorError.
+
+    The list in `status`, from `/streaming/statusz`, is merged with problems derived from the other arguments. These
+    were fetched earlier and decide the exit status, so a problem that has cleared since then must still be shown.
+    """
+    role = role_name(serverz)
+    peers = monitor.series(PEER_UP) if status is None and role == "leader" else []
+    unowned, stale = serverz.get("unowned_channels", ()), serverz.get("stale_channels", ())
+    damage = health[1] if health[1].startswith(UNREADABLE) else ""
+    facts = Facts(
+        own=NodeFacts(
+            id=serverz.get("node_id", ""),
+            version=serverz["version"],
+            is_serving=role in SERVING_ROLES,
+            unready=health[1] if health[0] == "not ready" else "",
+            damage=damage,
+            is_diverged=health[1] == DIVERGED,
+            shortage=health[1] if health[0] == "degraded" and not damage else "",
+            load=metrics.get(LOAD),
+        ),
+        has_leader=metrics.get(HAS_LEADER) != 0 or role in ("ft_active", "standalone"),
+        is_standby=role == "ft_standby",
+        leader=LeaderFacts(
+            members=[MemberStatus(sample.labels["peer"], is_up=bool(sample.value)) for sample in peers],
+            awaited=[sample.labels["peer"] for sample in monitor.series(LEVEL_AWAITED)] if peers else (),
+            unowned=unowned,
+            stale=stale,
+        ),
+        is_partial=status is None,
+    )
+    derived, omitted = find_problems(facts)
+    if status is None:
+        return derived, omitted
+    known = {field.name for field in fields(Problem)}
+    listed = [Problem(**{name: entry[name] for name in known.intersection(entry)}) for entry in status["problems"]]
+    if any(problem.kind == "no_quorum" for problem in listed):  # the node may know that only it lacks a leader
+        derived = [problem for problem in derived if problem.kind != "no_quorum"]
+    return distinct((*listed, *derived)), status["problems_omitted"]
+
+
+def distinct(problems: Iterable[Problem]) -> list[Problem]:
+    """Return the most severe problem of each kind for each node, channel or other location, worst first."""
+    unique: dict[tuple[str, str], Problem] = {}
+    for problem in sorted(problems, key=severity_rank):
+        unique.setdefault((problem.kind, problem.place), problem)
+    return list(unique.values())
+
+
+def severity_rank(problem: Problem) -> int:
+    return SEVERITIES.index(problem.severity if problem.severity in SEVERITIES else UNKNOWN)
+
+
+def sentence(problem: Problem) -> str:
+    stop = "" if problem.text.endswith((".", "?", "!")) else "."
+    return f"{problem.place}: {problem.text}{stop} {problem.advice}"

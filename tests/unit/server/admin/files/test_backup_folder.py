@@ -1,0 +1,468 @@
+"""Series of backups in a directory: `backup --into`, `backups`, `verify --list` and `restore --last-match`."""
+
+import dataclasses
+import errno
+import json
+import os
+import random
+import re
+import shutil
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from server.admin.files.backup_folder import Series
+from server.storage.backup import create, folder, output
+from server.storage.backup.file import FORMAT_VERSION, TRAILER_BYTES, peek_manifest
+from server.storage.backup.folder import BackupFile, Verdict, describe, judge
+from server.storage.backup.restore import restore
+from server.storage.backup.verify import verify
+from store.files.room import NoRoomError
+from tests.support.admin_process import in_process
+from tests.support.backup_files import seal
+from tests.support.server_process import ServerProcess
+from tests.unit.server.storage.backup.backups import make_backup
+
+
+def admin(*words):
+    return in_process(*map(str, words))
+
+
+@pytest.fixture(scope="module")
+def stores(tmp_path_factory):
+    """A directory with the stores `lost` and `current`, a backup of each, and `old.backup` in format 1."""
+    home = tmp_path_factory.mktemp("stores")
+    source = make_backup(home)
+    for name in ("lost", "current"):
+        restore(source, home / name)
+        assert admin("backup", "--dir", home / name, home / f"{name}.backup").status == 0
+    make_backup(tmp_path_factory.mktemp("old"), version=1).rename(home / "old.backup")
+    return home
+
+
+@pytest.fixture
+def add(stores, tmp_path):
+    """A function that copies backups to the names of consecutive days, and returns the copies."""
+
+    def copy(*names, prefix="stan", year=2020):
+        files = [tmp_path / f"{prefix}.{year}01{day:02}T030000Z.backup" for day in range(1, len(names) + 1)]
+        for name, file in zip(names, files, strict=True):
+            shutil.copy(stores / f"{name}.backup", file)
+        return files
+
+    return copy
+
+
+@pytest.fixture
+def back_up(stores, tmp_path):
+    return lambda *options, store="current": admin("backup", "--dir", stores / store, "--into", tmp_path, *options)
+
+
+def files_in(directory):
+    return sorted(directory.iterdir())
+
+
+@pytest.mark.parametrize(("options", "left"), [((), 3), (("--keep", 4), 3), (("--keep", 3), 2), (("--keep", 1), 0)])
+@pytest.mark.spec("O1183")
+def test_keep_counts_the_new_backup(add, back_up, tmp_path, options, left):
+    files = add(*["current"] * 3)
+    document = back_up(*options, "--json").document
+    *earlier, new = files_in(tmp_path)
+    assert earlier == files[3 - left :]
+    assert re.fullmatch(r"stan\.\d{8}T\d{6}Z\.backup", new.name)
+    assert (document["path"], document["messages"]) == (str(new), 30)
+    assert [one["name"] for one in document["removed"]] == [file.name for file in files[: 3 - left]]
+    assert [one["name"] for one in document["kept"]] == [file.name for file in (*earlier, new)]
+
+
+@pytest.mark.spec("O1183")
+def test_last_backup_of_each_earlier_store_is_kept_and_named(add, back_up, tmp_path):
+    files = add("old", "old", "lost", "lost", "current", "current", "current")
+    done = back_up("--keep", 2)
+    assert files_in(tmp_path)[:-1] == [files[1], files[3], files[6]]
+
+    def named(note):
+        return [tmp_path / line.split()[0] for line in done.out.splitlines() if line.rstrip().endswith(note)]
+
+    assert named("the last backup of an earlier store") == [files[1], files[3]]
+    assert named("removed") == [files[0], files[2], files[4], files[5]]
+
+
+@pytest.mark.spec("O1183")
+def test_files_without_a_trailer_are_removed_and_do_not_displace_a_backup(add, back_up, tmp_path):
+    good, truncated, empty, other = add(*["lost"] * 4)
+    truncated.write_bytes(good.read_bytes()[:-1])
+    empty.write_bytes(b"")
+    other.write_text("notes")
+    assert back_up("--keep", 1).status == 0
+    assert files_in(tmp_path)[:-1] == [good]
+
+
+@pytest.mark.spec("O1183")
+def test_files_that_cannot_be_read_are_kept_and_do_not_displace_a_backup(add, back_up, tmp_path):
+    files = add(*["lost"] * 5)
+    good, zeroed, newer, directory, pipe = files
+    content = good.read_bytes()
+    zeroed.write_bytes(content[:20] + bytes(200) + content[220:])
+    version_at = len(content) - TRAILER_BYTES + 4
+    newer.write_bytes(content[:version_at] + b"\x09" + content[version_at + 1 :])
+    for file, make in ((directory, os.mkdir), (pipe, os.mkfifo)):
+        file.unlink()
+        make(file)
+
+    kept = back_up("--keep", 1, "--json").document["kept"]
+    assert files_in(tmp_path)[:-1] == files
+    assert [one["reason"] for one in kept] == ["earlier_store", *["unreadable"] * 4, "newest"]
+    assert "version 9" in kept[2]["error"]
+
+
+@pytest.mark.parametrize("prefix", ["stan", "a[b]*", "é .x"])
+@pytest.mark.spec("O1183")
+def test_only_files_of_the_series_are_touched(add, back_up, tmp_path, prefix):
+    add("current", "current", prefix=prefix)
+    others = [file for other in (f"{prefix}.eu", f"my{prefix}", "ab") for file in add(*["current"] * 2, prefix=other)]
+    for name in (f"{prefix}.beforeZ.backup", f"{prefix}.20200101T030000Z.backup.gz", "notes.txt"):
+        others.append(tmp_path / name)
+        others[-1].write_text("mine")
+    new = Path(back_up("--keep", 1, "--prefix", prefix, "--json").document["path"])
+    assert files_in(tmp_path) == sorted([*others, new])
+
+
+def test_new_backup_is_kept_although_others_have_later_names(add, back_up, tmp_path):
+    add("current", "current", year=2999)
+    new = Path(back_up("--keep", 1, "--json").document["path"])
+    assert files_in(tmp_path) == [new]
+
+
+@pytest.mark.spec("O1183")
+def test_failed_run_removes_nothing(add, back_up, tmp_path):
+    files = add(*["current"] * 4)
+    assert back_up("--keep", 1, store="missing").status == 1
+    assert files_in(tmp_path) == files
+
+
+@pytest.mark.parametrize(("is_enough", "left"), [(True, 1), (False, 4)])
+@pytest.mark.spec("O1183")
+def test_surplus_is_removed_first_only_if_that_makes_room(add, back_up, tmp_path, monkeypatch, is_enough, left):
+    files = add(*["current"] * 4)
+    surplus_bytes = 2 * files[0].stat().st_size
+
+    def require_room(*_, **__):
+        if files[0].exists():
+            raise NoRoomError("no room", surplus_bytes if is_enough else surplus_bytes + 1)
+
+    monkeypatch.setattr(output, "require_room", require_room)
+    done = back_up("--keep", 2)
+    assert done.status == (0 if is_enough else 1)
+    assert [file for file in files if file.exists()] == files[-left:]
+    assert (f"files beyond --keep were removed: {files[0].name}, {files[1].name}\n" in done.err) == is_enough
+
+
+@pytest.mark.spec("O1183")
+def test_surplus_is_removed_first_if_not_even_a_directory_fits(add, back_up, tmp_path, monkeypatch):
+    files = add(*["current"] * 4)
+    mkdir = os.mkdir
+
+    def mkdir_if_room(*arguments, **options):
+        if files[0].exists():
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        mkdir(*arguments, **options)
+
+    monkeypatch.setattr(os, "mkdir", mkdir_if_room)
+    assert back_up("--keep", 2).status == 0
+    assert files_in(tmp_path)[:-1] == files[-1:]
+
+
+def test_truncated_file_does_not_count_towards_keep(add, back_up, tmp_path):
+    files = _, truncated = add("current", "current")
+    truncated.write_bytes(b"")
+    assert back_up("--keep", 2).status == 0
+    assert files_in(tmp_path)[:-1] == files
+
+
+def finish_meanwhile(monkeypatch, other_run):
+    """Let another run finish while the next one writes its backup."""
+    make = create.make_backup
+    monkeypatch.setattr(create, "make_backup", lambda *words, **options: (other_run(), make(*words, **options))[1])
+
+
+@pytest.mark.spec("O1183")
+def test_backup_that_another_run_writes_meanwhile_is_not_removed(add, back_up, tmp_path, monkeypatch):
+    """Otherwise two runs could remove each other's file, and leave none."""
+    add("current")
+    finish_meanwhile(monkeypatch, lambda: add("current", year=2021))
+    assert back_up("--keep", 1).status == 0
+    assert [file.name for file in files_in(tmp_path)[:-1]] == ["stan.20210101T030000Z.backup"]
+
+
+def test_file_that_cannot_be_removed_fails_the_run_after_the_backup(add, back_up, tmp_path, monkeypatch):
+    stuck, _ = add("current", "current")
+    unlink = os.unlink
+
+    def refuse(path, **options):  # permissions would not stop root
+        if path == stuck:
+            raise PermissionError(errno.EACCES, "Permission denied")
+        unlink(path, **options)
+
+    monkeypatch.setattr(Path, "unlink", lambda path, **_: refuse(path))
+    done = back_up("--keep", 1)
+    assert done.status == 1
+    assert f"the backup is complete, but older ones cannot be removed: {stuck.name}: permission denied" in done.err
+    assert files_in(tmp_path)[:-1] == [stuck]
+
+
+@pytest.mark.parametrize("has_links", [True, False])
+def test_backup_of_the_same_second_is_not_replaced(add, back_up, stores, tmp_path, monkeypatch, has_links):
+    if not has_links:
+        monkeypatch.setattr(os, "link", Mock(side_effect=PermissionError))
+    assert back_up("--prefix", "other").status == 0
+
+    monkeypatch.setattr(create, "current_timestamp", lambda: "2020-01-01T03:00:00Z")
+    finish_meanwhile(monkeypatch, lambda: add("lost"))
+    for _ in ("the file appears during the run", "it exists before"):
+        assert "already exists" in back_up("--yes").err
+        _, file = files_in(tmp_path)
+        assert file.read_bytes() == (stores / "lost.backup").read_bytes()
+
+
+@pytest.mark.parametrize("prefix", ["[eu]", "x[b]y"])
+def test_brackets_in_a_path_are_printed(back_up, tmp_path, prefix):
+    assert back_up("--prefix", prefix).out.split()[1].startswith(str(tmp_path / prefix))
+
+
+def test_dry_run_names_what_a_run_removes(add, back_up, tmp_path):
+    files = add("lost", "lost", "current")
+    planned = back_up("--keep", 1, "--dry-run", "--json").document["removes"]
+    assert files_in(tmp_path) == files
+    assert planned == [one["name"] for one in back_up("--keep", 1, "--json").document["removed"]]
+    assert planned == [files[0].name, files[2].name]
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("", "pass either FILE or --into"),
+        ("file --into .", "pass either FILE or --into"),
+        ("file --keep 2", "require --into"),
+        ("--into missing", '--into "missing" is not a directory'),
+        ("--into . --keep 0", "Invalid value for '--keep'"),
+        ("--into . --keep 1.000", "--keep cannot be '1.000'"),
+        ("--into= --keep 2", "--into cannot be ''"),
+        ("--into . --prefix ../up", "--prefix cannot be '../up'"),
+    ],
+)
+def test_bad_arguments_are_refused(stores, tmp_path, monkeypatch, line, error):
+    monkeypatch.chdir(tmp_path)
+    done = admin("backup", "--dir", stores / "current", *line.split())
+    assert done.status != 0
+    assert error in done.err
+    assert not files_in(tmp_path)
+
+
+@pytest.mark.spec("O1184")
+def test_listing_shows_times_sizes_and_stores(add, stores, tmp_path):
+    files = add("lost", "current", "current", "old")
+    (tmp_path / "z.backup").write_text("notes")
+    *listed, notes = admin("backups", tmp_path, "--json").document
+    assert [(one["name"], one["bytes"]) for one in listed] == [(file.name, file.stat().st_size) for file in files]
+    assert listed[0]["created"] == admin("verify", files[0], "--json").document["created"]
+    assert listed[0]["store"] != listed[1]["store"] == listed[2]["store"] != listed[3]["store"] == "unknown"
+    assert notes["store"] is None
+    assert "not a backup" in admin("backups", tmp_path).out.splitlines()[-1]
+    assert "no such file" in admin("backups", stores / "missing").err
+
+
+@pytest.mark.spec("O1184")
+def test_verify_with_list_confirms_only_an_intact_named_file(add, tmp_path, monkeypatch):
+    damaged, intact = add("lost", "current")
+    content = bytearray(damaged.read_bytes())
+    content[len(content) // 2] ^= 1
+    damaged.write_bytes(content)
+    monkeypatch.chdir(tmp_path)
+    for argument in ("list", "stan.*Z.backup", damaged.name):
+        done = admin("verify", "--list", argument)
+        assert done.status == 1
+        assert intact.name in done.out
+        assert "Verified" not in done.out
+    assert admin("verify", "--list", "--fail-if-empty", intact.name).out.endswith(f"\nVerified {intact.name}\n")
+
+
+@pytest.mark.slow
+@pytest.mark.spec("O1184")
+def test_verify_fails_for_an_empty_backup_only_on_request(tmp_path):
+    with ServerProcess(directory=tmp_path / "data"):
+        pass
+    file = admin("backup", "--dir", tmp_path / "data", "--into", tmp_path, "--json").document["path"]
+    assert admin("verify", file).status == 0
+    done = admin("verify", file, "--list", "--fail-if-empty")
+    assert done.status == 1
+    assert "has no messages" in done.err
+    assert "Verified" not in done.out
+
+
+def test_restore_expands_a_pattern_only_on_request(add, tmp_path):
+    _, newest = add("old", "current")
+    pattern = tmp_path / "stan.*Z.backup"
+    assert "no such file" in admin("restore", pattern, "--dir", tmp_path / "data").err
+    assert "no such file" in admin("restore", "none*", "--last-match", "--dir", tmp_path / "data").err
+    done = admin("restore", pattern, "--last-match", "--dir", tmp_path / "data", "--json")
+    assert f"Restoring {newest}\n" in done.err
+    assert json.loads(done.out)["created"] == admin("verify", newest, "--json").document["created"]
+
+
+def series(line):
+    """Describe files such as `a7`, a backup of store `a` at index 7. Their names are their positions."""
+    words = enumerate(line.split())
+    return [BackupFile(name=str(at), bytes=100, store=word[0], index=int(word[1:])) for at, word in words]
+
+
+@pytest.mark.parametrize(
+    ("line", "keep", "kept"),
+    [
+        ("a1 a2 a3 a4", 2, "a3 a4"),
+        ("a1 a2 a3 a3 a3", 3, "a1 a2 a3"),
+        ("a1 a2 a3 a3", 2, "a2 a3"),
+        ("a1 a1 a2 a2 a2", 3, "a1 a2 a2"),
+        ("a1 a2 a2", 1, "a2"),
+        ("a1 a2 b2 b2", 2, "a1 a2 b2"),
+        ("a4 a5 a1 b1 b2", 2, "a5 a1 b1 b2"),  # the clock was ahead for a1
+        ("a8 a9 a2 a3 a4", 2, "a9 a3 a4"),  # the volume has returned to a snapshot
+        ("a7 a3 a4 a8", 2, "a4 a8"),
+    ],
+)
+@pytest.mark.spec("O1183")
+def test_keep_prefers_different_backups_and_protects_the_highest_index(line, keep, kept):
+    verdicts = judge(series(line), keep)
+    assert [word for at, word in enumerate(line.split()) if verdicts[str(at)] is not Verdict.SURPLUS] == kept.split()
+
+
+@pytest.mark.parametrize(("size", "surplus"), [(100, "1"), (99, "0"), (None, "0")])
+@pytest.mark.spec("O1183")
+def test_backup_with_losses_is_not_a_duplicate_of_the_last_good_one(size, surplus):
+    older, good, survivor = series("a5 a9 a9")
+    verdicts = judge([older, good, dataclasses.replace(survivor, bytes=size)], 2)
+    assert [name for name, verdict in verdicts.items() if verdict is Verdict.SURPLUS] == [surplus]
+
+
+@pytest.mark.parametrize("keep", [1, 2, 5])
+def test_series_stays_bounded_whatever_the_indexes_are(keep):
+    chance, files = random.Random(keep), []
+    for night in range(200):
+        files.append(BackupFile(name=str(night), bytes=100, store=chance.choice("ab"), index=chance.randrange(6)))
+        verdicts = judge(files, keep)
+        files = [file for file in files if verdicts[file.name] is not Verdict.SURPLUS]
+        assert files[-1].name == str(night)
+        assert min(keep, night + 1) <= len(files) <= keep + 3  # two of the other store, and this one's highest index
+
+
+@pytest.fixture(scope="module")
+def member(stores, tmp_path_factory):
+    """Add the backups `early` and `late` of one cluster member to `stores`."""
+    for name, index in (("early", 5), ("late", 500)):
+        make_backup(tmp_path_factory.mktemp(name), index=index).rename(stores / f"{name}.backup")
+
+
+def relabel(file, **fields):
+    """Change fields of a backup's manifest."""
+    with file.open("rb") as opened:
+        manifest = peek_manifest(opened, file.name)
+    os.truncate(file, manifest.data_bytes)
+    seal(file, dataclasses.replace(manifest, **fields), FORMAT_VERSION)
+
+
+@pytest.mark.spec("O1183")
+def test_wrong_clock_does_not_cost_the_last_backup(member, add, back_up, tmp_path):
+    _, last = add("early", "late")
+    (future,) = add("early", year=2021)
+    kept = back_up("--keep", 1, "--json").document["kept"]
+    assert files_in(tmp_path)[:-1] == [last, future]
+    assert [one["reason"] for one in kept] == ["earlier_store", "out_of_order", "newest"]
+
+
+@pytest.mark.spec("O1183")
+def test_copies_of_a_stopped_directory_do_not_replace_other_backups(add, back_up, tmp_path):
+    different, duplicate = add("current", "current")
+    relabel(different, index=1)
+    assert back_up("--keep", 2, "--dry-run", "--json").document["removes"] == [duplicate.name]
+    assert back_up("--keep", 2, "--dry-run", "--json", "--survivor").document["removes"] == [different.name]
+    assert back_up("--keep", 2).status == 0
+    assert files_in(tmp_path)[:-1] == [different]
+
+
+@pytest.mark.parametrize(("needed", "left"), [(1, [1, 2]), (2, [2]), (3, [0, 1, 2])])
+def test_highest_index_is_removed_only_if_nothing_else_makes_room(add, back_up, tmp_path, monkeypatch, needed, left):
+    files = add(*["current"] * 3)
+    relabel(files[1], index=99)
+    missing_bytes = needed * files[0].stat().st_size
+    remaining = []
+
+    def require_room(*_, **__):
+        remaining[:] = [at for at, file in enumerate(files) if file.exists()]
+        if files[0].exists():
+            raise NoRoomError("no room", missing_bytes)
+
+    monkeypatch.setattr(output, "require_room", require_room)
+    assert back_up("--keep", 1).status == (1 if needed == 3 else 0)
+    assert remaining == left
+
+
+@pytest.mark.parametrize(
+    ("fields", "named"),
+    [({"cluster_id": "eu"}, 'cluster "eu"'), ({"node_id": "third"}, 'node "third"'), ({"node_id": "no member"}, None)],
+)
+@pytest.mark.spec("O1183")
+def test_removing_a_file_of_another_server_names_prefix(member, add, stores, tmp_path, capsys, fields, named):
+    files = add("lost", "lost")
+    for file in files:
+        relabel(file, **fields)
+    made = verify(stores / "late.backup")
+    for keep, day in ((9, 1), (1, 2)):
+        Series(tmp_path, "stan", keep, f"2021-01-0{day}T03:00:00Z").extend(
+            lambda path: shutil.copy(stores / "late.backup", path) and made
+        )
+        warning = f"warning: --keep also counts and removes the backups of {named}: give each server its own --prefix"
+        assert capsys.readouterr().err == (f"stan-admin: {warning}\n" if named and keep == 1 else "")
+    assert not files[0].exists()
+
+
+@pytest.mark.parametrize(("position", "warns"), [(0, False), (2, True)])
+@pytest.mark.spec("O1183")
+def test_kept_file_of_another_server_causes_a_warning_only_while_it_counts(add, back_up, position, warns):
+    names = ["current"] * 3
+    names[position] = "lost"
+    relabel(add(*names)[position], cluster_id="eu")
+    done = back_up("--keep", 2)
+    assert "removed" in done.out
+    assert ("--prefix" in done.err) == warns
+
+
+@pytest.mark.spec("O1184")
+def test_listings_mark_the_last_backup_of_an_earlier_store_in_each_series(add, tmp_path):
+    _, last, newest = add("lost", "lost", "current")
+    add("old", prefix="zone")
+    for done in (admin("backups", tmp_path), admin("verify", "--list", newest)):
+        assert [line.split()[0] for line in done.out.splitlines() if "earlier store" in line] == [last.name]
+
+
+def test_store_of_another_member_is_not_an_earlier_one(add, tmp_path, monkeypatch):
+    peer, _ = add("lost", "current")
+    members = {"other": describe(peer).store}
+    monkeypatch.setattr(folder, "describe", lambda path: dataclasses.replace(describe(path), members=members))
+    assert "earlier store" not in admin("backups", tmp_path).out
+
+
+@pytest.mark.parametrize(
+    ("names", "mark"),
+    [
+        (("lost", "current"), "the last backup of an earlier store"),
+        (("late", "early"), "possibly the last backup of its store"),
+        (("early", "late"), None),
+    ],
+)
+@pytest.mark.spec("O1184")
+def test_last_match_warns_of_a_backup_that_it_passes_over(member, add, tmp_path, names, mark):
+    first, _ = add(*names)
+    done = admin("restore", tmp_path / "stan.*.backup", "--last-match", "--dir", tmp_path / "data")
+    assert done.status == 0
+    assert f"warning: this passes over {first}, {mark}" in done.err if mark else "warning" not in done.err

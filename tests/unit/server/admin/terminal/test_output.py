@@ -1,0 +1,46 @@
+"""The output of `stan-admin` for terminals, pipes and programs."""
+
+import json
+from dataclasses import dataclass
+
+import pytest
+import typer
+from rich.console import Group
+from rich.text import Text
+
+from server.admin.terminal.columns import Column, Columns
+from server.admin.terminal.output import fail, show
+from server.version import VERSION
+from tests.support.admin_process import in_process
+
+
+@dataclass
+class Thing:
+    name: str
+
+
+@pytest.mark.parametrize(
+    "name", ["plain", "\x1b[2J\x7f\x9b", "\u202eturned", 'say "x" \\ \n', "日本語", "\ud800", "\U000e0001"]
+)
+def test_json_preserves_names_but_escapes_control_characters(name, capsys):
+    show([Thing(name)], as_json=True, render=lambda: "unused")
+    printed = capsys.readouterr().out
+    assert json.loads(printed) == [{"name": name}]
+    assert printed.replace("\n", "").isprintable()
+
+
+def test_piped_output_has_whole_names_however_long(capsys):
+    name = "n" * 1000
+    show(None, as_json=False, render=lambda: Group(Columns([Column("NAME"), Column("")], [(name, "x")]), Text(name)))
+    assert capsys.readouterr().out.splitlines()[1:] == [f"{name}  x", name]
+
+
+def test_version_is_that_of_the_server():
+    assert in_process("--version") == (0, f"stan-admin version {VERSION}\n", "")
+
+
+def test_error_message_is_escaped_to_one_line(capsys):
+    with pytest.raises(typer.Exit) as ended:
+        fail("no channel a\nb\x1b[0m")
+    assert ended.value.exit_code == 1
+    assert capsys.readouterr().err == "stan-admin: no channel a\\nb\\x1b[0m\n"
