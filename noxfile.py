@@ -38,7 +38,7 @@ SMOKE_TESTS: Final = (
     "tests/unit/server/admin/terminal/test_arguments.py::test_numbers_with_a_thousands_separator_are_refused",
     "tests/unit/server/admin/messages/test_stored.py",
     "tests/unit/server/config/test_nats_adapted.py::test_configured_weak_ciphers_are_allowed_and_renamed_ones_are_translated",
-    "tests/unit/server/storage/test_archive_scripts.py",
+    "tests/unit/server/storage/archive/test_scripts.py",
     "tests/unit/server/monitoring/http/test_proxy.py",
     "tests/unit/server/nats/test_dial.py",
     "tests/integration/test_private_ca.py",

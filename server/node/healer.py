@@ -21,12 +21,12 @@ from server.cluster.step_down import StepDown
 from server.config.model import Options
 from server.monitoring.node_status import ScrubStatus
 from server.node.healing import ClusterFacts, HealingStage, HealingState, Observation, next_state, obstacle
-from server.storage.damaged_files import delete_set_aside
-from server.storage.disk_gauge import DiskGauge
+from server.storage.damage.files import delete_set_aside
+from server.storage.damage.scrubbing import Scrubber
+from server.storage.directory.location import find_set_aside
 from server.storage.file_watch import FileLoss, FileWatch
-from server.storage.location import find_set_aside
 from server.storage.opening import NodeStorage
-from server.storage.scrubbing import Scrubber
+from server.storage.space.disk_gauge import DiskGauge
 from store.entries import block
 from store.files.directory import STORE_DIRECTORY
 from store.files.room import CATCH_UP_SHARE, room_on

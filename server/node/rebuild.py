@@ -26,7 +26,7 @@ from server.node.healing import NO_LEADER, ClusterFacts, HealingStage, HealingSt
 from server.node.nats_access import NatsAccess
 from server.node.shutdown import Shutdown
 from server.runtime.background import start_in_thread
-from server.storage.damaged_files import DamagedNodeError, set_aside
+from server.storage.damage.files import DamagedNodeError, set_aside
 from server.version import VERSION
 from store.files.directory import STORE_DIRECTORY
 from store.files.system import allocated_bytes

@@ -9,7 +9,7 @@ import store.errors
 from server.config.model import Options
 from server.errors import InvariantError, NatsUnavailableError, ServerError
 from server.runtime import descriptors
-from server.storage.damage_advice import with_advice
+from server.storage.damage.advice import with_advice
 
 logger = logging.getLogger(__name__)
 

@@ -37,16 +37,16 @@ from server.node.routing import ClientRouter
 from server.node.stream_storage import current_directory
 from server.protocol import responses
 from server.runtime.timer import RepeatingTimer, aligned_delay
-from server.storage.compaction import compactor
-from server.storage.disk_gauge import DiskGauge, Written
-from server.storage.disk_watch import COPIES, MEASURE_INTERVAL_S, DiskSpace, DiskWatch, StorageSpace
 from server.storage.opening import NodeStorage
+from server.storage.space.compaction import compactor
+from server.storage.space.disk_gauge import DiskGauge, Written
+from server.storage.space.disk_watch import COPIES, MEASURE_INTERVAL_S, DiskSpace, DiskWatch, StorageSpace
 from server.storage.streams.usage import StreamSize, describe_streams, measure_streams
 from store.files.room import STEP_BYTES, shortage
 
 if TYPE_CHECKING:
     from server.monitoring.status.facts import NodeFacts
-    from server.storage.archiving import Archiving
+    from server.storage.archive.setup import Archiving
 
 logger = logging.getLogger(__name__)
 

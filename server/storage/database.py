@@ -17,7 +17,7 @@ from server.config.channel_limits import LimitRules
 from server.config.model import Options
 from server.config.sql import SqlOptions
 from server.errors import DataError
-from server.storage.location import (
+from server.storage.directory.location import (
     NOT_CLUSTERED_TEXT,
     NOT_STANDALONE_TEXT,
     missing_log_text,

@@ -12,8 +12,8 @@ from raft.errors import RaftError
 from raft.journal.identity import read_identity
 from server.config.model import Options
 from server.errors import DataError
+from server.storage.directory.location import JOURNAL_DIRECTORY
 from server.storage.file_access import explain_access_errors
-from server.storage.location import JOURNAL_DIRECTORY
 from server.storage.original_lock import LOCK_FILE, locked
 from store.errors import DirectoryInUseError
 from store.files.directory import DirectoryLock, own_directory

@@ -10,7 +10,7 @@ from server.admin.access import local
 from server.admin.access.monitoring_client import Monitor
 from server.admin.files import backup_source
 from server.monitoring.routes import DIRECTORY
-from server.storage.last_backup import LAST_BACKUP_FILE
+from server.storage.directory.last_backup import LAST_BACKUP_FILE
 from tests.support.admin_process import in_process
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from server.storage.crashes import CRASH_FILE
+from server.storage.damage.crashes import CRASH_FILE
 from store.compiled import IS_COMPILED
 from tests.support.ports import HOST
 from tests.support.processes import wait_until

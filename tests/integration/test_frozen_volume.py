@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from server.storage.disk_watch import MEASURE_INTERVAL_S
+from server.storage.space.disk_watch import MEASURE_INTERVAL_S
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
 from tests.support.cluster.disks import ImageDisk, run_directory

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from server.storage.pairing import read_data_path
+from server.storage.directory.pairing import read_data_path
 from store.lmdb.environment import is_open
 from tests.support.admin_process import in_process
 from tests.support.ft_pair import FtPair

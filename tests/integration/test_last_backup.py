@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from server.storage.last_backup import LAST_BACKUP_FILE
+from server.storage.directory.last_backup import LAST_BACKUP_FILE
 from tests.support import browser
 from tests.support.admin_process import in_process
 from tests.support.console_page import OVERFLOWING, PATH

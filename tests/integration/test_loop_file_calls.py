@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from server.storage.location import read_record
+from server.storage.directory.location import read_record
 from tests.support.pages import fetch
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess

@@ -29,9 +29,10 @@ from server.extensions.jetstream import consumer_plans, frames, position
 from server.extensions.jetstream.status import Losses
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
-from server.storage import location, pairing, scrubbing
 from server.storage.backup import file as backup
 from server.storage.backup import records as backup_records
+from server.storage.damage import scrubbing
+from server.storage.directory import location, pairing
 from server.storage.migrate import ahead, importing
 from server.storage.migrate.shared_directory import FileStamp, SharedDirectory, TakeoverRecord
 from server.storage.streams import identity as stream_identity

@@ -10,8 +10,8 @@ from urllib.parse import unquote_to_bytes
 import lmdb
 import pytest
 
-from server.storage import release
 from server.storage.backup.records import START_MAGIC, decode_records
+from server.storage.directory import release
 from store.entries import block
 from store.entries.holders import Holders
 from store.lmdb import layout, records, stored

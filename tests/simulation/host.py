@@ -35,8 +35,8 @@ from server.node.raft_role import RaftRole
 from server.node.reloader import plan
 from server.node.shutdown import Shutdown
 from server.node.stream_storage import StreamStorage
-from server.storage.crashes import CRASH_FILE
-from server.storage.location import RECORD_FILE, find_set_aside
+from server.storage.damage.crashes import CRASH_FILE
+from server.storage.directory.location import RECORD_FILE, find_set_aside
 from server.storage.opening import NodeStorage
 from store.lmdb.environment import StoreIdentity
 from store.machine.owners import mark_restored
@@ -380,7 +380,7 @@ def simulated(world: "Simulation") -> Iterator[None]:
         "server.node.monitoring_source.NodeMonitoringSource._storage": lambda _source: None,
         "server.node.monitoring_access.MonitoringAccess._open_local_port": lambda _access: None,
         "server.node.app.memory": SimpleNamespace(pause_gc=lambda: None, resume_gc=lambda: None),
-        "server.storage.disk_gauge.Worker": InlineWorker,
+        "server.storage.space.disk_gauge.Worker": InlineWorker,
         "raft.snapshot.files.threading": _NO_THREADS,
         "store.lmdb.backend.threading": _NO_THREADS,
         "store.encryption.operator_key.SCRYPT_COST": 2,
@@ -393,8 +393,8 @@ def simulated(world: "Simulation") -> Iterator[None]:
     if not world.profile.rot:  # without damage, these would only cost time
         replacements |= {
             "server.node.monitoring_access.MonitoringAccess.connect": lambda *_: None,
-            "server.storage.scrubbing.Scrubber.run": lambda _self: asyncio.sleep(0),
-            "server.storage.scrubbing.Scrubber.save": AsyncMock(),
+            "server.storage.damage.scrubbing.Scrubber.run": lambda _self: asyncio.sleep(0),
+            "server.storage.damage.scrubbing.Scrubber.save": AsyncMock(),
         }
     if limit := world.profile.transit_bytes:
         replacements |= {

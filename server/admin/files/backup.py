@@ -29,8 +29,8 @@ from server.storage.backup.restore import restore as restore_file
 from server.storage.backup.source import Source
 from server.storage.backup.verify import VerifiedContents
 from server.storage.backup.verify import verify as verify_path
-from server.storage.last_backup import record_backup
-from server.storage.location import DataPaths, find_data_paths
+from server.storage.directory.last_backup import record_backup
+from server.storage.directory.location import DataPaths, find_data_paths
 from server.storage.new_directory import Clustered
 from store.errors import StoreError
 from store.files.directory import is_in_use

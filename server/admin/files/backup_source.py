@@ -19,7 +19,7 @@ from server.config.units import quote
 from server.errors import ServerError
 from server.monitoring.routes import DIRECTORY
 from server.protocol import local_socket
-from server.storage.location import find_data_paths
+from server.storage.directory.location import find_data_paths
 from store.files import directory as data_directory
 from store.files.ownership import Owner
 from store.lmdb.environment import DATA_FILE, LOCK_FILE

@@ -16,7 +16,7 @@ from server.admin.terminal.output import fail, warn
 from server.config.units import quote
 from server.errors import UnavailableError
 from server.runtime.background import start_in_thread
-from server.storage.location import find_data_paths
+from server.storage.directory.location import find_data_paths
 
 SERVING: Final = "stan_serving"
 COMMITTED: Final = "stan_raft_commit_index"

@@ -18,7 +18,7 @@ from server.monitoring.periodic import Periodic, run_in_slices
 from server.monitoring.response import EndpointResponse, Fragments
 from server.monitoring.source import MonitoringSource
 from server.runtime.background import start_in_thread
-from server.storage.footprint import DiskPurpose, Footprint, measure
+from server.storage.space.footprint import DiskPurpose, Footprint, measure
 from store.machine.state import State
 
 from . import report

@@ -8,8 +8,8 @@ from typing import Any, Final
 from raft.space import SpaceLevel
 from server.monitoring.response import CHUNK_US, Fragment
 from server.monitoring.source import MonitoringSource, StorageLayout
-from server.storage.disk_watch import space_on
-from server.storage.footprint import DiskPurpose, Footprint
+from server.storage.space.disk_watch import space_on
+from server.storage.space.footprint import DiskPurpose, Footprint
 from store.machine.state import Channel, State
 
 from .forecast import Demand, Forecast, Outlook, SpaceLeft, ceiling, forecast, storage_cost

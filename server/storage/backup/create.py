@@ -27,9 +27,9 @@ from server.storage.backup.file import Manifest
 from server.storage.backup.incomplete import INCOMPLETE
 from server.storage.backup.output import BackupWriter, Target, open_target, require_backup_room
 from server.storage.backup.verify import VerifiedContents, report
-from server.storage.location import DataPaths, find_data_paths
+from server.storage.directory.location import DataPaths, find_data_paths
+from server.storage.directory.release import read_newer_release
 from server.storage.phases import BeginPhase, no_phases
-from server.storage.release import read_newer_release
 from server.storage.streams.layout import consumers, location_of, streams
 from server.version import VERSION
 from store.constants import POSTPONED_MAX_S

@@ -23,7 +23,7 @@ import google_crc32c
 
 from server.errors import BackupError
 from server.storage.backup.records import START_MAGIC, decode_start
-from server.storage.release import is_newer, newer_release_text
+from server.storage.directory.release import is_newer, newer_release_text
 from store.lmdb.pages import declared_bytes
 
 CHUNK_BYTES: Final = 1024 * 1024

@@ -20,7 +20,7 @@ from server.errors import DataError
 from server.runtime.background import start_in_thread
 from server.storage.backup.file import CHUNK_BYTES, Manifest, encode_end
 from server.storage.backup.records import encode_record, encode_start
-from server.storage.location import DataPaths
+from server.storage.directory.location import DataPaths
 from server.storage.phases import Advance
 from store.files.directory import is_in_use
 from store.files.room import SERVICE_SHARE, require_room, room_in

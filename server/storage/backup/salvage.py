@@ -32,10 +32,10 @@ from server.storage.backup import incomplete
 from server.storage.backup.create import current_timestamp, write_backup
 from server.storage.backup.output import DIRECTORY_PREFIX, Target
 from server.storage.backup.verify import VerifiedContents
-from server.storage.location import DataPaths, find_data_paths
+from server.storage.damage.repair_option import owner_of, read_trimmed
+from server.storage.damage.stranded_entries import rescue
+from server.storage.directory.location import DataPaths, find_data_paths
 from server.storage.phases import BeginPhase, no_phases
-from server.storage.repair_option import owner_of, read_trimmed
-from server.storage.stranded_entries import rescue
 from server.storage.streams.layout import location_of
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import stored_keyring

@@ -12,7 +12,7 @@ from server.errors import BackupError, DataError
 from server.storage.backup.file import Manifest
 from server.storage.backup.incomplete import INCOMPLETE
 from server.storage.backup.source import VERIFYING, Source, check_backup, open_backup
-from server.storage.location import find_data_paths
+from server.storage.directory.location import find_data_paths
 from server.storage.phases import BeginPhase, no_phases
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import Keyring, stored_keyring

@@ -19,7 +19,7 @@ from server.config.units import quote
 from server.errors import DataError
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, OUTBOX_PREFIX, Subjects
 from server.storage.backup.salvage import UnreadableStoreError, open_copy, recovered_copy
-from server.storage.location import DataPaths, find_data_paths
+from server.storage.directory.location import DataPaths, find_data_paths
 from server.storage.migrate.node_choice import choose_node
 from server.storage.migrate.shared_directory import SharedDirectory
 from server.storage.migrate.source import KNOWN_FILES, META_FILE, STATE_FILE

@@ -13,7 +13,7 @@ from typing import Final
 from raft.membership import Member
 from server.errors import DataError
 from server.protocol.tokens import new_token
-from server.storage.location import random_node_id
+from server.storage.directory.location import random_node_id
 from server.storage.migrate.message_import import Progress, copy_messages
 from server.storage.migrate.report import ImportReport, LogReport, channel_reports, check_limits
 from server.storage.migrate.source import OriginalData

@@ -12,7 +12,7 @@ from pydantic import BaseModel, Field, ValidationError
 
 from server.config.units import quote
 from server.errors import DataError
-from server.storage.location import read_record
+from server.storage.directory.location import read_record
 from server.storage.migrate import stages
 from server.storage.migrate.stages import DirectoryEvent, DirectoryFacts, DirectoryStage
 from server.storage.original_lock import CLIENTS_FILE, RAFT_FILE, SUBSCRIPTIONS_FILE, original_files

@@ -31,7 +31,7 @@ from raft.membership import GENESIS_BYTES, Configuration, Member
 from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
-from server.storage.location import (
+from server.storage.directory.location import (
     JOURNAL_DIRECTORY,
     NOT_CLUSTERED_TEXT,
     NOT_STANDALONE_TEXT,

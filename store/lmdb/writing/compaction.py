@@ -7,7 +7,7 @@ transaction outlives the next commit's step. Small blocks are joined on the way.
 Invariant: after a step, each record of the copy has the content of the store's records from its key up to the next one.
 
 Encrypted values stay encrypted. The state does not change, so a compaction needs no log entry, and each node schedules
-its own (`server.storage.compaction`).
+its own (`server.storage.space.compaction`).
 
 **Lock.** The server holds the data directory's lock throughout. Only the writer thread writes either file, so no
 transaction can overlap a step. On NFS, the fence (`store.files.fence`) stops a server that has lost the lock.

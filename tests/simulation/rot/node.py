@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from server.config.model import Options
 from server.node.app import Server
-from server.storage.crashes import check_earlier_run
-from server.storage.location import ClusterRecord, find_set_aside, write_record
+from server.storage.damage.crashes import check_earlier_run
+from server.storage.directory.location import ClusterRecord, find_set_aside, write_record
 from server.storage.opening import NodeStorage
 from store.errors import StoreError
 from store.store import Callbacks
@@ -110,7 +110,7 @@ def replacements() -> dict[str, object]:
         "server.node.monitoring_source.NodeMonitoringSource.descriptors": lambda _source: (10, 1000),
         "server.node.rebuild.start_in_thread": _in_thread,
         "server.storage.opening._open": lambda options, loop, callbacks, *_: loop.owner.open_files(options, callbacks),
-        "server.storage.scrubbing.START_DELAY_S": 1.0,
-        "server.storage.scrubbing.ThreadPoolExecutor": lambda *_, **__: executor,
-        "server.storage.scrubbing.time": SimpleNamespace(perf_counter=count(0.0, THREAD_S).__next__),
+        "server.storage.damage.scrubbing.START_DELAY_S": 1.0,
+        "server.storage.damage.scrubbing.ThreadPoolExecutor": lambda *_, **__: executor,
+        "server.storage.damage.scrubbing.time": SimpleNamespace(perf_counter=count(0.0, THREAD_S).__next__),
     }

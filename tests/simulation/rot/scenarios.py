@@ -5,7 +5,7 @@ from typing import Any
 
 from raft.node import RaftNode
 from server.cluster.repair_link import RepairLink
-from server.storage import crashes
+from server.storage.damage import crashes
 from store.errors import CorruptionError
 from store.lmdb import layout, stored
 from store.lmdb.reading import reader, scrub

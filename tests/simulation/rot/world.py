@@ -11,8 +11,8 @@ from typing import Final, Self
 from unittest.mock import patch
 
 from server.protocol.stan_pb2 import MsgProto
-from server.storage.crashes import ABORT_REPORT, CRASH_FILE
-from server.storage.location import find_set_aside
+from server.storage.damage.crashes import ABORT_REPORT, CRASH_FILE
+from server.storage.directory.location import find_set_aside
 from store.lmdb import layout
 from tests.simulation import profile
 from tests.simulation.client import SUBJECTS, Client, Link, Subscription

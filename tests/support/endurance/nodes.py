@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from server.storage.scrubbing import STATE_FILE, decode_state
+from server.storage.damage.scrubbing import STATE_FILE, decode_state
 from stan_common.memory_budget import LIMIT_VARIABLE
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.environment import DATA_FILE

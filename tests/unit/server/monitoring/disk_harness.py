@@ -8,7 +8,7 @@ from server.config.model import Options, StoreLimits
 from server.monitoring.disk import report
 from server.monitoring.disk.growth import ChannelGrowth
 from server.monitoring.source import StorageLayout
-from server.storage.footprint import DiskPurpose, Footprint
+from server.storage.space.footprint import DiskPurpose, Footprint
 from store.entries.operations import NO_LIMITS
 from store.files.volume import Volume
 from store.machine.state import Channel, State

@@ -35,7 +35,7 @@ def pair(request, tmp_path):
 @pytest_asyncio.fixture
 async def healer(pair, tmp_path, monkeypatch):
     monkeypatch.setattr("server.node.healer.ROUND_S", 0.001)
-    monkeypatch.setattr("server.storage.scrubbing.PAUSE_MAX_S", 0)
+    monkeypatch.setattr("server.storage.damage.scrubbing.PAUSE_MAX_S", 0)
     data = SimpleNamespace(store=pair.store, writer=None, directory=tmp_path, was_rebuilt=False, has_crashed=False)
     options = SimpleNamespace(store="FILE", file=SimpleNamespace(scrub_interval_ns=0, compress=False))
     gauge = SimpleNamespace(reading=SimpleNamespace(volumes={data.directory: Volume(2**30, 2**29)}))

@@ -22,7 +22,7 @@ from server.node.nats_access import NatsAccess
 from server.node.shutdown import Shutdown
 from server.node.stages import Stages
 from server.runtime.loop_timing import TimedSelector
-from server.storage.disk_gauge import DiskGauge, Written
+from server.storage.space.disk_gauge import DiskGauge, Written
 from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.volume import Volume
 from store.machine.state import State
@@ -178,7 +178,7 @@ def test_lag_counts_committed_but_unapplied_entries_and_is_never_negative():
 
 
 def gauge_of(directory, volume, monkeypatch):
-    monkeypatch.setattr("server.storage.disk_gauge.read_volume", lambda _path: volume)
+    monkeypatch.setattr("server.storage.space.disk_gauge.read_volume", lambda _path: volume)
     gauge = DiskGauge(
         data_directory=directory,
         journal_directory=None,

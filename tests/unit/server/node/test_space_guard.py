@@ -13,8 +13,8 @@ from raft.node import RaftNode
 from server.config.model import Options
 from server.node.space_guard import ARCHIVE_RESTART_S, IDLE_ROUNDS, SpaceGuard
 from server.node.stream_storage import StreamStorage
-from server.storage.disk_watch import MEASURE_INTERVAL_S
 from server.storage.opening import open_data
+from server.storage.space.disk_watch import MEASURE_INTERVAL_S
 from tests.support.inline_worker import InlineWorker
 from tests.support.moved_loop import MovedLoop
 from tests.unit.raft.nodes import node_events
@@ -32,7 +32,7 @@ def reloader_with(options):
 async def test_idle_journal_deletes_its_obsolete_segments(tmp_path, monkeypatch, rounds, is_shrunk):
     """The disk space is freed even if no entry is written after the log was trimmed."""
     monkeypatch.setattr(files, "segment_bytes_for", lambda _volume: SEGMENT_BYTES)
-    monkeypatch.setattr("server.storage.disk_gauge.Worker", InlineWorker)
+    monkeypatch.setattr("server.storage.space.disk_gauge.Worker", InlineWorker)
     options, loop, leading = Options(store="FILE", dir=str(tmp_path)), MovedLoop(), asyncio.Event()
     data = open_data(options, loop=asyncio.get_running_loop(), on_durable=lambda _index: None, on_fatal=pytest.fail)
     me = Member(data.node_id, data.incarnation)

@@ -12,7 +12,7 @@ from server.config.model import Options
 from server.config.sql import SqlOptions
 from server.errors import DataError
 from server.storage.database import connect, open_clustered, open_standalone
-from server.storage.location import NOT_CLUSTERED_TEXT
+from server.storage.directory.location import NOT_CLUSTERED_TEXT
 from store.errors import DatabaseLostError
 from store.sql.database import Connection
 from store.store import Callbacks

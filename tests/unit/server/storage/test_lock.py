@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raft.journal.files import open_journal
-from server.storage.location import JOURNAL_DIRECTORY
+from server.storage.directory.location import JOURNAL_DIRECTORY
 from server.storage.lock import FileLock
 from store.errors import LockLostError
 

@@ -13,7 +13,7 @@ from server.config.cluster import ClusterOptions
 from server.config.file_store import FileOptions
 from server.config.model import Options
 from server.errors import DataError
-from server.storage.location import JOURNAL_DIRECTORY
+from server.storage.directory.location import JOURNAL_DIRECTORY
 from server.storage.opening import auto_sync, is_synced, open_data
 from store.errors import DirectoryInUseError, IdentityError
 from store.files.directory import STORE_DIRECTORY

@@ -8,7 +8,7 @@ from typer.testing import CliRunner, Result
 
 from server.admin.main import app
 from server.storage.backup.restore import restore
-from server.storage.location import ClusterRecord, write_record
+from server.storage.directory.location import ClusterRecord, write_record
 from tests.unit.server.storage.backup.backups import make_backup
 from tests.unit.server.storage.backup.log_entries import log_one_more
 

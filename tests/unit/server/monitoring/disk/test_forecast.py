@@ -8,7 +8,7 @@ from raft.space import SpaceLevel
 from server.config.channel_limits import EffectiveLimits
 from server.monitoring.disk.forecast import Demand, Outlook, SpaceLeft, ceiling, forecast, storage_cost
 from server.monitoring.disk.growth import Trend
-from server.storage.disk_watch import space_on
+from server.storage.space.disk_watch import space_on
 from store.files.volume import SIZELESS, Volume
 from tests.unit.server.monitoring.disk_harness import MIB, GrowingNode
 

@@ -15,8 +15,8 @@ from server.storage.backup.reencryption import reencrypt
 from server.storage.backup.restore import restore
 from server.storage.backup.salvage import back_up_survivor
 from server.storage.backup.verify import verify
+from server.storage.directory.release import record_release
 from server.storage.new_directory import Clustered
-from server.storage.release import record_release
 from server.version import VERSION
 from store.encryption.ciphers import Cipher
 from store.encryption.key_file import open_key_file

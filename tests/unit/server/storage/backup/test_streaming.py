@@ -16,7 +16,7 @@ from server.storage.backup.output import free_bytes_floor
 from server.storage.backup.restore import restore
 from server.storage.backup.salvage import back_up_survivor
 from server.storage.backup.verify import verify
-from server.storage.location import find_data_paths
+from server.storage.directory.location import find_data_paths
 from store.errors import CorruptionError
 from store.files import room
 from store.files.directory import DataDirectory

@@ -3,7 +3,7 @@
 from contextlib import closing
 
 from server.config.model import Options
-from server.storage.location import find_data_paths
+from server.storage.directory.location import find_data_paths
 from server.storage.migrate.takeover import Takeover
 from tests.support.imported_data import QUIET, imported
 

@@ -9,7 +9,7 @@ from raft.history import EntryId
 from raft.journal.files import open_journal
 from raft.membership import Configuration, Member
 from server.errors import DataError
-from server.storage.location import ClusterRecord, write_record
+from server.storage.directory.location import ClusterRecord, write_record
 from server.storage.migrate.exporting import ExportOptions, export_data
 from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.writing.batch import collect

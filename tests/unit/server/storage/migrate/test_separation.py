@@ -10,7 +10,7 @@ import pytest
 
 from raft.journal.identity import JournalIdentity, read_identity, write_identity
 from server.errors import DataError
-from server.storage.location import ClusterRecord, write_record
+from server.storage.directory.location import ClusterRecord, write_record
 from server.storage.migrate import separation
 from server.storage.migrate.importing import examine
 from server.storage.migrate.shared_directory import SharedDirectory

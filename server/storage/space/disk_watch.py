@@ -18,7 +18,7 @@ from typing import Final, Protocol
 from raft.space import SpaceLevel, headroom_mib
 from server.protocol import responses
 from server.runtime.timer import RepeatingTimer
-from server.storage.disk_gauge import DiskGauge
+from server.storage.space.disk_gauge import DiskGauge
 from store.files.room import SERVICE_SHARE, STEP_BYTES, device_of, service_bytes
 from store.files.volume import RESERVE_MAX_BYTES, SIZELESS, Volume
 from store.store import Store

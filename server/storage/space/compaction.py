@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from server.config.file_store import FileOptions
-from server.storage.disk_watch import StorageSpace
+from server.storage.space.disk_watch import StorageSpace
 from store.constants import PENDING_MAX_BYTES
 from store.lmdb.backend import DataFileSpace
 from store.store import Store

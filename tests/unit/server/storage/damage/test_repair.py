@@ -14,10 +14,10 @@ from server.config.encryption import EncryptionOptions
 from server.config.file_store import FileOptions
 from server.config.model import Options, StoreLimits
 from server.errors import DataError
-from server.storage.damage_advice import with_advice
-from server.storage.location import ClusterRecord, write_record
+from server.storage.damage.advice import with_advice
+from server.storage.damage.repair_option import MARKER_FILE, REPEATED_TEXT
+from server.storage.directory.location import ClusterRecord, write_record
 from server.storage.opening import open_data
-from server.storage.repair_option import MARKER_FILE, REPEATED_TEXT
 from store.encryption.key_file import KEY_FILE
 from store.entries.operations import CreateChannel, Expire, SetExtensionState
 from tests.support.server_process import REPOSITORY

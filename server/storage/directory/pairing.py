@@ -24,7 +24,7 @@ from raft.errors import RaftError
 from raft.journal.reader import read_journal, read_last_index
 from server.config.units import quote
 from server.errors import DataError
-from server.storage.location import RECORD_FILE, DataPaths, find_data_paths
+from server.storage.directory.location import RECORD_FILE, DataPaths, find_data_paths
 from server.storage.streams.layout import SUBDIRECTORY
 from store.errors import DirectoryInUseError, StoreError
 from store.files.directory import RUN_TOKEN_SUFFIX, STORE_DIRECTORY, DataDirectory

@@ -18,7 +18,7 @@ import lmdb
 from server.config.model import Options
 from server.runtime.logs import output
 from server.runtime.logs.crash import report_crashes
-from server.storage.damage_advice import REPAIR_ADVICE
+from server.storage.damage.advice import REPAIR_ADVICE
 from store.errors import CorruptionError, LockLostError, WriteError
 from store.files.directory import STORE_DIRECTORY, own_directory
 from store.lmdb.environment import DATA_FILE

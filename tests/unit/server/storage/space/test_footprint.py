@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from server.storage.footprint import DiskPurpose, measure
+from server.storage.space.footprint import DiskPurpose, measure
 from tests.support.volumes import du
 
 UNIT = 256 * 1024

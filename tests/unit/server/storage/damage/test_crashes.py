@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from server.storage.crashes import ABORT_REPORT, CRASH_FILE, check_earlier_run, record_failure
+from server.storage.damage.crashes import ABORT_REPORT, CRASH_FILE, check_earlier_run, record_failure
 from store.errors import CorruptionError, WriteError
 from tests.unit.store.damaged_pair import PAYLOAD, Pair
 

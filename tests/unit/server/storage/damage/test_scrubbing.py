@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from server.storage import scrubbing
-from server.storage.scrubbing import STATE_FILE, Scrubber, pause_after
+from server.storage.damage import scrubbing
+from server.storage.damage.scrubbing import STATE_FILE, Scrubber, pause_after
 from store.lmdb.reading.scrub import ScrubPosition
 from tests.unit.store.builders import SETUP, fill, opened
 from tests.unit.store.lmdb.damage_steps import SIZE, apply, damage_message

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from server.config.file_store import FileOptions
-from server.storage.compaction import RECLAIM_RETRY_S, compactor, is_due, repeats_failure, should_reclaim
+from server.storage.space.compaction import RECLAIM_RETRY_S, compactor, is_due, repeats_failure, should_reclaim
 from store.lmdb.backend import DataFileSpace
 
 MB = 1024 * 1024

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-import server.storage.archive_scripts as module
-from server.storage.archive_scripts import ArchiveScripts
+import server.storage.archive.scripts as module
+from server.storage.archive.scripts import ArchiveScripts
 from store.archive.files import ArchivedSlice
 from tests.support.like_macos import like_macos
 from tests.support.processes import wait_until

@@ -21,7 +21,7 @@ from raft.journal.reader import UNSYNCED_FILE
 from raft.membership import Configuration, decode_configuration
 from server.config.model import Options
 from server.errors import DataError
-from server.storage.location import DIVERGED_FILE, ClusterRecord, find_set_aside, write_record
+from server.storage.directory.location import DIVERGED_FILE, ClusterRecord, find_set_aside, write_record
 from store.encryption.key_file import KEY_FILE
 from store.errors import CorruptionError, StoreError
 from store.files.directory import STORE_DIRECTORY, DataDirectory, own_directory

@@ -13,8 +13,8 @@ from raft.journal.reader import read_journal
 from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
-from server.storage.location import RECORD_FILE, DataLocation
-from server.storage.pairing import check_newest_journal, is_ahead
+from server.storage.directory.location import RECORD_FILE, DataLocation
+from server.storage.directory.pairing import check_newest_journal, is_ahead
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.environment import DATA_FILE
 

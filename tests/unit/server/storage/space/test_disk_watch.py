@@ -7,9 +7,9 @@ import pytest
 from raft.journal.writer import MemoryWriter
 from raft.space import SpaceLevel
 from server.protocol import responses
-from server.storage import disk_gauge
-from server.storage.disk_gauge import DiskGauge, Written
-from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskSpace, DiskWatch, StorageSpace, space_on
+from server.storage.space import disk_gauge
+from server.storage.space.disk_gauge import DiskGauge, Written
+from server.storage.space.disk_watch import MEASURE_INTERVAL_S, DiskSpace, DiskWatch, StorageSpace, space_on
 from store.files.volume import Volume
 from tests.support.inline_worker import InlineWorker
 from tests.support.moved_loop import MovedLoop

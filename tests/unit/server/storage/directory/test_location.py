@@ -21,8 +21,8 @@ from raft.membership import Configuration, Member
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.errors import DataError
-from server.storage.damaged_files import DamagedNodeError, delete_set_aside, set_aside
-from server.storage.location import (
+from server.storage.damage.files import DamagedNodeError, delete_set_aside, set_aside
+from server.storage.directory.location import (
     JOURNAL_DIRECTORY,
     NOT_CLUSTERED_TEXT,
     NOT_STANDALONE_TEXT,

@@ -19,8 +19,8 @@ from raft.journal.replay import ReplayedLog, Salvage
 from raft.journal.sealing import EntryCipher
 from raft.membership import GENESIS_BYTES, Configuration, Member
 from server.errors import DataError
-from server.storage.damage_advice import REPLACE_ADVICE
-from server.storage.location import JOURNAL_DIRECTORY
+from server.storage.damage.advice import REPLACE_ADVICE
+from server.storage.directory.location import JOURNAL_DIRECTORY
 from store.encryption.key_file import KEY_FILE, read_key_file
 from store.encryption.operator_key import OperatorKey
 from store.errors import CorruptionError
@@ -107,7 +107,7 @@ class Repair:
         """
         if self._applied is not None:
             from raft.journal.journal_repair import repair_journal  # noqa: PLC0415  seldom needed
-            from server.storage.stranded_entries import rescue  # noqa: PLC0415  seldom needed
+            from server.storage.damage.stranded_entries import rescue  # noqa: PLC0415  seldom needed
 
             channels = read_channels(self._directory / STORE_DIRECTORY)
             repair_journal(journal_directory, *self._applied, cipher, partial(rescue, channels))

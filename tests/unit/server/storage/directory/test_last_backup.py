@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from server.storage import last_backup
-from server.storage.last_backup import LAST_BACKUP_FILE, read_backup_time, record_backup
+from server.storage.directory import last_backup
+from server.storage.directory.last_backup import LAST_BACKUP_FILE, read_backup_time, record_backup
 from store.files.ownership import owner_of
 
 CREATED = "1970-01-02T00:00:00Z"

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Final, Self
 
 from server.config.model import Options
-from server.storage.archive_scripts import ArchiveScripts
-from server.storage.disk_watch import StorageSpace
+from server.storage.archive.scripts import ArchiveScripts
+from server.storage.space.disk_watch import StorageSpace
 from store.archive.files import DIRECTORY, archived_bytes, part_bytes, unfinished_slices
 from store.archive.slices import BoundsOf
 from store.files.fence import NO_FENCE, Fence

@@ -4,7 +4,7 @@ import pytest
 
 from raft.journal.log import LogEntry
 from raft.journal.replay import Salvage
-from server.storage.stranded_entries import rescue
+from server.storage.damage.stranded_entries import rescue
 from store.entries import entry
 from store.entries.operations import BeginLeadership, CleanStop, CloseClient, CreateChannel, DeleteChannel
 from store.machine.apply import apply_entry

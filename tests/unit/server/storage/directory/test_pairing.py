@@ -20,9 +20,9 @@ from server.config.encryption import EncryptionOptions
 from server.config.model import Options
 from server.errors import DataError
 from server.storage.backup.restore import restore
+from server.storage.directory.pairing import DATA_PATH_FILE, find_tokens, write_data_path
 from server.storage.new_directory import Clustered
 from server.storage.opening import open_data
-from server.storage.pairing import DATA_PATH_FILE, find_tokens, write_data_path
 from store.errors import DirectoryInUseError
 from tests.support.admin_process import in_process
 from tests.support.server_process import ServerProcess

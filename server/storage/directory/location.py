@@ -23,7 +23,7 @@ from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.config.units import quote
 from server.errors import DataError
-from server.storage.release import newer_release_text, read_newer_release
+from server.storage.directory.release import newer_release_text, read_newer_release
 from store.errors import ForeignDirectoryError, IdentityError
 from store.files.directory import FOREIGN_FILE, LOCK_FILE, OWN_DIRECTORY, STORE_DIRECTORY, DataDirectory, own_directory
 from store.files.ownership import Owner, keep_owner, owner_of

@@ -1,0 +1,1 @@
+"""Passes the messages that limits remove to the operator's archive script."""
