@@ -145,7 +145,7 @@ def mysql(session: nox.Session) -> None:
     require(os.environ.get("TEST_MYSQLD") or "micromamba")
     session.run("tools/setup", "check")
     files = sorted([*Path("tests/unit").rglob("test_*.py"), *Path("tests/integration").rglob("test_*.py")])
-    tests = [file for file in files if re.search(rb"support(\.| import .*)databases", file.read_bytes())]
+    tests = [file for file in files if re.search(rb"stores(\.| import .*)databases", file.read_bytes())]
     with tempfile.TemporaryDirectory() as directory:
         if not os.environ.get("TEST_MYSQLD"):
             Path(directory).chmod(0o755)  # tests that run as root start the server as another user

@@ -23,7 +23,7 @@ from raft.node import spares
 from tests.simulation.client import Client, Subscription
 from tests.simulation.profile import Profile
 from tests.simulation.scenarios import Scenario
-from tests.support.history import Kind, Recording
+from tests.support.checkers.history import Kind, Recording
 
 COUNTED_PACKAGES = ("server.", "raft.", "store.", "stan_common.", "pysyncobj.")
 

@@ -15,9 +15,9 @@ import lmdb
 from store.errors import CorruptionError
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb import layout, records
-from tests.support import three_nodes
 from tests.support.cluster.leadership import BECAME_TEXT
-from tests.support.nats_process import NatsProcess
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers import three_nodes
 
 CLUSTER_ID: Final = "three"
 NODE_NAMES: Final = ("a", "b", "c")

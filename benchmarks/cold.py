@@ -26,11 +26,11 @@ from benchmarks.cold_rows import Build, HostedServer, Trial
 from benchmarks.loads import Load, Target, Traffic
 from benchmarks.results import significant
 from benchmarks.systems import NATS_CONFIGURATION, Streaming, checkout_server, prepare_checkout
-from tests.support import load_programs
-from tests.support.cold_stores import PAYLOAD, PREFIX, Contents, Period, fill
-from tests.support.hosts import Host, create_image, missing_prerequisite, running_host
-from tests.support.installations import REPOSITORY, InstallationError, install
-from tests.support.nats_process import NatsProcess
+from tests.support.clients import load_programs
+from tests.support.disks.hosts import Host, create_image, missing_prerequisite, running_host
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.installations import REPOSITORY, InstallationError, install
+from tests.support.stores.cold_stores import PAYLOAD, PREFIX, Contents, Period, fill
 
 GIB: Final = 2**30
 WIDE: Final = Contents(channels=100, count=3750)

@@ -19,13 +19,13 @@ from server.protocol import stan_pb2 as pb
 from store.constants import BLOCK_MAX_BYTES
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.snapshots.live import used_bytes
-from tests.support.cold_stores import PAYLOAD, PREFIX, Contents, Period
-from tests.support.hosts import IDLE_S, Host
-from tests.support.log_reader import WaitError
-from tests.support.nats_process import NatsProcess
-from tests.support.processes import wait_until
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.disks.hosts import IDLE_S, Host
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.log_reader import WaitError
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import ServerProcess
+from tests.support.stores.cold_stores import PAYLOAD, PREFIX, Contents, Period
 
 DISK_BYTES_PER_S: Final = 125_000_000
 DISK_OPERATIONS_PER_S: Final = 3000

@@ -25,9 +25,9 @@ from benchmarks.loads import Steady
 from benchmarks.results import SAMPLES_MIN, Row, aligned, is_publishable, significant
 from benchmarks.systems import Streaming
 from benchmarks.verdicts import PAIRS_MIN, Figure, judge
-from tests.support.installations import InstallationError, install
-from tests.support.load_programs import GeneratorError, tree_written_bytes
-from tests.support.nats_process import NatsProcess
+from tests.support.clients.load_programs import GeneratorError, tree_written_bytes
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.installations import InstallationError, install
 
 FIGURES: Final = {
     "messages_per_s": Figure("messages/s", 1.15, is_rate=True),

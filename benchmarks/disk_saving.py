@@ -19,12 +19,12 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from benchmarks.systems import STREAM, UNLIMITED, jetstream_request
 from store.constants import BLOCK_SMALL_BYTES, POSTPONED_MAX_S, WRITE_DELAY_S, WRITE_PAUSE_S
 from store.lmdb.environment import open_handle
-from tests.support.load_programs import cpu_s
-from tests.support.nats_process import NatsProcess
-from tests.support.processes import wait_until
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import RawNats
-from tests.support.server_process import INTERPRETER, ServerProcess
+from tests.support.clients.load_programs import cpu_s
+from tests.support.clients.raw_client import RawClient
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import RawNats
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import INTERPRETER, ServerProcess
 
 MB: Final = 1_000_000
 BATCH_BYTES: Final = 256 * 1024

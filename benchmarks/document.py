@@ -30,7 +30,7 @@ from benchmarks.results import (
     spread,
 )
 from benchmarks.run import APPLICATIONS, CASES, DISK, DISK_WINDOW_S, README_SUITES, setup_of
-from tests.support.server_process import REPOSITORY
+from tests.support.servers.server_process import REPOSITORY
 
 RESULTS: Final = REPOSITORY / "benchmarks" / "results.json"
 

@@ -10,8 +10,8 @@ from bisect import bisect_left
 from typing import Final
 
 from benchmarks.cluster import CLUSTER_ID, OPENED_TEXT, ThreeNodes
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.servers.server_process import ServerProcess
 
 CHANNEL: Final = "failover"
 INTERVAL_S: Final = 0.01

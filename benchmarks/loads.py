@@ -12,8 +12,15 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
-from tests.support.load_programs import GeneratorError, LoadProgram, memory, settle, tree_cpu_s, tree_written_bytes
-from tests.support.ports import HOST
+from tests.support.clients.load_programs import (
+    GeneratorError,
+    LoadProgram,
+    memory,
+    settle,
+    tree_cpu_s,
+    tree_written_bytes,
+)
+from tests.support.network.ports import HOST
 
 WINDOW: Final = 4096
 """The number of publishes that an asynchronous publisher of `traffic.c` has outstanding."""

@@ -31,11 +31,11 @@ from benchmarks.rejoin_clusters import DATA, Cluster, JetStreamCluster, NodeExit
 from benchmarks.results import significant
 from benchmarks.service import service
 from benchmarks.systems import STREAM
-from tests.support import load_programs
-from tests.support.cold_stores import Contents
-from tests.support.hosts import Host, create_image, missing_prerequisite, running_host
-from tests.support.installations import InstallationError
-from tests.support.processes import wait_until
+from tests.support.clients import load_programs
+from tests.support.disks.hosts import Host, create_image, missing_prerequisite, running_host
+from tests.support.servers.installations import InstallationError
+from tests.support.servers.processes import wait_until
+from tests.support.stores.cold_stores import Contents
 
 PUBLISH_S: Final = 1 / 500
 WARM_UP_S: Final = 3.0

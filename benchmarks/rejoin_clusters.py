@@ -13,14 +13,14 @@ from benchmarks import service
 from benchmarks.cold_rows import QUIET, TIMEOUT_S, Build
 from benchmarks.loads import Load, Row, Target, Traffic
 from benchmarks.systems import CLUSTER_ID, NATS_CONFIGURATION, STREAM, UNLIMITED, cluster_section, jetstream_request
+from tests.support.clients.load_programs import GeneratorError
 from tests.support.cluster import leadership
-from tests.support.cold_stores import AGE_NS, PAYLOAD, PREFIX, Contents, Period, add_messages
-from tests.support.hosts import Host
-from tests.support.load_programs import GeneratorError
-from tests.support.nats_process import NatsProcess, nats_server_binary
-from tests.support.pages import fetch, page
-from tests.support.ports import HOST, free_port
-from tests.support.processes import LoggedProcess, wait_until
+from tests.support.disks.hosts import Host
+from tests.support.monitoring.pages import fetch, page
+from tests.support.network.nats_process import NatsProcess, nats_server_binary
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.processes import LoggedProcess, wait_until
+from tests.support.stores.cold_stores import AGE_NS, PAYLOAD, PREFIX, Contents, Period, add_messages
 
 DATA: Final = "node"
 """The directory on a host that has all of its node's data."""

@@ -31,12 +31,12 @@ from benchmarks.rejoin_clusters import NodeExitError
 from benchmarks.results import summary
 from benchmarks.systems import JetStream, Setup, Streaming, System, checkout_server, prepare_checkout
 from server.version import VERSION
-from tests.support.cloud_volume import missing_prerequisite
-from tests.support.databases import program
-from tests.support.load_programs import OUT, GeneratorError, build, build_applications, settle
-from tests.support.log_reader import WaitError
-from tests.support.nats_process import nats_server_binary
-from tests.support.server_process import REPOSITORY
+from tests.support.clients.load_programs import OUT, GeneratorError, build, build_applications, settle
+from tests.support.disks.cloud_volume import missing_prerequisite
+from tests.support.network.nats_process import nats_server_binary
+from tests.support.servers.log_reader import WaitError
+from tests.support.servers.server_process import REPOSITORY
+from tests.support.stores.databases import program
 
 WARM_UP_S: Final = 0.2
 ONLY_HELP: Final = "suites, set-ups, loads or SET-UP/LOAD, as listed in benchmarks/README.md"

@@ -12,8 +12,8 @@ from multiprocessing.connection import Connection
 from typing import Final
 
 from benchmarks.systems import STREAM
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import NoRespondersError, RawNats
+from tests.support.clients.raw_client import RawClient
+from tests.support.network.raw_nats import NoRespondersError, RawNats
 
 CHANNEL: Final = "service"
 PAYLOAD: Final = os.urandom(1000)

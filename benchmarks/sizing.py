@@ -27,13 +27,13 @@ from benchmarks.loads import Load, Target, Traffic
 from benchmarks.systems import CLUSTER_ID
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.environment import DATA_FILE
-from tests.support import load_programs
+from tests.support.clients import load_programs
 from tests.support.cluster.leadership import leads_in
-from tests.support.hosts import Host, create_image, missing_prerequisite, running_host
-from tests.support.pages import page
-from tests.support.ports import HOST, free_port
-from tests.support.processes import wait_until
-from tests.support.server_process import READY_TEXT, ServerProcess
+from tests.support.disks.hosts import Host, create_image, missing_prerequisite, running_host
+from tests.support.monitoring.pages import page
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import READY_TEXT, ServerProcess
 
 MESSAGE_BYTES: Final = 1000
 START_S: Final = 120.0

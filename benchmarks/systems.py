@@ -15,14 +15,14 @@ from typing import Final, Protocol
 import trustme
 
 from benchmarks.loads import AnyLoad, Application, Clients, Expiring, Load, Row, Steady, Target, Traffic
-from tests.support.certificates import write_authority, write_certificate
+from tests.support.clients.load_programs import GeneratorError
 from tests.support.cluster.leadership import LEADS_TEXT, READY_TEXT
-from tests.support.databases import PostgresServer
-from tests.support.load_programs import GeneratorError
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.processes import LoggedProcess, wait_until
-from tests.support.raw_nats import NoRespondersError, RawNats
+from tests.support.network.certificates import write_authority, write_certificate
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.network.raw_nats import NoRespondersError, RawNats
+from tests.support.servers.processes import LoggedProcess, wait_until
+from tests.support.stores.databases import PostgresServer
 
 NATS_CONFIGURATION: Final = 'max_pending: 512MB\nwrite_deadline: "30s"\n'
 """Full publish windows exceed the default max_pending (64 MB), and NATS would disconnect the server."""

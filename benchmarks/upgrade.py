@@ -27,10 +27,10 @@ from benchmarks.rejoin_clusters import DATA
 from benchmarks.systems import Streaming
 from benchmarks.upgrade_cluster import CHANNEL, DEADLINE_S, Application, MixedCluster
 from tests.support.cluster.client_loop import ClientLoop
-from tests.support.cold_stores import PAYLOAD, Contents
-from tests.support.hosts import create_image, missing_prerequisite
-from tests.support.installations import install
-from tests.support.releases import NEWEST
+from tests.support.disks.hosts import create_image, missing_prerequisite
+from tests.support.servers.installations import install
+from tests.support.servers.releases import NEWEST
+from tests.support.stores.cold_stores import PAYLOAD, Contents
 
 CHANNELS: Final = 20
 OVERHEAD_BYTES: Final = 400_000_000

@@ -15,12 +15,12 @@ from benchmarks.cold_rows import Build
 from benchmarks.rejoin_clusters import StreamingCluster
 from benchmarks.systems import Streaming
 from server.protocol import stan_pb2 as pb
-from tests.support.hosts import Host
-from tests.support.installations import installed_environment
-from tests.support.ledger import Ledger, duplicated
-from tests.support.ports import HOST
-from tests.support.processes import wait_until
-from tests.support.raw_client import RawClient
+from tests.support.checkers.ledger import Ledger, duplicated
+from tests.support.clients.raw_client import RawClient
+from tests.support.disks.hosts import Host
+from tests.support.network.ports import HOST
+from tests.support.servers.installations import installed_environment
+from tests.support.servers.processes import wait_until
 
 CHANNEL: Final = "orders"
 PUBLISH_S: Final = 1 / 500

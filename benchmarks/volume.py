@@ -28,12 +28,12 @@ from benchmarks.rejoin_clusters import ACK_WAIT_S, Cluster, JetStreamCluster, Or
 from benchmarks.results import significant
 from benchmarks.service import service
 from benchmarks.systems import Streaming
-from tests.support.cloud_volume import CloudVolume, cloud_volume, missing_prerequisite
 from tests.support.cluster.leadership import HELD_TEXT
-from tests.support.hosts import running_host
-from tests.support.installations import InstallationError
-from tests.support.log_reader import WaitError
-from tests.support.ports import HOST
+from tests.support.disks.cloud_volume import CloudVolume, cloud_volume, missing_prerequisite
+from tests.support.disks.hosts import running_host
+from tests.support.network.ports import HOST
+from tests.support.servers.installations import InstallationError
+from tests.support.servers.log_reader import WaitError
 
 LATENCY_US: Final = 1000
 AMPLE: Final = 3000

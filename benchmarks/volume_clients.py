@@ -13,8 +13,8 @@ from benchmarks.rejoin_clusters import ACK_WAIT_S
 from benchmarks.service import Publish
 from benchmarks.systems import STREAM
 from server.protocol import stan_pb2 as pb
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.raw_nats import NatsMessage, RawNats
+from tests.support.clients.raw_client import RawClient, RawSubscription
+from tests.support.network.raw_nats import NatsMessage, RawNats
 
 CHANNELS: Final = tuple(f"{STREAM}.{number}" for number in range(100))
 

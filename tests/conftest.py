@@ -19,7 +19,8 @@ import pytest
 from hypothesis import settings
 from hypothesis.internal.conjecture import providers
 
-from tests.support import environments, log_allowances, pinned_budget  # noqa: F401  it sets the memory budget
+from tests.support import environments, pinned_budget  # noqa: F401  it sets the memory budget
+from tests.support.checkers import log_allowances
 from tests.support.effort import IS_ROUTINE
 from tools.specification import numbers_in
 

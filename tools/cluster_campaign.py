@@ -34,7 +34,7 @@ from tests.support.cluster.faults import FAULTS
 from tests.support.cluster.node import REPOSITORY
 from tests.support.cluster.rounds import GROUPS, RoundResult, RoundSettings, run_round
 from tests.support.comparison.campaign import compare_builds
-from tests.support.installations import InstallationError
+from tests.support.servers.installations import InstallationError
 
 LEDGER_HEAD: Final = """\
 | date | commit | rounds | classes | not run | acked publishes | kills and power cuts | violations |

@@ -10,13 +10,13 @@ from typing import Final, Literal, Self
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import POLL_S
+from tests.support.clients.raw_client import RawClient, RawSubscription
 from tests.support.cluster.agreement import RECOVERY_S, leader_of
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.raw_nats import NoRespondersError
-from tests.support.server_process import SIGTERM_STATUS
-from tests.support.three_nodes import ClusterNode, ThreeNodes
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST
+from tests.support.network.raw_nats import NoRespondersError
+from tests.support.servers.server_process import SIGTERM_STATUS
+from tests.support.servers.three_nodes import ClusterNode, ThreeNodes
 
 Way = Literal["killed", "stopped", "paused"]
 

@@ -6,9 +6,9 @@ import pytest
 import pytest_asyncio
 
 from tests.conformance.steps import Clients, new_name
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.server_process import ServerProcess
 
 
 def run_server(process: ServerProcess) -> Iterator[ServerProcess]:

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from tests.conformance.cluster_steps import publish_again, read_all
-from tests.support.pages import fetch
-from tests.support.ports import free_port
-from tests.support.processes import wait_until
-from tests.support.raw_client import RawClient
-from tests.support.server_process import SIGTERM_STATUS
-from tests.support.three_nodes import ClusterNode, ThreeNodes
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import fetch
+from tests.support.network.ports import free_port
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import SIGTERM_STATUS
+from tests.support.servers.three_nodes import ClusterNode, ThreeNodes
 
 
 def numbered(*numbers: Iterable[int]) -> list[bytes]:

@@ -9,9 +9,9 @@ from types import TracebackType
 from typing import Any, Protocol, Self, TypeVar
 
 from server.protocol import stan_pb2 as pb
-from tests.support.raw_client import ClientIdentity, RawClient, RawSubscription
-from tests.support.raw_nats import ConnectionLostError, NatsMessage, NoRespondersError, RawNats
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.clients.raw_client import ClientIdentity, RawClient, RawSubscription
+from tests.support.network.raw_nats import ConnectionLostError, NatsMessage, NoRespondersError, RawNats
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
 
 BURST_TIMEOUT_S = 30.0
 """How long a test waits for the next answer after it has sent many requests at once, seconds."""

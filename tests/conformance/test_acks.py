@@ -7,8 +7,8 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import marks, new_name, publish_numbered, settle, start_ticks
 from tests.conformance.virtual_time import in_virtual_time
-from tests.support.leader_harness import leading
-from tests.support.raw_client import RawClient, RawSubscription
+from tests.support.clients.raw_client import RawClient, RawSubscription
+from tests.support.leader.harness import leading
 
 
 async def full_subscription(client: RawClient, channel: str, *, max_in_flight: int = 3) -> RawSubscription:

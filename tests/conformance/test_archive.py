@@ -7,9 +7,9 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, accepted, publish_numbered
-from tests.support.archives import SCRIPT, archived, numbered
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
+from tests.support.stores.archives import SCRIPT, archived, numbered
 
 KILLS = 3
 

@@ -13,11 +13,11 @@ from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, payloads, publish_unless_lost, settle
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
+from tests.support.disks.volumes import MIB, fill, mount_tmpfs
 from tests.support.effort import sized
-from tests.support.failed_starts import fatal_line, refused_start
-from tests.support.ports import HOST, free_port
-from tests.support.server_process import REPOSITORY, ServerProcess
-from tests.support.volumes import MIB, fill, mount_tmpfs
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.failed_starts import fatal_line, refused_start
+from tests.support.servers.server_process import REPOSITORY, ServerProcess
 
 pytestmark = pytest.mark.slow
 

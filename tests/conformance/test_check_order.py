@@ -21,7 +21,7 @@ from tests.conformance.steps import (
     subscription_request,
 )
 from tests.conformance.virtual_time import in_virtual_time
-from tests.support.raw_client import RawClient
+from tests.support.clients.raw_client import RawClient
 
 FREE, FULL = "free.channel", "full.channel"
 """The only two channels that may exist: with one place for a subscription left, and with none."""

@@ -4,7 +4,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, ask, new_name, publish_numbered, settle
-from tests.support.raw_client import RawClient
+from tests.support.clients.raw_client import RawClient
 
 UNKNOWN = "stan: unknown clientID"
 REPLACED = "client has been replaced or is no longer registered"

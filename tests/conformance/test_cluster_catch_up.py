@@ -13,12 +13,12 @@ from store.lmdb.environment import read_store_identity
 from store.machine import catch_up
 from tests.conformance.cluster_steps import make_lead, read_all
 from tests.conformance.steps import Clients
-from tests.support.admin_process import in_process
-from tests.support.pages import fetch
-from tests.support.releases import Release, former  # noqa: F401  a fixture
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
-from tests.support.volumes import remount, volume
+from tests.support.commands.admin_process import in_process
+from tests.support.disks.volumes import remount, volume
+from tests.support.monitoring.pages import fetch
+from tests.support.servers.releases import Release, former  # noqa: F401  a fixture
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import CLUSTER_ID, ThreeNodes
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 

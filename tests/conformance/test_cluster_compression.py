@@ -14,11 +14,11 @@ from store.lmdb import layout, records
 from store.lmdb.environment import read_meta
 from store.lmdb.reading.check import check_file
 from tests.conformance.steps import Clients
-from tests.support.admin_process import in_process
 from tests.support.cluster.agreement import RECOVERY_S, all_follow, end_alike, leader_of
-from tests.support.compression import compressible_bytes, has_compressed_blocks
-from tests.support.releases import Release, former  # noqa: F401  a fixture
-from tests.support.three_nodes import ClusterNode, ThreeNodes
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.releases import Release, former  # noqa: F401  a fixture
+from tests.support.servers.three_nodes import ClusterNode, ThreeNodes
+from tests.support.stores.compression import compressible_bytes, has_compressed_blocks
 from tests.unit.store.builders import opened
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("former", ["41da12d"], indirect=True)]

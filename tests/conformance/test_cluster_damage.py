@@ -13,9 +13,9 @@ from store.lmdb.reading.check import check_file
 from tests.conformance.cluster_steps import make_lead
 from tests.conformance.steps import Clients
 from tests.support.cluster.agreement import all_follow, leader_of
-from tests.support.pages import fetch, wait_page
-from tests.support.ports import free_port
-from tests.support.three_nodes import ClusterNode, ThreeNodes
+from tests.support.monitoring.pages import fetch, wait_page
+from tests.support.network.ports import free_port
+from tests.support.servers.three_nodes import ClusterNode, ThreeNodes
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio]
 

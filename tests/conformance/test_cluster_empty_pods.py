@@ -9,10 +9,10 @@ import sys
 import pytest
 
 from tests.conformance.revert_steps import monitored, publish, wait_document
-from tests.support.admin_process import in_process
-from tests.support.raw_client import RawClient
-from tests.support.server_process import REPOSITORY
-from tests.support.three_nodes import ClusterNode, ThreeNodes
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.server_process import REPOSITORY
+from tests.support.servers.three_nodes import ClusterNode, ThreeNodes
 
 pytestmark = pytest.mark.slow
 

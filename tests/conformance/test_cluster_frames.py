@@ -16,11 +16,11 @@ from raft.peers.frame import Frame, FrameKind, Header, NodeInfo, decode_frame, d
 from tests.conformance.cluster_steps import Publisher, read_all, wait_said
 from tests.conformance.hostile import payloads
 from tests.conformance.steps import Clients
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.agreement import all_follow, leader_of
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import NatsMessage
-from tests.support.three_nodes import ThreeNodes, bad_lines
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import NatsMessage
+from tests.support.servers.three_nodes import ThreeNodes, bad_lines
 
 pytestmark = pytest.mark.slow
 

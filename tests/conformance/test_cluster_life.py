@@ -14,13 +14,13 @@ import pytest_asyncio
 from server.protocol import stan_pb2 as pb
 from tests.conformance.cluster_steps import make_lead, nobody_answers, publish_again, read_all
 from tests.conformance.steps import Clients, publish_numbered
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.agreement import all_follow, leader_of
 from tests.support.effort import sized
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import NoRespondersError
-from tests.support.server_process import READY_TEXT, SIGTERM_STATUS
-from tests.support.three_nodes import CLUSTER_ID, NO_QUORUM, NODE_IDS, ClusterNode, ThreeNodes, bad_lines
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import NoRespondersError
+from tests.support.servers.server_process import READY_TEXT, SIGTERM_STATUS
+from tests.support.servers.three_nodes import CLUSTER_ID, NO_QUORUM, NODE_IDS, ClusterNode, ThreeNodes, bad_lines
 
 pytestmark = pytest.mark.slow
 

@@ -19,10 +19,10 @@ from server.cluster.cluster_pb2 import JoinRequest
 from tests.conformance.cluster_steps import publish_again, read_all, wait_said
 from tests.conformance.hostile import payloads
 from tests.conformance.steps import Clients, listen, publish_numbered, until
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.agreement import all_follow, leader_of
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import NatsMessage
-from tests.support.three_nodes import NO_QUORUM, ClusterNode, ThreeNodes, bad_lines
+from tests.support.network.raw_nats import NatsMessage
+from tests.support.servers.three_nodes import NO_QUORUM, ClusterNode, ThreeNodes, bad_lines
 
 pytestmark = pytest.mark.slow
 

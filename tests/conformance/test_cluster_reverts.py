@@ -6,9 +6,9 @@ import pytest
 
 from server.monitoring.node_status import DIVERGED
 from tests.conformance.revert_steps import fork, monitored, numbered, publish, stop, wait_messages, wait_problems
-from tests.support.admin_process import in_process
-from tests.support.pages import fetch
-from tests.support.server_process import SIGTERM_STATUS
+from tests.support.commands.admin_process import in_process
+from tests.support.monitoring.pages import fetch
+from tests.support.servers.server_process import SIGTERM_STATUS
 
 pytestmark = pytest.mark.slow
 

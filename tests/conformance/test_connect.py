@@ -10,8 +10,8 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, ask, ask_close, ask_connect, listen, new_name, settle
 from tests.conformance.virtual_time import in_virtual_time
-from tests.support.raw_client import ClientIdentity, RawClient
-from tests.support.raw_nats import RawNats
+from tests.support.clients.raw_client import ClientIdentity, RawClient
+from tests.support.network.raw_nats import RawNats
 
 INVALID_REQUEST = "stan: invalid connection request"
 INVALID_CLIENT_ID = "stan: invalid clientID: only alphanumeric and `-` or `_` characters allowed"

@@ -12,11 +12,11 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, payloads, publish_numbered, publish_unless_lost
-from tests.support.admin_process import in_process
-from tests.support.failed_starts import fatal_line, refused_start
-from tests.support.pages import fetch, wait_page
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.monitoring.pages import fetch, wait_page
+from tests.support.servers.failed_starts import fatal_line, refused_start
+from tests.support.servers.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
 

@@ -14,13 +14,13 @@ import pytest
 
 from server.protocol import responses
 from tests.conformance.steps import Clients
-from tests.support.encryption import keys, publish, read
-from tests.support.ft_pair import FtPair
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import wait_page
-from tests.support.server_process import REPOSITORY, SIGTERM_STATUS, ServerProcess
-from tests.support.three_nodes import ThreeNodes
-from tests.support.volumes import volume
+from tests.support.disks.volumes import volume
+from tests.support.monitoring.pages import wait_page
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.encryption import keys, publish, read
+from tests.support.servers.ft_pair import FtPair
+from tests.support.servers.server_process import REPOSITORY, SIGTERM_STATUS, ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio]
 

@@ -5,8 +5,8 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, accepted, marks, new_name, payloads, publish_numbered, settle
 from tests.conformance.virtual_time import in_virtual_time
-from tests.support.raw_client import ClientIdentity, RawClient, RawSubscription
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import ClientIdentity, RawClient, RawSubscription
+from tests.support.servers.server_process import ServerProcess
 
 LIBRARY_WINDOW = 16384
 """Publishes that every library lets be under way, and node-nats-streaming's default max in flight. Source: B148."""

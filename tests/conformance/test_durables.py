@@ -7,8 +7,8 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, marks, new_name, publish_numbered, settle
 from tests.conformance.virtual_time import in_virtual_time
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient, RawSubscription
+from tests.support.servers.server_process import ServerProcess
 
 DUPLICATE = "stan: duplicate durable registration"
 

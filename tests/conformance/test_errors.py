@@ -14,7 +14,7 @@ from server.protocol import stan_pb2 as pb
 from tests.conformance import hostile
 from tests.conformance.steps import Clients, listen, new_name, publish_numbered, settle
 from tests.fuzz.verdict import has_invalid_fields
-from tests.support.raw_client import RawClient, RawSubscription
+from tests.support.clients.raw_client import RawClient, RawSubscription
 
 INVALID_CLIENT_ID = "stan: invalid clientID: only alphanumeric and `-` or `_` characters allowed"
 LARGEST_PAYLOAD = 1_048_576

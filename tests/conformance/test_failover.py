@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.client_builds import python_client
-from tests.support.failovers import kill_leader, loaded
-from tests.support.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
+from tests.support.clients.builds import python_client
+from tests.support.clients.failovers import kill_leader, loaded
+from tests.support.servers.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
 
 
 @pytest.mark.spec("B390", "B394")

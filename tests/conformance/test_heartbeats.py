@@ -6,10 +6,10 @@ import pytest
 
 from tests.conformance.steps import Clients, is_probe, listen, marks, new_name, publish_numbered, settle, start_ticks
 from tests.conformance.virtual_time import VirtualServer, in_virtual_time, logged
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import ClientIdentity, RawClient, RawSubscription
-from tests.support.raw_nats import NatsMessage
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import ClientIdentity, RawClient, RawSubscription
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import NatsMessage
+from tests.support.servers.server_process import ServerProcess
 
 REPLACED = "client has been replaced or is no longer registered"
 CLOSED_TIMEOUT_S = 30.0

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from store.compiled import IS_COMPILED, IS_PYTHON_FORCED
-from tests.support.server_process import ServerProcess
+from tests.support.servers.server_process import ServerProcess
 
 
 @pytest.mark.spec("O202")

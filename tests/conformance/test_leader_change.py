@@ -40,12 +40,12 @@ from tests.conformance.steps import (
     until,
     wait_total,
 )
+from tests.support.clients.raw_client import ClientIdentity, RawClient
 from tests.support.cluster.agreement import all_follow, leader_of
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import free_port
-from tests.support.raw_client import ClientIdentity, RawClient
-from tests.support.raw_nats import NatsMessage, NoRespondersError
-from tests.support.three_nodes import CLUSTER_ID, NO_QUORUM, STEPPED_DOWN_TEXT, ThreeNodes, bad_lines
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import free_port
+from tests.support.network.raw_nats import NatsMessage, NoRespondersError
+from tests.support.servers.three_nodes import CLUSTER_ID, NO_QUORUM, STEPPED_DOWN_TEXT, ThreeNodes, bad_lines
 
 pytestmark = pytest.mark.slow
 

@@ -19,8 +19,8 @@ from tests.conformance.steps import (
     until,
 )
 from tests.conformance.virtual_time import in_virtual_time, logged
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.servers.server_process import ServerProcess
 
 TOO_MANY_SUBSCRIPTIONS = "too many subscriptions per channel"
 FILE_OVERHEAD = 40

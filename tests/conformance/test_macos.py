@@ -5,10 +5,10 @@ import sys
 import pytest
 
 from server.protocol import stan_pb2 as pb
+from tests.support.clients.raw_client import RawClient
 from tests.support.like_macos import FULL_SYNC_TEXT
-from tests.support.pages import page
-from tests.support.raw_client import RawClient
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.monitoring.pages import page
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
 
 
 @pytest.mark.slow

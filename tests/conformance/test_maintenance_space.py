@@ -13,10 +13,10 @@ from server.storage.migrate.exporting import ExportOptions, export_data
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.files.room import NoRoomError
-from tests.support.jetstream import stream_of
-from tests.support.raw_client import RawClient
-from tests.support.server_process import REPOSITORY, ServerProcess
-from tests.support.volumes import remount, volume
+from tests.support.clients.jetstream import stream_of
+from tests.support.clients.raw_client import RawClient
+from tests.support.disks.volumes import remount, volume
+from tests.support.servers.server_process import REPOSITORY, ServerProcess
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 

@@ -7,7 +7,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.virtual_time import in_virtual_time
-from tests.support.message_requests import OK, ask
+from tests.support.clients.message_requests import OK, ask
 
 LIMITED = ("--max_deliveries", "2", "--dead_letters", "dead")
 either_kind = pytest.mark.parametrize("group", ["", "g"])

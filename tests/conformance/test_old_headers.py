@@ -10,8 +10,8 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from store.files import system
-from tests.support.raw_client import RawClient
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
 
 pytestmark = pytest.mark.linux
 

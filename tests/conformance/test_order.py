@@ -4,7 +4,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, listen, marks, publish_numbered, settle, subscription_request
-from tests.support.raw_client import RawClient
+from tests.support.clients.raw_client import RawClient
 
 
 def close_request(client: RawClient) -> bytes:

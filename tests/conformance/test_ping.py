@@ -5,7 +5,7 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import listen
 from tests.conformance.virtual_time import in_virtual_time
-from tests.support.raw_client import RawClient
+from tests.support.clients.raw_client import RawClient
 
 REPLACED = "client has been replaced or is no longer registered"
 

@@ -12,7 +12,7 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, accepted, join, publish_numbered, settle
 from tests.conformance.virtual_time import VirtualServer, in_virtual_time
-from tests.support.raw_client import RawClient, RawSubscription
+from tests.support.clients.raw_client import RawClient, RawSubscription
 
 
 async def argo_sensor(client: RawClient, channel: str) -> RawSubscription:

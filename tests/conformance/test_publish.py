@@ -9,9 +9,9 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, accepted, listen, new_name, payloads, publish_numbered, settle
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.server_process import ServerProcess
 
 INVALID = "stan: invalid publish request"
 MAX_PAYLOAD = 4096

@@ -22,8 +22,8 @@ from tests.conformance.steps import (
     wait_total,
 )
 from tests.conformance.virtual_time import in_virtual_time, logged
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient, RawSubscription
+from tests.support.servers.server_process import ServerProcess
 
 LONG_S = 3600
 """An ack wait that no test sees the end of, seconds."""

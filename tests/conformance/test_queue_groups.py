@@ -20,8 +20,8 @@ from tests.conformance.steps import (
     wait_total,
 )
 from tests.conformance.virtual_time import in_virtual_time
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.servers.server_process import ServerProcess
 
 TOO_MANY = "too many subscriptions per channel"
 

@@ -21,7 +21,7 @@ from tests.conformance.steps import (
     wait_total,
 )
 from tests.conformance.virtual_time import in_virtual_time
-from tests.support.raw_client import RawClient, RawSubscription
+from tests.support.clients.raw_client import RawClient, RawSubscription
 
 LONG_S = 3600
 """An ack wait that no test sees the end of, seconds."""

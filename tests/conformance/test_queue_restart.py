@@ -18,8 +18,8 @@ from tests.conformance.steps import (
     wait_total,
 )
 from tests.conformance.virtual_time import VirtualServer, in_virtual_time
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient, RawSubscription
+from tests.support.servers.server_process import ServerProcess
 
 BOTH_ENDS = pytest.mark.parametrize("end", ["kill", "stop"])
 LONG_S = 3600

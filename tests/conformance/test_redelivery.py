@@ -5,7 +5,7 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, marks, payloads, publish_numbered, settle
 from tests.conformance.virtual_time import in_virtual_time
-from tests.support.raw_client import RawClient
+from tests.support.clients.raw_client import RawClient
 
 
 @pytest.mark.spec("B260", "B262", "B271", "B272")

@@ -9,9 +9,9 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, ask_close, marks, payloads, publish_numbered, restart, settle
 from tests.conformance.virtual_time import VirtualServer, in_virtual_time
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_nats import NoRespondersError
-from tests.support.server_process import ServerProcess
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import NoRespondersError
+from tests.support.servers.server_process import ServerProcess
 
 BOTH_ENDS = pytest.mark.parametrize("end", ["kill", "stop"])
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.conformance.steps import join, publish_numbered
 from tests.conformance.virtual_time import in_virtual_time, reload
-from tests.support.message_requests import OK, ask
+from tests.support.clients.message_requests import OK, ask
 
 
 async def members(clients, count, **options):

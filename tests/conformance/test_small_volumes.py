@@ -14,16 +14,16 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from store.archive.files import INDEX
 from tests.conformance.steps import Clients, until
-from tests.support.admin_process import in_process, stan_admin
-from tests.support.archives import SCRIPT, archived
-from tests.support.jetstream import ask
-from tests.support.pages import fetch
-from tests.support.ports import free_port
-from tests.support.raw_client import RawClient
-from tests.support.server_process import INTERPRETER, ServerProcess
-from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
+from tests.support.clients.jetstream import ask
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process, stan_admin
+from tests.support.disks.volumes import LOW_SPACE, MIB, fill, volume
+from tests.support.monitoring.pages import fetch
+from tests.support.network.ports import free_port
+from tests.support.servers.server_process import INTERPRETER, ServerProcess
+from tests.support.servers.three_nodes import CLUSTER_ID, ThreeNodes
+from tests.support.stores.archives import SCRIPT, archived
 from tests.support.tiers import full
-from tests.support.volumes import LOW_SPACE, MIB, fill, volume
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 

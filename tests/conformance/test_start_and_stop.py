@@ -22,13 +22,13 @@ from tests.conformance.steps import (
     settle,
     until,
 )
-from tests.support.failed_starts import fatal_line, refused_start
-from tests.support.history import History, Outcome, check
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import RawSubscription
-from tests.support.server_process import ServerProcess
-from tests.support.volumes import LOW_SPACE, MIB, mount_tmpfs, remount
+from tests.support.checkers.history import History, Outcome, check
+from tests.support.clients.raw_client import RawSubscription
+from tests.support.disks.volumes import LOW_SPACE, MIB, mount_tmpfs, remount
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.failed_starts import fatal_line, refused_start
+from tests.support.servers.server_process import ServerProcess
 
 
 @pytest.mark.spec("B92", "B211", "O225", "O234")

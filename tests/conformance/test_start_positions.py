@@ -7,8 +7,8 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, accepted, publish_numbered, settle, start_ticks
 from tests.conformance.virtual_time import in_virtual_time
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.servers.server_process import ServerProcess
 
 LONG_NS = 10**18
 """About 31 years, longer ago than any message."""

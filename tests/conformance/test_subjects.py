@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from tests.conformance.steps import Clients, new_name, settle
-from tests.support.leader_harness import CLUSTER_ID, leading
-from tests.support.raw_nats import NoRespondersError
-from tests.support.server_process import ServerProcess
+from tests.support.leader.harness import CLUSTER_ID, leading
+from tests.support.network.raw_nats import NoRespondersError
+from tests.support.servers.server_process import ServerProcess
 
 CLIENT_SUBJECTS = (
     "_STAN.discover.{0}",

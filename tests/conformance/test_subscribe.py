@@ -15,8 +15,8 @@ from tests.conformance.steps import (
     settle,
     subscription_request,
 )
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import NatsMessage
+from tests.support.clients.raw_client import RawClient
+from tests.support.network.raw_nats import NatsMessage
 
 INVALID_REQUEST = "stan: invalid subscription request"
 INVALID_SUBJECT = "stan: invalid subject"

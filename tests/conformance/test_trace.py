@@ -8,7 +8,7 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, publish_numbered, settle
 from tests.conformance.virtual_time import in_virtual_time
-from tests.support.server_process import ServerProcess
+from tests.support.servers.server_process import ServerProcess
 
 
 @pytest.mark.spec("O216", "O218")

@@ -4,7 +4,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, ask, publish_numbered, settle
-from tests.support.raw_client import RawClient, RawSubscription
+from tests.support.clients.raw_client import RawClient, RawSubscription
 
 BOTH = pytest.mark.parametrize("subject", ["unsubRequests", "subCloseRequests"])
 """Runs a test for both unsubscribe and close, which use the same request message (B100)."""

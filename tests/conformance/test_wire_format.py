@@ -8,7 +8,7 @@ import pytest
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, new_name
-from tests.support.raw_nats import NatsMessage
+from tests.support.network.raw_nats import NatsMessage
 
 MESSAGES: Final = {
     "ConnectRequest": [

@@ -18,8 +18,8 @@ from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
 from tests.conformance.steps import Clients
 from tests.simulation.network import Network, Socket
-from tests.support.leader_harness import MAX_PAYLOAD, Leader, RecordingConnection
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.moved_loop import MovedLoop
+from tests.support.leader.harness import MAX_PAYLOAD, Leader, RecordingConnection
 
 
 class _Connection(RecordingConnection):

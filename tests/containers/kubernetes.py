@@ -20,7 +20,7 @@ import trustme
 from server.version import VERSION
 from tests.containers.podman import IMAGE, ROOT, TIMEOUT_S, podman, retry, run
 from tests.support.cluster.namespaces import CLIENTS, Network, entering
-from tests.support.processes import LoggedProcess
+from tests.support.servers.processes import LoggedProcess
 
 PROGRAMS: Final = os.environ.get("KUBERNETES_PROGRAMS", "")
 """The directory with kubectl, helm, kubelet, etcd and the other programs. `tools/check --all containers` sets it."""

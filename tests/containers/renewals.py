@@ -9,8 +9,8 @@ from typing import Final
 import trustme
 
 from tests.containers.kubernetes import Kubernetes
-from tests.support.raw_client import ClientIdentity, RawClient
-from tests.support.raw_nats import RawNats
+from tests.support.clients.raw_client import ClientIdentity, RawClient
+from tests.support.network.raw_nats import RawNats
 
 SECRET: Final = "stan-tls"
 NAMES: Final = ("stan-client.nats-streaming", "*.stan.nats-streaming.svc", "*.stan")

@@ -19,13 +19,13 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.containers.podman import ENGINE, IMAGE, POLL_S, ROOT, engine, log_of, retry, run
+from tests.support.checkers.history import History, Outcome, check
+from tests.support.clients.load import read_channel
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.publishers import Publisher
 from tests.support.cluster.sessions import FAILURES, Session
 from tests.support.compose_file import read_compose, read_nodes
-from tests.support.history import History, Outcome, check
-from tests.support.load import read_channel
-from tests.support.pages import fetch, page
-from tests.support.raw_client import RawClient
+from tests.support.monitoring.pages import fetch, page
 
 DEADLINE_S = 60.0
 """The deadline for an election, or for a node to rejoin the cluster, on a loaded machine."""

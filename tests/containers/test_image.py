@@ -12,10 +12,10 @@ from server.protocol import stan_pb2 as pb
 from server.version import VERSION, checked_out
 from tests.containers.podman import DROP_IN, READY, TIMEOUT_S, Container, podman, retry, run
 from tests.containers.targets import DEFAULT, MINIMAL, on_all_targets, on_default_and_minimal, run_python
-from tests.support.pages import fetch, page
-from tests.support.raw_client import RawClient
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import fetch, page
 from tests.support.security_policy import OLDER_PACKAGES, commands
-from tests.support.server_process import SIGTERM_STATUS
+from tests.support.servers.server_process import SIGTERM_STATUS
 
 ROOT = Path(__file__).parents[2]
 

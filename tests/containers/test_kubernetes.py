@@ -21,12 +21,12 @@ from server.version import VERSION
 from tests.containers.kubernetes import PROGRAMS, Kubernetes
 from tests.containers.podman import ROOT, retry, run
 from tests.containers.renewals import LONG_LIFE, SECRET, Renewals
-from tests.support.certificates import write_authority, write_certificate
+from tests.support.checkers.history import check
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.steady_load import CHANNEL, SteadyLoad
-from tests.support.divided_channels import publish_to_all
-from tests.support.history import check
-from tests.support.raw_client import RawClient
+from tests.support.network.certificates import write_authority, write_certificate
+from tests.support.servers.divided_channels import publish_to_all
 
 pytestmark = [
     pytest.mark.skipif(not PROGRAMS, reason="the programs of Kubernetes are not there"),

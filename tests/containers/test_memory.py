@@ -9,7 +9,7 @@ import pytest
 
 from tests.containers.podman import DROP_IN, IMAGE, READY, ROOT, TIMEOUT_S, Container, log_of, podman, run
 from tests.containers.targets import on_all_targets
-from tests.support.load_programs import Generator, LoadProgram, build
+from tests.support.clients.load_programs import Generator, LoadProgram, build
 
 CHECK_INTERVAL_S = 1.0
 PORT = 4555

@@ -8,10 +8,10 @@ import trustme
 
 from tests.containers.podman import READY, Container, podman
 from tests.containers.targets import on_all_targets, run_python
-from tests.support.certificates import write_authority, write_certificate
-from tests.support.databases import DRIVERS, DatabaseServer, shared_server
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST
+from tests.support.network.certificates import write_authority, write_certificate
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST
+from tests.support.stores.databases import DRIVERS, DatabaseServer, shared_server
 
 AUTHORITY = trustme.CA()
 NAME = "services.test"

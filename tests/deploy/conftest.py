@@ -4,7 +4,7 @@ from importlib.util import find_spec
 
 import pytest
 
-from tests.support.releases import RUN_IN_CI
+from tests.support.servers.releases import RUN_IN_CI
 
 collect_ignore_glob = [] if find_spec("helm_python") and find_spec("kubernetes_validate") else ["test_*.py"]
 

@@ -13,9 +13,9 @@ from typing import Any, Final
 
 import trustme
 
-from tests.support.ports import free_port
-from tests.support.processes import LoggedProcess, wait_until
-from tests.support.server_process import REPOSITORY
+from tests.support.network.ports import free_port
+from tests.support.servers.processes import LoggedProcess, wait_until
+from tests.support.servers.server_process import REPOSITORY
 
 PROGRAMS: Final = ("etcd", "kube-apiserver", "kube-controller-manager", "kubectl", "helm")
 TIMEOUT_S: Final = 90.0

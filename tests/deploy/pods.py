@@ -13,7 +13,7 @@ from typing import Any
 
 import trustme
 
-from tests.support.warm_python import run
+from tests.support.servers.warm_python import run
 
 Manifest = dict[str, Any]
 Secrets = Mapping[str, Mapping[str, bytes]]

@@ -20,9 +20,9 @@ from urllib.error import HTTPError
 
 from tests.deploy.control_plane import TIMEOUT_S, ControlPlane
 from tests.deploy.pods import Manifest
-from tests.support.admin_process import in_process
-from tests.support.processes import wait_until
-from tests.support.server_process import REPOSITORY
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import REPOSITORY
 
 KUBECTL: Final = """#!/bin/sh
 case " $* " in *" logs "*) exec cat {home}/log ;; esac

@@ -11,7 +11,7 @@ import aiohttp
 from tests.deploy.pods import Manifest, Pod, Secrets, prepare
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.namespaces import Network
-from tests.support.processes import LoggedProcess
+from tests.support.servers.processes import LoggedProcess
 
 MONITORING_PORT: Final = 8222
 READY_TIMEOUT_S: Final = 90.0

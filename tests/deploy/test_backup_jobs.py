@@ -13,8 +13,8 @@ import yaml
 from server.storage.backup.restore import restore
 from server.version import VERSION
 from tests.deploy.chart import notes, render
-from tests.support.admin_process import in_process
-from tests.support.server_process import REPOSITORY
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.server_process import REPOSITORY
 from tests.unit.server.storage.backup.backups import make_backup
 
 EARLIER = "the last backup of an earlier store"

@@ -12,8 +12,8 @@ from helm_python.errors import HelmError
 from tests.deploy.chart import CHART, notes, render
 from tests.deploy.kubernetes import complaints
 from tests.deploy.pods import Manifest, certificate, check_configuration, prepare, the
-from tests.support.nats_jwt import Operator
-from tests.support.warm_python import run
+from tests.support.network.nats_jwt import Operator
+from tests.support.servers.warm_python import run
 
 VALUES: Final = {path.stem: path for path in sorted((Path(__file__).parent / "values").glob("*.yaml"))}
 

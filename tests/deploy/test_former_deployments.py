@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import fetch, page
-from tests.support.ports import HOST, free_port
-from tests.support.processes import START_TIMEOUT_S
-from tests.support.raw_client import RawClient
-from tests.support.server_process import READY_TEXT, ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import fetch, page
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.processes import START_TIMEOUT_S
+from tests.support.servers.server_process import READY_TEXT, ServerProcess
 
 POLL_S = 0.02
 """The interval in seconds between readiness checks."""

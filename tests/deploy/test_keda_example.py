@@ -11,10 +11,10 @@ import yaml
 
 from tests.deploy.chart import notes, render
 from tests.deploy.kubernetes import complaints
-from tests.support.pages import fetch, wait_page
-from tests.support.prometheus import prometheus, target, until, value
-from tests.support.raw_client import RawClient
-from tests.support.three_nodes import CLUSTER_ID, PATIENT, ThreeNodes
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import fetch, wait_page
+from tests.support.monitoring.prometheus import prometheus, target, until, value
+from tests.support.servers.three_nodes import CLUSTER_ID, PATIENT, ThreeNodes
 
 ROOT = Path(__file__).parents[2]
 

@@ -14,8 +14,8 @@ from server.storage.backup.restore import restore
 from server.storage.new_directory import Clustered
 from tests.deploy.control_plane import PROGRAMS, ControlPlane
 from tests.deploy.restore_scene import Scene
-from tests.support.admin_process import in_process
-from tests.support.server_process import REPOSITORY, ServerProcess
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.server_process import REPOSITORY, ServerProcess
 from tests.unit.server.storage.backup.backups import make_backup
 
 pytestmark = pytest.mark.skipif(

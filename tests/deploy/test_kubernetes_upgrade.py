@@ -12,10 +12,10 @@ from typing import Final
 import pytest
 
 from tests.deploy.control_plane import PROGRAMS, ControlPlane
-from tests.support.pages import wait_page
-from tests.support.ports import HOST, free_port
-from tests.support.processes import LoggedProcess, wait_until
-from tests.support.server_process import REPOSITORY, ServerProcess
+from tests.support.monitoring.pages import wait_page
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.processes import LoggedProcess, wait_until
+from tests.support.servers.server_process import REPOSITORY, ServerProcess
 
 pytestmark = pytest.mark.skipif(
     not all(map(shutil.which, PROGRAMS)), reason="needs Kubernetes: run tools/check --all containers --install"

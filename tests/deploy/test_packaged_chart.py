@@ -11,7 +11,7 @@ import yaml
 
 from server.version import VERSION
 from tests.deploy.chart import CHART
-from tests.support.server_process import REPOSITORY
+from tests.support.servers.server_process import REPOSITORY
 
 
 def package(checkout: Path, *arguments: str) -> subprocess.CompletedProcess[str]:

@@ -15,12 +15,12 @@ import pytest
 from tests.deploy.chart import render
 from tests.deploy.pods import Manifest, certificate, pod_names, prepare
 from tests.deploy.running_pods import RunningPods
-from tests.support import databases
+from tests.support.checkers.history import check
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
 from tests.support.cluster.node import SIGTERM_STATUS
 from tests.support.cluster.steady_load import CHANNEL, SteadyLoad
-from tests.support.history import check
+from tests.support.stores import databases
 
 pytestmark = [
     pytest.mark.skipif(

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from server.version import VERSION
-from tests.support.pages import fetch
-from tests.support.ports import free_port, wait_served
-from tests.support.server_process import REPOSITORY
+from tests.support.monitoring.pages import fetch
+from tests.support.network.ports import free_port, wait_served
+from tests.support.servers.server_process import REPOSITORY
 from tools.push_images import ARCHITECTURES, ARCHIVE
 
 pytestmark = pytest.mark.skipif(

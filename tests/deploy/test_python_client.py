@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.certificates import write_openssl_certificate
-from tests.support.client_builds import STAN_CLIENT, installed_stan_client
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST
-from tests.support.server_process import ServerProcess
+from tests.support.clients.builds import STAN_CLIENT, installed_stan_client
+from tests.support.network.certificates import write_openssl_certificate
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST
+from tests.support.servers.server_process import ServerProcess
 
 TIMEOUT_S = 120
 

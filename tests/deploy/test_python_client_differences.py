@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.client_builds import STAN_CLIENT, ToolMissingError, python_39_client
-from tests.support.server_process import ServerProcess
+from tests.support.clients.builds import STAN_CLIENT, ToolMissingError, python_39_client
+from tests.support.servers.server_process import ServerProcess
 
 TIMEOUT_S = 120
 TIMEOUT = "TimeoutError"

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.client_builds import STAN_CLIENT, ToolMissingError, installed_stan_client, python_39_client
-from tests.support.ports import HOST
-from tests.support.server_process import REPOSITORY
+from tests.support.clients.builds import STAN_CLIENT, ToolMissingError, installed_stan_client, python_39_client
+from tests.support.network.ports import HOST
+from tests.support.servers.server_process import REPOSITORY
 
 TIMEOUT_S = 150
 

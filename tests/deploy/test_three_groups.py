@@ -21,7 +21,7 @@ from tests.deploy.pods import Manifest, Pod, check_configuration, clusters, pod_
 from tests.deploy.running_pods import RunningPods
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
-from tests.support.divided_channels import publish_to_all
+from tests.support.servers.divided_channels import publish_to_all
 
 ROOT: Final = Path(__file__).parents[2]
 DOCKER: Final = ROOT / "deploy/docker/three-groups"

@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from tests.conformance.steps import Clients, publish_numbered, restart
-from tests.support.nats_process import NatsProcess
-from tests.support.releases import Release, former
-from tests.support.server_process import ServerProcess
-from tests.support.work_queues import BOUNDED, configure, reload, wait_problem, wait_stored
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.releases import Release, former
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.work_queues import BOUNDED, configure, reload, wait_problem, wait_stored
 
 __all__ = ["former"]
 

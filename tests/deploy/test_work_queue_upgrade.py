@@ -7,12 +7,12 @@ import pytest
 
 from tests.conformance.steps import Clients, join, publish_numbered, restart
 from tests.support.cluster.agreement import all_follow, end_alike
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import free_port
-from tests.support.releases import Release, former, levels
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import PATIENT, ThreeNodes
-from tests.support.work_queues import BOUNDED, FULL, admin, configure, wait_stored
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import free_port
+from tests.support.servers.releases import Release, former, levels
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import PATIENT, ThreeNodes
+from tests.support.servers.work_queues import BOUNDED, FULL, admin, configure, wait_stored
 
 __all__ = ["former"]
 

@@ -18,16 +18,16 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.support import environments
+from tests.support.clients.ledger_clients import DEADLINE_S, Channel, answered, raise_if_refused
+from tests.support.clients.raw_client import RawClient, RawSubscription
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.cluster import NODES, Cluster
 from tests.support.cluster.disks import PlainDisk
 from tests.support.cluster.node import SIGTERM_STATUS, Node, NodeSettings
-from tests.support.compression import has_compressed_blocks
-from tests.support.hosts import empty_page_cache
-from tests.support.ledger_clients import DEADLINE_S, Channel, answered, raise_if_refused
-from tests.support.raw_client import RawClient, RawSubscription
+from tests.support.disks.hosts import empty_page_cache
+from tests.support.stores.compression import has_compressed_blocks
 
 pytestmark = [pytest.mark.campaign, pytest.mark.timeout(1200)]
 

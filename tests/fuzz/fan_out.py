@@ -7,7 +7,7 @@ from server.broker.delivery import dispatcher, pacing
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.node.leader import promotion
-from tests.support.leader_harness import Leader, leading
+from tests.support.leader.harness import Leader, leading
 
 NEVER_NS = 10**18
 STEPS = {"publish": 12, "ack": 12, "wait": 6, "outage": 1, "resume": 1, "crash": 1}

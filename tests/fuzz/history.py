@@ -12,7 +12,7 @@ from typing import Final
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.fuzz import verdict
-from tests.support.leader_harness import Frame
+from tests.support.leader.harness import Frame
 
 LOGGED: Final = ("connect", "subscribe", "unsub", "subclose", "close")
 """Requests whose success is an entry of the log."""

@@ -38,7 +38,7 @@ from store.compiled import IS_COMPILED
 from store.entries import block, entry_pb2, message, packing
 from store.entries.message import varint
 from store.errors import CorruptionError
-from tests.support.bare_parser import bare_parser
+from tests.support.leader.bare_parser import bare_parser
 
 NOW_NS = 1_700_000_000_123_456_789
 AHEAD_NS = NOW_NS + 10**16

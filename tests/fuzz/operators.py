@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from server import protocol
 from server.protocol.data_api import Number, Request, subject
 from server.protocol.dead_letter import DeadLetter
-from tests.support.data_requests import answers, send
-from tests.support.leader_harness import CLUSTER_ID, Leader, leading
+from tests.support.leader.data_requests import answers, send
+from tests.support.leader.harness import CLUSTER_ID, Leader, leading
 
 MODULES = [import_module(one.name) for one in iter_modules(protocol.__path__, "server.protocol.")]
 KINDS = [

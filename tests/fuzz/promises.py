@@ -13,7 +13,7 @@ from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.machine.state import Subscription
 from tests.fuzz.history import Sent, error_in
-from tests.support.leader_harness import Frame, Leader
+from tests.support.leader.harness import Frame, Leader
 
 KNOWN_ERRORS: Final = {"", *(text for text in vars(responses).values() if isinstance(text, str))}
 

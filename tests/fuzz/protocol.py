@@ -19,7 +19,7 @@ from server.protocol import stan_pb2 as pb
 from tests.fuzz import payloads
 from tests.fuzz.requests import HEADERS
 from tests.fuzz.world import PUBLISH_PREFIX, SUBJECTS, World, world
-from tests.support.leader_harness import Frame
+from tests.support.leader.harness import Frame
 
 CONTROL_LINES: Final = (
     b"PING",

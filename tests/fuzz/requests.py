@@ -19,7 +19,7 @@ from server.protocol import stan_pb2 as pb
 from store.entries.operations import CreateChannel, GroupProgress, Progress
 from tests.fuzz import payloads, verdict
 from tests.fuzz.world import PUBLISH_PREFIX, SUBJECTS, World, world
-from tests.support.leader_harness import Frame
+from tests.support.leader.harness import Frame
 
 KINDS: Final[dict[str, st.SearchStrategy[bytes]]] = {
     "connect": payloads.payloads(payloads.connects),

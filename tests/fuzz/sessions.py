@@ -28,8 +28,8 @@ from tests.fuzz.history import History
 from tests.fuzz.promises import Promises
 from tests.fuzz.traffic import ACK_WAITS_S, NAMES, Part, Traffic
 from tests.fuzz.world import without_tracebacks
-from tests.support.leader_harness import FakeLog, Frame, Leader, assert_ended
-from tests.support.moved_loop import NS
+from tests.support.clocks.moved_loop import NS
+from tests.support.leader.harness import FakeLog, Frame, Leader, assert_ended
 
 STEPS: Final = 250
 

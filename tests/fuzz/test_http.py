@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 from server.monitoring.http.limits import HttpLimits
-from tests.support.ports import HOST
+from tests.support.network.ports import HOST
 from tests.unit.server.monitoring.http_harness import DEADLINE_S, Client, Pages, fetch, serving, text_page, until
 
 SEED = 611

@@ -9,7 +9,7 @@ from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import subject
 from tests.fuzz.history import Sent
 from tests.fuzz.promises import Promises
-from tests.support.leader_harness import CLUSTER_ID, Client, Leader
+from tests.support.leader.harness import CLUSTER_ID, Client, Leader
 
 NAMES: Final = ("a", "b", "c")
 CHANNELS: Final = ("foo", "foo", "foo", "bar", "bar", "baz")

@@ -20,9 +20,9 @@ from store.machine.state import Result, Subscription
 from store.opening import open_store
 from store.store import Callbacks
 from tests.fuzz.verdict import is_reserved
-from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, LogEntry
-from tests.support.moved_loop import NS
-from tests.support.store_digest import digest
+from tests.support.clocks.moved_loop import NS
+from tests.support.leader.harness import CLUSTER_ID, Client, Frame, Leader, LogEntry
+from tests.support.stores.store_digest import digest
 
 PROBE_CHANNEL: Final = "probe-channel"
 CONTROL_LINE_MAX_BYTES: Final = 4096

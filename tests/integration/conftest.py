@@ -4,9 +4,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.client_builds import PROGRAMS, ClientProgram, ToolMissingError
-from tests.support.client_worker import ClientWorker
-from tests.support.server_process import ServerProcess
+from tests.support.clients.builds import PROGRAMS, ClientProgram, ToolMissingError
+from tests.support.clients.worker import ClientWorker
+from tests.support.servers.server_process import ServerProcess
 
 
 @pytest.fixture(scope="module")

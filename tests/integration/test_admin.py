@@ -8,12 +8,12 @@ import pytest
 import pytest_asyncio
 
 from server.admin.access.connection import LOCAL_ADVICE
-from tests.support.admin_process import Terminal, in_process, stan_admin
-from tests.support.pages import wait_page
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import RawNats
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import Terminal, in_process, stan_admin
+from tests.support.monitoring.pages import wait_page
+from tests.support.network.ports import HOST, free_port
+from tests.support.network.raw_nats import RawNats
+from tests.support.servers.server_process import ServerProcess
 
 CHANNELS = 1100
 """Enough channels to need more than one page."""

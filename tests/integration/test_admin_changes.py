@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
-from tests.support.admin_process import Terminal, in_process, stan_admin
-from tests.support.client_builds import python_client
-from tests.support.client_worker import ClientWorker, data_of, publish_all
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.builds import python_client
+from tests.support.clients.raw_client import RawClient
+from tests.support.clients.worker import ClientWorker, data_of, publish_all
+from tests.support.commands.admin_process import Terminal, in_process, stan_admin
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.server_process import ServerProcess
 
 
 @pytest.fixture(scope="module")

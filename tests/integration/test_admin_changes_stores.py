@@ -10,13 +10,13 @@ from server.nats.dial import Security
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_requests import ReadChannels
 from tests.conformance.cluster_steps import publish_again
-from tests.support.admin_process import in_process
-from tests.support.client_builds import python_client
-from tests.support.client_worker import ClientWorker, data_of, publish_all
-from tests.support.databases import created
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
+from tests.support.clients.builds import python_client
+from tests.support.clients.raw_client import RawClient
+from tests.support.clients.worker import ClientWorker, data_of, publish_all
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
+from tests.support.stores.databases import created
 
 LARGE = b"x" * 1_000_000
 COUNT = 80

@@ -10,12 +10,12 @@ from server.admin.access.monitoring_client import Monitor
 from server.monitoring.node_status import NOT_A_MEMBER
 from server.version import UNKNOWN_COMMIT, VERSION
 from tests.conformance.cluster_steps import publish_again, read_all
-from tests.support.admin_process import Terminal, in_process, stan_admin
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.agreement import all_follow
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import RawClient
-from tests.support.three_nodes import ThreeNodes, bad_lines
+from tests.support.commands.admin_process import Terminal, in_process, stan_admin
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.three_nodes import ThreeNodes, bad_lines
 
 
 @pytest.fixture(scope="module")

@@ -6,11 +6,11 @@ import re
 
 import pytest
 
-from tests.support.admin_process import Terminal, in_process
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import Terminal, in_process
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.server_process import ServerProcess
 
 
 @pytest.fixture(scope="module")

@@ -17,11 +17,11 @@ from server.nats.dial import Security
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_requests import ReadAllDurables, RemoveDurable
-from tests.support.admin_process import in_process
-from tests.support.jetstream import configure
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.jetstream import configure
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.server_process import ServerProcess
 
 COMMANDS = {
     "reset": "durables reset {channel} first --to new",

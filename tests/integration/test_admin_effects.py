@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from server.protocol.dead_letter import DeadLetter
-from tests.support.admin_process import Done, Terminal, in_process
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.work_queues import served
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import Done, Terminal, in_process
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.work_queues import served
 
 
 @pytest.fixture(scope="module")

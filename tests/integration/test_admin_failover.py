@@ -14,9 +14,9 @@ from server.admin.access.retries import UnknownOutcomeError
 from server.nats.dial import Security
 from server.protocol.data_requests import CloseClientRequest, DeleteChannelRequest, ReadChannels
 from tests.conformance.cluster_steps import publish_again
-from tests.support.admin_process import in_process, stan_admin
-from tests.support.raw_client import RawClient
-from tests.support.three_nodes import ThreeNodes
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process, stan_admin
+from tests.support.servers.three_nodes import ThreeNodes
 
 pytestmark = pytest.mark.asyncio
 

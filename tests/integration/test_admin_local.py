@@ -11,12 +11,12 @@ from server.admin.access.connection import ClusterAddress, run_connected
 from server.admin.access.monitors import open_monitors
 from server.monitoring.console.details import DETAILS, MESSAGES
 from server.protocol.data_api import subject
-from tests.support.admin_process import in_process
-from tests.support.cluster_groups import CLUSTER_ID, configuration
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import free_port
-from tests.support.raw_client import RawClient
-from tests.support.three_nodes import PATIENT, ThreeNodes, bad_lines
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import free_port
+from tests.support.servers.cluster_groups import CLUSTER_ID, configuration
+from tests.support.servers.three_nodes import PATIENT, ThreeNodes, bad_lines
 
 
 @pytest.mark.spec("O870", "O871", "O933", "O1061")

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.support.admin_process import in_process
-from tests.support.ports import free_port
-from tests.support.three_nodes import ThreeNodes
+from tests.support.commands.admin_process import in_process
+from tests.support.network.ports import free_port
+from tests.support.servers.three_nodes import ThreeNodes
 
 
 def states(*command):

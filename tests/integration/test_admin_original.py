@@ -9,9 +9,9 @@ from server.admin.access import data_requests, retries
 from server.admin.groups import listing
 from server.protocol.responses import CLIENT_REPLACED
 from server.protocol.stan_pb2 import PingResponse
-from tests.support.admin_process import in_process
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_nats import RawNats
+from tests.support.commands.admin_process import in_process
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import RawNats
 
 COMMANDS = (
     "cluster peers",

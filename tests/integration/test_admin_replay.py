@@ -10,10 +10,10 @@ import pytest
 
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.admin_process import TIMEOUT_S, environment, stan_admin
-from tests.support.raw_client import ClientIdentity, RawClient
-from tests.support.warm_python import WarmProcess
-from tests.support.work_queues import BOUNDED, admin, served, wait_stored
+from tests.support.clients.raw_client import ClientIdentity, RawClient
+from tests.support.commands.admin_process import TIMEOUT_S, environment, stan_admin
+from tests.support.servers.warm_python import WarmProcess
+from tests.support.servers.work_queues import BOUNDED, admin, served, wait_stored
 
 pytestmark = pytest.mark.asyncio
 

@@ -11,13 +11,13 @@ import typer
 
 from server.admin.access import local, monitoring_client, monitors
 from server.admin.main import COMMANDS, app
-from tests.support.admin_process import in_process
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.processes import wait_until
-from tests.support.raw_client import RawClient
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
-from tests.support.three_nodes import ThreeNodes, bad_lines
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes, bad_lines
 
 pytestmark = pytest.mark.linux
 

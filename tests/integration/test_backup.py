@@ -19,14 +19,14 @@ from server.storage.backup.restore import restore
 from server.storage.new_directory import Clustered
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.reading.check import check_file
-from tests.support.history import History, Outcome
-from tests.support.load import Worker, id_of
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import RawClient
-from tests.support.server_process import REPOSITORY, SIGTERM_STATUS, ServerProcess
-from tests.support.three_nodes import CLUSTER_ID, ThreeNodes, bad_lines
-from tests.support.warm_python import run
+from tests.support.checkers.history import History, Outcome
+from tests.support.clients.load import Worker, id_of
+from tests.support.clients.raw_client import RawClient
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.server_process import REPOSITORY, SIGTERM_STATUS, ServerProcess
+from tests.support.servers.three_nodes import CLUSTER_ID, ThreeNodes, bad_lines
+from tests.support.servers.warm_python import run
 from tests.unit.server.storage.backup.backups import make_backup
 
 DEADLINE_S = 90.0

@@ -11,10 +11,10 @@ from server.admin.access.monitoring_client import Monitor
 from server.admin.files import backup_source
 from server.monitoring.routes import DIRECTORY
 from server.storage.directory.last_backup import LAST_BACKUP_FILE
-from tests.support.admin_process import in_process
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 
 pytestmark = pytest.mark.linux
 

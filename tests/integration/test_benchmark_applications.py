@@ -10,9 +10,9 @@ from benchmarks import loads
 from benchmarks.loads import AnyLoad, Row, Steady, Target
 from benchmarks.run import APPLICATIONS, CASES
 from benchmarks.systems import Streaming
-from tests.support import load_programs
-from tests.support.ports import free_port
-from tests.support.server_process import REPOSITORY
+from tests.support.clients import load_programs
+from tests.support.network.ports import free_port
+from tests.support.servers.server_process import REPOSITORY
 
 pytestmark = pytest.mark.full
 
@@ -28,7 +28,7 @@ def _built_with_the_fake(tmp_path_factory: pytest.TempPathFactory) -> Iterator[N
     directory = tmp_path_factory.mktemp("go")
     library = directory / "src/github.com/nats-io/stan.go"
     library.mkdir(parents=True)
-    shutil.copy(REPOSITORY / "tests/support/fake_stan.go", library)
+    shutil.copy(REPOSITORY / "tests/support/clients/fake_stan.go", library)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(load_programs, "OUT", directory / "out")
         patch.setenv("GO111MODULE", "off")

@@ -17,14 +17,14 @@ from benchmarks import loads, run
 from benchmarks.results import Row
 from benchmarks.systems import JetStream, Streaming, checkout_server
 from server.protocol import stan_pb2 as pb
-from tests.support import load_programs
-from tests.support.databases import program
-from tests.support.load_programs import Crowd, Generator, GeneratorError, build, cpu_s, tree_cpu_s
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import NatsMessage, RawNats
-from tests.support.server_process import REPOSITORY, ServerProcess
+from tests.support.clients import load_programs
+from tests.support.clients.load_programs import Crowd, Generator, GeneratorError, build, cpu_s, tree_cpu_s
+from tests.support.clients.raw_client import RawClient
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST
+from tests.support.network.raw_nats import NatsMessage, RawNats
+from tests.support.servers.server_process import REPOSITORY, ServerProcess
+from tests.support.stores.databases import program
 
 pytestmark = pytest.mark.full
 

@@ -12,7 +12,7 @@ from benchmarks import run
 from benchmarks.cold_rows import Build
 from benchmarks.systems import Streaming
 from benchmarks.volume import latency, main
-from tests.support.cloud_volume import CloudVolume, cloud_volume, missing_prerequisite
+from tests.support.disks.cloud_volume import CloudVolume, cloud_volume, missing_prerequisite
 
 pytestmark = [pytest.mark.skipif(bool(missing_prerequisite()), reason=missing_prerequisite()), pytest.mark.full]
 

@@ -11,8 +11,8 @@ from server.storage.backup.verify import verify
 from server.storage.migrate.importing import import_data
 from server.storage.migrate.source import ReadOptions, opened
 from server.storage.new_directory import check_finished
-from tests.support.imported_data import QUIET
-from tests.support.original_store import OriginalStore
+from tests.support.original.store import OriginalStore
+from tests.support.stores.imported_data import QUIET
 from tests.unit.server.storage.backup.backups import make_backup
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux]

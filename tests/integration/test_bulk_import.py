@@ -20,16 +20,16 @@ from typing import Final
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.support.admin_process import Done, stan_admin
+from tests.support.clients.ledger_clients import DEADLINE_S, Channel, answered, raise_if_refused
+from tests.support.clients.raw_client import DEFAULT_CLUSTER_ID, RawClient
+from tests.support.commands.admin_process import Done, stan_admin
 from tests.support.effort import sized
-from tests.support.ft_pair import FtPair
-from tests.support.ledger_clients import DEADLINE_S, Channel, answered, raise_if_refused
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import DEFAULT_CLUSTER_ID, RawClient
-from tests.support.raw_nats import ConnectionLostError
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
-from tests.support.three_nodes import NODE_IDS, ThreeNodes
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.network.raw_nats import ConnectionLostError
+from tests.support.servers.ft_pair import FtPair
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.servers.three_nodes import NODE_IDS, ThreeNodes
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(1200)]
 

@@ -16,13 +16,13 @@ import pytest
 import trustme
 
 from server.commands import bench, pub, sub
-from tests.support.certificates import write_authority, write_certificate
-from tests.support.client_worker import ClientWorker, data_of, publish_all
-from tests.support.log_reader import LogReader
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.server_process import ServerProcess
-from tests.support.warm_python import WarmProcess
+from tests.support.clients.worker import ClientWorker, data_of, publish_all
+from tests.support.network.certificates import write_authority, write_certificate
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.log_reader import LogReader
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.warm_python import WarmProcess
 
 TIMEOUT_S = 30.0
 

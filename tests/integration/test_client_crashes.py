@@ -9,12 +9,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.client_builds import ClientProgram
-from tests.support.client_worker import EVENT_TIMEOUT_S, ClientWorker, data_of, publish_all
-from tests.support.pages import page, wait_page
-from tests.support.ports import HOST
-from tests.support.server_process import ServerProcess
-from tests.support.tcp_line import TcpLine
+from tests.support.clients.builds import ClientProgram
+from tests.support.clients.worker import EVENT_TIMEOUT_S, ClientWorker, data_of, publish_all
+from tests.support.monitoring.pages import page, wait_page
+from tests.support.network.ports import HOST
+from tests.support.network.tcp_line import TcpLine
+from tests.support.servers.server_process import ServerProcess
 
 GROUP = "workers"
 LONG_S = 3600

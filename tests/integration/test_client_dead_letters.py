@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.client_worker import ClientWorker, data_of, every_library, publish_all
-from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
+from tests.support.clients.worker import ClientWorker, data_of, every_library, publish_all
+from tests.support.servers.three_nodes import CLUSTER_ID, ThreeNodes
 
 DELIVERIES = 3
 CONFIGURATION = f"""

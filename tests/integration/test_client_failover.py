@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.client_builds import ClientProgram
-from tests.support.client_worker import ClientWorker, data_of
-from tests.support.failovers import ACKS_BETWEEN_KILLS, GROUP, kill_leader, loaded
-from tests.support.three_nodes import CLUSTER_ID, NO_QUORUM, ThreeNodes, bad_lines
+from tests.support.clients.builds import ClientProgram
+from tests.support.clients.failovers import ACKS_BETWEEN_KILLS, GROUP, kill_leader, loaded
+from tests.support.clients.worker import ClientWorker, data_of
+from tests.support.servers.three_nodes import CLUSTER_ID, NO_QUORUM, ThreeNodes, bad_lines
 
 KILLS = int(os.environ.get("STREAMING_TEST_LEADER_KILLS", "2"))
 

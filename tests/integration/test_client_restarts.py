@@ -7,11 +7,11 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from tests.support.client_builds import ClientProgram
-from tests.support.client_worker import ClientWorker, Event, data_of, publish_all
-from tests.support.processes import wait_until
-from tests.support.restarts import ends, marks, restart
-from tests.support.server_process import ServerProcess
+from tests.support.clients.builds import ClientProgram
+from tests.support.clients.restarts import ends, marks, restart
+from tests.support.clients.worker import ClientWorker, Event, data_of, publish_all
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import ServerProcess
 
 GROUP = "workers"
 

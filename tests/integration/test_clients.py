@@ -4,11 +4,11 @@ import time
 
 import pytest
 
-from tests.support.client_builds import ClientProgram
-from tests.support.client_worker import ClientWorker, data_of, publish_all
-from tests.support.failovers import history_of
-from tests.support.history import Outcome, check
-from tests.support.server_process import ServerProcess
+from tests.support.checkers.history import Outcome, check
+from tests.support.clients.builds import ClientProgram
+from tests.support.clients.failovers import history_of
+from tests.support.clients.worker import ClientWorker, data_of, publish_all
+from tests.support.servers.server_process import ServerProcess
 
 ACKS_BEFORE_KILL = 200
 ACKS_AFTER_KILL = 200

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.admin_process import in_process
-from tests.support.client_builds import c_client
-from tests.support.client_worker import ClientWorker, data_of, every_library, publish_all
-from tests.support.cluster_groups import CLUSTER_ID, configuration, group_of
-from tests.support.nats_process import NatsProcess
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
+from tests.support.clients.builds import c_client
+from tests.support.clients.worker import ClientWorker, data_of, every_library, publish_all
+from tests.support.commands.admin_process import in_process
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.cluster_groups import CLUSTER_ID, configuration, group_of
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
 
 GROUPS = {"eu": ("orders.eu", "bills.*"), "us": ("orders.us", "stock")}
 

@@ -19,17 +19,17 @@ from server.nats.dial import Security
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_requests import DeleteChannelRequest, ReadChannels
 from tests.conformance.steps import until
-from tests.support.admin_process import in_process
+from tests.support.clients.raw_client import RawClient, RawSubscription
+from tests.support.commands.admin_process import in_process
 from tests.support.compose_file import read_nodes
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import page
-from tests.support.ports import HOST, free_port
-from tests.support.processes import wait_until
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.raw_nats import NoRespondersError
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
-from tests.support.tcp_line import TcpLine
-from tests.support.three_nodes import ClusterNode, ThreeNodes
+from tests.support.monitoring.pages import page
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.network.raw_nats import NoRespondersError
+from tests.support.network.tcp_line import TcpLine
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.servers.three_nodes import ClusterNode, ThreeNodes
 
 NODES = ("node-1", "node-2", "node-3")
 ROUTE_PORTS = {name: free_port() for name in NODES}

@@ -9,13 +9,13 @@ from benchmarks.cold_rows import QUIET, first_message
 from server.protocol import stan_pb2 as pb
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.snapshots.live import used_bytes
-from tests.support.cold_stores import PAYLOAD, Contents, fill
-from tests.support.encryption import admin
-from tests.support.hosts import Host, create_image, missing_prerequisite, running_host
-from tests.support.jetstream import configure, stream_of
-from tests.support.processes import wait_until
-from tests.support.raw_client import RawClient
-from tests.support.server_process import INTERPRETER, ServerProcess
+from tests.support.clients.jetstream import configure, stream_of
+from tests.support.clients.raw_client import RawClient
+from tests.support.disks.hosts import Host, create_image, missing_prerequisite, running_host
+from tests.support.servers.encryption import admin
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import INTERPRETER, ServerProcess
+from tests.support.stores.cold_stores import PAYLOAD, Contents, fill
 from tests.support.tiers import full
 
 pytestmark = [pytest.mark.skipif(bool(missing_prerequisite()), reason=missing_prerequisite()), pytest.mark.asyncio]

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import warm_python
-from tests.support.ports import HOST
+from tests.support.network.ports import HOST
+from tests.support.servers import warm_python
 
 ROOT = Path(__file__).parents[2]
 CLUSTERED = "-st FILE -dir d --clustered "

@@ -5,12 +5,12 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.support.admin_process import TIMEOUT_S, environment, in_process
-from tests.support.certificates import write_authority, write_certificate
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST
-from tests.support.server_process import ServerProcess
-from tests.support.warm_python import run
+from tests.support.commands.admin_process import TIMEOUT_S, environment, in_process
+from tests.support.network.certificates import write_authority, write_certificate
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.warm_python import run
 
 
 def tls_block(directory: Path, settings: str) -> str:

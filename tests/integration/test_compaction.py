@@ -6,10 +6,10 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, accepted, payloads
-from tests.support.admin_process import stan_admin
+from tests.support.commands.admin_process import stan_admin
 from tests.support.effort import sized
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 
 MB = 1_000_000
 

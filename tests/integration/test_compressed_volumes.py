@@ -18,17 +18,17 @@ from server.protocol import stan_pb2 as pb
 from server.storage.migrate.takeover import Takeover
 from store.files.room import NoRoomError
 from store.original import sampling
-from tests.support.admin_process import in_process, stan_admin
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.agreement import all_follow
+from tests.support.commands.admin_process import in_process, stan_admin
+from tests.support.disks.volumes import LOW_SPACE, MIB, remount, volume
 from tests.support.effort import sized
-from tests.support.original_store import OriginalStore, message
-from tests.support.raw_client import RawClient
-from tests.support.releases import Release, former  # noqa: F401  a fixture
-from tests.support.server_process import REPOSITORY, ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.original.store import OriginalStore, message
+from tests.support.servers.releases import Release, former  # noqa: F401  a fixture
+from tests.support.servers.server_process import REPOSITORY, ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
+from tests.support.servers.warm_python import run
 from tests.support.tiers import full
-from tests.support.volumes import LOW_SPACE, MIB, remount, volume
-from tests.support.warm_python import run
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 

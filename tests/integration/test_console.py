@@ -20,17 +20,17 @@ from server.monitoring.source import DeliveryStatistics
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import CreateChannel
 from store.machine.state import State
-from tests.support import browser
-from tests.support.admin_process import in_process
-from tests.support.browser import Browser, Page
-from tests.support.console_page import BANNER, FAINT, OVERFLOWING, PATH, ROWS, banner, rows
-from tests.support.measured_clients import FIRST_PUBLISH_NS, MeasuredClients
-from tests.support.monitoring_source import GROUPED, NO_INTERNALS, MonitoringSource
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.leader.measured_clients import FIRST_PUBLISH_NS, MeasuredClients
+from tests.support.monitoring import browser
+from tests.support.monitoring.browser import Browser, Page
+from tests.support.monitoring.console_page import BANNER, FAINT, OVERFLOWING, PATH, ROWS, banner, rows
+from tests.support.monitoring.source import GROUPED, NO_INTERNALS, MonitoringSource
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import CLUSTER_ID, ThreeNodes
 from tests.unit.server.monitoring.http_harness import open_port
 from tests.unit.server.monitoring.page_harness import AUDIT, ORDERS, OVERHEAD, busy, odd
 from tests.unit.store.builders import messages, subscribe

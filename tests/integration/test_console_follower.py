@@ -7,13 +7,13 @@ from collections.abc import Iterator
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.support import browser
-from tests.support.admin_process import in_process
-from tests.support.browser import Browser, Page
-from tests.support.console_page import FAINT, OVERFLOWING, PATH, ROWS
-from tests.support.ports import free_port
-from tests.support.raw_client import RawClient
-from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.monitoring import browser
+from tests.support.monitoring.browser import Browser, Page
+from tests.support.monitoring.console_page import FAINT, OVERFLOWING, PATH, ROWS
+from tests.support.network.ports import free_port
+from tests.support.servers.three_nodes import CLUSTER_ID, ThreeNodes
 
 pytestmark = [pytest.mark.skipif(browser.PROGRAM is None, reason="Chromium is not installed"), pytest.mark.asyncio]
 

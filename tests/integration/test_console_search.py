@@ -5,11 +5,11 @@ import asyncio
 import aiohttp
 import pytest
 
-from tests.support import browser
-from tests.support.browser import Browser
-from tests.support.console_page import FAINT, OVERFLOWING, PATH
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring import browser
+from tests.support.monitoring.browser import Browser
+from tests.support.monitoring.console_page import FAINT, OVERFLOWING, PATH
+from tests.support.servers.server_process import ServerProcess
 
 pytestmark = pytest.mark.asyncio
 

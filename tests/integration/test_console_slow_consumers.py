@@ -7,13 +7,13 @@ import pytest
 
 from server.admin.views.listings import state
 from server.protocol import stan_pb2 as pb
-from tests.support import browser
-from tests.support.admin_process import in_process
-from tests.support.browser import Browser
-from tests.support.console_page import PATH, ROWS
-from tests.support.pages import fetch
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.monitoring import browser
+from tests.support.monitoring.browser import Browser
+from tests.support.monitoring.console_page import PATH, ROWS
+from tests.support.monitoring.pages import fetch
+from tests.support.servers.server_process import ServerProcess
 
 pytestmark = [pytest.mark.skipif(browser.PROGRAM is None, reason="Chromium is not installed"), pytest.mark.asyncio]
 

@@ -10,9 +10,9 @@ import pytest
 
 from server.storage.damage.crashes import CRASH_FILE
 from store.compiled import IS_COMPILED
-from tests.support.ports import HOST
-from tests.support.processes import wait_until
-from tests.support.server_process import READY_TEXT, ServerProcess
+from tests.support.network.ports import HOST
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import READY_TEXT, ServerProcess
 
 SEGFAULT = "Fatal Python error: Segmentation fault"
 EARLIER = "the last run crashed: "

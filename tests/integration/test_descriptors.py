@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.pages import fetch, page
-from tests.support.ports import HOST
-from tests.support.server_process import ServerProcess
+from tests.support.monitoring.pages import fetch, page
+from tests.support.network.ports import HOST
+from tests.support.servers.server_process import ServerProcess
 
 
 @pytest.mark.spec("O317")

@@ -7,18 +7,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import browser
-from tests.support.admin_process import in_process
-from tests.support.console_page import FAINT, OVERFLOWING, PATH, ROWS
-from tests.support.databases import created
-from tests.support.encryption import keys
-from tests.support.pages import wait_page
-from tests.support.ports import free_port
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.sql_servers import sql_options
-from tests.support.three_nodes import ThreeNodes
-from tests.support.volumes import LOW_SPACE, MIB, du, volume
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.disks.volumes import LOW_SPACE, MIB, du, volume
+from tests.support.monitoring import browser
+from tests.support.monitoring.console_page import FAINT, OVERFLOWING, PATH, ROWS
+from tests.support.monitoring.pages import wait_page
+from tests.support.network.ports import free_port
+from tests.support.servers.encryption import keys
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.sql_servers import sql_options
+from tests.support.servers.three_nodes import ThreeNodes
+from tests.support.stores.databases import created
 
 pytestmark = pytest.mark.asyncio
 

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from tests.conformance.cluster_steps import make_lead, rejoin
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.agreement import all_follow, end_alike, leader_of
-from tests.support.encryption import KEY, SECRET, admin, files_with, keys, publish, read
-from tests.support.failed_starts import refusal
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import CLUSTER_ID, ClusterNode, ThreeNodes
+from tests.support.servers.encryption import KEY, SECRET, admin, files_with, keys, publish, read
+from tests.support.servers.failed_starts import refusal
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import CLUSTER_ID, ClusterNode, ThreeNodes
 
 
 @pytest.fixture

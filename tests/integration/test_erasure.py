@@ -8,12 +8,12 @@ from random import Random
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.support.admin_process import stan_admin
-from tests.support.pages import wait_page
-from tests.support.ports import free_port
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import stan_admin
+from tests.support.monitoring.pages import wait_page
+from tests.support.network.ports import free_port
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 
 SECRET, KEPT = b"<secret>", b"<kept>"
 CHANNELS = 40

@@ -11,16 +11,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.admin_process import in_process
-from tests.support.client_builds import EXAMPLES, ClientProgram, ToolMissingError, example, stan_go_program
+from tests.support.clients.builds import EXAMPLES, ClientProgram, ToolMissingError, example, stan_go_program
 from tests.support.cluster import capabilities
 from tests.support.cluster.commands import run
 from tests.support.cluster.link_faults import FIREWALLS
 from tests.support.cluster.namespaces import Network
-from tests.support.log_reader import LogReader
-from tests.support.ports import HOST, free_port
-from tests.support.server_process import INTERPRETER, ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.commands.admin_process import in_process
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.log_reader import LogReader
+from tests.support.servers.server_process import INTERPRETER, ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 
 LANGUAGES = ("c", "node", "python")
 TASKS = ("publish", "subscribe", "durable", "worker", "long_job", "replay")

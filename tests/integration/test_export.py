@@ -13,14 +13,14 @@ from server.storage.migrate import exporting
 from store.entries.operations import SetDelays
 from store.original.stored import read_snapshot
 from tests.conformance.steps import settle
-from tests.support.admin_process import Terminal
-from tests.support.jetstream import Application
-from tests.support.migration_commands import export, import_folder
-from tests.support.nats_process import NatsProcess
-from tests.support.original_store import OriginalStore
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.clients.jetstream import Application
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import Terminal
+from tests.support.commands.migration_commands import export, import_folder
+from tests.support.network.nats_process import NatsProcess
+from tests.support.original.store import OriginalStore
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 from tests.unit.store.progress_reports import pending
 
 

@@ -19,14 +19,14 @@ import pytest
 
 from server.node.listeners import HOLD_MAX_S
 from server.protocol import stan_pb2 as pb
-from tests.support.databases import created
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import fetch, page
-from tests.support.ports import HOST, free_port, is_served, wait_served
-from tests.support.processes import START_TIMEOUT_S
-from tests.support.raw_client import ClientIdentity, RawClient
-from tests.support.raw_nats import NoRespondersError, RawNats
-from tests.support.server_process import READY_TEXT, REPOSITORY, ServerProcess, StoreType
+from tests.support.clients.raw_client import ClientIdentity, RawClient
+from tests.support.monitoring.pages import fetch, page
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port, is_served, wait_served
+from tests.support.network.raw_nats import NoRespondersError, RawNats
+from tests.support.servers.processes import START_TIMEOUT_S
+from tests.support.servers.server_process import READY_TEXT, REPOSITORY, ServerProcess, StoreType
+from tests.support.stores.databases import created
 
 PAUSING: Final = """
 import json, sys

@@ -8,12 +8,12 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from server.storage.space.disk_watch import MEASURE_INTERVAL_S
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
 from tests.support.cluster.disks import ImageDisk, run_directory
-from tests.support.raw_client import RawClient
-from tests.support.server_process import READY_TEXT, ServerProcess
-from tests.support.three_nodes import CLUSTER_ID, ThreeNodes, bad_lines
+from tests.support.servers.server_process import READY_TEXT, ServerProcess
+from tests.support.servers.three_nodes import CLUSTER_ID, ThreeNodes, bad_lines
 
 pytestmark = pytest.mark.skipif(
     Capability.IMAGE_DISKS in capabilities.missing(), reason="no disk images can be mounted"

@@ -14,15 +14,15 @@ from pathlib import Path
 import pytest
 
 from server.cluster.ft.election import CERTAIN_NS
-from tests.support.admin_process import in_process
-from tests.support.ft_pair import GROUP, FtPair, stand_by
-from tests.support.ft_takeovers import partitioned, published, take_over_under_load, told_when_it_wakes
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import fetch, page, wait_page
-from tests.support.ports import free_port
-from tests.support.raw_client import RawClient
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
-from tests.support.shares import mounted
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.disks.shares import mounted
+from tests.support.monitoring.pages import fetch, page, wait_page
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import free_port
+from tests.support.servers.ft_pair import GROUP, FtPair, stand_by
+from tests.support.servers.ft_takeovers import partitioned, published, take_over_under_load, told_when_it_wakes
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
 
 
 @pytest.fixture(scope="module")

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.databases import DRIVERS, created
-from tests.support.ft_pair import FtPair
-from tests.support.ft_takeovers import CHANNEL, partitioned, published, take_over_under_load, told_when_it_wakes
-from tests.support.nats_process import NatsProcess
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.ft_pair import FtPair
+from tests.support.servers.ft_takeovers import CHANNEL, partitioned, published, take_over_under_load, told_when_it_wakes
+from tests.support.stores.databases import DRIVERS, created
 
 
 @pytest.mark.spec("O450", "O454", "O467", "O566")

@@ -10,12 +10,12 @@ import pytest
 
 from server.storage.directory.pairing import read_data_path
 from store.lmdb.environment import is_open
-from tests.support.admin_process import in_process
-from tests.support.ft_pair import FtPair
-from tests.support.ft_takeovers import published
-from tests.support.nats_process import NatsProcess
-from tests.support.releases import former  # noqa: F401  a fixture
-from tests.support.server_process import REPOSITORY, ServerProcess
+from tests.support.commands.admin_process import in_process
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.ft_pair import FtPair
+from tests.support.servers.ft_takeovers import published
+from tests.support.servers.releases import former  # noqa: F401  a fixture
+from tests.support.servers.server_process import REPOSITORY, ServerProcess
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux, pytest.mark.spec("O1081")]
 

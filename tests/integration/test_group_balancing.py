@@ -10,12 +10,12 @@ import pytest
 from server.admin.access import data_requests
 from server.admin.groups import balancing, listing
 from server.protocol.group_requests import ChannelTraffic, GroupTraffic
-from tests.support.admin_process import Done, in_process
-from tests.support.client_builds import c_client
-from tests.support.client_worker import ClientWorker, data_of, publish_all
-from tests.support.cluster_groups import CLUSTER_ID, configuration
-from tests.support.nats_process import NatsProcess
-from tests.support.three_nodes import PATIENT, ThreeNodes
+from tests.support.clients.builds import c_client
+from tests.support.clients.worker import ClientWorker, data_of, publish_all
+from tests.support.commands.admin_process import Done, in_process
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.cluster_groups import CLUSTER_ID, configuration
+from tests.support.servers.three_nodes import PATIENT, ThreeNodes
 
 CHANNELS = ("eu.x", "eu.y", "eu.z")
 

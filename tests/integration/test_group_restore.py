@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from server.protocol import responses
-from tests.support.admin_process import in_process, stan_admin
-from tests.support.client_builds import c_client
-from tests.support.client_worker import ClientWorker, data_of, publish_all
-from tests.support.nats_process import NatsProcess
-from tests.support.server_process import ServerProcess
+from tests.support.clients.builds import c_client
+from tests.support.clients.worker import ClientWorker, data_of, publish_all
+from tests.support.commands.admin_process import in_process, stan_admin
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.server_process import ServerProcess
 
 CLUSTER_ID = "test-cluster"
 

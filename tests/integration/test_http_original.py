@@ -18,10 +18,10 @@ from urllib.parse import unquote
 
 import pytest
 
-from tests.support.nats_process import NatsProcess
-from tests.support.original_rounds.site import VARIABLE
-from tests.support.ports import HOST
-from tests.support.server_process import ServerProcess
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST
+from tests.support.original.rounds.site import VARIABLE
+from tests.support.servers.server_process import ServerProcess
 
 pytestmark = pytest.mark.skipif(not os.environ.get(VARIABLE), reason=f"{VARIABLE} is not set")
 

@@ -6,15 +6,15 @@ import pytest
 
 from store.lmdb.reading.check import check_file
 from tests.conformance.steps import settle
-from tests.support.client_builds import ClientProgram
-from tests.support.client_worker import ClientWorker
-from tests.support.former_server import leave_as_original
-from tests.support.migration_commands import import_folder
-from tests.support.nats_process import NatsProcess
-from tests.support.original_store import OriginalStore
-from tests.support.raw_client import ClientIdentity, RawClient, RawSubscription
-from tests.support.raw_nats import RawNats
-from tests.support.server_process import ServerProcess
+from tests.support.clients.builds import ClientProgram
+from tests.support.clients.raw_client import ClientIdentity, RawClient, RawSubscription
+from tests.support.clients.worker import ClientWorker
+from tests.support.commands.migration_commands import import_folder
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import RawNats
+from tests.support.original.former_server import leave_as_original
+from tests.support.original.store import OriginalStore
+from tests.support.servers.server_process import ServerProcess
 
 ACK_WAIT_S = 4
 """A pending message is redelivered this long after it was sent, even across a restart."""

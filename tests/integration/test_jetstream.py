@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 
-from tests.support.admin_process import stan_admin
-from tests.support.client_builds import ClientProgram, ToolMissingError, c_client, example, jetstream_example
-from tests.support.client_worker import ClientWorker
-from tests.support.jetstream import stream_of
-from tests.support.log_reader import LogReader
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import fetch as fetch_page
-from tests.support.pages import wait_page
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.clients.builds import ClientProgram, ToolMissingError, c_client, example, jetstream_example
+from tests.support.clients.jetstream import stream_of
+from tests.support.clients.worker import ClientWorker
+from tests.support.commands.admin_process import stan_admin
+from tests.support.monitoring.pages import fetch as fetch_page
+from tests.support.monitoring.pages import wait_page
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.log_reader import LogReader
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 from tests.support.tiers import full
 
 CONFIGURATION = 'streaming { allow_data_requests: true, jetstream { mirror: ["orders.>", "bills"] } }'

@@ -7,10 +7,10 @@ import pytest
 
 from server.extensions.jetstream.streams import nats_version
 from server.protocol import stan_pb2 as pb
-from tests.support.jetstream import TIMEOUT_S, Application, configure, jetstream_in, trouble
-from tests.support.processes import wait_until
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in, trouble
+from tests.support.clients.raw_client import RawClient
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import ServerProcess
 
 DEFAULT_LIMIT = 1000
 

@@ -3,10 +3,10 @@
 import asyncio
 from pathlib import Path
 
-from tests.support.jetstream import Application
+from tests.support.clients.jetstream import Application
+from tests.support.clients.raw_client import RawClient
 from tests.support.manual import Page
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.servers.server_process import ServerProcess
 
 
 async def leave_a_queue_group(url: str, durable: str, group: str) -> None:

@@ -15,12 +15,12 @@ from server.extensions.jetstream.consumers import BATCH_MAX, create_consumer, cr
 from server.extensions.jetstream.streams import nats_version
 from server.nats.dial import Security
 from server.nats.link import Link
-from tests.support.admin_process import in_process
-from tests.support.durable_scene import ACK_WAIT_S, DEADLINE_S, S, Scene
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import RawNats
-from tests.support.server_process import ServerProcess
+from tests.support.clients.durable_scene import ACK_WAIT_S, DEADLINE_S, S, Scene
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import RawNats
+from tests.support.servers.server_process import ServerProcess
 
 pytestmark = pytest.mark.asyncio
 

@@ -15,9 +15,10 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.support.client_builds import CLIENTS, stan_client
+from tests.support.clients.builds import CLIENTS, stan_client
+from tests.support.commands.terminal import TIMEOUT_S, Terminal, open_terminal
 from tests.support.manual import Page, alone
-from tests.support.original_cluster import (
+from tests.support.original.cluster import (
     CONNECT,
     DISCONNECT,
     PUBLISH,
@@ -27,9 +28,8 @@ from tests.support.original_cluster import (
     operation,
     snapshot,
 )
-from tests.support.original_store import OriginalStore, message, protobuf
-from tests.support.processes import wait_until
-from tests.support.terminal import TIMEOUT_S, Terminal, open_terminal
+from tests.support.original.store import OriginalStore, message, protobuf
+from tests.support.servers.processes import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1200)]
 

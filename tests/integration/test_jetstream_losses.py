@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.support.jetstream import Application, configure, jetstream_in
-from tests.support.pages import wait_page
-from tests.support.server_process import ServerProcess
+from tests.support.clients.jetstream import Application, configure, jetstream_in
+from tests.support.monitoring.pages import wait_page
+from tests.support.servers.server_process import ServerProcess
 
 
 def wait_for_problems(server, *channels):

@@ -17,13 +17,13 @@ import pytest
 from server.extensions.jetstream.names import candidates
 from server.nats.reader import header_value
 from server.protocol.data_api import subject
-from tests.support.admin_process import Done, in_process
-from tests.support.jetstream import jetstream_in
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import DEFAULT_CLUSTER_ID, RawClient
-from tests.support.raw_nats import RawNats
-from tests.support.server_process import ServerProcess
+from tests.support.clients.jetstream import jetstream_in
+from tests.support.clients.raw_client import DEFAULT_CLUSTER_ID, RawClient
+from tests.support.commands.admin_process import Done, in_process
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.network.raw_nats import RawNats
+from tests.support.servers.server_process import ServerProcess
 
 DEADLINE_S = 60
 MAX_PAYLOAD = 1024 * 1024

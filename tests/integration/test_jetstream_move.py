@@ -8,13 +8,13 @@ import pytest
 from server.extensions.jetstream.reading import sequence_of
 from server.nats.link import new_inbox
 from server.nats.reader import Received
-from tests.support.admin_process import Done, stan_admin
-from tests.support.client_builds import ClientProgram, c_client
-from tests.support.client_worker import ClientWorker
-from tests.support.jetstream import jetstream_at, stream_of
-from tests.support.nats_process import NatsProcess
-from tests.support.processes import wait_until
-from tests.support.server_process import ServerProcess
+from tests.support.clients.builds import ClientProgram, c_client
+from tests.support.clients.jetstream import jetstream_at, stream_of
+from tests.support.clients.worker import ClientWorker
+from tests.support.commands.admin_process import Done, stan_admin
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import ServerProcess
 from tests.support.tiers import full
 
 BEFORE = 'streaming { allow_data_requests: true, jetstream { mirror: [">"] } }'

@@ -4,9 +4,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.jetstream import TIMEOUT_S, Application, configure, jetstream_in, payloads, trouble
-from tests.support.processes import wait_until
-from tests.support.server_process import ServerProcess
+from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, jetstream_in, payloads, trouble
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import ServerProcess
 
 
 def set_owner(app, stream, owner):

@@ -11,15 +11,15 @@ from typing import Any
 
 import pytest
 
-from tests.support.jetstream import TIMEOUT_S, Application, configure, payloads, stream_of
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import fetch, page
-from tests.support.ports import HOST, free_port
-from tests.support.processes import wait_until
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import PATIENT, ThreeNodes
-from tests.support.volumes import MIB, fill, volume
+from tests.support.clients.jetstream import TIMEOUT_S, Application, configure, payloads, stream_of
+from tests.support.clients.raw_client import RawClient
+from tests.support.disks.volumes import MIB, fill, volume
+from tests.support.monitoring.pages import fetch, page
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import PATIENT, ThreeNodes
 
 pytestmark = pytest.mark.slow
 

@@ -15,8 +15,8 @@ from server.extensions.jetstream.api import JetStream, JetStreamError, error_fro
 from server.extensions.jetstream.replicas import Replicas
 from server.extensions.jetstream.streams import Destination, find_or_create
 from server.storage.streams.identity import check_identity
-from tests.support.nats_process import HOST, NatsProcess, free_port
-from tests.support.raw_nats import RawNats
+from tests.support.network.nats_process import HOST, NatsProcess, free_port
+from tests.support.network.raw_nats import RawNats
 
 
 class Api:

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.jetstream import Application, configure, payloads, trouble
-from tests.support.nats_process import NatsProcess
-from tests.support.server_process import ServerProcess
+from tests.support.clients.jetstream import Application, configure, payloads, trouble
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.server_process import ServerProcess
 
 MIRRORED = ("late", "raced", "again", "back", "restored", "few", "a.b", "a-b")
 

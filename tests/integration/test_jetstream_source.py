@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.jetstream import TIMEOUT_S, Application, configure
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.processes import wait_until
-from tests.support.server_process import ServerProcess
-from tests.support.tcp_line import TcpLine
+from tests.support.clients.jetstream import TIMEOUT_S, Application, configure
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.network.tcp_line import TcpLine
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import ServerProcess
 
 
 @pytest.mark.spec("O730", "O731", "O732")

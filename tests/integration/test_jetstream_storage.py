@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
-from tests.support.admin_process import in_process
-from tests.support.embedded_streams import MIRROR, SECRET, assert_complete, configured, contents, fill
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import page
+from tests.support.commands.admin_process import in_process
+from tests.support.monitoring.pages import page
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.embedded_streams import MIRROR, SECRET, assert_complete, configured, contents, fill
 
 STALL = re.compile("took|processing time")
 """Matches the warnings that nats-server logs on a busy machine."""

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.jetstream import Application, configure, jetstream_in, trouble
-from tests.support.server_process import ServerProcess
+from tests.support.clients.jetstream import Application, configure, jetstream_in, trouble
+from tests.support.servers.server_process import ServerProcess
 
 
 @pytest.mark.spec("O745", "O746")

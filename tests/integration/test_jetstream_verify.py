@@ -11,13 +11,13 @@ import pytest
 from server.admin.access.connection import ClusterAddress
 from server.admin.access.data_requests import send_request
 from server.protocol.data_requests import BeginComparison, CompareMessages, ReadJetStream
-from tests.support.admin_process import Done, in_process
-from tests.support.nats_process import NatsProcess
-from tests.support.processes import wait_until
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import RawNats
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import Done, in_process
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import RawNats
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 
 TIMEOUT_S = 60
 

@@ -11,12 +11,12 @@ from server.extensions.jetstream.api import JetStream
 from server.nats.dial import Security
 from server.nats.link import Link
 from server.protocol import stan_pb2 as pb
-from tests.support.admin_process import in_process
-from tests.support.durable_scene import DEADLINE_S, S, Scene
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import RawNats
-from tests.support.server_process import ServerProcess
+from tests.support.clients.durable_scene import DEADLINE_S, S, Scene
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import RawNats
+from tests.support.servers.server_process import ServerProcess
 
 pytestmark = pytest.mark.asyncio
 

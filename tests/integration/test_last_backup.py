@@ -7,13 +7,13 @@ from datetime import UTC, datetime
 import pytest
 
 from server.storage.directory.last_backup import LAST_BACKUP_FILE
-from tests.support import browser
-from tests.support.admin_process import in_process
-from tests.support.console_page import OVERFLOWING, PATH
-from tests.support.pages import fetch
-from tests.support.processes import wait_until
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.commands.admin_process import in_process
+from tests.support.monitoring import browser
+from tests.support.monitoring.console_page import OVERFLOWING, PATH
+from tests.support.monitoring.pages import fetch
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 
 METRIC = "stan_last_backup_timestamp_seconds"
 

@@ -11,10 +11,10 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from server.storage.directory.location import read_record
-from tests.support.pages import fetch
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import fetch
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 
 pytestmark = [
     pytest.mark.asyncio,

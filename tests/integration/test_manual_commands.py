@@ -17,15 +17,15 @@ import trustme
 
 from store.sql.database import Database
 from store.sql.source import parse_source
-from tests.support.databases import created, shared_server
+from tests.support.commands.terminal import Terminal, open_terminal
 from tests.support.manual import Page, alone
-from tests.support.original_cluster import PUBLISH, OriginalLog, field, operation, snapshot
-from tests.support.original_store import OriginalStore, message
-from tests.support.original_tables import OriginalTables
-from tests.support.ports import HOST
-from tests.support.releases import NEWEST
-from tests.support.server_process import REPOSITORY
-from tests.support.terminal import Terminal, open_terminal
+from tests.support.network.ports import HOST
+from tests.support.original.cluster import PUBLISH, OriginalLog, field, operation, snapshot
+from tests.support.original.store import OriginalStore, message
+from tests.support.original.tables import OriginalTables
+from tests.support.servers.releases import NEWEST
+from tests.support.servers.server_process import REPOSITORY
+from tests.support.stores.databases import created, shared_server
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -35,7 +35,7 @@ IMPORTED = "cluster test-cluster: 1 channel…, 3 messages, 0 clients"
 NEVER_ACKNOWLEDGES = """
 import asyncio
 from server.protocol import stan_pb2 as pb
-from tests.support.raw_client import RawClient
+from tests.support.clients.raw_client import RawClient
 
 async def main():
     async with await RawClient.connect("nats://127.0.0.1:4222", "billing") as client:

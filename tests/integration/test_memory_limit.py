@@ -8,11 +8,11 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from stan_common.memory_budget import LIMIT_MIN_BYTES, LIMIT_VARIABLE, MIB
+from tests.support.clients.raw_client import RawClient
+from tests.support.disks.hosts import Host, create_image, missing_prerequisite, running_host
 from tests.support.effort import sized
-from tests.support.hosts import Host, create_image, missing_prerequisite, running_host
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import RawClient
-from tests.support.server_process import INTERPRETER, ServerProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.server_process import INTERPRETER, ServerProcess
 
 pytestmark = [pytest.mark.skipif(bool(missing_prerequisite()), reason=missing_prerequisite()), pytest.mark.asyncio]
 

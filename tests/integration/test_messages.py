@@ -10,10 +10,10 @@ import pytest
 import pytest_asyncio
 
 from server.extensions.data_api.messages import REPLY_MAX_BYTES
-from tests.support.admin_process import Terminal, environment, in_process, stan_admin
-from tests.support.raw_client import RawClient
-from tests.support.server_process import REPOSITORY, ServerProcess
-from tests.support.warm_python import WarmProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import Terminal, environment, in_process, stan_admin
+from tests.support.servers.server_process import REPOSITORY, ServerProcess
+from tests.support.servers.warm_python import WarmProcess
 
 BINARY = bytes(range(256)) * 2500
 """A payload that does not fit into one reply."""

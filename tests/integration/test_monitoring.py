@@ -13,13 +13,13 @@ import trustme
 
 from server.protocol import stan_pb2 as pb
 from server.version import VERSION
-from tests.support.certificates import write_certificate
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import fetch, page, wait_page
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import RawClient
-from tests.support.server_process import READY_TEXT, ServerProcess
-from tests.support.three_nodes import ClusterNode, ThreeNodes
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import fetch, page, wait_page
+from tests.support.network.certificates import write_certificate
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.server_process import READY_TEXT, ServerProcess
+from tests.support.servers.three_nodes import ClusterNode, ThreeNodes
 
 
 @pytest.fixture(scope="module")

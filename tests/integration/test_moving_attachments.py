@@ -16,11 +16,11 @@ from server.admin.access.connection import ClusterAddress
 from server.admin.messages.fetching import fetch
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.jetstream import TIMEOUT_S, Application, configure
-from tests.support.nats_process import NatsProcess
-from tests.support.processes import wait_until
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.jetstream import TIMEOUT_S, Application, configure
+from tests.support.clients.raw_client import RawClient
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import ServerProcess
 
 
 @pytest.fixture(scope="module")

@@ -8,15 +8,15 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.admin_process import stan_admin
-from tests.support.client_builds import c_client
-from tests.support.client_worker import ClientWorker, data_of, every_library, publish_all
-from tests.support.cluster_groups import CLUSTER_ID, command, group_of, more_publishes, move
-from tests.support.history import History, Outcome, check
-from tests.support.load import Worker, id_of, read_channel
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.three_nodes import NO_QUORUM, PATIENT, ThreeNodes, bad_lines
+from tests.support.checkers.history import History, Outcome, check
+from tests.support.clients.builds import c_client
+from tests.support.clients.load import Worker, id_of, read_channel
+from tests.support.clients.raw_client import RawClient, RawSubscription
+from tests.support.clients.worker import ClientWorker, data_of, every_library, publish_all
+from tests.support.commands.admin_process import stan_admin
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.cluster_groups import CLUSTER_ID, command, group_of, more_publishes, move
+from tests.support.servers.three_nodes import NO_QUORUM, PATIENT, ThreeNodes, bad_lines
 
 GROUPS = {"eu": ("orders.>",), "us": ("stock",)}
 

@@ -7,16 +7,16 @@ from pathlib import Path
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.support.admin_process import stan_admin
-from tests.support.client_builds import c_client
-from tests.support.client_worker import ClientWorker, data_of, publish_all
-from tests.support.cluster_groups import CLUSTER_ID, command, more_publishes, move
-from tests.support.history import History, Outcome
-from tests.support.load import Worker
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.volumes import remount, volume
+from tests.support.checkers.history import History, Outcome
+from tests.support.clients.builds import c_client
+from tests.support.clients.load import Worker
+from tests.support.clients.raw_client import RawClient
+from tests.support.clients.worker import ClientWorker, data_of, publish_all
+from tests.support.commands.admin_process import stan_admin
+from tests.support.disks.volumes import remount, volume
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.cluster_groups import CLUSTER_ID, command, more_publishes, move
+from tests.support.servers.server_process import ServerProcess
 
 
 def single_nodes(running: ExitStack, folder: Path, **channels: str) -> list[ServerProcess]:

@@ -9,13 +9,13 @@ import pytest
 from server.protocol import responses
 from store.sql.mysql import MysqlSession
 from store.sql.source import parse_source
-from tests.support.databases import created
-from tests.support.ft_pair import FtPair
-from tests.support.ft_takeovers import CHANNEL, published
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.sql_servers import sql_options
+from tests.support.clients.raw_client import RawClient
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.ft_pair import FtPair
+from tests.support.servers.ft_takeovers import CHANNEL, published
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.sql_servers import sql_options
+from tests.support.stores.databases import created
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio]
 

@@ -16,10 +16,10 @@ from server.errors import NatsUnavailableError
 from server.nats import connection as connection_module
 from server.nats.address import Address, Login
 from server.nats.dial import NO_TLS, DialError, Security, dial
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.raw_nats import NatsMessage, RawNats
-from tests.support.tcp_line import TcpLine
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.network.raw_nats import NatsMessage, RawNats
+from tests.support.network.tcp_line import TcpLine
 from tests.unit.server.nats.harness import Recorder
 
 

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import page
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import NoRespondersError, RawNats
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import page
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.network.raw_nats import NoRespondersError, RawNats
+from tests.support.servers.server_process import ServerProcess
 
 USERS = '{ user: app, password: p }, { user: leaf, password: p, permissions { subscribe { deny: ["> >"] } } }'
 PARTITIONED = "partitioning: true, store_limits { channels { orders {} } }"

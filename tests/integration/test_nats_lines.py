@@ -11,8 +11,8 @@ from server.nats.dial import Security
 from server.nats.lines import ARGUMENTS_MAX_BYTES, hpub_head
 from server.nats.link import Link
 from server.nats.output_buffer import OutputBuffer
-from tests.support.nats_process import NatsProcess
-from tests.support.server_process import REPOSITORY
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.server_process import REPOSITORY
 
 INVALID = ("a b", "a\tb", "a\rb", "a\nb", "a 0\r\n\r\nPUB b", "a" * ARGUMENTS_MAX_BYTES)
 

@@ -11,15 +11,15 @@ import pytest
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import listen
-from tests.support.admin_process import stan_admin
-from tests.support.ft_pair import FtPair
-from tests.support.full_session import use_everything
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import RawNats
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.clients.full_session import use_everything
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import stan_admin
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.network.raw_nats import RawNats
+from tests.support.servers.ft_pair import FtPair
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 
 pytestmark = pytest.mark.asyncio
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import fetch
-from tests.support.raw_client import RawClient
-from tests.support.server_process import READY_TEXT, ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import fetch
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.server_process import READY_TEXT, ServerProcess
 
 FULL = "maximum subscriptions exceeded"
 

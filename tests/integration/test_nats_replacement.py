@@ -14,19 +14,19 @@ import pytest
 import trustme
 
 from server.config.encryption import KEY_VARIABLE
-from tests.support import databases
-from tests.support.admin_process import in_process
-from tests.support.certificates import write_authority, write_certificate
-from tests.support.embedded_streams import MIRROR, assert_complete, configured, contents, fill
-from tests.support.jetstream import TIMEOUT_S, Application, payloads, stream_of
-from tests.support.nats_process import READY_TEXT, nats_server_binary
-from tests.support.pages import fetch
-from tests.support.ports import HOST, free_port
-from tests.support.processes import LoggedProcess, wait_until
-from tests.support.server_process import INTERPRETER, REPOSITORY, ServerProcess
-from tests.support.sql_servers import sql_options
-from tests.support.three_nodes import NODE_IDS, ClusterNode
-from tests.support.warm_python import run
+from tests.support.clients.jetstream import TIMEOUT_S, Application, payloads, stream_of
+from tests.support.commands.admin_process import in_process
+from tests.support.monitoring.pages import fetch
+from tests.support.network.certificates import write_authority, write_certificate
+from tests.support.network.nats_process import READY_TEXT, nats_server_binary
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.embedded_streams import MIRROR, assert_complete, configured, contents, fill
+from tests.support.servers.processes import LoggedProcess, wait_until
+from tests.support.servers.server_process import INTERPRETER, REPOSITORY, ServerProcess
+from tests.support.servers.sql_servers import sql_options
+from tests.support.servers.three_nodes import NODE_IDS, ClusterNode
+from tests.support.servers.warm_python import run
+from tests.support.stores import databases
 
 PASSWORD = "$a \"b\" 'c' \\d #e {f}, größe世\t1k"
 

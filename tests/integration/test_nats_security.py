@@ -18,19 +18,19 @@ from server.errors import NatsUnavailableError
 from server.nats.address import Login
 from server.nats.dial import NO_CLIENT_CERTIFICATE, NO_TLS, Security, build_security
 from server.nats.tls import EmbeddedServerTls, TlsFiles, own_server
-from tests.support.certificates import (
+from tests.support.clients.full_session import use_everything
+from tests.support.clients.raw_client import RawClient
+from tests.support.network.certificates import (
     CertificateFiles,
     write_authority,
     write_certificate,
     write_weak_certificate,
 )
-from tests.support.full_session import use_everything
-from tests.support.nats_jwt import Operator, user_key
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import RawClient
-from tests.support.server_process import READY_TEXT, ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.network.nats_jwt import Operator, user_key
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.server_process import READY_TEXT, ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 from tests.unit.server.nats.harness import Recorder
 
 NAME = "nats.example"

@@ -12,13 +12,13 @@ import trustme
 
 from server.nats.address import parse
 from server.nats.dial import Security, dial
-from tests.support.certificates import CertificateFiles, write_authority, write_certificate
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import fetch, page
-from tests.support.ports import HOST, free_port
-from tests.support.processes import wait_until
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import fetch, page
+from tests.support.network.certificates import CertificateFiles, write_authority, write_certificate
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import ServerProcess
 
 
 def configured(path: Path, text: str, *more: str, **options: object) -> ServerProcess:

@@ -10,13 +10,13 @@ import pytest
 
 from server.cluster.partitioning import lists
 from server.protocol import responses
-from tests.support.client_builds import ClientProgram
-from tests.support.client_worker import ClientWorker, data_of, publish_all
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import ClientIdentity, RawClient
-from tests.support.raw_nats import RawNats
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.clients.builds import ClientProgram
+from tests.support.clients.raw_client import ClientIdentity, RawClient
+from tests.support.clients.worker import ClientWorker, data_of, publish_all
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.network.raw_nats import RawNats
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
 
 CHANNELS = ("orders.>", "bills.*", "stock")
 """The channel patterns of the partitions, one for each server."""

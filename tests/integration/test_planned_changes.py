@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from tests.support.admin_process import in_process
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.agreement import all_follow
-from tests.support.raw_client import RawClient
-from tests.support.three_nodes import ThreeNodes, bad_lines
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.three_nodes import ThreeNodes, bad_lines
 
 WINDOW = 20
 

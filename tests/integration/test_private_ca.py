@@ -21,13 +21,18 @@ from server.nats.tls import TlsFiles
 from store.errors import DatabaseUnreachableError
 from store.sql.database import Database
 from store.sql.source import parse_source
-from tests.support.admin_process import stan_admin
-from tests.support.certificates import CertificateFiles, write_authority, write_certificate, write_openssl_certificate
-from tests.support.databases import DRIVERS, shared_server
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.server_process import ServerProcess
-from tests.support.warm_python import run
+from tests.support.commands.admin_process import stan_admin
+from tests.support.network.certificates import (
+    CertificateFiles,
+    write_authority,
+    write_certificate,
+    write_openssl_certificate,
+)
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.warm_python import run
+from tests.support.stores.databases import DRIVERS, shared_server
 
 REFUSED = "certificate verify failed"
 

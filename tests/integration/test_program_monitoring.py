@@ -3,9 +3,9 @@
 import pytest
 
 from tests.conformance.steps import join, publish_numbered
-from tests.support.pages import fetch, page
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import fetch, page
+from tests.support.servers.server_process import ServerProcess
 
 
 def test_argo_events_finds_its_first_pod_alive_without_peers(tmp_path):

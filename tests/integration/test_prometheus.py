@@ -13,14 +13,14 @@ import pytest
 
 from server.monitoring.metrics.prometheus import METRICS
 from server.protocol import stan_pb2 as pb
-from tests.support.admin_process import in_process
-from tests.support.dashboard import DASHBOARD, bound, panel_named, query_of, wait_shown
-from tests.support.pages import fetch
-from tests.support.prometheus import POLL_S, TIMEOUT_S, prometheus, target, until, value
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes
-from tests.support.volumes import volume
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.disks.volumes import volume
+from tests.support.monitoring.dashboard import DASHBOARD, bound, panel_named, query_of, wait_shown
+from tests.support.monitoring.pages import fetch
+from tests.support.monitoring.prometheus import POLL_S, TIMEOUT_S, prometheus, target, until, value
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 
 FOLDER = Path(__file__).parents[2] / "deploy" / "monitoring"
 RULES = FOLDER / "prometheus-rules.yml"

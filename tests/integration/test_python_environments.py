@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.client_builds import BUILD_TIMEOUT_S, NATS_LIBRARY, STAN_CLIENT
-from tests.support.installations import installed_environment
-from tests.support.pages import page
+from tests.support.clients.builds import BUILD_TIMEOUT_S, NATS_LIBRARY, STAN_CLIENT
+from tests.support.monitoring.pages import page
 from tests.support.security_policy import OLDER_PACKAGES, commands
-from tests.support.server_process import REPOSITORY, ServerProcess
+from tests.support.servers.installations import installed_environment
+from tests.support.servers.server_process import REPOSITORY, ServerProcess
 
 SERVER, CLIENT = "nats-streaming-server", "stan-client"
 SYSTEM_PYTHON = "/usr/bin/python3"

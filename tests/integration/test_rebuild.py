@@ -9,13 +9,13 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import publish_numbered
-from tests.support.admin_process import in_process
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.agreement import end_alike
 from tests.support.cluster.damage_rounds import Rounds
-from tests.support.pages import fetch
-from tests.support.ports import free_port
-from tests.support.raw_client import RawClient
-from tests.support.three_nodes import ClusterNode, ThreeNodes
+from tests.support.commands.admin_process import in_process
+from tests.support.monitoring.pages import fetch
+from tests.support.network.ports import free_port
+from tests.support.servers.three_nodes import ClusterNode, ThreeNodes
 
 WAITS = "this node does not vote"
 REBUILT = "this node has been rebuilt"

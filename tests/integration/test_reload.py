@@ -17,15 +17,15 @@ import trustme
 from server.nats.address import parse
 from server.nats.dial import Security, dial
 from server.protocol import stan_pb2 as pb
-from tests.support.certificates import write_certificate
-from tests.support.nats_jwt import user_key
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import fetch, page, wait_page
-from tests.support.ports import HOST, free_port
-from tests.support.processes import wait_until
-from tests.support.raw_client import RawClient
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import fetch, page, wait_page
+from tests.support.network.certificates import write_certificate
+from tests.support.network.nats_jwt import user_key
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
 
 
 class Configured:

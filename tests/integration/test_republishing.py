@@ -6,12 +6,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from server.protocol.dead_letter import DeadLetter
-from tests.support.admin_process import in_process, stan_admin
-from tests.support.client_worker import ClientWorker, data_of, publish_all
-from tests.support.databases import created
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.clients.raw_client import RawClient
+from tests.support.clients.worker import ClientWorker, data_of, publish_all
+from tests.support.commands.admin_process import in_process, stan_admin
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
+from tests.support.stores.databases import created
 
 DELIVERIES = 2
 WINDOW = 1000

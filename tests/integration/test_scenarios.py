@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import fetch, page
-from tests.support.ports import HOST, free_port, is_served
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import fetch, page
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port, is_served
+from tests.support.servers.server_process import ServerProcess
 
 SAMPLE = """
 http: "127.0.0.1:{http}"         # port only, in the original's sample

@@ -18,12 +18,12 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from server.runtime.ports_file import PortsFile
 from tests.conformance.steps import Clients, publish_numbered, settle
-from tests.support.nats_process import NatsProcess, nats_server_binary
-from tests.support.pages import fetch
-from tests.support.ports import HOST, free_port, is_served, wait_served
-from tests.support.processes import START_TIMEOUT_S, STOP_TIMEOUT_S, wait_until
-from tests.support.server_process import INTERPRETER, READY_TEXT, REPOSITORY, SIGTERM_STATUS, ServerProcess
-from tests.support.warm_python import WarmProcess, run
+from tests.support.monitoring.pages import fetch
+from tests.support.network.nats_process import NatsProcess, nats_server_binary
+from tests.support.network.ports import HOST, free_port, is_served, wait_served
+from tests.support.servers.processes import START_TIMEOUT_S, STOP_TIMEOUT_S, wait_until
+from tests.support.servers.server_process import INTERPRETER, READY_TEXT, REPOSITORY, SIGTERM_STATUS, ServerProcess
+from tests.support.servers.warm_python import WarmProcess, run
 
 SEND = "import sys; from server.cli.signal_command import run; sys.exit(run(sys.argv[1]))"
 
@@ -34,7 +34,7 @@ NAMESPACE = ("unshare", "--map-root-user", "--pid", "--fork", "--mount-proc", "-
 ALONE = """
 import json, subprocess, sys
 from pathlib import Path
-from tests.support.server_process import INTERPRETER, ServerProcess
+from tests.support.servers.server_process import INTERPRETER, ServerProcess
 
 SEND, script = sys.argv[1:]
 

@@ -5,10 +5,10 @@ import sys
 
 import pytest
 
-from tests.support.admin_process import in_process
-from tests.support.pages import wait_page
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.monitoring.pages import wait_page
+from tests.support.servers.server_process import ServerProcess
 
 SLOW_SERVER = """
 import runpy, time

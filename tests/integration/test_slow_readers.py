@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.support.client_builds import PROGRAMS, ToolMissingError
-from tests.support.client_worker import EVENT_TIMEOUT_S, ClientWorker, publish_all
-from tests.support.server_process import ServerProcess
+from tests.support.clients.builds import PROGRAMS, ToolMissingError
+from tests.support.clients.worker import EVENT_TIMEOUT_S, ClientWorker, publish_all
+from tests.support.servers.server_process import ServerProcess
 
 
 @pytest.fixture

@@ -9,15 +9,15 @@ from store.sql.database import Database
 from store.sql.sealing import ENCRYPTED
 from store.sql.source import parse_source
 from tests.conformance.cluster_steps import make_lead, rejoin
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.agreement import all_follow, leader_of
-from tests.support.databases import created, new_server
-from tests.support.encryption import DEADLINE_S, SECRET, admin, files_with, keys, publish, read
-from tests.support.failed_starts import refusal
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.sql_servers import sql_options
-from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
-from tests.support.warm_python import WarmProcess
+from tests.support.servers.encryption import DEADLINE_S, SECRET, admin, files_with, keys, publish, read
+from tests.support.servers.failed_starts import refusal
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.sql_servers import sql_options
+from tests.support.servers.three_nodes import CLUSTER_ID, ThreeNodes
+from tests.support.servers.warm_python import WarmProcess
+from tests.support.stores.databases import created, new_server
 
 
 @pytest.mark.spec("O570", "O574", "O576", "O577")

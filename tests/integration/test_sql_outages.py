@@ -8,14 +8,14 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.support.campaigns import kills
-from tests.support.client_builds import python_client
-from tests.support.client_worker import ClientWorker, data_of, publish_all
-from tests.support.databases import DRIVERS, DatabaseServer, created, shared_server
-from tests.support.lock_conflicts import QUICK_DETECTION, deadlocked
-from tests.support.pages import page
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.sql_servers import DEADLINE_S, FULL_COUNT, drivers, sql_options
+from tests.support.clients.builds import python_client
+from tests.support.clients.raw_client import RawClient
+from tests.support.clients.worker import ClientWorker, data_of, publish_all
+from tests.support.monitoring.pages import page
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.sql_servers import DEADLINE_S, FULL_COUNT, drivers, sql_options
+from tests.support.stores.databases import DRIVERS, DatabaseServer, created, shared_server
+from tests.support.stores.lock_conflicts import QUICK_DETECTION, deadlocked
 
 OUTAGE_S = 3.0
 ROUNDS = 3

@@ -10,13 +10,13 @@ import psycopg
 import pytest
 
 from tests.support.cluster.leadership import LEADS_TEXT
-from tests.support.databases import created
-from tests.support.ft_takeovers import published
-from tests.support.lock_conflicts import locked_table, sessions, wait_until
-from tests.support.ports import HOST
-from tests.support.processes import START_TIMEOUT_S, STOP_TIMEOUT_S
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
-from tests.support.sql_servers import sql_options
+from tests.support.network.ports import HOST
+from tests.support.servers.ft_takeovers import published
+from tests.support.servers.processes import START_TIMEOUT_S, STOP_TIMEOUT_S
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.servers.sql_servers import sql_options
+from tests.support.stores.databases import created
+from tests.support.stores.lock_conflicts import locked_table, sessions, wait_until
 
 pytestmark = pytest.mark.slow
 

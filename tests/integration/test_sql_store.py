@@ -12,20 +12,20 @@ from server.config.encryption import KEY_VARIABLE
 from server.protocol import stan_pb2 as pb
 from store.sql.database import Database
 from store.sql.source import parse_source
-from tests.support.admin_process import stan_admin
-from tests.support.client_builds import python_client
-from tests.support.client_worker import ClientWorker, data_of, publish_all
-from tests.support.databases import DRIVERS, created, new_pooler
-from tests.support.former_server import leave_as_original
-from tests.support.nats_process import NatsProcess
-from tests.support.original_store import message as original_message
-from tests.support.original_tables import OriginalTables, fill_as_original
-from tests.support.pages import page
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import RawNats
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
-from tests.support.sql_servers import DEADLINE_S, FULL_COUNT, drivers, sql_options
-from tests.support.three_nodes import ThreeNodes
+from tests.support.clients.builds import python_client
+from tests.support.clients.raw_client import RawClient
+from tests.support.clients.worker import ClientWorker, data_of, publish_all
+from tests.support.commands.admin_process import stan_admin
+from tests.support.monitoring.pages import page
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import RawNats
+from tests.support.original.former_server import leave_as_original
+from tests.support.original.store import message as original_message
+from tests.support.original.tables import OriginalTables, fill_as_original
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.servers.sql_servers import DEADLINE_S, FULL_COUNT, drivers, sql_options
+from tests.support.servers.three_nodes import ThreeNodes
+from tests.support.stores.databases import DRIVERS, created, new_pooler
 
 ACK_WAIT_S = 4
 """A pending message is redelivered this long after it was sent, even across a restart."""

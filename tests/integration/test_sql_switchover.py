@@ -12,9 +12,9 @@ from psycopg.conninfo import make_conninfo
 
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.databases import HOST, PostgresServer, PostgresStandby, new_pooler, new_server
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.servers.server_process import ServerProcess
+from tests.support.stores.databases import HOST, PostgresServer, PostgresStandby, new_pooler, new_server
 from tests.support.tiers import full
 
 PUBLISHERS = 200

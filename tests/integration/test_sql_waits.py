@@ -8,12 +8,12 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import subject
-from tests.support.databases import created, pause_all_threads, shared_server
-from tests.support.lock_conflicts import locked_table, sessions, wait_until
-from tests.support.pages import page
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.sql_servers import sql_options
+from tests.support.clients.raw_client import RawClient
+from tests.support.monitoring.pages import page
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.sql_servers import sql_options
+from tests.support.stores.databases import created, pause_all_threads, shared_server
+from tests.support.stores.lock_conflicts import locked_table, sessions, wait_until
 
 HOUR_NS = 3600 * 10**9
 

@@ -15,12 +15,12 @@ import pytest
 from server.broker.ingest.backpressure import PAUSE_MAX_NS, WAITING_MAX_BYTES
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.call_faults import WRITE_CALLS, CallFaults
-from tests.support.databases import DatabaseServer, created, shared_server
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import ThreeNodes
+from tests.support.stores.databases import DatabaseServer, created, shared_server
 
 WRITE_DEADLINE_S = 3
 CONFIGURATION = f'write_deadline: "{WRITE_DEADLINE_S}s"'

@@ -10,8 +10,8 @@ from server.client.client import ClientOptions, StanClient
 from server.client.errors import NO_RESPONDERS, ClientError
 from server.client.subscription import SubscriptionOptions
 from server.protocol.stan_pb2 import First, LastReceived, MsgProto, PingResponse, SequenceStart, TimeDeltaStart
-from tests.support.nats_process import NatsProcess
-from tests.support.server_process import ServerProcess
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.server_process import ServerProcess
 
 DEADLINE_S = 30.0
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.server_process import ServerProcess
+from tests.support.servers.server_process import ServerProcess
 
 REPORTING = """
 import sys

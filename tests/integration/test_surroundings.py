@@ -7,11 +7,11 @@ import pytest
 
 from server.nats.address import parse
 from server.nats.dial import Security, dial
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST
-from tests.support.server_process import ServerProcess
-from tests.support.shares import mounted
-from tests.support.warm_python import run
+from tests.support.disks.shares import mounted
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.warm_python import run
 
 
 @pytest.mark.asyncio

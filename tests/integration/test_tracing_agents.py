@@ -15,8 +15,8 @@ import google.protobuf
 import pytest
 
 from server.cli.processes import PROC, program_of, read_proc
-from tests.support.ports import HOST, free_port
-from tests.support.server_process import ServerProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
 

@@ -17,14 +17,14 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.client_builds import CLIENTS, ClientProgram, ToolMissingError, node_client, stan_client
+from tests.support.clients.builds import CLIENTS, ClientProgram, ToolMissingError, node_client, stan_client
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.agreement import end_alike
 from tests.support.effort import sized
-from tests.support.pages import page, wait_page
-from tests.support.ports import free_port
-from tests.support.processes import LoggedProcess
-from tests.support.raw_client import RawClient
-from tests.support.three_nodes import CLUSTER_ID, PATIENT, ClusterNode, ThreeNodes
+from tests.support.monitoring.pages import page, wait_page
+from tests.support.network.ports import free_port
+from tests.support.servers.processes import LoggedProcess
+from tests.support.servers.three_nodes import CLUSTER_ID, PATIENT, ClusterNode, ThreeNodes
 
 JOBS = int(os.environ.get("TEST_QUEUE_JOBS", "20000"))
 JOB_BYTES = 1000

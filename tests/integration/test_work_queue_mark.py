@@ -6,9 +6,9 @@ import shutil
 import pytest
 
 from tests.conformance.steps import Clients, publish_numbered, restart
-from tests.support.admin_process import in_process
-from tests.support.cluster_groups import CLUSTER_ID, move
-from tests.support.work_queues import served, two_groups
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.cluster_groups import CLUSTER_ID, move
+from tests.support.servers.work_queues import served, two_groups
 
 pytestmark = pytest.mark.asyncio
 

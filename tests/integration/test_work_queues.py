@@ -11,21 +11,19 @@ import pytest
 from tests.conformance.cluster_steps import publish_again
 from tests.conformance.steps import Clients, join, payloads, publish_numbered, replicated, restart
 from tests.releases.streams import DEADLINE_S, publish_to_stream, pull, read_stream, request
-from tests.support.admin_process import Terminal, in_process
-from tests.support.archives import SCRIPT, archived, numbered
+from tests.support.clients.message_requests import OK, ask
+from tests.support.clients.raw_client import RawClient, RawSubscription
 from tests.support.cluster.agreement import all_follow
-from tests.support.cluster_groups import CLUSTER_ID, move
-from tests.support.databases import DRIVERS
-from tests.support.ft_pair import FtPair
-from tests.support.message_requests import OK, ask
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import fetch
-from tests.support.ports import free_port
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.raw_nats import RawNats
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
-from tests.support.three_nodes import PATIENT, ThreeNodes
-from tests.support.work_queues import (
+from tests.support.commands.admin_process import Terminal, in_process
+from tests.support.monitoring.pages import fetch
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import free_port
+from tests.support.network.raw_nats import RawNats
+from tests.support.servers.cluster_groups import CLUSTER_ID, move
+from tests.support.servers.ft_pair import FtPair
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.servers.three_nodes import PATIENT, ThreeNodes
+from tests.support.servers.work_queues import (
     BOUNDED,
     FULL,
     admin,
@@ -36,6 +34,8 @@ from tests.support.work_queues import (
     wait_problem,
     wait_stored,
 )
+from tests.support.stores.archives import SCRIPT, archived, numbered
+from tests.support.stores.databases import DRIVERS
 
 pytestmark = pytest.mark.asyncio
 

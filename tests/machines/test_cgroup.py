@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
+from tests.support.clients.raw_client import RawClient
 from tests.support.machines.guest import DISK, TIMEOUT_S
 from tests.support.machines.site import CLUSTER_ID, Site
-from tests.support.raw_client import RawClient
-from tests.support.server_process import READY_TEXT
+from tests.support.servers.server_process import READY_TEXT
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -2,13 +2,13 @@
 
 import pytest
 
-from tests.support.history import check
+from tests.support.checkers.history import check
 from tests.support.machines.guest import DISK, TIMEOUT_S, Guest, GuestProcess
 from tests.support.machines.site import Site
 from tests.support.machines.traffic import Traffic
-from tests.support.processes import wait_until
-from tests.support.server_process import READY_TEXT
-from tests.support.three_nodes import PATIENT
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import READY_TEXT
+from tests.support.servers.three_nodes import PATIENT
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -16,7 +16,7 @@ from tests.model.core import Core, Event
 from tests.model.reference import Model
 from tests.model.rules import TIMESTAMP_STEP_NS, DisagreementError, Rules, Subscription, Survived
 from tests.model.witness import History
-from tests.support.leader_harness import Client
+from tests.support.leader.harness import Client
 
 MS: Final = 1_000_000
 DEAD: Final = "dead."

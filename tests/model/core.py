@@ -24,8 +24,8 @@ from store.machine.state import Result, Subscription
 from store.opening import open_store
 from store.store import Callbacks, Store
 from tests.model.rules import Condition
-from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, LogEntry, parse_frames
-from tests.support.store_digest import digest
+from tests.support.leader.harness import CLUSTER_ID, Client, Frame, Leader, LogEntry, parse_frames
+from tests.support.stores.store_digest import digest
 
 ANSWER_S: Final = 0.002
 """How long a client takes to answer a heartbeat, seconds."""

@@ -17,8 +17,8 @@ from tests.model.rules import PROGRESS_NS, Condition, DisagreementError, Rules, 
 from tests.model.variants import variants
 from tests.model.wishes import CLIENTS, Wish, channels, clients, wishes
 from tests.model.witness import History
-from tests.support.leader_harness import CLUSTER_ID
-from tests.support.moved_loop import NS
+from tests.support.clocks.moved_loop import NS
+from tests.support.leader.harness import CLUSTER_ID
 
 CALM: Final = 4
 """The minimum number of steps between two faults."""

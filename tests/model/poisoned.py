@@ -20,7 +20,7 @@ from tests.model.attempts import Attempts, Listener, Place
 from tests.model.core import POISON, Core, Event
 from tests.model.retention import REMOVAL_NS
 from tests.model.rules import PROGRESS_NS, Condition, DisagreementError
-from tests.support.moved_loop import NS
+from tests.support.clocks.moved_loop import NS
 
 TICK_MS: Final = 20
 

@@ -14,7 +14,7 @@ from server.protocol.data_api import Requester
 from store.machine.state import QueueGroup
 from tests.model import work_queue as model
 from tests.support.effort import seeds
-from tests.support.leader_harness import Leader
+from tests.support.leader.harness import Leader
 
 STEPS = 150
 WEIGHTS = {

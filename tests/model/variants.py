@@ -6,7 +6,7 @@ from typing import Final
 from hypothesis import strategies as st
 
 from tests.model.rules import Rules
-from tests.support.moved_loop import NS
+from tests.support.clocks.moved_loop import NS
 
 LIMITS: Final = (
     Rules(),

@@ -59,7 +59,7 @@ from store.machine.state import Channel, QueueGroup, State
 from store.original.target import find_or_create
 from store.sql import pending, rows, rows_pb2
 from store.sql.sealing import RowCipher
-from tests.support.backup_files import read_backup, seal
+from tests.support.stores.backup_files import read_backup, seal
 
 Parts = dict[str, bytes]
 """The bytes of a sample by file name, key or row. A single value has the empty name."""

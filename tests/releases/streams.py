@@ -4,7 +4,7 @@ import asyncio
 import json
 from typing import Any
 
-from tests.support.raw_nats import NatsMessage, RawNats
+from tests.support.network.raw_nats import NatsMessage, RawNats
 
 DEADLINE_S = 60.0
 

@@ -17,8 +17,8 @@ from store.entries.holders import Holders
 from store.lmdb import layout, records, stored
 from store.machine import subscribers
 from tests.releases.records import SAMPLES, Parts
-from tests.support.backup_files import read_backup
-from tests.support.releases import NEWEST, OLDER
+from tests.support.servers.releases import NEWEST, OLDER
+from tests.support.stores.backup_files import read_backup
 
 HERE = Path(__file__).parent
 RECORDED = {

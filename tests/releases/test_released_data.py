@@ -20,15 +20,15 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.releases.streams import RETRIED, numbered, publish_to_stream, pull, read_stream, request
-from tests.support.admin_process import stan_admin
+from tests.support.clients.raw_client import RawClient, RawSubscription
 from tests.support.cluster.agreement import end_alike
-from tests.support.nats_process import NatsProcess
-from tests.support.pages import page, wait_page
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.raw_nats import RawNats
-from tests.support.releases import NEWEST, OLDER
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import BAD_LINE, PATIENT, ThreeNodes, bad_lines
+from tests.support.commands.admin_process import stan_admin
+from tests.support.monitoring.pages import page, wait_page
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import RawNats
+from tests.support.servers.releases import NEWEST, OLDER
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import BAD_LINE, PATIENT, ThreeNodes, bad_lines
 
 HERE = Path(__file__).parent
 EXPECTED = json.loads((HERE / "expected.json").read_text())

@@ -19,10 +19,10 @@ from server.cli.flag_table import FLAGS
 from server.commands import bench, pub, sub
 from server.commands.command_line import Command
 from server.config.file_keys import ADDRESS_KEYS, CHANNEL_KEYS, KEYS, OWN_KEYS, SECTIONS
-from tests.support.admin_process import in_process
-from tests.support.pages import fetch, wait_page
-from tests.support.raw_client import RawClient
-from tests.support.server_process import REPOSITORY, ServerProcess
+from tests.support.clients.raw_client import RawClient
+from tests.support.commands.admin_process import in_process
+from tests.support.monitoring.pages import fetch, wait_page
+from tests.support.servers.server_process import REPOSITORY, ServerProcess
 
 RELEASED = [json.loads(path.read_text()) for path in Path(__file__).parent.glob("*/surface.json")]
 

@@ -36,7 +36,7 @@ from store.entries.entry import decode as decode_entry
 from store.entries.operations import AdoptChannel, Append, DeleteChannel, Operation, ReceiveChannel, ReleaseChannel
 from store.machine.owners import mark_restored
 from store.machine.tail import Block
-from tests.support.store_digest import digest, digest_state
+from tests.support.stores.store_digest import digest, digest_state
 
 from .copying import CopyChecks
 from .disk import first_known_index

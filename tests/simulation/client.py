@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from server.protocol import stan_pb2 as pb
 from server.protocol.responses import FULL_CHANNEL
 from server.protocol.subjects import Subjects
-from tests.support.history import Acked, Ended, Kind, Leaving, Opened, Outcome, Received, Recording
+from tests.support.checkers.history import Acked, Ended, Kind, Leaving, Opened, Outcome, Received, Recording
 
 from .network import Connection
 from .ordering import ResumeOrder, Sent

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from store.entries.operations import SetExtensionState
-from tests.support.history import Kind, Received
+from tests.support.checkers.history import Kind, Received
 
 from .client import SUBJECTS, Client, Subscription
 from .scenarios import Scenario, scenario

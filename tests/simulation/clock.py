@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from heapq import heappop
 from typing import Any, Final
 
-from tests.support.moved_loop import NS, Call, Clock, MovedLoop
+from tests.support.clocks.moved_loop import NS, Call, Clock, MovedLoop
 
 from .violation import ViolationError
 

@@ -6,7 +6,7 @@ from server.extensions.outbox.sender import IDLE_S
 from server.protocol import responses
 from server.protocol.stan_pb2 import MsgProto
 from store.machine.state import State
-from tests.support.history import Kind, Received, Recording
+from tests.support.checkers.history import Kind, Received, Recording
 
 from .client import SUBJECTS, Client, Subscription, unique_id
 from .scenarios import Scenario, scenario

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from tests.support.history import Kind, Outcome, Received, Recording, Requested
+from tests.support.checkers.history import Kind, Outcome, Received, Recording, Requested
 
 from .client import SUBJECTS, Client, Subscription
 from .reads import ReadSpeed

@@ -14,7 +14,7 @@ from raft.journal.log import BASE_COMMAND, Log, LogEntry, WriteGroup
 from raft.journal.record import decode_records
 from raft.journal.replay import ReplayedLog
 from raft.journal.writer import Done, WriteTotals
-from tests.support.moved_loop import Call
+from tests.support.clocks.moved_loop import Call
 
 from .clock import ProcessLoop, VirtualTime
 from .violation import ViolationError

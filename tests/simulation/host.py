@@ -41,8 +41,8 @@ from server.storage.opening import NodeStorage
 from store.lmdb.environment import StoreIdentity
 from store.machine.owners import mark_restored
 from store.store import Callbacks
-from tests.support import speeds
-from tests.support.inline_worker import InlineWorker
+from tests.support.clocks import speeds
+from tests.support.clocks.inline_worker import InlineWorker
 
 from . import reads
 from .clock import ProcessLoop

@@ -16,7 +16,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from tests.support.history import Acked, Kind, Leaving, Opened, Outcome, Publish, Recording, Requested
+from tests.support.checkers.history import Acked, Kind, Leaving, Opened, Outcome, Publish, Recording, Requested
 
 from .violation import ViolationError
 

@@ -1,6 +1,6 @@
 """Scripted scenarios in which a slow route delivers a second copy of a request that has already been served."""
 
-from tests.support.history import Kind
+from tests.support.checkers.history import Kind
 
 from .client import Client, Subscription
 from .scenarios import Scenario, scenario

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from server.nats.address import Address
-from tests.support.moved_loop import NS, Clock, MovedLoop
-from tests.support.nats_wire import NO_RESPONDERS, encode_message, split, wildcard
+from tests.support.clocks.moved_loop import NS, Clock, MovedLoop
+from tests.support.network.nats_wire import NO_RESPONDERS, encode_message, split, wildcard
 
 from .violation import ViolationError
 

@@ -21,7 +21,7 @@ from unittest.mock import patch
 from server.broker.delivery.subscriber import Subscriber
 from server.broker.delivery.trials import Trials
 from server.protocol.stan_pb2 import MsgProto
-from tests.support.history import Acked, Calm, Leaving, Outcome, Recording, Requested
+from tests.support.checkers.history import Acked, Calm, Leaving, Outcome, Recording, Requested
 
 from .violation import ViolationError
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 from unittest.mock import patch
 
-from tests.support.history import Kind, Outcome
+from tests.support.checkers.history import Kind, Outcome
 
 from .client import PUBACK_MAX_S, Client, Subscription
 from .host import EPOCH_NS

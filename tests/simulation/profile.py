@@ -9,8 +9,8 @@ from typing import Final
 
 from server.config.channel_limits import ChannelLimits
 from store.constants import PENDING_MAX_BYTES, TAIL_MAX_BYTES
-from tests.support import speeds
-from tests.support.history import Kind
+from tests.support.checkers.history import Kind
+from tests.support.clocks import speeds
 
 from .network import NetworkFaults
 from .reads import ReadSpeed

@@ -9,7 +9,7 @@ from store.entries.operations import Operation
 from store.errors import MessageLoad
 from store.persistence.loader import Loader
 from store.store import Store
-from tests.support.history import Kind, Received
+from tests.support.checkers.history import Kind, Received
 
 from .client import SUBJECTS, Client, Subscription
 from .defects import DEFECTS, Defect

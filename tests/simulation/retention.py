@@ -21,7 +21,7 @@ from store.entries import block
 from store.machine.state import Channel, QueueGroup, Result, State
 from store.machine.state import Subscription as Record
 from store.machine.tail import Block
-from tests.support.history import Kind, Opened, Outcome, Received, Recording
+from tests.support.checkers.history import Kind, Opened, Outcome, Received, Recording
 
 from .client import Client, Subscription, unique_id
 from .host import EPOCH_NS, Process

@@ -31,7 +31,7 @@ from store.files.directory import private_directory
 from store.files.random_reads import RandomReads
 from store.machine.state import Channel
 from store.store import Store
-from tests.support.history import Acked, Calm, Conditions, History, Kind, Outcome, Recording, check
+from tests.support.checkers.history import Acked, Calm, Conditions, History, Kind, Outcome, Recording, check
 
 from .client import Client, Link, unique_id
 from .clock import ProcessLoop, VirtualTime

@@ -13,8 +13,8 @@ from typing import Final, Self
 
 from server.config.channel_limits import ChannelLimits
 from server.protocol.stan_pb2 import MsgProto
-from tests.support import speeds
-from tests.support.history import Kind
+from tests.support.checkers.history import Kind
+from tests.support.clocks import speeds
 
 from .client import Client, Subscription
 from .host import EPOCH_NS, Host, Process

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from server.protocol import stan_pb2 as pb
-from tests.support.history import Kind
+from tests.support.checkers.history import Kind
 
 from .client import PING_S, SUBJECTS, Client, Subscription
 from .group import Group

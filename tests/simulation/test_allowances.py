@@ -9,7 +9,7 @@ from tests.simulation.client import Client
 from tests.simulation.profile import Profile
 from tests.simulation.scenarios import Scenario
 from tests.simulation.violation import ViolationError
-from tests.support.history import Kind, Opened
+from tests.support.checkers.history import Kind, Opened
 
 
 @pytest.mark.parametrize(

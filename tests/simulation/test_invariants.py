@@ -6,7 +6,7 @@ from tests.simulation.client import Client, Subscription
 from tests.simulation.profile import Profile
 from tests.simulation.scenarios import Scenario
 from tests.simulation.violation import ViolationError
-from tests.support.history import Kind
+from tests.support.checkers.history import Kind
 
 
 def components(leader):

@@ -11,7 +11,7 @@ from tests.simulation.client import Client, Subscription
 from tests.simulation.profile import Profile
 from tests.simulation.scenarios import Scenario
 from tests.simulation.violation import ViolationError
-from tests.support.history import Kind, Received
+from tests.support.checkers.history import Kind, Received
 
 MESSAGES = 60
 IDLE_S = 6

@@ -17,7 +17,7 @@ from tests.simulation import run
 from tests.simulation.profile import COPY_LIMITS, draw, with_many_copies
 from tests.simulation.rot import world as rot
 from tests.simulation.simulation import run_seed
-from tests.support import speeds
+from tests.support.clocks import speeds
 from tests.support.effort import sized
 
 

@@ -23,7 +23,7 @@ from tests.simulation.host import Host
 from tests.simulation.profile import Profile
 from tests.simulation.scenarios import Scenario
 from tests.simulation.violation import ViolationError
-from tests.support.history import Kind
+from tests.support.checkers.history import Kind
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from tests.support.history import Ended, Kind, Recording
+from tests.support.checkers.history import Ended, Kind, Recording
 
 from .client import SUBJECTS, Client, Link, Subscription
 from .worker import Worker

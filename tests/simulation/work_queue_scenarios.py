@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from tests.support.history import Kind, Recording
+from tests.support.checkers.history import Kind, Recording
 
 from .client import SUBJECTS, Client
 from .host import Process

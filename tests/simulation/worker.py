@@ -6,7 +6,7 @@ from typing import Final
 
 from server.protocol import stan_pb2 as pb
 from server.protocol.responses import OUTCOME_UNKNOWN
-from tests.support.history import Acked, Outcome, Recording, Requested
+from tests.support.checkers.history import Acked, Outcome, Recording, Requested
 
 from .client import SUBJECTS, Subscription
 from .violation import ViolationError

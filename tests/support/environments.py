@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Final
 from unittest import mock
 
-from tests.support import hosts, installations
-from tests.support.processes import LoggedProcess
+from tests.support.disks import hosts
+from tests.support.servers import installations
+from tests.support.servers.processes import LoggedProcess
 
 VARIABLE: Final = "TEST_ENVIRONMENT"
 PYTHONS: Final = ("debian-python", "newest-python")

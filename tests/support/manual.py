@@ -3,7 +3,7 @@
 import re
 import shlex
 
-from tests.support.server_process import REPOSITORY
+from tests.support.servers.server_process import REPOSITORY
 
 NOT_RUN = {
     "README.md": ["tools/check"],  # it runs the tests

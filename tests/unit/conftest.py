@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from store.encryption import operator_key
-from tests.support.snapshot_threads import await_removals
-from tests.support.steady_loop import SteadyLoop
+from tests.support.clocks.steady_loop import SteadyLoop
+from tests.support.stores.snapshot_threads import await_removals
 
 
 def pytest_asyncio_loop_factories() -> dict[str, type[SteadyLoop]]:

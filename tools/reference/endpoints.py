@@ -21,7 +21,7 @@ from server.monitoring.metrics.exposition import CONTENT_TYPE
 from server.monitoring.metrics.prometheus import SUBSCRIPTIONS
 from server.monitoring.node_status import LAG_MAX_ENTRIES, NodeStatus
 from server.monitoring.response import EndpointResponse
-from tests.support.monitoring_source import STANDALONE, MonitoringSource
+from tests.support.monitoring.source import STANDALONE, MonitoringSource
 
 from .disk_fields import DISK_DOCUMENTS
 from .document_fields import DOCUMENTS, Described, busy_source, fields_of, pages_of

@@ -9,8 +9,8 @@ import asyncio
 import pytest
 
 from tests.containers.podman import TIMEOUT_S, retry, run
-from tests.support.divided_channels import publish_to_all
-from tests.support.pages import fetch
+from tests.support.monitoring.pages import fetch
+from tests.support.servers.divided_channels import publish_to_all
 
 FILES = {"three-nodes": "docker-compose.yml", "three-groups": "deploy/docker/three-groups/docker-compose.yml"}
 CHANNELS = ("eu.orders", "us.orders", "asia.orders")

@@ -39,7 +39,7 @@ from store.machine.tail import Block
 from tests.simulation.host import EPOCH_NS, Process
 from tests.simulation.simulation import Simulation
 from tests.simulation.violation import ViolationError
-from tests.support.ledger import Ledger, duplicated
+from tests.support.checkers.ledger import Ledger, duplicated
 
 from .model import Model, Stored, Stream
 

@@ -13,8 +13,8 @@ from datetime import UTC, datetime
 from itertools import count
 from typing import Any, Final, NamedTuple
 
-from tests.support.moved_loop import NS, Clock
-from tests.support.nats_wire import NO_RESPONDERS
+from tests.support.clocks.moved_loop import NS, Clock
+from tests.support.network.nats_wire import NO_RESPONDERS
 
 Json = dict[str, Any]
 

@@ -8,8 +8,8 @@ from typing import Final
 
 from tests.simulation.client import SUBJECTS, Client, Subscription
 from tests.simulation.profile import Profile, with_reads
-from tests.support import speeds
-from tests.support.history import Kind
+from tests.support.checkers.history import Kind
+from tests.support.clocks import speeds
 
 from .checker import NAME
 from .site import ROUTES

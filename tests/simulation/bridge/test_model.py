@@ -13,8 +13,8 @@ import pytest
 
 from tests.simulation.bridge.model import Model, Packet
 from tests.simulation.clock import VirtualTime
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_nats import NatsMessage, RawNats
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import NatsMessage, RawNats
 
 TIMES = ("created", "ts", "time", "last_ts")
 UNCOMPARED = ("_nats.ver", "ack_floor")

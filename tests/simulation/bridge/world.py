@@ -23,7 +23,7 @@ from tests.simulation.network import Dialled, Socket
 from tests.simulation.profile import CLUSTER_ID
 from tests.simulation.simulation import Simulation
 from tests.simulation.violation import ViolationError
-from tests.support.history import Kind
+from tests.support.checkers.history import Kind
 
 from .checker import NAME, NO_ROW, Checker
 from .model import Packet

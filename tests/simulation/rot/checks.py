@@ -28,7 +28,7 @@ from tests.simulation.host import EPOCH_NS, Process
 from tests.simulation.profile import JUDGED
 from tests.simulation.stores import DirectReads, offline_store
 from tests.simulation.violation import ViolationError
-from tests.support.store_digest import digest_state
+from tests.support.stores.store_digest import digest_state
 
 
 class Expected(NamedTuple):

@@ -18,7 +18,7 @@ from tests.simulation import profile
 from tests.simulation.client import SUBJECTS, Client, Link, Subscription
 from tests.simulation.host import Host
 from tests.simulation.scenarios import Scenario
-from tests.support.history import Kind
+from tests.support.checkers.history import Kind
 
 from . import files
 from .files import Item, MessageId

@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import Final
 
 from tests.support import environments
-from tests.support.client_builds import ToolMissingError
+from tests.support.clients.builds import ToolMissingError
 from tests.support.endurance.applications import build_programs
 from tests.support.endurance.run import Endurance, EnduranceError
-from tests.support.installations import InstallationError, install
-from tests.support.releases import NEWEST
+from tests.support.servers.installations import InstallationError, install
+from tests.support.servers.releases import NEWEST
 
 WORDS: Final = (*environments.PYTHONS, "overlayfs", "cpu-limit", "compression")
 """The words of TEST_ENVIRONMENT that apply. The run has its own memory limit, volumes, network and channels."""

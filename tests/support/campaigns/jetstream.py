@@ -26,7 +26,7 @@ from tests.support.jetstream_faults.checker import JETSTREAM
 from tests.support.jetstream_faults.plan import FAULTS, plan
 from tests.support.jetstream_faults.rounds import run_round
 from tests.support.jetstream_faults.topology import TOPOLOGIES
-from tests.support.nats_process import nats_server_binary
+from tests.support.network.nats_process import nats_server_binary
 
 
 def one_round(options: argparse.Namespace, seed: int) -> str:

@@ -29,12 +29,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from server.protocol import stan_pb2 as pb
-from tests.support.databases import DRIVERS, DatabaseServer, new_server
-from tests.support.history import History, Outcome, Violation, check, compare_readers
-from tests.support.load import Worker, id_of, read_channel
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.checkers.history import History, Outcome, Violation, check, compare_readers
+from tests.support.clients.load import Worker, id_of, read_channel
+from tests.support.clients.raw_client import RawClient, RawSubscription
+from tests.support.network.nats_process import NatsProcess
+from tests.support.servers.server_process import SIGTERM_STATUS, ServerProcess
+from tests.support.stores.databases import DRIVERS, DatabaseServer, new_server
 
 CHANNELS = ("kill.a", "kill.b", "kill.c")
 WINDOWS = (1024, 256, 32, 1)

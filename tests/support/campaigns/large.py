@@ -22,14 +22,14 @@ from itertools import count, pairwise
 from pathlib import Path
 
 from server.protocol import stan_pb2 as pb
-from tests.support.hosts import command_in, empty_page_cache, missing_prerequisite, new_cgroup
-from tests.support.nats_process import NatsProcess
-from tests.support.original_rounds.site import VARIABLE
-from tests.support.original_store import OriginalStore
-from tests.support.pages import page
-from tests.support.ports import HOST, free_port
-from tests.support.processes import LoggedProcess, wait_until
-from tests.support.raw_client import RawClient
+from tests.support.clients.raw_client import RawClient
+from tests.support.disks.hosts import command_in, empty_page_cache, missing_prerequisite, new_cgroup
+from tests.support.monitoring.pages import page
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.original.rounds.site import VARIABLE
+from tests.support.original.store import OriginalStore
+from tests.support.servers.processes import LoggedProcess, wait_until
 
 SERVER = (sys.executable, "-m", "server")
 ADMIN = (sys.executable, "-m", "server.admin")

@@ -16,13 +16,13 @@ from typing import Final
 from server.protocol import stan_pb2 as pb
 from server.runtime.memory_gauge import MemoryGauge
 from stan_common.memory_budget import LIMIT_VARIABLE, MIB
-from tests.support.hosts import Host, create_image, missing_prerequisite, running_host
-from tests.support.log_reader import WaitError
-from tests.support.memory_table import CELLS, Cell
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import PATIENT
+from tests.support.checkers.memory_table import CELLS, Cell
+from tests.support.clients.raw_client import RawClient, RawSubscription
+from tests.support.disks.hosts import Host, create_image, missing_prerequisite, running_host
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.log_reader import WaitError
+from tests.support.servers.server_process import ServerProcess
+from tests.support.servers.three_nodes import PATIENT
 
 MODULES: Final = {"nats-streaming-server": "server", "stan-admin": "server.admin"}
 DEADLINE_S: Final = 30

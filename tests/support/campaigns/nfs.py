@@ -22,7 +22,7 @@ from tests.support.cluster.churn import FINISHED_TEXT
 from tests.support.machines.nfs_faults import VERSIONS, Plan, run_episode
 from tests.support.machines.nfs_group import NfsGroup
 from tests.support.machines.site import Site, missing_prerequisite
-from tests.support.server_process import READY_TEXT
+from tests.support.servers.server_process import READY_TEXT
 
 
 def run_round(plan: Plan, directory: Path) -> tuple[str, list[str]]:

@@ -19,12 +19,12 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.support.original_rounds import recordings
-from tests.support.original_rounds.clients import Memory
-from tests.support.original_rounds.plan import TOPOLOGIES, check_steps, choose_setup, choose_steps
-from tests.support.original_rounds.site import VARIABLE, Site, ViolationError
-from tests.support.original_rounds.steps import Round
-from tests.support.raw_nats import NoRespondersError
+from tests.support.network.raw_nats import NoRespondersError
+from tests.support.original.rounds import recordings
+from tests.support.original.rounds.clients import Memory
+from tests.support.original.rounds.plan import TOPOLOGIES, check_steps, choose_setup, choose_steps
+from tests.support.original.rounds.site import VARIABLE, Site, ViolationError
+from tests.support.original.rounds.steps import Round
 from tests.support.transcripts import rounds as transcripts
 
 SHOWN_LINES = 12

@@ -10,9 +10,9 @@ from raft.peers.frame import FrameKind, decode_frame
 from raft.peers.wire import decode
 from store.store import Store
 from tests.support.cluster.offline import StoppedNode, compare
-from tests.support.raw_nats import NatsMessage, RawNats
-from tests.support.store_digest import digest
-from tests.support.three_nodes import ClusterNode, ThreeNodes
+from tests.support.network.raw_nats import NatsMessage, RawNats
+from tests.support.servers.three_nodes import ClusterNode, ThreeNodes
+from tests.support.stores.store_digest import digest
 
 POLL_S = 0.005
 RECOVERY_S: Final = 40.0

@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import Final, Generic, Protocol, Self, TypeVar
 
 from tests.support.cluster import leadership
-from tests.support.processes import START_TIMEOUT_S, LoggedProcess, wait_until
+from tests.support.servers.processes import START_TIMEOUT_S, LoggedProcess, wait_until
 
 LEASE_MAX_NS: Final = 3_000_000_000
 """A leader reports a lost quorum within this time, even with the lease of `three_nodes.PATIENT`."""

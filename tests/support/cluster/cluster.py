@@ -19,7 +19,7 @@ from tests.support.cluster.leadership import Leadership, NodeLog, leaderships
 from tests.support.cluster.link_faults import LinkFaults
 from tests.support.cluster.namespaces import Loopback, Network
 from tests.support.cluster.node import Node, NodeSettings
-from tests.support.log_reader import WaitError
+from tests.support.servers.log_reader import WaitError
 
 NODES: Final = ("a", "b", "c")
 

@@ -20,16 +20,16 @@ from typing import Final
 from server.protocol import stan_pb2 as pb
 from store.machine.state import Channel
 from store.store import Store
-from tests.support.admin_process import in_process
+from tests.support.checkers.ledger import Ledger, duplicated
 from tests.support.cluster.agreement import all_follow
 from tests.support.cluster.damage_rounds import ALARM, DEADLINE_S, SupervisedCluster
 from tests.support.cluster.disks import run_directory
 from tests.support.cluster.offline import StoppedNode, compare, read_entries
-from tests.support.ledger import Ledger, duplicated
-from tests.support.pages import fetch
-from tests.support.store_digest import READ_MAX_BYTES, READ_MAX_COUNT, digest
-from tests.support.three_nodes import ClusterNode
-from tests.support.volumes import MIB
+from tests.support.commands.admin_process import in_process
+from tests.support.disks.volumes import MIB
+from tests.support.monitoring.pages import fetch
+from tests.support.servers.three_nodes import ClusterNode
+from tests.support.stores.store_digest import READ_MAX_BYTES, READ_MAX_COUNT, digest
 
 FULL_SHARE: Final = 0.8
 MAX_MSGS: Final = 400

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from tests.support import load_programs
+from tests.support.clients import load_programs
 from tests.support.cluster.namespaces import Place
 
 CHANNELS: Final = tuple(f"crowd.{number}" for number in range(10_000))

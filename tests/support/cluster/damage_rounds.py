@@ -19,17 +19,17 @@ from server.protocol import stan_pb2 as pb
 from store.entries import block
 from store.lmdb import layout
 from store.lmdb.environment import open_handle
-from tests.support.admin_process import in_process
+from tests.support.clients.raw_client import RawClient, RawSubscription
 from tests.support.cluster import damage
 from tests.support.cluster.agreement import end_alike
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.disks import IMAGE_BYTES, ImageDisk, run_directory
-from tests.support.compression import compressible_bytes, has_compressed_blocks
-from tests.support.pages import fetch
-from tests.support.ports import free_port
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.raw_nats import NoRespondersError
-from tests.support.three_nodes import ClusterNode, ThreeNodes
+from tests.support.commands.admin_process import in_process
+from tests.support.monitoring.pages import fetch
+from tests.support.network.ports import free_port
+from tests.support.network.raw_nats import NoRespondersError
+from tests.support.servers.three_nodes import ClusterNode, ThreeNodes
+from tests.support.stores.compression import compressible_bytes, has_compressed_blocks
 
 KINDS: Final = ("one", "all", "power")
 """Any damage to one node, different damaged messages on all nodes, and power cuts, which damage nothing."""

@@ -15,6 +15,7 @@ from itertools import chain
 from typing import Final
 
 from server.cluster.subjects import RaftSubjects
+from tests.support.checkers.history import Violation
 from tests.support.cluster import damage
 from tests.support.cluster.call_faults import SYNC_CALLS, WRITE_CALLS
 from tests.support.cluster.capabilities import Capability
@@ -23,7 +24,6 @@ from tests.support.cluster.link_faults import LinkFaults
 from tests.support.cluster.namespaces import CLIENTS
 from tests.support.cluster.node import SIGTERM_STATUS, Node
 from tests.support.cluster.scene import Scene, named
-from tests.support.history import Violation
 
 Steps = Iterator[str]
 

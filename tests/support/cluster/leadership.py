@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from tests.support.history import Violation
-from tests.support.log_reader import Line
-from tests.support.processes import Run
+from tests.support.checkers.history import Violation
+from tests.support.servers.log_reader import Line
+from tests.support.servers.processes import Run
 
 BECAME_TEXT: Final = "server became leader, performing leader promotion actions"
 LEADS_TEXT: Final = "finished leader promotion actions"

@@ -13,15 +13,15 @@ from dataclasses import dataclass
 from typing import Final
 
 from server.protocol import stan_pb2 as pb
+from tests.support.checkers.history import EARLY_NS, History, Kind, Outcome, Recording
+from tests.support.clients.load import read_channel
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster import churn
 from tests.support.cluster.movers import Mover
 from tests.support.cluster.publishers import Publisher
 from tests.support.cluster.receivers import SECOND_NS, Member
 from tests.support.cluster.sessions import FAILURES, REQUEST_TIMEOUT_S, Session
-from tests.support.history import EARLY_NS, History, Kind, Outcome, Recording
-from tests.support.load import read_channel
-from tests.support.raw_client import RawClient
-from tests.support.raw_nats import RawNats
+from tests.support.network.raw_nats import RawNats
 
 CHANNELS: Final = ("faults.a", "faults.b", "faults.c")
 

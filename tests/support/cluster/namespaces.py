@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from tests.support.cluster.commands import NAME_PREFIX, TIMEOUT_S, CommandError, is_alive, maker_of, run
-from tests.support.ports import HOST, free_port
+from tests.support.network.ports import HOST, free_port
 
 NAMESPACE_DIRECTORY: Final = Path("/run/netns")
 """The directory in which `ip netns` keeps its names."""

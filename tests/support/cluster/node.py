@@ -15,12 +15,12 @@ from pathlib import Path
 from typing import Final
 
 from server.nats.embedded.binary import find
-from tests.support.client_builds import shared_library
+from tests.support.clients.builds import shared_library
 from tests.support.cluster import churn, leadership
 from tests.support.cluster.call_faults import CallFaults
 from tests.support.cluster.disks import Disk
 from tests.support.cluster.namespaces import Place
-from tests.support.processes import LoggedProcess
+from tests.support.servers.processes import LoggedProcess
 
 REPOSITORY: Final = Path(__file__).resolve().parents[3]
 
@@ -150,7 +150,7 @@ class Node:
         """Start the streaming server without waiting."""
         module, words = "server", self._words()
         if self.settings.speeds:
-            module, words = "tests.support.speeds", [",".join(self.settings.speeds), *words]
+            module, words = "tests.support.clocks.speeds", [",".join(self.settings.speeds), *words]
         if self.settings.is_clock_faked:
             command = [*self.place.prefix, sys.executable, "-m", module, *words]
             self.server.execute(command, environment=self._environment(), directory=REPOSITORY)

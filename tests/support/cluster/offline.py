@@ -26,9 +26,9 @@ from store.files.directory import STORE_DIRECTORY, DataDirectory
 from store.lmdb.environment import read_store_identity
 from store.opening import open_store
 from store.store import Callbacks, Store
+from tests.support.checkers.history import Violation
 from tests.support.cluster.leadership import CLUSTER
-from tests.support.history import Violation
-from tests.support.store_digest import digest
+from tests.support.stores.store_digest import digest
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.protocol import stan_pb2 as pb
+from tests.support.checkers.history import History, Outcome
+from tests.support.clients.load import payload_of
 from tests.support.cluster.sessions import Session
-from tests.support.history import History, Outcome
-from tests.support.load import payload_of
 
 PUBLISH_TIMEOUT_S: Final = 3.0
 TICK_S: Final = 0.02

@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.protocol import stan_pb2 as pb
+from tests.support.checkers.history import Acked, Ended, Opened, Received, Recording
+from tests.support.clients.load import id_of
 from tests.support.cluster.sessions import FAILURES, REQUEST_TIMEOUT_S, RETRY_PAUSE_S, Session
-from tests.support.history import Acked, Ended, Opened, Received, Recording
-from tests.support.load import id_of
-from tests.support.raw_nats import NatsMessage
+from tests.support.network.raw_nats import NatsMessage
 
 DUPLICATE_DURABLE_TEXT: Final = "duplicate durable"
 """B83: this error means that an earlier, unanswered request succeeded."""

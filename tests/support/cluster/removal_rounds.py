@@ -14,9 +14,9 @@ from store.lmdb import layout, stored
 from store.lmdb.environment import environment_of, open_handle
 from store.lmdb.reading.load import load
 from tests.support.cluster.damage_rounds import DEADLINE_S, SupervisedCluster, flip_in_block, start_replay
-from tests.support.pages import fetch
-from tests.support.raw_nats import NoRespondersError
-from tests.support.three_nodes import ClusterNode
+from tests.support.monitoring.pages import fetch
+from tests.support.network.raw_nats import NoRespondersError
+from tests.support.servers.three_nodes import ClusterNode
 
 FILL: Final = 200
 """The number of messages with which a channel starts. They fill several blocks, and about reach its limit."""

@@ -17,7 +17,9 @@ from typing import Final
 from server.broker.delivery.watchdog import STUCK_TEXT
 from server.runtime.loop_timing import BLOCKED_TEXT
 from store.store import Store
-from tests.support import speeds
+from tests.support.checkers.history import Calm, Conditions, Outcome, Violation, check
+from tests.support.clients.load_programs import Crowd, GeneratorError
+from tests.support.clocks import speeds
 from tests.support.cluster import artefacts, capabilities, churn, crowd, leadership, offline
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.cluster import NODES, Cluster
@@ -27,10 +29,8 @@ from tests.support.cluster.load import CHANNELS, Load, LoadSettings
 from tests.support.cluster.node import Node, NodeSettings
 from tests.support.cluster.publishers import UNKNOWN_CLIENT_TEXT
 from tests.support.cluster.scene import Scene
-from tests.support.history import Calm, Conditions, Outcome, Violation, check
-from tests.support.load_programs import Crowd, GeneratorError
-from tests.support.log_reader import WaitError
-from tests.support.store_digest import digest
+from tests.support.servers.log_reader import WaitError
+from tests.support.stores.store_digest import digest
 
 HEAL_BOUND_S: Final = 20.0
 """The time after healing within which publishing must work again (R19)."""

@@ -5,12 +5,12 @@ from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from tests.support.checkers.history import Violation
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.load import Load
 from tests.support.cluster.node import Node
-from tests.support.history import Violation
-from tests.support.log_reader import WaitError
+from tests.support.servers.log_reader import WaitError
 
 T = TypeVar("T")
 

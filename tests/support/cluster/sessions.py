@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from tests.support.raw_client import ClientIdentity, RawClient
-from tests.support.raw_nats import ConnectionLostError, Handler, NoRespondersError, RawNats
+from tests.support.clients.raw_client import ClientIdentity, RawClient
+from tests.support.network.raw_nats import ConnectionLostError, Handler, NoRespondersError, RawNats
 
 REQUEST_TIMEOUT_S: Final = 2.0
 """The timeout of one attempt of a request, in seconds."""

@@ -5,10 +5,10 @@ import random
 from collections.abc import Sequence
 from typing import Final
 
+from tests.support.checkers.history import History, Outcome
+from tests.support.clients.load import read_channel
 from tests.support.cluster.publishers import Publisher
 from tests.support.cluster.sessions import Session
-from tests.support.history import History, Outcome
-from tests.support.load import read_channel
 
 CHANNEL: Final = "orders"
 

@@ -11,7 +11,7 @@ from tests.support.comparison.differences import Kind, Outcome, compare
 from tests.support.comparison.intended import reason_for
 from tests.support.comparison.plans import Plan, plan_of
 from tests.support.comparison.runs import run_plan
-from tests.support.installations import install
+from tests.support.servers.installations import install
 
 
 @dataclass(slots=True)

@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import Final
 
 from server.cluster.ft.group import STANDBY_LINE
-from tests.support import pages
 from tests.support.cluster import leadership
 from tests.support.comparison.plans import CHANNELS, Action, Settings, Step, Topology
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.processes import LoggedProcess
-from tests.support.server_process import READY_TEXT
-from tests.support.warm_python import ROOT, SERVER, host_for
+from tests.support.monitoring import pages
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.processes import LoggedProcess
+from tests.support.servers.server_process import READY_TEXT
+from tests.support.servers.warm_python import ROOT, SERVER, host_for
 
 DEADLINE_S: Final = 120.0
 POLL_S: Final = 0.25

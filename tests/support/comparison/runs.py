@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from server.protocol import stan_pb2 as pb
-from tests.support import pages
+from tests.support.clients.raw_client import RawClient, RawSubscription
 from tests.support.comparison.deployment import (
     CLOCK_AGE_MS,
     CLOCK_CHANNEL,
@@ -28,9 +28,9 @@ from tests.support.comparison.deployment import (
 )
 from tests.support.comparison.differences import Observation, Outcome
 from tests.support.comparison.plans import CHANNELS, Action, Plan, Step, Worker
-from tests.support.log_reader import WaitError
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.raw_nats import NoRespondersError
+from tests.support.monitoring import pages
+from tests.support.network.raw_nats import NoRespondersError
+from tests.support.servers.log_reader import WaitError
 
 FULL_TEXT: Final = "the channel is full"
 STARVED_TEXT: Final = "The event loop stalled while waiting for the CPU or the disk"

@@ -9,9 +9,9 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from tests.support.client_builds import PROGRAMS, ClientProgram, stan_go_program
+from tests.support.clients.builds import PROGRAMS, ClientProgram, stan_go_program
 from tests.support.endurance.verdicts import Checker
-from tests.support.three_nodes import CLUSTER_ID
+from tests.support.servers.three_nodes import CLUSTER_ID
 
 LIBRARIES: Final = ("node", "stan-client")
 """The libraries besides stan.go. Each reads `orders`, and publishes to a channel of its own name that both read."""

@@ -11,12 +11,12 @@ from stan_common.memory_budget import LIMIT_VARIABLE
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.environment import DATA_FILE
 from tests.support.cluster.commands import run
+from tests.support.disks.hosts import Host
 from tests.support.endurance import verdicts
-from tests.support.hosts import Host
-from tests.support.installations import installed_environment
-from tests.support.pages import wait_page
-from tests.support.ports import free_port
-from tests.support.three_nodes import CLUSTER_ID, ClusterNode
+from tests.support.monitoring.pages import wait_page
+from tests.support.network.ports import free_port
+from tests.support.servers.installations import installed_environment
+from tests.support.servers.three_nodes import CLUSTER_ID, ClusterNode
 
 
 class InstalledNode(ClusterNode):

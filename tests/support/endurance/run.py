@@ -14,19 +14,19 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from tests.support.client_builds import ClientProgram
+from tests.support.clients.builds import ClientProgram
 from tests.support.cluster.base import ClusterBase
 from tests.support.cluster.disks import run_directory
-from tests.support.cold_stores import AGE_NS, PAYLOAD, Contents, Period, add_messages
+from tests.support.disks.hosts import Host, create_image, running_host
 from tests.support.endurance import verdicts
 from tests.support.endurance.applications import CHANNEL_LIMITS, PUBLISHED, Applications
 from tests.support.endurance.nodes import InstalledNode
 from tests.support.environments import Environment
-from tests.support.hosts import Host, create_image, running_host
-from tests.support.installations import installed_environment
-from tests.support.ports import HOST, free_port
-from tests.support.server_process import SIGTERM_STATUS
-from tests.support.three_nodes import CLUSTER_ID, NODE_IDS
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.installations import installed_environment
+from tests.support.servers.server_process import SIGTERM_STATUS
+from tests.support.servers.three_nodes import CLUSTER_ID, NODE_IDS
+from tests.support.stores.cold_stores import AGE_NS, PAYLOAD, Contents, Period, add_messages
 
 DEADLINE_S: Final = 180.0
 """The deadline of a wait. It allows for a busy machine, and for problems that `status` lists for a minute."""

@@ -24,8 +24,8 @@ from typing import Any, Final
 
 from server.broker.delivery.watchdog import STUCK_TEXT
 from store.lmdb.reading.scrub import ScrubPosition
-from tests.support.ledger import Ledger, Numbers
-from tests.support.processes import Run
+from tests.support.checkers.ledger import Ledger, Numbers
+from tests.support.servers.processes import Run
 
 FATAL_LINE: Final = re.compile(rf"Traceback|\[FTL\]|^panic: |{STUCK_TEXT}")
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
 
-from tests.support.history import Violation
-from tests.support.ledger import Ledger, Numbers, duplicated
+from tests.support.checkers.history import Violation
+from tests.support.checkers.ledger import Ledger, Numbers, duplicated
 
 PLACEHOLDER: Final = 0
 """The number of a placeholder for a lost message."""

@@ -11,9 +11,9 @@ from itertools import cycle
 from typing import Any, Final
 
 from server.protocol.stan_pb2 import MsgProto
+from tests.support.clients.raw_client import DEFAULT_CLUSTER_ID, RawClient
 from tests.support.jetstream_faults.checker import FOREIGN, PLACEHOLDER, Entry, Reading
-from tests.support.raw_client import DEFAULT_CLUSTER_ID, RawClient
-from tests.support.raw_nats import ConnectionLostError, NoRespondersError, RawNats
+from tests.support.network.raw_nats import ConnectionLostError, NoRespondersError, RawNats
 
 PATIENCE_S: Final = 120.0
 """Deadline for every condition that a round waits for, in seconds."""

@@ -15,8 +15,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from tests.support import warm_python
-from tests.support.history import Violation
+from tests.support.checkers.history import Violation
+from tests.support.clients.raw_client import RawClient
 from tests.support.jetstream_faults.checker import JETSTREAM, Checker, Claim, Excuse, Log
 from tests.support.jetstream_faults.clients import (
     PATIENCE_S,
@@ -29,8 +29,8 @@ from tests.support.jetstream_faults.clients import (
 from tests.support.jetstream_faults.pair import SHORT_AGE_NS, SMALL, Pair
 from tests.support.jetstream_faults.plan import MIRRORS, SOURCES, Episode
 from tests.support.jetstream_faults.topology import Topology
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.servers import warm_python
+from tests.support.servers.server_process import ServerProcess
 
 FORMATIONS_MAX: Final = 5
 

@@ -8,11 +8,11 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from tests.support.log_reader import WaitError
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
-from tests.support.processes import wait_until
-from tests.support.tcp_line import TcpLine
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
+from tests.support.network.tcp_line import TcpLine
+from tests.support.servers.log_reader import WaitError
+from tests.support.servers.processes import wait_until
 
 TOPOLOGIES: Final = ("leaf", "cluster")
 

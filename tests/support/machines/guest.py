@@ -17,10 +17,10 @@ from typing import Final
 
 from tests.support.cluster.commands import CommandError, run
 from tests.support.cluster.namespaces import BRIDGE, SUBNET, entering
-from tests.support.log_reader import Line, LogReader, WaitError
 from tests.support.machines import agent
-from tests.support.processes import LoggedProcess
-from tests.support.server_process import REPOSITORY
+from tests.support.servers.log_reader import Line, LogReader, WaitError
+from tests.support.servers.processes import LoggedProcess
+from tests.support.servers.server_process import REPOSITORY
 
 KERNEL: Final = "linux.uml"
 DISK: Final = "/run/disk"

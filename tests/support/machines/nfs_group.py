@@ -11,15 +11,15 @@ from typing import Final
 
 from server.cluster.ft.group import STANDBY_LINE
 from server.protocol import stan_pb2 as pb
-from tests.support.history import Violation, check
-from tests.support.load import id_of
-from tests.support.log_reader import WaitError
+from tests.support.checkers.history import Violation, check
+from tests.support.clients.load import id_of
 from tests.support.machines import nfs
 from tests.support.machines.guest import TIMEOUT_S, Guest, GuestProcess
 from tests.support.machines.site import Site
 from tests.support.machines.traffic import Traffic
-from tests.support.processes import wait_until
-from tests.support.server_process import READY_TEXT
+from tests.support.servers.log_reader import WaitError
+from tests.support.servers.processes import wait_until
+from tests.support.servers.server_process import READY_TEXT
 
 STORE: Final = f"{nfs.SHARED}/store"
 UNLIMITED: Final = ("orders", "payments")

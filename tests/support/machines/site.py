@@ -11,14 +11,14 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
-from tests.support import nats_process
 from tests.support.cluster.capabilities import Capability, missing
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.namespaces import CLIENT_PORT, CLIENTS, Network, enter_namespace, entering, remove_leftovers
 from tests.support.machines.guest import KERNEL, Guest, GuestProcess
-from tests.support.pages import Reply, fetch
-from tests.support.processes import LoggedProcess
-from tests.support.server_process import INTERPRETER, REPOSITORY
+from tests.support.monitoring.pages import Reply, fetch
+from tests.support.network import nats_process
+from tests.support.servers.processes import LoggedProcess
+from tests.support.servers.server_process import INTERPRETER, REPOSITORY
 
 CLUSTER_ID: Final = "test-cluster"
 MONITORING_PORT: Final = 8222

@@ -4,13 +4,13 @@ import asyncio
 import random
 from collections.abc import Sequence
 
+from tests.support.checkers.history import History, Outcome
+from tests.support.clients.load import read_channel
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.publishers import Publisher
 from tests.support.cluster.sessions import Session
-from tests.support.history import History, Outcome
-from tests.support.load import read_channel
 from tests.support.machines.guest import TIMEOUT_S
 from tests.support.machines.site import CLUSTER_ID, Site
-from tests.support.raw_client import RawClient
 
 
 class Traffic:

@@ -4,7 +4,7 @@ import os
 import sys
 from pathlib import Path
 
-from tests.support.client_builds import shared_library
+from tests.support.clients.builds import shared_library
 
 DIRECTORY = Path(__file__).resolve().parent
 

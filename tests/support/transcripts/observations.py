@@ -15,8 +15,8 @@ from typing import Any, Final
 from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from tests.support.pages import Reply
-from tests.support.raw_nats import NatsMessage
+from tests.support.monitoring.pages import Reply
+from tests.support.network.raw_nats import NatsMessage
 
 TOKEN: Final = re.compile(r"\b[0-9A-Za-z]{22}\b")
 TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d{0,8}[1-9])?(Z|[+-]\d\d:\d\d)")

@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Final
 
 from server.protocol import stan_pb2 as pb
-from tests.support.original_rounds.site import TIMEOUT_S, VARIABLE, ViolationError, until
-from tests.support.pages import fetch
-from tests.support.raw_client import DEFAULT_CLUSTER_ID, ClientIdentity, RawClient
-from tests.support.raw_nats import NatsMessage, RawNats
-from tests.support.server_process import ServerProcess
+from tests.support.clients.raw_client import DEFAULT_CLUSTER_ID, ClientIdentity, RawClient
+from tests.support.monitoring.pages import fetch
+from tests.support.network.raw_nats import NatsMessage, RawNats
+from tests.support.original.rounds.site import TIMEOUT_S, VARIABLE, ViolationError, until
+from tests.support.servers.server_process import ServerProcess
 from tests.support.transcripts.observations import Identifiers, Timestamps, read_message, read_page
 from tests.support.transcripts.steps import (
     CHANNELS_PAGE,

@@ -6,8 +6,8 @@ import time
 from pathlib import Path
 from typing import Final
 
-from tests.support.nats_process import NatsProcess
-from tests.support.original_rounds.site import ViolationError
+from tests.support.network.nats_process import NatsProcess
+from tests.support.original.rounds.site import ViolationError
 from tests.support.transcripts.comparison import Allowance, allowance_for, differences, unlisted
 from tests.support.transcripts.player import playing
 from tests.support.transcripts.sessions import Sessions, choose_setup

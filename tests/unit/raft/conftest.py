@@ -3,7 +3,7 @@
 import pytest
 
 from raft.journal.log import Log
-from tests.support.moved_loop import NS, MovedLoop
+from tests.support.clocks.moved_loop import NS, MovedLoop
 from tests.unit.raft.nodes import Nodes
 
 

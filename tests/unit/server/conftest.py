@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import leading
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ from itertools import product
 import pytest
 
 from stan_common.mapped_files import find
-from tests.support.guarded_map import guarded_map
+from tests.support.stores.guarded_map import guarded_map
 
 
 @pytest.mark.parametrize("wanted", [b"a", b"ab", b"aa", b"aba"])

@@ -13,7 +13,7 @@ from store.sql.database import Database
 from store.sql.lock_keeper import LockKeeper
 from store.sql.opening import find
 from store.sql.source import parse_source
-from tests.support.databases import DRIVERS, created
+from tests.support.stores.databases import DRIVERS, created
 from tests.support.tiers import slow
 from tests.unit.store.builders import IDENTITY
 

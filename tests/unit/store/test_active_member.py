@@ -4,7 +4,7 @@ import pytest
 
 from store.entries.operations import AdoptChannel, Limits, ReceiveChannel, SetActiveMember, SetDelays
 from store.machine import channel_moves, refusals
-from tests.support.databases import DRIVERS, created
+from tests.support.stores.databases import DRIVERS, created
 from tests.support.tiers import slow
 from tests.unit.store.builders import SETUP, Machine, log_entry, opened, subscribe
 from tests.unit.store.places import Tables

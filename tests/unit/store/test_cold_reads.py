@@ -15,7 +15,7 @@ from store.lmdb.writing import deletion
 from store.lmdb.writing.transaction import Patch
 from store.persistence.loads import LoadUse
 from store.persistence.search import PayloadQuery, SearchStep
-from tests.support.cold_reads import ColdReads
+from tests.support.stores.cold_reads import ColdReads
 from tests.unit.store.builders import START_NS, append, log_entry, messages
 from tests.unit.store.damaged_pair import COUNT, PAYLOAD, SIZES, Pair
 

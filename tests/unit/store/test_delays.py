@@ -8,7 +8,7 @@ from store.machine import channel_moves, refusals, subscribers
 from store.machine.state import Changes
 from store.sql.load import load
 from store.sql.pending import DELAYS_SUBID
-from tests.support.databases import DRIVERS, created
+from tests.support.stores.databases import DRIVERS, created
 from tests.support.tiers import slow
 from tests.unit.store.builders import SETUP, Machine, append, log_entry, messages, opened, subscribe
 from tests.unit.store.places import Tables

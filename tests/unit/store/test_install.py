@@ -18,8 +18,8 @@ from store.lmdb.snapshots.snapshot import CLOSER_THREAD_NAME
 from store.opening import open_store
 from store.sql import sizes
 from store.store import Callbacks
-from tests.support.databases import DRIVERS
-from tests.support.store_digest import digest
+from tests.support.stores.databases import DRIVERS
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import (
     SETUP,
     Host,

@@ -17,8 +17,8 @@ from store.machine.state import Channel
 from store.persistence import loader as module
 from store.persistence.loader import Loader
 from store.persistence.loads import LoadMemory, LoadUse, QueryLoad
-from tests.support.cold_reads import ColdReads
-from tests.support.databases import DRIVERS, created
+from tests.support.stores.cold_reads import ColdReads
+from tests.support.stores.databases import DRIVERS, created
 from tests.unit.store.builders import SETUP, UNLIMITED, fill, log_entry, opened
 from tests.unit.store.places import Tables
 

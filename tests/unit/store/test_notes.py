@@ -4,7 +4,7 @@ import pytest
 
 from store.entries import entry
 from store.entries.operations import DeleteChannel, Expire
-from tests.support.store_digest import digest
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import SETUP, START_NS, LogEntry, append, log_entry, messages, opened
 
 

@@ -38,7 +38,7 @@ from store.store import Callbacks
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
 from tests.support.cluster.disks import ImageDisk, run_directory
-from tests.support.store_digest import digest
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import (
     DEADLINE_S,
     IDENTITY,

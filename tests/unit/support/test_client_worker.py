@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
-from tests.support.client_builds import ClientProgram
-from tests.support.client_worker import ClientEventError, ClientWorker
+from tests.support.clients.builds import ClientProgram
+from tests.support.clients.worker import ClientEventError, ClientWorker
 
 GIVES_UP = """
 import sys

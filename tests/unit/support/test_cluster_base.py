@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.log_reader import WaitError
-from tests.support.three_nodes import NO_QUORUM, ThreeNodes
+from tests.support.servers.log_reader import WaitError
+from tests.support.servers.three_nodes import NO_QUORUM, ThreeNodes
 
 
 @pytest.mark.slow

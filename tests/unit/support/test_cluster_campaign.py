@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.checkers.history import Violation
 from tests.support.cluster.artefacts import repeat_command
 from tests.support.cluster.faults import FAULTS
 from tests.support.cluster.rounds import GROUPS, RoundResult, RoundSettings
-from tests.support.history import Violation
 from tools.cluster_campaign import Campaign, line_of, main, parse_classes, row_of, write_row
 
 

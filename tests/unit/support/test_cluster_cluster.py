@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from server.protocol import stan_pb2 as pb
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.capabilities import Capability, require
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.namespaces import NAMESPACE_DIRECTORY
 from tests.support.cluster.node import SIGTERM_STATUS, NodeSettings
-from tests.support.log_reader import WaitError
-from tests.support.raw_client import RawClient
+from tests.support.servers.log_reader import WaitError
 
 pytestmark = pytest.mark.slow
 

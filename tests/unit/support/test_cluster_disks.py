@@ -12,7 +12,7 @@ import pytest
 from tests.support.cluster import disks
 from tests.support.cluster.capabilities import Capability, require
 from tests.support.cluster.disks import ImageDisk, PlainDisk
-from tests.support.volumes import other_mount_namespace
+from tests.support.disks.volumes import other_mount_namespace
 
 pytestmark = pytest.mark.slow
 

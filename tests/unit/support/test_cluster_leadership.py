@@ -21,8 +21,8 @@ from tests.support.cluster.leadership import (
     moment_of,
     serving_since_ns,
 )
-from tests.support.log_reader import Line
-from tests.support.processes import Run
+from tests.support.servers.log_reader import Line
+from tests.support.servers.processes import Run
 
 S = 1_000_000_000
 

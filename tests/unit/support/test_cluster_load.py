@@ -12,15 +12,15 @@ from collections.abc import Iterator
 import pytest
 
 from server.protocol import stan_pb2 as pb
+from tests.support.checkers.history import Acked, Ended, History, Kind, Opened, Outcome, Received, Recording, check
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.load import Load, LoadSettings
 from tests.support.cluster.publishers import Publisher
 from tests.support.cluster.receivers import SECOND_NS, Member
 from tests.support.cluster.sessions import Session
-from tests.support.history import Acked, Ended, History, Kind, Opened, Outcome, Received, Recording, check
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_nats import NatsMessage, RawNats
-from tests.support.server_process import ServerProcess
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import NatsMessage, RawNats
+from tests.support.servers.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
 

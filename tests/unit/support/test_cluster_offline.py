@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from raft.errors import CorruptionError
+from tests.support.clients.raw_client import RawClient
 from tests.support.cluster.offline import MissingDataError, StoppedNode, compare, read_entries
-from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.servers.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
 

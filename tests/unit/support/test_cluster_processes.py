@@ -10,8 +10,8 @@ import pytest
 
 from tests.support.cluster.call_faults import CallFaults
 from tests.support.cluster.capabilities import Capability, require
-from tests.support.log_reader import WaitError
-from tests.support.processes import LoggedProcess
+from tests.support.servers.log_reader import WaitError
+from tests.support.servers.processes import LoggedProcess
 
 WAIT = "import signal\nprint('ready', flush=True)\nsignal.pause()"
 STUBBORN = """
@@ -92,7 +92,7 @@ def test_paused_process_is_stopped_until_resumed(process: LoggedProcess) -> None
 def test_stop_kills_a_process_that_ignores_sigterm_and_fails(
     process: LoggedProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tests.support.processes.STOP_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("tests.support.servers.processes.STOP_TIMEOUT_S", 0.2)
     start(process, STUBBORN)
     with pytest.raises(WaitError, match="after SIGTERM"):
         process.stop()

@@ -6,7 +6,7 @@ from tests.support.comparison import intended
 from tests.support.comparison.campaign import judge
 from tests.support.comparison.differences import Kind, Observation, Outcome, compare
 from tests.support.comparison.plans import LOSSES, Action, Plan, Settings, Step, Topology, is_node_down, plan_of
-from tests.support.installations import REPOSITORY
+from tests.support.servers.installations import REPOSITORY
 from tools.cluster_campaign import main
 
 PUBLISH = Step(Action.PUBLISH, counts={"jobs": 2})

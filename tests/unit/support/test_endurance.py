@@ -15,7 +15,7 @@ from tests.support.endurance.verdicts import (
     scrub_faults,
     whole_snapshots,
 )
-from tests.support.processes import Run
+from tests.support.servers.processes import Run
 
 
 def test_acked_message_is_lost_until_every_reader_has_finished_it() -> None:

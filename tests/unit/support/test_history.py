@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.history import History, Outcome, check, compare_readers
+from tests.support.checkers.history import History, Outcome, check, compare_readers
 
 CHANNEL = "orders"
 

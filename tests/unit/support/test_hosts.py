@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from tests.support.hosts import create_image, missing_prerequisite, running_host
-from tests.support.volumes import other_mount_namespace
+from tests.support.disks.hosts import create_image, missing_prerequisite, running_host
+from tests.support.disks.volumes import other_mount_namespace
 
 pytestmark = pytest.mark.skipif(bool(missing_prerequisite()), reason=missing_prerequisite())
 

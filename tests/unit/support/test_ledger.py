@@ -1,6 +1,6 @@
 import itertools
 
-from tests.support.ledger import Ledger, Numbers, duplicated
+from tests.support.checkers.ledger import Ledger, Numbers, duplicated
 
 
 def test_only_owed_messages_must_be_found_and_only_sent_ones_may_be() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.load import id_of, payload_of
+from tests.support.clients.load import id_of, payload_of
 
 
 @pytest.mark.parametrize("unique_id", ["pub0-0", "pub1-99999", "marker-1"])

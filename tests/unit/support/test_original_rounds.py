@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.support.original_rounds import checker
-from tests.support.original_rounds.comparison import differences
-from tests.support.original_rounds.plan import STEPS, Setup, check_steps, choose_setup, choose_steps
-from tests.support.original_rounds.steps import Round
+from tests.support.original.rounds import checker
+from tests.support.original.rounds.comparison import differences
+from tests.support.original.rounds.plan import STEPS, Setup, check_steps, choose_setup, choose_steps
+from tests.support.original.rounds.steps import Round
 
 RECEIVES = "orders durable ann d: receives without acks"
 

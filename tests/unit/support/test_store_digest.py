@@ -3,7 +3,7 @@
 import pytest
 
 from store.entries.operations import CleanStop, CloseSubscription, Expire, InitCluster, Limits, Progress, SetLimits
-from tests.support.store_digest import digest
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import SETUP, append, connect, log_entry, message, messages, opened, subscribe
 
 

@@ -1,7 +1,7 @@
 """The timeline records every sent message with its time, regardless of the recipient."""
 
-from tests.support.leader_harness import leading
-from tests.support.timeline import Timeline
+from tests.support.leader.harness import leading
+from tests.support.leader.timeline import Timeline
 
 
 def test_timeline_records_the_time_and_redelivery_count_of_each_delivery():

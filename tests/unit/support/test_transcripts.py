@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from server.protocol.stan_pb2 import PubAck
-from tests.support.raw_nats import NatsMessage
-from tests.support.server_process import REPOSITORY
+from tests.support.network.raw_nats import NatsMessage
+from tests.support.servers.server_process import REPOSITORY
 from tests.support.transcripts.comparison import ALLOWANCES, ORDER, Allowance, unlisted
 from tests.support.transcripts.observations import Identifiers, Timestamps, read_message
 from tests.support.transcripts.rounds import RECORDINGS, load

@@ -8,14 +8,14 @@ import sys
 
 import pytest
 
-from tests.support.server_process import INTERPRETER, READY_TEXT
-from tests.support.warm_python import READ_AT_START, ROOT, WarmProcess, run
+from tests.support.servers.server_process import INTERPRETER, READY_TEXT
+from tests.support.servers.warm_python import READ_AT_START, ROOT, WarmProcess, run
 
 pytestmark = pytest.mark.slow
 
 TIMEOUT_S = 30
 ENDED_ALONE = """
-from tests.support.warm_python import WarmProcess
+from tests.support.servers.warm_python import WarmProcess
 print(WarmProcess("server", ["-a", "127.0.0.1", "-p", "-1"]).pid, flush=True)
 input()
 """

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.server_process import REPOSITORY
+from tests.support.servers.server_process import REPOSITORY
 
 pytestmark = pytest.mark.full
 

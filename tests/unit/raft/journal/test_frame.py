@@ -17,7 +17,7 @@ from raft.journal.frame import (
     read_frame,
     reencode_frame,
 )
-from tests.support.guarded_map import guarded_map
+from tests.support.stores.guarded_map import guarded_map
 
 SEED = journal_seed("a" * 32)
 OTHER_SEED = journal_seed("b" * 32)

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from raft.node.follow_ups import FOLLOW_UP_WITHIN_S, FOLLOW_UPS_MAX, FollowUps
-from tests.support.moved_loop import NS, MovedLoop
+from tests.support.clocks.moved_loop import NS, MovedLoop
 
 
 class Chain:

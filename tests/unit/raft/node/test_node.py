@@ -14,7 +14,7 @@ from raft.journal.writer import FileWriter, MemoryWriter
 from raft.membership import Configuration
 from raft.node import RaftNode
 from raft.node.proposals import Applied, Unknown
-from tests.support.moved_loop import NS, MovedLoop
+from tests.support.clocks.moved_loop import NS, MovedLoop
 from tests.unit.raft.nodes import Harness, Nodes, begun, node_events, result
 from tests.unit.raft.replicas import GENESIS, Store, config_entry, entries, founded, member
 

@@ -20,7 +20,7 @@ from raft.snapshot.files import (
     bytes_in_transit,
 )
 from store.lmdb.environment import DATA_FILE
-from tests.support.snapshot_threads import at_once, await_removals
+from tests.support.stores.snapshot_threads import at_once, await_removals
 from tests.unit.raft.snapshot.fakes import MemorySink, MemorySnapshot
 
 CONTENT = bytes(range(256)) * 40

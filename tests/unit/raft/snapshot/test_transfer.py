@@ -13,8 +13,8 @@ from raft.snapshot.files import SnapshotFiles
 from raft.snapshot.puller import SnapshotPuller
 from raft.snapshot.server import SnapshotServer
 from tests.support.effort import examples
-from tests.support.snapshot_threads import at_once
-from tests.support.store_digest import digest
+from tests.support.stores.snapshot_threads import at_once
+from tests.support.stores.store_digest import digest
 from tests.unit.raft.snapshot.fakes import FOLLOWER, LEADER, OTHER, Clock, MemorySink, MemorySnapshot
 from tests.unit.store.builders import SETUP, configuration, fill, log_entry, opened, subscribe
 

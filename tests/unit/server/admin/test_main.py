@@ -9,7 +9,7 @@ import pytest
 import typer
 
 from server.admin.main import COMMANDS, SUMMARIES, app, canonical
-from tests.support.admin_process import in_process
+from tests.support.commands.admin_process import in_process
 
 READING = {
     "backups",

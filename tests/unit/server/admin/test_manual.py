@@ -6,7 +6,7 @@ import pytest
 
 from server.admin.manual import moved_names, page_files, sections
 from tests.architecture.checkout import PACKAGES, ROOT, files
-from tests.support.admin_process import in_process
+from tests.support.commands.admin_process import in_process
 
 NAMES_OF_0_13_0 = (ROOT / "tests/releases/be0a78b/manual.txt").read_text().splitlines()
 """Each line has a page that the release printed, followed by its sections."""

@@ -4,7 +4,7 @@ import threading
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
-from tests.support.ports import HOST
+from tests.support.network.ports import HOST
 
 
 @contextmanager

@@ -8,7 +8,7 @@ from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import CreateChannel, LeaderLimits, SetLimits
 from store.entries.operations import Limits as StoredLimits
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import leading
 
 DEFAULTS = LeaderLimits(max_subs=1000, max_age_ns=0, max_inactivity_ns=0)
 

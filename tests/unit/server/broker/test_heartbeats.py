@@ -3,7 +3,7 @@
 import pytest
 
 from server.broker.heartbeats import Heartbeats
-from tests.support.leader_harness import Client, leading
+from tests.support.leader.harness import Client, leading
 
 S = 10**9
 

@@ -8,7 +8,7 @@ from server.config.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.errors import NotLoadedError
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import leading
 
 SECOND_NS = 10**9
 

@@ -6,8 +6,8 @@ import pytest
 
 from server.broker.outgoing_requests import OutgoingRequests
 from server.nats.reader import Message
-from tests.support.bare_shell import BareShell
-from tests.support.leader_harness import leading, parse_frames
+from tests.support.leader.bare_shell import BareShell
+from tests.support.leader.harness import leading, parse_frames
 
 
 class Asked(BareShell):

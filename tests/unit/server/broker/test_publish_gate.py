@@ -4,7 +4,7 @@ import pytest
 
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import CLUSTER_ID, MAX_PAYLOAD
+from tests.support.leader.harness import CLUSTER_ID, MAX_PAYLOAD
 
 
 def send(leader, message, subject=None):

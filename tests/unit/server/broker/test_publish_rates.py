@@ -5,7 +5,7 @@ import pytest
 from server.broker import publish_rates
 from server.broker.publish_rates import METER_BYTES, PERIOD_S, PublishRates, PublishReading
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
+from tests.support.leader.harness import CLUSTER_ID, Client, Leader, leading
 
 
 def rates_of(leader: Leader) -> PublishRates:

@@ -9,7 +9,7 @@ from server.config.model import StoreLimits
 from server.nats.reader import Message
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import CLUSTER_ID, Client, leading
+from tests.support.leader.harness import CLUSTER_ID, Client, leading
 
 SUBSCRIBE = f"_STAN.sub.{CLUSTER_ID}"
 

@@ -8,9 +8,9 @@ from server.broker import removal_steps
 from server.config.model import StoreLimits
 from server.extensions.data_api import channels, republishing
 from server.protocol.dead_letter import DeadLetter
-from tests.support.data_requests import answers, ask, send
-from tests.support.leader_harness import leading
-from tests.support.leader_steps import apply_all
+from tests.support.leader.data_requests import answers, ask, send
+from tests.support.leader.harness import leading
+from tests.support.leader.steps import apply_all
 
 S = 10**9
 ANN = {"from": "ann@desk"}

@@ -20,9 +20,9 @@ from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
 from server.node.component_options import check_target_for
 from server.runtime.check_target import CheckTarget, TargetFile
-from tests.support.certificates import write_certificate
-from tests.support.ports import HOST, free_port
-from tests.support.server_process import INTERPRETER, ServerProcess
+from tests.support.network.certificates import write_certificate
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.server_process import INTERPRETER, ServerProcess
 
 ROOT = Path(__file__).parents[4]
 

@@ -10,9 +10,9 @@ import trustme
 from server.cli.check_command import run
 from server.cli.evaluate import evaluate
 from store.lmdb import compression
-from tests.support.certificates import write_certificate
-from tests.support.original_store import OriginalStore
-from tests.support.ports import HOST
+from tests.support.network.certificates import write_certificate
+from tests.support.network.ports import HOST
+from tests.support.original.store import OriginalStore
 from tests.unit.server.config.nats_judge import judge
 
 

@@ -10,7 +10,7 @@ from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
 from server.config.model import Evaluation
 from server.errors import OptionError
-from tests.support.server_process import REPOSITORY
+from tests.support.servers.server_process import REPOSITORY
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from server.cli.file_errors import explained_file_errors
 from server.cli.main import main
 from server.errors import DataError
 from store.errors import WriteError
-from tests.support.original_store import OriginalStore
+from tests.support.original.store import OriginalStore
 
 FULL = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 

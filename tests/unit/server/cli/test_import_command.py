@@ -7,8 +7,8 @@ import pytest
 from server.cli.main import main
 from store.encryption.payloads import PayloadCipher
 from store.original.record import CASTAGNOLI, checksum
-from tests.support.imported_data import imported
-from tests.support.original_store import OriginalStore, message
+from tests.support.original.store import OriginalStore, message
+from tests.support.stores.imported_data import imported
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.nats_process import NatsProcess
+from tests.support.network.nats_process import NatsProcess
 
 
 @pytest.fixture(scope="session")

@@ -22,7 +22,7 @@ from server.config.model import Options
 from server.nats.address import Login, parse
 from server.nats.dial import Security
 from server.storage.opening import NodeStorage, open_data
-from tests.support.steady_loop import steady_loop
+from tests.support.clocks.steady_loop import steady_loop
 from tests.unit.raft.nodes import node_events
 
 DEADLINE_S = 20.0

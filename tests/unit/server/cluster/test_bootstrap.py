@@ -13,8 +13,8 @@ from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.config.cluster import ClusterOptions
 from server.errors import AnotherBootstrapError, JoinError
 from store.entries.operations import FEATURE_LEVEL
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_nats import NatsMessage, RawNats
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import NatsMessage, RawNats
 from tests.unit.server.cluster.peers import DEADLINE_S, Peer, connected, until
 
 QUICK_S = 0.05

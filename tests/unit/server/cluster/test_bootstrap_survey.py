@@ -13,8 +13,8 @@ from raft.peers.frame import FrameKind, Header, NodeInfo, encode_frame, encode_i
 from server.cluster import bootstrap
 from server.cluster.bootstrap_survey import OWN_HELLOS, BootstrapSurvey
 from server.config.cluster import ClusterOptions
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_nats import RawNats
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import RawNats
 from tests.unit.server.cluster.peers import Peer, until
 
 pytestmark = pytest.mark.slow

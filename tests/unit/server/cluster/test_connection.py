@@ -7,8 +7,8 @@ import pytest
 
 from server.cluster.connection import FLUSH_BYTES
 from server.config.cluster import PAYLOAD_RESERVE_BYTES
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_nats import RawNats
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import RawNats
 from tests.unit.server.cluster.peers import barrier, connected, until
 
 

@@ -11,9 +11,9 @@ import pytest_asyncio
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.cluster.members import is_node_id, peers_reply
 from server.config.cluster import ClusterOptions
-from tests.support.moved_loop import MovedLoop
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_nats import NoRespondersError, RawNats
+from tests.support.clocks.moved_loop import MovedLoop
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import NoRespondersError, RawNats
 from tests.unit.raft.nodes import Nodes
 from tests.unit.server.cluster.peers import DEADLINE_S, Peer, until
 

@@ -17,7 +17,7 @@ from server.storage.opening import NodeStorage, open_data
 from store.errors import StoreError
 from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.volume import Volume, read_volume
-from tests.support.snapshot_threads import await_removals
+from tests.support.stores.snapshot_threads import await_removals
 from tests.unit.store.lmdb.compaction_steps import apply
 
 T = TypeVar("T")

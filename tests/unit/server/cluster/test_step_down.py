@@ -16,7 +16,7 @@ from server.cluster.step_down import (
     StepDown,
     database_watch,
 )
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.moved_loop import MovedLoop
 from tests.unit.raft.nodes import Nodes
 
 

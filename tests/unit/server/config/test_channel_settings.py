@@ -18,8 +18,8 @@ from server.config.model import StoreLimits
 from server.monitoring.console.details import DETAILS
 from server.node.banner import limits_lines
 from server.node.reloader import plan
-from tests.support.leader_harness import leading
-from tests.support.monitored_leader import read, source_of
+from tests.support.leader.harness import leading
+from tests.support.leader.monitored_leader import read, source_of
 from tests.support.setting_samples import SAMPLES
 from tests.unit.server.monitoring.page_harness import page
 

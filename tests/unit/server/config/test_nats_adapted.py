@@ -9,7 +9,7 @@ from server.config.grammar import PlainValue, parse_file
 from server.config.nats_adapted import CONNECTIONS_MAX
 from server.config.nats_section import NatsSettings, read
 from server.config.render import render
-from tests.support.certificates import CertificateFiles, write_certificate
+from tests.support.network.certificates import CertificateFiles, write_certificate
 from tests.unit.server.config.nats_judge import judge
 
 

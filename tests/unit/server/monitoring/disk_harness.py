@@ -12,7 +12,7 @@ from server.storage.space.footprint import DiskPurpose, Footprint
 from store.entries.operations import NO_LIMITS
 from store.files.volume import Volume
 from store.machine.state import Channel, State
-from tests.support.monitoring_source import MonitoringSource
+from tests.support.monitoring.source import MonitoringSource
 
 MIB = 1024 * 1024
 MESSAGE_BYTES = 1000

@@ -14,8 +14,8 @@ from server.monitoring.http.listener import MonitoringPort
 from server.monitoring.http.server import MonitoringServer
 from server.monitoring.node_status import NodeStatus
 from server.monitoring.response import EndpointResponse
-from tests.support.monitoring_source import STANDALONE
-from tests.support.ports import HOST
+from tests.support.monitoring.source import STANDALONE
+from tests.support.network.ports import HOST
 
 DEADLINE_S = 30.0
 

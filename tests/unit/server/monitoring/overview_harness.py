@@ -9,7 +9,7 @@ from server.config.model import Options
 from server.monitoring.console.statistics import Overview
 from server.monitoring.source import DeliveryStatistics, StorageStatistics
 from server.monitoring.status.view import StatusView
-from tests.support.monitoring_source import CLUSTERED, NO_INTERNALS, MonitoringSource
+from tests.support.monitoring.source import CLUSTERED, NO_INTERNALS, MonitoringSource
 from tests.unit.server.monitoring.page_harness import busy
 
 DELIVERY = DeliveryStatistics(subscriptions=6, pending=9, delivered=0, redelivered=0, stalled=1, waiting=0)

@@ -18,7 +18,7 @@ from store.entries.operations import (
     Progress,
 )
 from store.machine.state import Channel, State
-from tests.support.monitoring_source import MonitoringSource
+from tests.support.monitoring.source import MonitoringSource
 from tests.unit.store.builders import Machine, connect, messages, subscribe
 
 ZONE = timezone(timedelta(hours=2))

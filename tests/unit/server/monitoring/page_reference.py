@@ -6,7 +6,7 @@ from datetime import datetime
 
 from server.version import VERSION
 from store.machine.state import Channel, Client, QueueGroup, State, Subscription
-from tests.support.monitoring_source import MonitoringSource
+from tests.support.monitoring.source import MonitoringSource
 from tests.unit.server.monitoring.page_harness import DESCRIPTORS, ZONE
 
 HTML_SAFE = {ord(char): f"\\u{ord(char):04x}" for char in "<>&\u2028\u2029"}

@@ -12,7 +12,7 @@ import pytest
 
 from server.monitoring.node_status import ServerState
 from store.entries.operations import CloseClient, DeleteChannel
-from tests.support.monitoring_source import CLUSTERED, MonitoringSource
+from tests.support.monitoring.source import CLUSTERED, MonitoringSource
 from tests.unit.server.monitoring.page_harness import (
     INVOICES,
     ORDERS,

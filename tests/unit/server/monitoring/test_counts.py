@@ -13,7 +13,7 @@ from server.monitoring.source import NO_DISPATCHERS
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import CloseSubscription, DeleteChannel, Expire, GroupProgress, Limits, Progress
 from store.machine.state import Channel, State
-from tests.support.leader_harness import Leader, leading
+from tests.support.leader.harness import Leader, leading
 from tests.unit.server.monitoring.page_harness import AUDIT, ORDERS, busy, crowded
 from tests.unit.store.builders import SETUP, Machine, messages, subscribe
 

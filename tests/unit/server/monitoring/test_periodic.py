@@ -1,7 +1,7 @@
 """The periodic background jobs of monitoring."""
 
 from server.monitoring.periodic import RETRY_S, Periodic
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.moved_loop import MovedLoop
 
 
 def test_job_that_fails_is_logged_and_retried(caplog):

@@ -8,8 +8,8 @@ import pytest
 from server.config.model import Options
 from server.monitoring.http.listener import MonitoringPort
 from server.monitoring.service import Monitoring
-from tests.support.monitoring_source import MonitoringSource
-from tests.support.ports import HOST
+from tests.support.monitoring.source import MonitoringSource
+from tests.support.network.ports import HOST
 from tests.unit.server.monitoring.http_harness import fetch, open_port
 from tests.unit.server.monitoring.page_harness import busy
 

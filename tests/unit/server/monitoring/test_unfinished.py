@@ -17,9 +17,9 @@ from server.monitoring.status.view import StatusView
 from server.monitoring.unfinished import of_consumer
 from server.protocol import stan_pb2 as pb
 from store.machine.state import State
-from tests.support.leader_harness import leading
-from tests.support.leader_steps import elect
-from tests.support.monitoring_source import CLUSTERED, GROUPED, NO_INTERNALS, MonitoringSource
+from tests.support.leader.harness import leading
+from tests.support.leader.steps import elect
+from tests.support.monitoring.source import CLUSTERED, GROUPED, NO_INTERNALS, MonitoringSource
 
 NEVER_NS = 10**18
 LISTED = StoreLimits(channels={"foo": ChannelLimits(refuse_when_full=True, keep_for=("d:g",))})

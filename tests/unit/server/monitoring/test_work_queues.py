@@ -22,9 +22,9 @@ from server.monitoring.status.facts import Facts, NodeFacts, NodeReport
 from server.monitoring.status.problems import find_problems
 from server.monitoring.status.reports import NodeReports
 from server.monitoring.status.survey import Survey
-from tests.support.leader_harness import leading
-from tests.support.leader_steps import elect
-from tests.support.monitored_leader import losses, read, source_of
+from tests.support.leader.harness import leading
+from tests.support.leader.monitored_leader import losses, read, source_of
+from tests.support.leader.steps import elect
 from tests.unit.server.monitoring.overview_harness import LEADER, Node
 
 QUEUE = StoreLimits(max_msgs=10, remove_acked=True, refuse_when_full=True)

@@ -9,8 +9,8 @@ from typing import Self
 from server.config.nats_urls import QueueGroupMode
 from server.nats.connection import NatsConnection
 from server.nats.dial import Security
-from tests.support.nats_wire import split
-from tests.support.ports import HOST
+from tests.support.network.nats_wire import split
+from tests.support.network.ports import HOST
 
 DEADLINE_S = 20.0
 

@@ -18,8 +18,8 @@ from server.nats.connection import (
     UNRESPONSIVE_S,
 )
 from server.nats.dial import NO_SERVERS, Security
-from tests.support.ports import HOST, free_port
-from tests.support.steady_loop import steady_loop
+from tests.support.clocks.steady_loop import steady_loop
+from tests.support.network.ports import HOST, free_port
 from tests.unit.server.nats.harness import Recorder, ScriptedServer
 
 

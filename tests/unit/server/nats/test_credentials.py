@@ -8,7 +8,7 @@ import pytest
 
 from server.errors import OptionError
 from server.nats.credentials import CREDENTIALS_KEY, SEED_KEY, KeyFile, UserKey
-from tests.support.nats_jwt import Key, Operator, user_key
+from tests.support.network.nats_jwt import Key, Operator, user_key
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ from server.nats.address import Address, Login, parse
 from server.nats.credentials import CREDENTIALS_KEY, SEED_KEY, KeyFile
 from server.nats.dial import NO_TLS, DialError, Security, build_security, dial
 from server.nats.tls import EmbeddedServerTls, TlsFiles
-from tests.support.nats_jwt import Operator, user_key
-from tests.support.ports import HOST, free_port
+from tests.support.network.nats_jwt import Operator, user_key
+from tests.support.network.ports import HOST, free_port
 from tests.unit.server.nats.harness import ScriptedServer
 
 LOGIN = Login(user="u", password="p")

@@ -6,7 +6,7 @@ import pytest
 
 from server.nats.dial import Security
 from server.nats.link import Link, NoRespondersError
-from tests.support.nats_process import NatsProcess
+from tests.support.network.nats_process import NatsProcess
 from tests.unit.server.nats.harness import Recorder, ScriptedServer
 
 DEADLINE_S = 20.0

@@ -14,10 +14,10 @@ from server.nats.address import Login, parse
 from server.nats.dial import Security, build_security
 from server.nats.lobby import HELD_MAX, HELD_MAX_NS, PUBLISHES_MAX_BYTES, Lobby, Request
 from server.nats.tls import own_server
-from tests.support.certificates import write_weak_certificate
-from tests.support.nats_jwt import user_key
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_nats import NoRespondersError, RawNats
+from tests.support.network.certificates import write_weak_certificate
+from tests.support.network.nats_jwt import user_key
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import NoRespondersError, RawNats
 
 pytestmark = pytest.mark.asyncio
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.bare_shell import BareShell
+from tests.support.leader.bare_shell import BareShell
 
 
 def made():

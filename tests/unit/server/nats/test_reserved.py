@@ -6,7 +6,7 @@ from server.nats import reserved
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from stan_common.rate_limit import RateLimit
-from tests.support.leader_harness import CLUSTER_ID, Client, leading
+from tests.support.leader.harness import CLUSTER_ID, Client, leading
 
 TRANSFER = f"_STAN.raft.{CLUSTER_ID}.node.transfer"
 

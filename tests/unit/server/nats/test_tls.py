@@ -14,7 +14,7 @@ from server.config.client_tls import ClientTls
 from server.errors import OptionError
 from server.nats import tls
 from server.nats.tls import EmbeddedServerTls, TlsFiles, own_server
-from tests.support.certificates import CertificateFiles, write_authority, write_certificate
+from tests.support.network.certificates import CertificateFiles, write_authority, write_certificate
 
 NAME = "nats.example"
 

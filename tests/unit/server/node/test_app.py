@@ -23,10 +23,10 @@ from server.node.shutdown import EXIT_FATAL
 from server.runtime.loop_timing import TimedSelector
 from server.storage.opening import open_data
 from store.errors import StoreError
-from tests.support.leader_harness import CLUSTER_ID
-from tests.support.opened_server import opened, unread
-from tests.support.ports import HOST, free_port
-from tests.support.raw_client import RawClient
+from tests.support.clients.raw_client import RawClient
+from tests.support.leader.harness import CLUSTER_ID
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.opened_server import opened, unread
 from tests.unit.store.builders import append, log_entry, messages
 
 DEADLINE_S = 20

@@ -16,8 +16,8 @@ from server.monitoring.status.problems import find_problems
 from server.monitoring.status.reports import NodeReports
 from server.nats.validity import Validity, of_certificate
 from server.node.certificate_inventory import connection_files, listener_files, read_periods
-from tests.support.certificates import write_certificate
-from tests.support.nats_jwt import Operator
+from tests.support.network.certificates import write_certificate
+from tests.support.network.nats_jwt import Operator
 
 DAY_S = 86400
 

@@ -8,7 +8,7 @@ import trustme
 
 from server.nats.pem_files import read_all
 from server.node.certificate_renewal import RETRY_CHECKS, CertificateRenewal
-from tests.support.certificates import write_certificate
+from tests.support.network.certificates import write_certificate
 
 
 class Listener:

@@ -3,9 +3,9 @@
 import pytest
 
 from server.config.model import Options
-from tests.support.nats_process import NatsProcess
-from tests.support.opened_server import opened
-from tests.support.ports import HOST, is_served
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, is_served
+from tests.support.servers.opened_server import opened
 
 
 @pytest.mark.spec("O300")

@@ -6,7 +6,7 @@ import pytest
 
 from server.node.memory_reports import INTERVAL_S, MemoryReports
 from stan_common.memory_budget import MIB
-from tests.support.moved_loop import NS, MovedLoop
+from tests.support.clocks.moved_loop import NS, MovedLoop
 from tests.unit.raft.nodes import Nodes
 
 

@@ -26,8 +26,8 @@ from server.storage.space.disk_gauge import DiskGauge, Written
 from store.files.directory import SNAPSHOT_DIRECTORY
 from store.files.volume import Volume
 from store.machine.state import State
-from tests.support.leader_harness import leading
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.moved_loop import MovedLoop
+from tests.support.leader.harness import leading
 
 CLUSTERED = {"store": "FILE", "dir": "data", "cluster": {"node_id": "a", "peers": ("a", "b", "c")}}
 

@@ -7,7 +7,7 @@ from server.config.model import StoreLimits
 from server.monitoring.source import NodeTraffic
 from server.nats.dial import Security
 from server.node.routing import ClientRouter
-from tests.support.leader_harness import CLUSTER_ID, Leader, leading
+from tests.support.leader.harness import CLUSTER_ID, Leader, leading
 
 
 def router_of(leader: Leader) -> ClientRouter:

@@ -15,8 +15,8 @@ from server.node.space_guard import ARCHIVE_RESTART_S, IDLE_ROUNDS, SpaceGuard
 from server.node.stream_storage import StreamStorage
 from server.storage.opening import open_data
 from server.storage.space.disk_watch import MEASURE_INTERVAL_S
-from tests.support.inline_worker import InlineWorker
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.inline_worker import InlineWorker
+from tests.support.clocks.moved_loop import MovedLoop
 from tests.unit.raft.nodes import node_events
 
 SEGMENT_BYTES = 2 * BALLAST_BYTES

@@ -25,7 +25,7 @@ from store.encryption.key_file import open_key_file
 from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError, EncryptionKeyError
 from store.files.directory import DirectoryLock
-from tests.support.warm_python import ROOT
+from tests.support.servers.warm_python import ROOT
 
 MIRROR = 'streaming { jetstream { mirror: ["orders"] } }\n'
 FILE = "-st FILE -dir data"

@@ -3,7 +3,7 @@
 import importlib.util
 
 from server.protocol import stan_pb2
-from tests.support.client_builds import STAN_CLIENT
+from tests.support.clients.builds import STAN_CLIENT
 
 
 def test_client_and_server_fields_have_the_same_names_numbers_and_types() -> None:

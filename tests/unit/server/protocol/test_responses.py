@@ -8,8 +8,8 @@ from server.broker.ingest.open_batch import LiveChannel
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.message import varint
-from tests.support.bare_parser import bare_parser
-from tests.support.leader_harness import Frame, parse_frames
+from tests.support.leader.bare_parser import bare_parser
+from tests.support.leader.harness import Frame, parse_frames
 
 MAX_PAYLOAD = 10_000
 TEXT = responses.OUTCOME_UNKNOWN

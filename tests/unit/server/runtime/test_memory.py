@@ -12,8 +12,8 @@ import pytest
 
 from server.node.raft_role import RaftRole
 from server.runtime import memory
-from tests.support.leader_harness import Client, Leader, leading
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.moved_loop import MovedLoop
+from tests.support.leader.harness import Client, Leader, leading
 
 
 @pytest.fixture(autouse=True)

@@ -11,7 +11,7 @@ ROOT = Path(__file__).parents[4]
 PROGRAM = """
 import os
 from server.runtime.orphans import CHECK_INTERVAL_S, orphan_reaper
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.moved_loop import MovedLoop
 
 def dead_child():
     child = os.fork()

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from server.runtime.systemd import VARIABLES, Notifier
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.moved_loop import MovedLoop
 
 pytestmark = pytest.mark.linux
 

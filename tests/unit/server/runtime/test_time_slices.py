@@ -3,7 +3,7 @@
 import pytest
 
 from server.runtime.time_slices import TIME_SLICE_MAX_NS, TIME_SLICE_NS, clear_in_steps
-from tests.support.bare_shell import BareShell
+from tests.support.leader.bare_shell import BareShell
 
 
 @pytest.mark.parametrize(("step_ns", "pauses"), [(TIME_SLICE_NS // 10, 10), (TIME_SLICE_NS * 3, 100), (0, 0)])

@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from server.runtime.timer import RepeatingTimer, aligned_delay
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.moved_loop import MovedLoop
 
 
 @pytest.mark.parametrize(

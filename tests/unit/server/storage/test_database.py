@@ -16,8 +16,8 @@ from server.storage.directory.location import NOT_CLUSTERED_TEXT
 from store.errors import DatabaseLostError
 from store.sql.database import Connection
 from store.store import Callbacks
-from tests.support.databases import DRIVERS, created
-from tests.support.original_tables import OriginalTables, original_at_work
+from tests.support.original.tables import OriginalTables, original_at_work
+from tests.support.stores.databases import DRIVERS, created
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,7 @@ from server.storage.directory.location import JOURNAL_DIRECTORY
 from server.storage.opening import auto_sync, is_synced, open_data
 from store.errors import DirectoryInUseError, IdentityError
 from store.files.directory import STORE_DIRECTORY
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.moved_loop import MovedLoop
 
 DEADLINE_S = 20
 

@@ -9,10 +9,10 @@ import pytest
 from server.errors import DataError
 from server.storage.migrate.importing import examine
 from server.storage.migrate.source import ReadOptions, opened
-from tests.support.imported_data import QUIET
-from tests.support.original_cluster import OriginalLog
-from tests.support.original_store import OriginalStore
-from tests.support.server_process import REPOSITORY
+from tests.support.original.cluster import OriginalLog
+from tests.support.original.store import OriginalStore
+from tests.support.servers.server_process import REPOSITORY
+from tests.support.stores.imported_data import QUIET
 
 CONTAINER = ("unshare", "--map-root-user", "--pid", "--fork", "--mount-proc", "--kill-child")
 """Sees no process that was there before, and has no rights to files of others."""

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from store.files.temporary import OWNER_FILE, UNCHANGED_MIN_S, TemporaryDirectory
-from tests.support.shares import mounted
+from tests.support.disks.shares import mounted
 
 OWNER = """
 import sys

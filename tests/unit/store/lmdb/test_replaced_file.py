@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from tests.support.store_digest import digest
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import SETUP, opened
 from tests.unit.store.lmdb.compaction_steps import apply, file_names
 

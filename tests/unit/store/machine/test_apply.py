@@ -16,7 +16,7 @@ from store.entries.operations import (
     Unsubscribe,
 )
 from store.machine.state import Refusal
-from tests.support.store_digest import digest_state
+from tests.support.stores.store_digest import digest_state
 from tests.unit.store.builders import SETUP, UNLIMITED, Machine, append, connect, messages, subscribe
 
 

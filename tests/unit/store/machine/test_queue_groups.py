@@ -21,7 +21,7 @@ from store.entries.operations import (
 )
 from store.machine import queue_groups, refusals, subscribers, subscribers_pb2
 from store.machine.state import FormerMember, Refusal
-from tests.support.store_digest import digest_state
+from tests.support.stores.store_digest import digest_state
 from tests.unit.store.builders import SETUP, START_NS, UNLIMITED, Machine, connect, messages, subscribe
 
 

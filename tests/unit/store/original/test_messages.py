@@ -14,8 +14,8 @@ from store.entries.message import lost, timestamp_ns
 from store.errors import CorruptionError, EncryptedSourceError
 from store.original import messages as module
 from store.original.messages import MessageReader
-from tests.support.guarded_map import guarded_map
-from tests.support.original_store import VERSION, message, record
+from tests.support.original.store import VERSION, message, record
+from tests.support.stores.guarded_map import guarded_map
 
 CHANNEL = "foo"
 

@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from store.errors import CorruptionError, EncryptedSourceError
 from store.original.bolt import BoltFile
 from store.original.raft_log import LogEnd, LogReader, decode, log_opener
-from tests.support.original_cluster import DISCONNECT, OriginalLog, operation
-from tests.support.original_store import protobuf
+from tests.support.original.cluster import DISCONNECT, OriginalLog, operation
+from tests.support.original.store import protobuf
 
 
 def written(tmp_path, *datas, kind=0):

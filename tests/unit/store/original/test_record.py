@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from store.errors import CorruptionError
 from store.original.record import CASTAGNOLI, IEEE, KOOPMAN, checksum, first_offset, guess, read_records
-from tests.support.original_store import VERSION, record
+from tests.support.original.store import VERSION, record
 
 payloads = st.lists(st.tuples(st.integers(1, 255), st.binary(max_size=40)), max_size=6)
 

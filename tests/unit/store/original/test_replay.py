@@ -6,7 +6,7 @@ from store.errors import CorruptionError
 from store.original.original_pb2 import RaftOperation
 from store.original.replay import Replay
 from store.original.stored import read_snapshot
-from tests.support.original_cluster import (
+from tests.support.original.cluster import (
     CLOSE,
     CONNECT,
     DELETE,
@@ -20,7 +20,7 @@ from tests.support.original_cluster import (
     operation,
     snapshot,
 )
-from tests.support.original_store import message, protobuf, sub_state
+from tests.support.original.store import message, protobuf, sub_state
 
 
 def connect(client, heartbeat_inbox="hb", *, is_replacing=False):

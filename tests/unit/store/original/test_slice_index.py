@@ -7,7 +7,7 @@ import pytest
 from store.errors import CorruptionError
 from store.original.messages import MessageReader
 from store.original.slice_index import SliceIndex
-from tests.support.original_store import OriginalStore, message, record
+from tests.support.original.store import OriginalStore, message, record
 
 CHANNEL = "foo"
 INTACT = record(message(5, CHANNEL, b"other")) + record(message(6, CHANNEL, b"other"))

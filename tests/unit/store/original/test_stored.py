@@ -8,7 +8,7 @@ import pytest
 from store.errors import CorruptionError
 from store.original.record import read_records
 from store.original.stored import read_server, read_snapshot, replay_clients, replay_subscriptions
-from tests.support.original_store import VERSION, OriginalStore, protobuf, record, sub_state
+from tests.support.original.store import VERSION, OriginalStore, protobuf, record, sub_state
 
 
 def replayed(directory, channel="foo"):

@@ -16,9 +16,9 @@ from store.sql import rows
 from store.sql.mysql import MysqlSession
 from store.sql.postgres import PostgresSession
 from store.sql.write import OtherWriterError
-from tests.support.databases import DRIVERS, created, new_server
-from tests.support.lock_conflicts import wait_until
-from tests.support.store_digest import digest
+from tests.support.stores.databases import DRIVERS, created, new_server
+from tests.support.stores.lock_conflicts import wait_until
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import SETUP, Host, fill, log_entry, no_op, opened
 from tests.unit.store.places import Tables
 from tests.unit.store.random_log import RandomLog

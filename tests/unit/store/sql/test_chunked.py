@@ -4,8 +4,8 @@ import pytest
 
 from store.entries.operations import CreateChannel, Expire, Limits, SetLimits
 from store.sql import chunked
-from tests.support.databases import DRIVERS, created
-from tests.support.store_digest import digest
+from tests.support.stores.databases import DRIVERS, created
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import SETUP, UNLIMITED, fill, log_entry, opened
 from tests.unit.store.places import Tables
 

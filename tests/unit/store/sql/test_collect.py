@@ -11,7 +11,7 @@ from store.machine.apply import apply_entry
 from store.machine.state import State
 from store.sql import rows_pb2 as pb
 from store.sql.load import load
-from tests.support.store_digest import digest_state
+from tests.support.stores.store_digest import digest_state
 from tests.unit.store.builders import SETUP, Machine, NoReader, append, messages, subscribe
 from tests.unit.store.random_log import RandomLog
 from tests.unit.store.sql.table_rows import begin

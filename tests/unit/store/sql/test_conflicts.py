@@ -9,9 +9,9 @@ import pytest
 
 from store.entries.operations import CreateChannel, DeleteChannel, Progress
 from store.sql import purge
-from tests.support.databases import DRIVERS, created
-from tests.support.lock_conflicts import DEADLINE_S, QUICK_DETECTION, SHORT_WAITS, deadlocked, locked, wait_until
-from tests.support.store_digest import digest
+from tests.support.stores.databases import DRIVERS, created
+from tests.support.stores.lock_conflicts import DEADLINE_S, QUICK_DETECTION, SHORT_WAITS, deadlocked, locked, wait_until
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import SETUP, UNLIMITED, fill, log_entry, messages, opened, subscribe
 from tests.unit.store.places import Tables
 

@@ -11,9 +11,9 @@ from store.errors import CorruptionError
 from store.sql.conversion import CHUNK_ROWS, convert
 from store.sql.lock_keeper import LockKeeper
 from store.sql.sealing import ENCRYPTED
-from tests.support.databases import DRIVERS, created
-from tests.support.original_tables import fill_as_original
-from tests.support.original_tables import message as original
+from tests.support.original.tables import fill_as_original
+from tests.support.original.tables import message as original
+from tests.support.stores.databases import DRIVERS, created
 from tests.unit.store.builders import START_NS, append, fill, log_entry, message, messages, no_op, opened
 from tests.unit.store.places import Tables
 from tests.unit.store.sql.encrypted_tables import LOOKS, REQUIRED, WRONG, info_of, key, refused

@@ -8,7 +8,7 @@ import pytest
 from store.errors import DatabaseError
 from store.sql.database import Database
 from store.sql.source import parse_source
-from tests.support.databases import DRIVERS, PASSWORD, created
+from tests.support.stores.databases import DRIVERS, PASSWORD, created
 
 pytestmark = pytest.mark.slow
 

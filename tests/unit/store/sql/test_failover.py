@@ -10,8 +10,8 @@ from store.sql.database import Database
 from store.sql.lock_row import LockRow
 from store.sql.opening import find
 from store.sql.source import parse_source
-from tests.support.databases import HOST, PostgresServer, PostgresStandby, new_server
-from tests.support.original_tables import fill_as_original
+from tests.support.original.tables import fill_as_original
+from tests.support.stores.databases import HOST, PostgresServer, PostgresStandby, new_server
 from tests.unit.store.builders import SETUP, Host, log_entry, no_op, opened
 from tests.unit.store.places import Tables
 

@@ -6,9 +6,9 @@ import pytest
 
 from store.encryption.ciphers import Cipher
 from store.lmdb.environment import DATA_FILE
-from tests.support.databases import DRIVERS, created
-from tests.support.original_tables import fill_as_original, message
-from tests.support.store_digest import digest
+from tests.support.original.tables import fill_as_original, message
+from tests.support.stores.databases import DRIVERS, created
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import SETUP, fill, log_entry, messages, no_op, opened
 from tests.unit.store.places import Tables
 from tests.unit.store.sql.encrypted_tables import REQUIRED, WRONG, key, refused

@@ -9,7 +9,7 @@ import pytest
 from store.errors import DirectoryInUseError, LockLostError
 from store.sql.lock_keeper import LockKeeper, has_exited, process_name
 from store.sql.lock_row import LockRow
-from tests.support.databases import created
+from tests.support.stores.databases import created
 from tests.unit.store.builders import opened
 from tests.unit.store.places import Tables
 

@@ -11,7 +11,7 @@ from store.errors import DatabaseError, DatabaseLostError, LockLostError
 from store.sql.database import Database
 from store.sql.lock_row import LOCK_POLL_INTERVAL_S, LockRow
 from store.sql.source import parse_source
-from tests.support.databases import DRIVERS, MYSQLD, created
+from tests.support.stores.databases import DRIVERS, MYSQLD, created
 
 pytestmark = pytest.mark.slow
 

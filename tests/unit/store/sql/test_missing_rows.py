@@ -10,7 +10,7 @@ from store.lmdb.environment import DATA_FILE
 from store.lmdb.reading.check import check_file
 from store.sql import bounds
 from store.sql.load import load
-from tests.support.databases import DRIVERS, created
+from tests.support.stores.databases import DRIVERS, created
 from tests.unit.store.builders import (
     IDENTITY,
     SETUP,

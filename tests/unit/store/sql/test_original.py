@@ -10,9 +10,9 @@ from store.errors import IdentityError, StoreError
 from store.lmdb.environment import StoreIdentity
 from store.sql.sealing import ROW_OVERHEAD_BYTES
 from store.sql.transfer import export
-from tests.support.databases import DRIVERS, SCHEMA, created
-from tests.support.original_tables import INFO, fill_as_original, message, record, sub
-from tests.support.store_digest import digest
+from tests.support.original.tables import INFO, fill_as_original, message, record, sub
+from tests.support.stores.databases import DRIVERS, SCHEMA, created
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import IDENTITY, SETUP, UNLIMITED, fill, log_entry, messages, no_op, opened
 from tests.unit.store.places import Tables
 

@@ -12,7 +12,7 @@ from store.errors import DatabaseError, DatabaseLostError, DatabaseUnreachableEr
 from store.sql.database import Connection, Database
 from store.sql.lock_row import LockRow
 from store.sql.source import parse_source
-from tests.support.databases import DRIVERS, PASSWORD, DatabaseServer, shared_server
+from tests.support.stores.databases import DRIVERS, PASSWORD, DatabaseServer, shared_server
 
 pytestmark = pytest.mark.slow
 

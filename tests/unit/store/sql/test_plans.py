@@ -19,7 +19,7 @@ from store.sql.collect import RowBatch
 from store.sql.lock_keeper import LockKeeper
 from store.sql.reader import TableReader
 from store.sql.write import write
-from tests.support.databases import created, new_server
+from tests.support.stores.databases import created, new_server
 from tests.unit.store.builders import IDENTITY, SETUP, START_NS, UNLIMITED, connect, fill, opened, subscribe
 from tests.unit.store.places import Tables
 from tests.unit.store.sql.encrypted_tables import info_of, key

@@ -10,7 +10,7 @@ from store.errors import DatabaseUnreachableError
 from store.sql.database import Database
 from store.sql.lock_row import LockRow
 from store.sql.source import parse_source
-from tests.support.databases import POOL_SIZE, Pooler, new_pooler
+from tests.support.stores.databases import POOL_SIZE, Pooler, new_pooler
 
 pytestmark = pytest.mark.slow
 

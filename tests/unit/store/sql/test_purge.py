@@ -6,7 +6,7 @@ import pytest
 
 from store.entries.operations import CreateChannel, DeleteChannel
 from store.sql import purge
-from tests.support.databases import DRIVERS, created
+from tests.support.stores.databases import DRIVERS, created
 from tests.unit.store.builders import SETUP, UNLIMITED, fill, log_entry, opened, subscribe
 from tests.unit.store.places import Tables
 from tests.unit.store.sql.steps import apply, wait_for

@@ -14,8 +14,8 @@ from store.encryption.operator_key import OperatorKey
 from store.entries.operations import CreateChannel, DeleteChannel, Expire, Limits, SetLimits
 from store.errors import WriteError
 from store.sql import bounds, removal
-from tests.support.databases import DRIVERS, created
-from tests.support.store_digest import digest
+from tests.support.stores.databases import DRIVERS, created
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import IDENTITY, SETUP, UNLIMITED, Machine, fill, messages, opened
 from tests.unit.store.places import Tables
 from tests.unit.store.sql.steps import CHANNELS, apply, execute, load_clustered, wait_for

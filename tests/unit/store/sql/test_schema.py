@@ -4,7 +4,7 @@ import pytest
 
 from store.sql.database import Connection, Database
 from store.sql.source import parse_source
-from tests.support.databases import DRIVERS, SCHEMA, created
+from tests.support.stores.databases import DRIVERS, SCHEMA, created
 
 pytestmark = pytest.mark.slow
 

@@ -12,9 +12,9 @@ from store.errors import OriginalRunningError
 from store.sql.database import Database
 from store.sql.opening import find
 from store.sql.source import parse_source
-from tests.support.databases import DRIVERS, HOST, PASSWORD, created, shared_server
-from tests.support.lock_conflicts import wait_until
-from tests.support.original_tables import OriginalTables, fill_as_original, original_at_work
+from tests.support.original.tables import OriginalTables, fill_as_original, original_at_work
+from tests.support.stores.databases import DRIVERS, HOST, PASSWORD, created, shared_server
+from tests.support.stores.lock_conflicts import wait_until
 from tests.unit.store.builders import Host, fill, no_op, opened
 from tests.unit.store.places import Tables
 

@@ -13,8 +13,8 @@ from store.errors import DatabaseLostError
 from store.sql import mysql
 from store.sql.database import Database
 from store.sql.source import parse_source
-from tests.support.databases import PASSWORD, USER, created, shared_server
-from tests.support.ports import HOST
+from tests.support.network.ports import HOST
+from tests.support.stores.databases import PASSWORD, USER, created, shared_server
 
 pytestmark = pytest.mark.slow
 

@@ -8,8 +8,8 @@ from store.entries.operations import CreateChannel, Expire, Limits, SetLimits
 from store.errors import CorruptionError
 from store.sql import chunked
 from store.sql.sizes import MessageSizes
-from tests.support.databases import DRIVERS, created
-from tests.support.store_digest import digest_state
+from tests.support.stores.databases import DRIVERS, created
+from tests.support.stores.store_digest import digest_state
 from tests.unit.store.builders import SETUP, UNLIMITED, Host, fill, log_entry, opened
 from tests.unit.store.places import Tables
 from tests.unit.store.sql.steps import wait_until_read

@@ -4,7 +4,7 @@ import pytest
 
 from store.errors import SourceError
 from store.sql.source import parse_source
-from tests.support.databases import PASSWORD
+from tests.support.stores.databases import PASSWORD
 
 LOCAL = {"host": "127.0.0.1", "port": 3306}
 

@@ -12,7 +12,7 @@ from store.entries.operations import CreateChannel, Expire, Limits, SetLimits
 from store.errors import CorruptionError
 from store.sql import bounds, chunked, sizes, survey
 from store.store import Callbacks
-from tests.support.databases import DRIVERS, created
+from tests.support.stores.databases import DRIVERS, created
 from tests.unit.store.builders import IDENTITY, SETUP, START_NS, UNLIMITED, Host, fill, messages, opened
 from tests.unit.store.places import Tables
 from tests.unit.store.sql.steps import apply, execute, wait_until_read

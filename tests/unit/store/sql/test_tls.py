@@ -15,9 +15,9 @@ import trustme
 from store.errors import DatabaseUnreachableError
 from store.sql.database import Database
 from store.sql.source import parse_source
-from tests.support.certificates import write_authority, write_certificate
-from tests.support.databases import shared_server
-from tests.support.ports import HOST
+from tests.support.network.certificates import write_authority, write_certificate
+from tests.support.network.ports import HOST
+from tests.support.stores.databases import shared_server
 
 pytestmark = pytest.mark.slow
 

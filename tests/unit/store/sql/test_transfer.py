@@ -6,8 +6,8 @@ import pytest
 
 from store.errors import DatabaseError, WriteError
 from store.sql import backend, transfer
-from tests.support.databases import DRIVERS, created
-from tests.support.store_digest import digest
+from tests.support.stores.databases import DRIVERS, created
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import SETUP, Host, fill, log_entry, opened
 from tests.unit.store.places import Tables
 

@@ -8,7 +8,7 @@ import pytest
 from store.errors import LockLostError
 from store.sql.postgres import PostgresSession
 from store.sql.write import OtherWriterError
-from tests.support.databases import created
+from tests.support.stores.databases import created
 from tests.unit.store.builders import SETUP, Host, fill, log_entry
 from tests.unit.store.places import Tables
 

@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 from server.admin.access import monitoring_client
 from server.admin.access.monitoring_client import Monitor, MonitorError, split_urls
 from server.admin.main import app
-from tests.support.ports import HOST, free_port
+from tests.support.network.ports import HOST, free_port
 from tests.unit.server.admin.web_server import web_server
 
 

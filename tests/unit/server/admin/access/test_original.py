@@ -9,8 +9,8 @@ import pytest
 
 from server.admin.access import monitoring_client
 from server.admin.views import listings
-from tests.support.admin_process import in_process
-from tests.support.ports import HOST
+from tests.support.commands.admin_process import in_process
+from tests.support.network.ports import HOST
 
 SERVERZ = {
     "cluster_id": "c", "version": "0.25.6", "go": "go1.20.11", "state": "STANDALONE", "uptime": "1m5s", "clients": 3,

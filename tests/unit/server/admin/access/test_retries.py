@@ -16,7 +16,7 @@ from server.admin.access.retries import (
 )
 from server.errors import NatsUnavailableError, ServerError
 from server.nats.link import NoRespondersError
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.moved_loop import MovedLoop
 
 HANGS, NOBODY = "hangs", "nobody"
 REPEATABLE = (Effect.READ, Effect.IDEMPOTENT)

@@ -19,9 +19,9 @@ from server.storage.backup.folder import BackupFile, Verdict, describe, judge
 from server.storage.backup.restore import restore
 from server.storage.backup.verify import verify
 from store.files.room import NoRoomError
-from tests.support.admin_process import in_process
-from tests.support.backup_files import seal
-from tests.support.server_process import ServerProcess
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.server_process import ServerProcess
+from tests.support.stores.backup_files import seal
 from tests.unit.server.storage.backup.backups import make_backup
 
 

@@ -2,7 +2,7 @@ import pytest
 from typer.testing import CliRunner
 
 from server.admin.main import app
-from tests.support.databases import DRIVERS, SCHEMA
+from tests.support.stores.databases import DRIVERS, SCHEMA
 
 
 @pytest.mark.spec("O560", "O562")

@@ -9,7 +9,7 @@ from server.admin.messages.publishing import OrderedPublisher
 from server.client.errors import ClientError
 from server.errors import ServerError
 from server.protocol import responses
-from tests.support.admin_process import in_process
+from tests.support.commands.admin_process import in_process
 
 MESSAGE = ListedMessage(Place(3, 8), b"x", "")
 

@@ -11,7 +11,7 @@ from server.admin.access.ranges import Bound, parse_range
 from server.admin.messages.selection import MessageSelection
 from server.errors import ServerError
 from server.protocol.stan_pb2 import MsgProto
-from tests.support.admin_process import in_process
+from tests.support.commands.admin_process import in_process
 
 
 def page(first, last, *seqs, **more):

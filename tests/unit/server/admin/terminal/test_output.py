@@ -11,7 +11,7 @@ from rich.text import Text
 from server.admin.terminal.columns import Column, Columns
 from server.admin.terminal.output import fail, show
 from server.version import VERSION
-from tests.support.admin_process import in_process
+from tests.support.commands.admin_process import in_process
 
 
 @dataclass

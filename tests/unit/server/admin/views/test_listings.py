@@ -7,7 +7,7 @@ import pytest
 from rich.console import Console
 
 from server.admin.views.listings import pending_of, state, subscriptions_of, subscriptions_table
-from tests.support.admin_process import in_process
+from tests.support.commands.admin_process import in_process
 from tests.unit.server.admin.web_server import web_server
 
 

@@ -16,8 +16,8 @@ from server.admin.views.status import NodeRow, nodes_table, nodes_text, read_nod
 from server.monitoring.endpoints import health
 from server.monitoring.node_status import DIVERGED
 from server.monitoring.status.problems import Problem, cut_off_node
-from tests.support.admin_process import in_process
-from tests.support.monitoring_source import CLUSTERED
+from tests.support.commands.admin_process import in_process
+from tests.support.monitoring.source import CLUSTERED
 from tests.unit.server.admin.web_server import web_server
 
 PAGE = {

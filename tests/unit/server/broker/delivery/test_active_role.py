@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from server.config.model import StoreLimits
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import leading
 
 
 @contextmanager

@@ -5,8 +5,8 @@ import random
 from server.broker import deadlines
 from server.broker.delivery.alarms import Alarm, Alarms
 from server.runtime.time_slices import TIME_SLICE_NS
-from tests.support.bare_shell import BareShell
-from tests.support.moved_loop import NS
+from tests.support.clocks.moved_loop import NS
+from tests.support.leader.bare_shell import BareShell
 
 
 class Bell(BareShell):

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.delivery_attempts import KINDS, NEVER_NS, attempts, given_up, limits, request
-from tests.support.leader_harness import leading
+from tests.support.leader.delivery_attempts import KINDS, NEVER_NS, attempts, given_up, limits, request
+from tests.support.leader.harness import leading
 
 
 @pytest.fixture

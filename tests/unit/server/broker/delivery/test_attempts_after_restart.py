@@ -4,8 +4,8 @@ from collections import Counter
 
 import pytest
 
-from tests.support.delivery_attempts import KINDS, NEVER_NS, given_up, limits
-from tests.support.leader_harness import leading
+from tests.support.leader.delivery_attempts import KINDS, NEVER_NS, given_up, limits
+from tests.support.leader.harness import leading
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ from store.constants import READ_AHEAD_BYTES
 from store.errors import NotLoadedError, UnreachableError
 from store.lmdb.backend import LmdbBackend
 from store.persistence.loads import LoadUse
-from tests.support.cold_reads import ColdReads
-from tests.support.data_requests import answers, send
-from tests.support.leader_harness import leading
+from tests.support.leader.data_requests import answers, send
+from tests.support.leader.harness import leading
+from tests.support.stores.cold_reads import ColdReads
 
 JOB = bytes(40_000)
 """A message that fills a block of its own."""

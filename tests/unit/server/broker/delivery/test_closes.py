@@ -4,8 +4,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.support.delivery_attempts import NEVER_NS, attempts, given_up, limits
-from tests.support.leader_harness import Client, leading
+from tests.support.leader.delivery_attempts import NEVER_NS, attempts, given_up, limits
+from tests.support.leader.harness import Client, leading
 
 pytestmark = pytest.mark.parametrize("single_active", [False, True])
 

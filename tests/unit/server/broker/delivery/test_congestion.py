@@ -4,7 +4,7 @@ import pytest
 
 from server.broker.delivery.pacing import LIMIT_MIN_BYTES
 from server.broker.delivery.probes import PROBE, Probes
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import leading
 
 
 @pytest.mark.spec("B465")

@@ -12,9 +12,9 @@ from server.config.model import StoreLimits
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.responses import TOO_MANY_CHANNELS
 from store.entries.operations import Append, GroupProgress, Progress
-from tests.support.delivery_attempts import NEVER_NS, letters, limits
-from tests.support.leader_harness import leading
-from tests.support.timeline import Timeline
+from tests.support.leader.delivery_attempts import NEVER_NS, letters, limits
+from tests.support.leader.harness import leading
+from tests.support.leader.timeline import Timeline
 
 
 @pytest.fixture(autouse=True)

@@ -7,9 +7,9 @@ import pytest
 from server.broker.delivery import fan_out
 from server.config.model import StoreLimits
 from tests.fuzz.fan_out import transcript
-from tests.support.delivery_attempts import NEVER_NS, limits
 from tests.support.effort import seeds
-from tests.support.leader_harness import leading
+from tests.support.leader.delivery_attempts import NEVER_NS, limits
+from tests.support.leader.harness import leading
 
 
 @pytest.mark.spec("B230", "B232", "B260", "B394", "B451", "B465")

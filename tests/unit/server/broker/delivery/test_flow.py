@@ -8,7 +8,7 @@ from server.config.file_store import FileOptions
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.persistence.reads import StoreReader
-from tests.support.leader_harness import damage, leading
+from tests.support.leader.harness import damage, leading
 
 KIB = 1024
 

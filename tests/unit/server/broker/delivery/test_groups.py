@@ -7,10 +7,10 @@ import pytest
 from server.broker.delivery import dispatcher as dispatcher_module
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
+from tests.support.clocks.moved_loop import NS
 from tests.support.effort import seeds
-from tests.support.leader_harness import leading
-from tests.support.moved_loop import NS
-from tests.support.timeline import Timeline
+from tests.support.leader.harness import leading
+from tests.support.leader.timeline import Timeline
 
 
 def join(client, inboxes, **options):

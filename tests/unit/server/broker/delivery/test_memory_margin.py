@@ -8,7 +8,7 @@ from server.broker.delivery.memory_share import MemoryShare
 from server.broker.delivery.pacing import EVIDENCE_BYTES
 from server.broker.delivery.subscriber import ClientContact
 from stan_common.memory_budget import MIB
-from tests.support.memory_table import CELLS, Cell
+from tests.support.checkers.memory_table import CELLS, Cell
 
 IDLE_BYTES = 50 * MIB
 """The memory of a node without backlogs."""

@@ -9,7 +9,7 @@ import pytest
 from server.broker.delivery import context
 from server.broker.delivery.pacing import EVIDENCE_BYTES, LIMIT_MIN_BYTES, REPORT_LAG_S, memory_margin, memory_share
 from stan_common.memory_budget import MIB
-from tests.support.leader_harness import Leader, leading
+from tests.support.leader.harness import Leader, leading
 
 COUNT, PAYLOAD = 6, bytes(EVIDENCE_BYTES // 2)
 ALL = list(range(1, COUNT + 1))

@@ -5,7 +5,7 @@ import pytest
 from server.broker.delivery.probes import REPEATS_PER_TICK
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import leading
 
 NEVER_NS = 10**18
 KINDS = pytest.mark.parametrize("group", ["", "g"])

@@ -3,8 +3,8 @@
 import pytest
 
 from server.config.model import StoreLimits
-from tests.support.delivery_attempts import KINDS, NEVER_NS, request
-from tests.support.leader_harness import leading
+from tests.support.leader.delivery_attempts import KINDS, NEVER_NS, request
+from tests.support.leader.harness import leading
 
 
 @pytest.fixture

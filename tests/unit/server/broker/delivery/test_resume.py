@@ -3,7 +3,7 @@
 import pytest
 
 from server.broker.delivery import dispatcher as dispatcher_module
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import leading
 
 KIB = 1024
 

@@ -8,8 +8,8 @@ import pytest
 from server.config.model import StoreLimits
 from server.protocol.responses import OUTCOME_UNKNOWN
 from server.protocol.subjects import Subjects
-from tests.support.delivery_attempts import KINDS, NEVER_NS, given_up, letters, limits
-from tests.support.leader_harness import CLUSTER_ID, leading
+from tests.support.leader.delivery_attempts import KINDS, NEVER_NS, given_up, letters, limits
+from tests.support.leader.harness import CLUSTER_ID, leading
 from tests.support.tiers import slow
 
 

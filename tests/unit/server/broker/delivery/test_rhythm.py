@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from server.broker.delivery import dispatcher as dispatcher_module
 from server.config.model import StoreLimits
 from server.protocol.subjects import Subjects
-from tests.support.leader_harness import CLUSTER_ID, damage, leading
-from tests.support.moved_loop import NS
-from tests.support.timeline import Timeline
+from tests.support.clocks.moved_loop import NS
+from tests.support.leader.harness import CLUSTER_ID, damage, leading
+from tests.support.leader.timeline import Timeline
 
 KIB = 1024
 NEVER_NS = 10**18

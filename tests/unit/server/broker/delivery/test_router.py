@@ -8,7 +8,7 @@ from server.broker.delivery.dispatcher import Dispatcher
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import Progress
-from tests.support.leader_harness import damage, leading
+from tests.support.leader.harness import damage, leading
 
 # ---- new messages and maxInFlight
 

@@ -5,7 +5,7 @@ import pytest
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.errors import CorruptionError
-from tests.support.leader_harness import damage, leading
+from tests.support.leader.harness import damage, leading
 
 
 @pytest.mark.spec("B97")

@@ -4,7 +4,7 @@ import pytest
 
 from server.broker.delivery import watchdog as watchdog_module
 from server.broker.delivery.watchdog import INTERVAL_S, STUCK_TEXT
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import leading
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from server.config.model import StoreLimits
 from server.protocol import responses
 from server.protocol.stan_pb2 import Ack, PubMsg
 from tests.support.effort import seeds
-from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
+from tests.support.leader.harness import CLUSTER_ID, Client, Leader, leading
 
 CHANNELS = ("a", "b.x", "b.y", "moved")
 

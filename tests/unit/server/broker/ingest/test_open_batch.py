@@ -7,8 +7,8 @@ import pytest
 from server.broker.ingest.open_batch import TIMESTAMP_STEP_NS, timestamp_field
 from server.protocol.stan_pb2 import MsgProto
 from store.entries.operations import Append, Expire
-from tests.support.leader_harness import EPOCH_NS, leading
-from tests.support.moved_loop import NS
+from tests.support.clocks.moved_loop import NS
+from tests.support.leader.harness import EPOCH_NS, leading
 
 
 def test_a_server_generated_message_is_numbered_and_delivered_like_a_published_one() -> None:

@@ -14,8 +14,8 @@ from server.errors import ProtocolError
 from server.nats.output_buffer import delivery_frames
 from server.protocol import responses
 from server.protocol.stan_pb2 import Ack, MsgProto, PubAck, PubMsg
-from tests.support.bare_parser import bare_parser
-from tests.support.publish_frames import NOW, PREFIX, Gate, msg, parser_and_gate, pub_acks, publish
+from tests.support.leader.bare_parser import bare_parser
+from tests.support.leader.publish_frames import NOW, PREFIX, Gate, msg, parser_and_gate, pub_acks, publish
 
 
 def cut(data: bytes, sizes: list[int]) -> list[bytes]:

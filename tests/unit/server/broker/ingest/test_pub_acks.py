@@ -9,7 +9,7 @@ from server.config.model import StoreLimits
 from server.protocol import responses
 from server.protocol.responses import FULL_CHANNEL, NOT_LEADER, OUTCOME_UNKNOWN
 from server.protocol.stan_pb2 import PubMsg
-from tests.support.leader_harness import Client, assert_ended, leading
+from tests.support.leader.harness import Client, assert_ended, leading
 
 
 @pytest.fixture(params=[False, True], ids=["whole", "partitioned"])

@@ -11,8 +11,8 @@ from server.config.model import StoreLimits
 from server.config.work_queue_checks import KEEP_FOR_MAX_BYTES
 from server.protocol.responses import FULL_CHANNEL
 from store.entries.operations import SetExtensionState
-from tests.support.leader_harness import leading
-from tests.support.leader_steps import elect
+from tests.support.leader.harness import leading
+from tests.support.leader.steps import elect
 
 QUEUE = StoreLimits(refuse_when_full=True, max_msgs=3)
 OUTDATED = StoreLimits(max_msgs=1, max_age_ns=10**9)

@@ -8,7 +8,7 @@ from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import Client, leading
+from tests.support.leader.harness import Client, leading
 
 pytestmark = pytest.mark.spec("O1095")
 

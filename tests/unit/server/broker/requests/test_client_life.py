@@ -4,9 +4,9 @@ import pytest
 
 from raft.node.proposals import Applied
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import Client, leading
-from tests.support.moved_loop import NS
-from tests.support.timeline import Timeline
+from tests.support.clocks.moved_loop import NS
+from tests.support.leader.harness import Client, leading
+from tests.support.leader.timeline import Timeline
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from store.entries.old_forms import OldSetMark
 from store.entries.operations import CloseClient, ConnectClient, RecordGroupToken, SetMark
 from store.machine import subscribers
 from store.machine.state import Result
-from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
+from tests.support.leader.harness import CLUSTER_ID, Client, Leader, leading
 from tests.unit.store.builders import Machine
 
 

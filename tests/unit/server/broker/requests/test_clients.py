@@ -5,7 +5,7 @@ import pytest
 from server.cluster.partitioning.missed_connects import MissedConnects
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import CLUSTER_ID, Client
+from tests.support.leader.harness import CLUSTER_ID, Client
 
 
 def connect_answer(leader, client_id="me"):

@@ -6,7 +6,7 @@ from server.broker.delivery.router import DeliveryRouter
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import CloseClient, ConnectClient, Subscribe
-from tests.support.leader_harness import Client, leading
+from tests.support.leader.harness import Client, leading
 
 INBOXES = [f"in{number}" for number in range(6)]
 

@@ -9,8 +9,8 @@ from server.broker.requests.early_requests import (
     REQUEST_BYTES,
     EarlyRequests,
 )
-from tests.support.bare_shell import BareShell
-from tests.support.moved_loop import NS
+from tests.support.clocks.moved_loop import NS
+from tests.support.leader.bare_shell import BareShell
 
 WAIT_S = CONNECT_WAIT_NS / NS
 

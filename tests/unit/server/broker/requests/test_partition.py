@@ -10,7 +10,7 @@ from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import CLUSTER_ID, Client, Leader, assert_ended, leading
+from tests.support.leader.harness import CLUSTER_ID, Client, Leader, assert_ended, leading
 
 CHANNELS = ("foo", "bar.*", "*.baz", "bar.own", "deep.>")
 

@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import Client, leading
+from tests.support.leader.harness import Client, leading
 
 
 @pytest.fixture

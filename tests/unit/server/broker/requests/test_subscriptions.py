@@ -10,7 +10,7 @@ from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.runtime.time_slices import TIME_SLICE_NS
 from store.entries.operations import Subscribe
-from tests.support.leader_harness import CLUSTER_ID, leading
+from tests.support.leader.harness import CLUSTER_ID, leading
 
 
 def sub_error(leader, inbox="in"):

@@ -10,8 +10,8 @@ from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import Requester
 from store.entries.operations import Expire
-from tests.support.leader_harness import leading
-from tests.support.leader_steps import apply_all
+from tests.support.leader.harness import leading
+from tests.support.leader.steps import apply_all
 
 WORKER = {"durable": "d", "group": "g", "max_in_flight": 1, "start": pb.NewOnly}
 

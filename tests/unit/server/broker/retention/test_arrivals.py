@@ -6,7 +6,7 @@ from server.broker.ingest.open_batch import TIMESTAMP_STEP_NS
 from server.broker.retention import arrivals
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import leading
 
 S = 10**9
 YEAR = 365 * 86400 * S

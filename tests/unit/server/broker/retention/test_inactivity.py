@@ -11,7 +11,7 @@ from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.protocol.dead_letter import DeadLetter
 from store.entries.operations import DeleteChannel
-from tests.support.leader_harness import damage, leading
+from tests.support.leader.harness import damage, leading
 
 S = 10**9
 HOUR_NS = 3600 * S

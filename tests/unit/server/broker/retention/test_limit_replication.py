@@ -7,8 +7,8 @@ from server.broker.retention.limit_replication import RECORD_RETRY_S
 from server.config.model import StoreLimits
 from store.entries.operations import SetExtensionState
 from store.machine.extension_state import KEYS_MAX
-from tests.support.leader_harness import leading
-from tests.support.leader_steps import apply_all
+from tests.support.leader.harness import leading
+from tests.support.leader.steps import apply_all
 
 QUEUES = StoreLimits(refuse_when_full=True)
 

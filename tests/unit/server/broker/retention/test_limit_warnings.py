@@ -7,7 +7,7 @@ from server.config.model import StoreLimits
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from store.entries.operations import NO_LIMITS, LeaderLimits, Limits
 from store.machine.state import Channel
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import leading
 
 
 def channel(first_seq, last_seq):

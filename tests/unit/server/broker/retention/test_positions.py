@@ -10,7 +10,7 @@ from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import Requester
 from store.entries.operations import SetExtensionState
 from store.machine.extension_state import VALUE_MAX_BYTES
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import leading
 
 SERVICE = {"durable": "d", "start": pb.NewOnly, "ack_wait_s": 10**6}
 

@@ -10,8 +10,8 @@ from server.config.model import StoreLimits
 from server.protocol.responses import FULL_CHANNEL
 from store.entries.operations import Append, Expire
 from store.errors import CorruptionError
-from tests.support.leader_harness import leading
-from tests.support.leader_steps import apply_all
+from tests.support.leader.harness import leading
+from tests.support.leader.steps import apply_all
 
 JOB = bytes(1000)
 

@@ -4,7 +4,7 @@ import pytest
 
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import leading
 
 QUEUE = StoreLimits(refuse_when_full=True)
 

@@ -12,7 +12,7 @@ from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import Expire
 from store.errors import CorruptionError, NotLoadedError
-from tests.support.leader_harness import assert_ended, leading
+from tests.support.leader.harness import assert_ended, leading
 
 S = 10**9
 

@@ -14,8 +14,8 @@ from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import Requester
 from store.entries.operations import Progress, SetDelays, SetExtensionState
 from store.machine.extension_state import VALUE_MAX_BYTES
-from tests.support.leader_harness import leading
-from tests.support.leader_steps import elect
+from tests.support.leader.harness import leading
+from tests.support.leader.steps import elect
 
 SERVICE = {"durable": "d", "start": pb.NewOnly}
 

@@ -23,7 +23,7 @@ from store.lmdb.reading.scrub import ACCOUNTING, ScrubPosition
 from store.lmdb.writing.completion import PreparedRecords
 from store.opening import open_store
 from store.store import Callbacks
-from tests.support.store_digest import digest
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import DEADLINE_S, log_entry
 
 SIZE = 10_000

@@ -21,7 +21,7 @@ from store.lmdb.writing.archiver import Archiver
 from store.lmdb.writing.completion import PreparedRecords
 from store.machine import catch_up
 from store.machine.catch_up import FetchedPart, MissingRange, PartKind
-from tests.support.store_digest import digest
+from tests.support.stores.store_digest import digest
 from tests.unit.server.cluster.catch_up.sites import SIZE, assert_equal, crash_images
 from tests.unit.store.builders import DEADLINE_S, SETUP, UNLIMITED, append, fill, log_entry, messages
 from tests.unit.store.random_log import RandomLog

@@ -19,7 +19,7 @@ from store.machine.catch_up import FetchedPart, PartKind
 from store.machine.range_digests import common
 from store.original.messages import Run
 from store.original.target import TargetStore, mark_unverified
-from tests.support.original_store import message
+from tests.support.original.store import message
 from tests.unit.server.cluster.catch_up.sites import assert_equal, crash_images
 from tests.unit.store.builders import DEADLINE_S
 

@@ -8,7 +8,7 @@ from server.cluster.ft import active as module
 from server.cluster.ft.active import Active
 from server.cluster.ft.election import Heartbeat
 from store.errors import LockLostError
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.moved_loop import MovedLoop
 from tests.unit.server.cluster.ft.stub_lock import StubLock, Threads
 
 LOST = "lost store lock, aborting"

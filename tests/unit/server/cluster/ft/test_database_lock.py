@@ -13,9 +13,9 @@ from store.errors import DatabaseError, LockLostError
 from store.sql.database import Database
 from store.sql.lock_row import LockRow
 from store.sql.mysql import MysqlSession
-from tests.support.databases import DRIVERS, created
-from tests.support.lock_conflicts import wait_until
-from tests.support.ports import free_port
+from tests.support.network.ports import free_port
+from tests.support.stores.databases import DRIVERS, created
+from tests.support.stores.lock_conflicts import wait_until
 
 
 @pytest.fixture(params=DRIVERS)

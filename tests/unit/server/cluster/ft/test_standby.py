@@ -9,7 +9,7 @@ import pytest
 from server.cluster.ft import standby as module
 from server.cluster.ft.election import Heartbeat
 from server.cluster.ft.standby import Standby
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.moved_loop import MovedLoop
 from tests.unit.server.cluster.ft.stub_lock import StubLock, Threads
 
 BEAT = Heartbeat(server_id="a", activated_ns=1, store_id="x")

@@ -13,9 +13,9 @@ from server.cluster.partitioning.ownership import Ownership
 from server.errors import PartitioningError
 from server.nats.dial import Security
 from server.protocol.subjects import Subjects
-from tests.support.nats_process import NatsProcess
-from tests.support.raw_nats import NatsMessage, RawNats
-from tests.support.steady_loop import steady_loop
+from tests.support.clocks.steady_loop import steady_loop
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.raw_nats import NatsMessage, RawNats
 from tests.unit.server.cluster.peers import keeping_pace
 
 SUBJECT = "_STAN.part.c"

@@ -4,8 +4,8 @@ import pytest
 
 from server.config.model import StoreLimits
 from server.extensions.backlog import LISTED_MAX, NAME_MAX_CHARS
-from tests.support.data_requests import ask
-from tests.support.leader_harness import leading
+from tests.support.leader.data_requests import ask
+from tests.support.leader.harness import leading
 
 
 def backlog(leader, to):

@@ -9,8 +9,8 @@ from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import DeleteChannel, Expire
 from store.errors import CorruptionError
-from tests.support.data_requests import answers, ask, refusal, send
-from tests.support.leader_harness import assert_ended, leading
+from tests.support.leader.data_requests import answers, ask, refusal, send
+from tests.support.leader.harness import assert_ended, leading
 
 S = 10**9
 

@@ -4,8 +4,8 @@ import pytest
 
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.data_requests import ask, refusal
-from tests.support.leader_harness import leading
+from tests.support.leader.data_requests import ask, refusal
+from tests.support.leader.harness import leading
 
 
 @pytest.mark.spec("O586", "B71", "B350")

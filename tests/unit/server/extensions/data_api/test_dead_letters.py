@@ -7,8 +7,8 @@ from server.extensions.data_api import republishing
 from server.protocol import responses
 from server.protocol.dead_letter import DeadLetter
 from store.entries.operations import Append, Expire
-from tests.support.data_requests import answers, ask, refusal, send
-from tests.support.leader_harness import Client, Leader, damage, leading
+from tests.support.leader.data_requests import answers, ask, refusal, send
+from tests.support.leader.harness import Client, Leader, damage, leading
 
 REPLAY = "change.dead_letters.replay"
 

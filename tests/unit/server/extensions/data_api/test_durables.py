@@ -7,8 +7,8 @@ from server.extensions.data_api import durables, service
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.machine.state import FormerMember
-from tests.support.data_requests import answers, ask, refusal, send
-from tests.support.leader_harness import leading
+from tests.support.leader.data_requests import answers, ask, refusal, send
+from tests.support.leader.harness import leading
 
 S = 10**9
 

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from server.protocol.data_requests import MoveDurable
-from tests.support.data_requests import answers, ask, refusal, send, send_bytes
-from tests.support.leader_harness import leading
+from tests.support.leader.data_requests import answers, ask, refusal, send, send_bytes
+from tests.support.leader.harness import leading
 
 RELEASED = {
     "read.channels": {"channel": "foo", "after": 0, "keep": 1, "before": 1, "to": 1},

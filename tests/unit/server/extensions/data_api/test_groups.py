@@ -7,9 +7,9 @@ import pytest
 from server.extensions.data_api import groups
 from server.node.extensions import build_extensions
 from server.runtime.loop_timing import LoadMeter
-from tests.support import leader_harness
-from tests.support.data_requests import answers, ask, refusal, send
-from tests.support.leader_harness import leading
+from tests.support.leader import harness as leader_harness
+from tests.support.leader.data_requests import answers, ask, refusal, send
+from tests.support.leader.harness import leading
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ from server.extensions.data_api.messages import REPLY_MAX_BYTES
 from server.protocol.stan_pb2 import MsgProto
 from store.entries.operations import Expire
 from store.errors import UnreadableError
-from tests.support.data_requests import ask, refusal
-from tests.support.leader_harness import EPOCH_NS, Leader, damage, leading
-from tests.support.moved_loop import NS
+from tests.support.clocks.moved_loop import NS
+from tests.support.leader.data_requests import ask, refusal
+from tests.support.leader.harness import EPOCH_NS, Leader, damage, leading
 
 READ = "read.messages"
 

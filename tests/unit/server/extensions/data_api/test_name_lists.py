@@ -1,8 +1,8 @@
 """The request that lists a server's channels and its `mirror` and `source` entries."""
 
 from server.config.jetstream import JetStreamOptions
-from tests.support.data_requests import ask
-from tests.support.leader_harness import leading
+from tests.support.leader.data_requests import ask
+from tests.support.leader.harness import leading
 
 
 def test_names_arrive_in_pages() -> None:

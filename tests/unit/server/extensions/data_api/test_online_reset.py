@@ -6,9 +6,9 @@ from server.broker.requests import administration
 from server.config.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.data_requests import answers, ask, refusal, send
-from tests.support.leader_harness import leading
-from tests.support.leader_steps import apply_all
+from tests.support.leader.data_requests import answers, ask, refusal, send
+from tests.support.leader.harness import leading
+from tests.support.leader.steps import apply_all
 
 RESET = "change.durables.close_and_reset"
 GROUP = {"durable": "d", "group": "g"}

@@ -11,8 +11,8 @@ from server.protocol import responses
 from server.protocol.stan_pb2 import MsgProto
 from store.entries.operations import Append, CleanStop
 from store.errors import UnreadableError
-from tests.support.data_requests import answers, ask, refusal, send
-from tests.support.leader_harness import MAX_PAYLOAD, Leader, damage, leading
+from tests.support.leader.data_requests import answers, ask, refusal, send
+from tests.support.leader.harness import MAX_PAYLOAD, Leader, damage, leading
 
 COPY = "change.messages.copy"
 

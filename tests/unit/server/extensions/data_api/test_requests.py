@@ -5,8 +5,8 @@ import pytest
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.protocol.data_requests import MoveChannel, MoveStatus
-from tests.support.data_requests import answers, ask, refusal, send, send_bytes
-from tests.support.leader_harness import leading
+from tests.support.leader.data_requests import answers, ask, refusal, send, send_bytes
+from tests.support.leader.harness import leading
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@
 import pytest
 
 from server.config.model import StoreLimits
-from tests.support.data_requests import ask, refusal
-from tests.support.leader_harness import leading
+from tests.support.leader.data_requests import ask, refusal
+from tests.support.leader.harness import leading
 
 SKIP = "change.messages.skip"
 

@@ -8,7 +8,7 @@ from server.extensions.jetstream import api
 from server.extensions.jetstream.api import JetStream, JetStreamError
 from server.nats.dial import Security
 from server.nats.link import Link
-from tests.support.nats_process import NatsProcess
+from tests.support.network.nats_process import NatsProcess
 
 pytestmark = pytest.mark.slow  # a pause of a process can exceed the timeouts for connecting and for a request
 

@@ -12,9 +12,9 @@ from server.extensions.data_api.service import DataApi
 from server.extensions.jetstream import durable_moves
 from server.extensions.jetstream.commands import POLL_S, handlers
 from server.extensions.port import Extension
-from tests.support import leader_harness
-from tests.support.data_requests import answers, ask, refusal, send
-from tests.support.leader_harness import Leader, leading
+from tests.support.leader import harness as leader_harness
+from tests.support.leader.data_requests import answers, ask, refusal, send
+from tests.support.leader.harness import Leader, leading
 
 MOVE = "change.jetstream.move"
 CREATION_S = 10

@@ -14,8 +14,8 @@ from server.nats.dial import Security
 from server.nats.link import Link
 from server.nats.reader import header_value
 from server.node.extensions import build_extensions
-from tests.support import leader_harness
-from tests.support.leader_harness import Leader, assert_ended, leading
+from tests.support.leader import harness as leader_harness
+from tests.support.leader.harness import Leader, assert_ended, leading
 
 
 @pytest.fixture

@@ -20,9 +20,9 @@ from server.extensions.jetstream.reports import (
     TIMED_OUT,
 )
 from server.protocol.bridge_status import BridgeStatus
-from tests.support import leader_harness
-from tests.support.data_requests import answers, ask, send
-from tests.support.leader_harness import leading
+from tests.support.leader import harness as leader_harness
+from tests.support.leader.data_requests import answers, ask, send
+from tests.support.leader.harness import leading
 
 VERB = "read.jetstream.status"
 

@@ -15,8 +15,8 @@ from server.extensions.jetstream.reversal import is_mirrored_from
 from server.extensions.jetstream.runner import Shared
 from server.extensions.port import BrokerPort, Extension
 from store.entries.operations import Expire
-from tests.support import leader_harness
-from tests.support.leader_harness import Leader, leading
+from tests.support.leader import harness as leader_harness
+from tests.support.leader.harness import Leader, leading
 
 POSITIONS = "_STAN.source.foo"
 

@@ -13,9 +13,9 @@ from server.extensions.jetstream import verification
 from server.extensions.jetstream.commands import handlers
 from server.extensions.jetstream.reading import StreamMessage
 from server.protocol.bridge_status import BridgeStatus
-from tests.support import leader_harness
-from tests.support.data_requests import answers, ask, refusal, send
-from tests.support.leader_harness import damage, leading
+from tests.support.leader import harness as leader_harness
+from tests.support.leader.data_requests import answers, ask, refusal, send
+from tests.support.leader.harness import damage, leading
 
 VERB = "read.jetstream.compare"
 EVERYTHING = {"channel": "foo", "id": 1, "offset": 0, "first": 1, "last": 10}

@@ -24,8 +24,8 @@ from server.protocol.data_requests import MoveChannel
 from server.protocol.group_requests import CheckMoveOffer, ReadMoveOffer
 from store.entries.operations import DeleteChannel, OfferChannel, ReleaseChannel, SetDelays
 from store.machine import channels
-from tests.support.bursts import MIB, EntrySizes, allow_largest_messages, settle
-from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, assert_ended, leading
+from tests.support.leader.bursts import MIB, EntrySizes, allow_largest_messages, settle
+from tests.support.leader.harness import CLUSTER_ID, Client, Frame, Leader, assert_ended, leading
 
 EARLIER = f"_STAN.raft.{CLUSTER_ID}.move"
 

@@ -26,9 +26,10 @@ from server.protocol import stan_pb2 as pb
 from store.entries.operations import OfferChannel, RecordOwner, ReleaseChannel
 from store.machine.extension_state import VALUE_MAX_BYTES
 from store.machine.owners import mark_restored
-from tests.support import data_requests, leader_harness
-from tests.support.leader_harness import Client, Leader, leading
-from tests.support.probe_answers import Frame
+from tests.support.leader import data_requests
+from tests.support.leader import harness as leader_harness
+from tests.support.leader.harness import Client, Leader, leading
+from tests.support.leader.probe_answers import Frame
 
 
 class Groups:

@@ -8,8 +8,8 @@ from server.config.model import Options
 from server.monitoring.console.details import DETAILS, MESSAGES, ROWS_MAX
 from server.monitoring.metrics.channels import channel_metric_fragments
 from store.errors import NotLoadedError
-from tests.support.leader_harness import damage, leading
-from tests.support.monitored_leader import read, source_of
+from tests.support.leader.harness import damage, leading
+from tests.support.leader.monitored_leader import read, source_of
 
 
 @pytest.mark.spec("O853")

@@ -9,7 +9,7 @@ from raft.node.statistics import NodeStatistics
 from server.config.units import SECOND_NS
 from server.monitoring.console.statistics import HISTORY_INTERVAL_S, SAMPLES_MAX, STALE_NS, RateHistory
 from server.monitoring.status.view import members
-from tests.support.monitoring_source import GROUPED, TRAFFIC
+from tests.support.monitoring.source import GROUPED, TRAFFIC
 from tests.unit.server.monitoring.overview_harness import LEADER, STORAGE, Node
 from tests.unit.server.monitoring.page_harness import ORDERS
 from tests.unit.store.builders import messages

@@ -8,7 +8,7 @@ import pytest
 
 from server.monitoring.disk import endpoint, report
 from server.monitoring.endpoints.query import QueryError
-from tests.support.monitoring_source import STANDALONE
+from tests.support.monitoring.source import STANDALONE
 from tests.unit.server.monitoring.disk_harness import GrowingNode
 
 pytestmark = pytest.mark.asyncio

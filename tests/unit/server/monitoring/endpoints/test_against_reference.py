@@ -7,7 +7,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from server.monitoring.endpoints.query import LIMIT_DEFAULT
-from tests.support.monitoring_source import CLUSTERED
+from tests.support.monitoring.source import CLUSTERED
 from tests.unit.server.monitoring import page_reference as reference
 from tests.unit.server.monitoring.page_harness import odd, page, source_of, text_of
 from tests.unit.store.random_log import RandomLog

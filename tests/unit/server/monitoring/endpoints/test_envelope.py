@@ -4,7 +4,7 @@ import pytest
 
 from server.monitoring.endpoints.envelope import identity, paginate, paging
 from server.monitoring.endpoints.query import read_query
-from tests.support.monitoring_source import GROUPED
+from tests.support.monitoring.source import GROUPED
 from tests.unit.server.monitoring.page_harness import ZONE, source_of
 
 NAMES = ["a", "b", "c", "d", "e"]

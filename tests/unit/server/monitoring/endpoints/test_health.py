@@ -15,7 +15,7 @@ from server.monitoring.node_status import (
     live,
     ready,
 )
-from tests.support.monitoring_source import STANDALONE
+from tests.support.monitoring.source import STANDALONE
 
 FOLLOWER = replace(STANDALONE, is_clustered=True, is_serving=False)
 

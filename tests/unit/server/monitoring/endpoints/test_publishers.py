@@ -7,7 +7,7 @@ import pytest
 from server.monitoring.endpoints.clientsz import client_list_fragments
 from server.monitoring.endpoints.query import read_query
 from server.monitoring.response import CHUNK_US
-from tests.support.measured_clients import MeasuredClients
+from tests.support.leader.measured_clients import MeasuredClients
 from tests.unit.server.monitoring.page_harness import ZONE, page, refused, text_of
 
 

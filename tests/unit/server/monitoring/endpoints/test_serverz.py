@@ -11,7 +11,7 @@ from server.monitoring.node_status import ServerState
 from server.version import VERSION
 from store.entries.operations import CloseClient, CloseSubscription, Unsubscribe
 from store.machine.state import State
-from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE
+from tests.support.monitoring.source import CLUSTERED, GROUPED, STANDALONE
 from tests.unit.server.monitoring.page_harness import ORDERS, busy, crowded, page, pages, source_of, text_of
 from tests.unit.store.builders import subscribe
 

@@ -14,8 +14,8 @@ from store.entries.operations import (
     Progress,
     Unsubscribe,
 )
-from tests.support.leader_harness import leading
-from tests.support.monitored_leader import source_of
+from tests.support.leader.harness import leading
+from tests.support.leader.monitored_leader import source_of
 from tests.unit.server.monitoring.page_harness import ORDERS, OVERHEAD, busy, group_progress
 from tests.unit.store.builders import SETUP, Machine, connect, messages, subscribe
 

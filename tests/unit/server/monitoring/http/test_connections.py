@@ -15,7 +15,7 @@ import pytest
 from server.monitoring.http.connections import READ_BYTES, HttpConnection
 from server.monitoring.http.limits import HttpLimits
 from server.monitoring.http.parsing import RequestParser
-from tests.support.ports import HOST
+from tests.support.network.ports import HOST
 from tests.unit.server.monitoring.http_harness import Client, Pages, fetch, serving, text_page, until
 
 

@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from server.monitoring.http.listener import MonitorCertificateError, MonitoringPort, MonitorPortError, tls_context
-from tests.support.certificates import write_weak_certificate
-from tests.support.ports import HOST, is_served
+from tests.support.network.certificates import write_weak_certificate
+from tests.support.network.ports import HOST, is_served
 
 
 async def listen(host: str, number: int) -> socket.socket:

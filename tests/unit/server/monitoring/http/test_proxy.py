@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from server.monitoring.http.limits import HttpLimits
-from tests.support.nats_process import NatsProcess
-from tests.support.ports import HOST, free_port
+from tests.support.network.nats_process import NatsProcess
+from tests.support.network.ports import HOST, free_port
 from tests.unit.server.monitoring.http_harness import Client, Reply, fetch, serving, until
 
 PAGES = ("/varz", "/connz", "/routez", "/gatewayz", "/leafz", "/subsz", "/accountz", "/accstatz", "/jsz", "/ipqueuesz")

@@ -10,7 +10,7 @@ import pytest
 from server.monitoring.http.limits import CHUNK_BYTES, PRODUCE_NS, HttpLimits
 from server.monitoring.http.listener import MonitorPortError
 from server.monitoring.response import EndpointResponse
-from tests.support.ports import HOST, is_served
+from tests.support.network.ports import HOST, is_served
 from tests.unit.server.monitoring.http_harness import Client, Pages, Producer, fetch, serving, text_page, until
 
 TIME_SLICE_NS = 500_000

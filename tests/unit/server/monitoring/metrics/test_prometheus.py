@@ -28,7 +28,7 @@ from server.protocol.responses import FULL_CHANNEL, TOO_MANY_CHANNELS, TOO_MANY_
 from server.storage.streams.usage import StreamSize
 from server.version import COMMIT, VERSION
 from store.entries.operations import CreateChannel
-from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource, stalled_dispatcher
+from tests.support.monitoring.source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource, stalled_dispatcher
 from tests.unit.server.monitoring.metrics_harness import Family, read
 from tests.unit.server.monitoring.page_harness import OVERHEAD, busy, odd, page, source_of
 from tests.unit.store.builders import Machine

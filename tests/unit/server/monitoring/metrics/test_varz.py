@@ -9,7 +9,7 @@ import pytest
 
 from server.monitoring.metrics import varz
 from server.monitoring.metrics.varz import RESPONSE_MAX_BYTES, VARZ, fetch_varz, varz_lines
-from tests.support.ports import HOST, free_port
+from tests.support.network.ports import HOST, free_port
 from tests.unit.server.monitoring.metrics_harness import read
 
 KEYS = (

@@ -11,9 +11,9 @@ from server.monitoring.status.backlogs import LOADS_MAX
 from server.monitoring.status.survey import Survey
 from server.monitoring.status.watch import StatusWatch
 from store.errors import NotLoadedError, UnreadableError
-from tests.support.leader_harness import Leader, leading
-from tests.support.monitored_leader import losses, source_of
-from tests.support.monitoring_source import NOW_NS
+from tests.support.leader.harness import Leader, leading
+from tests.support.leader.monitored_leader import losses, source_of
+from tests.support.monitoring.source import NOW_NS
 
 
 def found(leader: Leader, limits: StoreLimits | None = None) -> list[tuple[str, int, int]]:

@@ -16,8 +16,8 @@ from server.monitoring.status.problems import find_problems
 from server.monitoring.status.reports import NodeReports
 from server.monitoring.status.survey import Survey
 from server.monitoring.status.view import StatusView
-from tests.support.leader_harness import leading
-from tests.support.monitored_leader import losses, source_of
+from tests.support.leader.harness import leading
+from tests.support.leader.monitored_leader import losses, source_of
 from tests.unit.server.monitoring.overview_harness import LEADER
 
 TICK_S = 0.5

@@ -13,8 +13,8 @@ from server.monitoring.status.facts import Facts, NodeFacts
 from server.monitoring.status.problems import find_problems
 from server.monitoring.status.survey import Survey
 from server.protocol.subjects import Subjects
-from tests.support.leader_harness import CLUSTER_ID, Leader, leading
-from tests.support.monitored_leader import losses, read, source_of
+from tests.support.leader.harness import CLUSTER_ID, Leader, leading
+from tests.support.leader.monitored_leader import losses, read, source_of
 from tests.unit.server.monitoring.page_harness import page
 
 either_kind = pytest.mark.parametrize("group", ["", "g"])

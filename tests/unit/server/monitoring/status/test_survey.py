@@ -13,9 +13,9 @@ from server.monitoring.status.facts import FutureTimestamp, RecentLoss
 from server.monitoring.status.survey import ROWS_MAX, Survey
 from server.protocol.bridge_status import BridgeStatus
 from store.machine.state import State
-from tests.support.leader_harness import leading
-from tests.support.monitored_leader import losses, source_of
-from tests.support.monitoring_source import MonitoringSource
+from tests.support.leader.harness import leading
+from tests.support.leader.monitored_leader import losses, source_of
+from tests.support.monitoring.source import MonitoringSource
 from tests.unit.server.monitoring.overview_harness import LEADER
 from tests.unit.server.monitoring.page_harness import busy, page
 

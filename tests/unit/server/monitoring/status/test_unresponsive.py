@@ -10,8 +10,8 @@ from server.monitoring.status.problems import find_problems
 from server.monitoring.status.reports import NodeReports
 from server.monitoring.status.survey import Survey
 from store.entries.operations import Expire
-from tests.support.leader_harness import Leader, leading
-from tests.support.monitored_leader import losses, source_of
+from tests.support.leader.harness import Leader, leading
+from tests.support.leader.monitored_leader import losses, source_of
 
 NODE = NodeFacts(id="a", version="")
 

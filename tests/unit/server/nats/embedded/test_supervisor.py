@@ -36,9 +36,9 @@ from server.nats.embedded.supervisor import (
     keep_private,
     write_private,
 )
-from tests.support.ports import HOST, is_served, wait_served
-from tests.support.raw_nats import RawNats
-from tests.support.steady_loop import steady_loop
+from tests.support.clocks.steady_loop import steady_loop
+from tests.support.network.ports import HOST, is_served, wait_served
+from tests.support.network.raw_nats import RawNats
 from tests.unit.server.nats.harness import Changes
 
 pytestmark = pytest.mark.slow

@@ -26,9 +26,9 @@ from server.protocol.data_api import subject
 from server.runtime.time_slices import TIME_SLICE_NS
 from store.entries.operations import CloseClient
 from store.machine.state import Subscription
+from tests.support.clocks.moved_loop import NS
 from tests.support.effort import examples
-from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
-from tests.support.moved_loop import NS
+from tests.support.leader.harness import CLUSTER_ID, Client, Leader, leading
 from tests.support.tiers import full
 
 SLICE_LINES = 5000

@@ -7,7 +7,7 @@ import pytest
 from server.broker.retention.holds import ack_floor
 from server.config.model import Options, StoreLimits
 from server.errors import OptionError
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import leading
 
 pytestmark = pytest.mark.spec("B495")
 

@@ -14,9 +14,9 @@ from server.extensions.outbox.service import Outboxes
 from server.protocol import data_api
 from server.protocol.stan_pb2 import ConnectRequest, MsgProto
 from store.entries.operations import Append, Progress, SetExtensionState
-from tests.support.bursts import BURSTS, MIB, EntrySizes, allow_largest_messages, settle
-from tests.support.delivery_attempts import NEVER_NS, limits
-from tests.support.leader_harness import CLUSTER_ID, Client, leading
+from tests.support.leader.bursts import BURSTS, MIB, EntrySizes, allow_largest_messages, settle
+from tests.support.leader.delivery_attempts import NEVER_NS, limits
+from tests.support.leader.harness import CLUSTER_ID, Client, leading
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ import pytest
 
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import Client, leading
+from tests.support.leader.harness import Client, leading
 
 ROOM = 100_000
 FILLING = b"x" * ROOM

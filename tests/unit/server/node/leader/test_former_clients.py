@@ -7,7 +7,7 @@ from server.protocol import stan_pb2 as pb
 from store.entries.operations import CloseSubscription, CreateChannel, Limits, Subscribe
 from store.machine.state import ClientSubjects
 from store.original.target import apply_all
-from tests.support.leader_harness import CLUSTER_ID, Client, Leader
+from tests.support.leader.harness import CLUSTER_ID, Client, Leader
 
 FORMER = ClientSubjects(
     connect="_STAN.find.old",

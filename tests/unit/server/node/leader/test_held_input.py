@@ -12,7 +12,7 @@ from server.nats.wire import Wire
 from server.node.routing import ClientRouter
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.support.leader_harness import CLUSTER_ID, leading
+from tests.support.leader.harness import CLUSTER_ID, leading
 
 pytestmark = pytest.mark.spec("B467")
 

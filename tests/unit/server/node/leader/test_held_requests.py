@@ -9,8 +9,8 @@ from server.nats.reader import Message
 from server.node.leader import held_requests
 from server.node.leader.held_requests import HeldRequests
 from server.protocol.stan_pb2 import MsgProto, PubMsg
-from tests.support.bare_parser import bare_parser
-from tests.support.publish_frames import NOW, PREFIX, Gate, msg, parser_and_gate
+from tests.support.leader.bare_parser import bare_parser
+from tests.support.leader.publish_frames import NOW, PREFIX, Gate, msg, parser_and_gate
 
 
 def sent(guid: str, data: bytes, client: str = "me", sid: int = 1) -> bytes:

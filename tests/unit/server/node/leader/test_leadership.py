@@ -14,7 +14,7 @@ from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import BeginLeadership, InitCluster, SetLimits
 from store.machine.state import Refusal
-from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
+from tests.support.leader.harness import CLUSTER_ID, Client, Leader, leading
 
 CONNECT = f"_STAN.discover.{CLUSTER_ID}"
 

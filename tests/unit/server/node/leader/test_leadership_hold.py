@@ -9,7 +9,7 @@ from server.config.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.runtime.time_slices import TIME_SLICE_NS
-from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
+from tests.support.leader.harness import CLUSTER_ID, Client, Leader, leading
 
 S = 10**9
 

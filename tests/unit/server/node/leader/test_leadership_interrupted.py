@@ -9,7 +9,7 @@ from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.runtime import time_slices
 from store.entries.operations import BeginLeadership
-from tests.support.leader_harness import CLUSTER_ID, Client, Leader, assert_ended, leading
+from tests.support.leader.harness import CLUSTER_ID, Client, Leader, assert_ended, leading
 
 CONNECT = f"_STAN.discover.{CLUSTER_ID}"
 

@@ -9,7 +9,7 @@ import pytest
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import Append, Subscribe
-from tests.support.leader_harness import CLUSTER_ID, Client, Leader, assert_ended
+from tests.support.leader.harness import CLUSTER_ID, Client, Leader, assert_ended
 
 CONNECT = f"_STAN.discover.{CLUSTER_ID}"
 

@@ -4,7 +4,7 @@ import pytest
 
 from server.node.leader.listener import newest_of_each_client
 from server.protocol.stan_pb2 import ConnectRequest, PubMsg
-from tests.support.publish_frames import NOW, PREFIX, parser_and_gate, pub_acks, publish
+from tests.support.leader.publish_frames import NOW, PREFIX, parser_and_gate, pub_acks, publish
 
 
 @pytest.mark.spec("O613")

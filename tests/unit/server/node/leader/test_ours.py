@@ -9,8 +9,8 @@ from server.config.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import Append, GroupProgress, Progress, Subscribe
-from tests.support.leader_harness import EPOCH_NS, Client, leading
-from tests.support.moved_loop import NS
+from tests.support.clocks.moved_loop import NS
+from tests.support.leader.harness import EPOCH_NS, Client, leading
 
 KIB = 1024
 HOUR_NS = 3600 * NS

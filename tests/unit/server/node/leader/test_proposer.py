@@ -28,8 +28,8 @@ from store.entries.operations import (
     Subscribe,
 )
 from store.machine.state import Refusal
-from tests.support.leader_harness import Client as StanClient
-from tests.support.leader_harness import leading
+from tests.support.leader.harness import Client as StanClient
+from tests.support.leader.harness import leading
 from tests.unit.store.builders import append, log_entry, messages
 
 MIB = 1024 * 1024

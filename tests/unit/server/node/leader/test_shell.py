@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from server.node.leader.shell import CANCELLED_AT_ONCE_MAX, RECHECK_S
-from tests.support.bare_shell import BareShell
+from tests.support.leader.bare_shell import BareShell
 
 
 @pytest.fixture

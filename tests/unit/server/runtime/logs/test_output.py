@@ -20,7 +20,7 @@ import pytest
 
 from server.runtime.logs import output, syslog
 from server.runtime.logs.syslog import LogTargetError
-from tests.support.ports import HOST, free_port
+from tests.support.network.ports import HOST, free_port
 
 pytestmark = pytest.mark.usefixtures("patient_callers")
 

@@ -18,8 +18,8 @@ import pytest
 from server.errors import ConfigError
 from server.runtime.logs import queued, syslog
 from server.runtime.logs.syslog import LogTargetError, SyslogAddress, SyslogHandler, SyslogNetwork, parse_remote
-from tests.support.ports import HOST, free_port
-from tests.support.processes import wait_until
+from tests.support.network.ports import HOST, free_port
+from tests.support.servers.processes import wait_until
 from tests.unit.server.runtime.logs.loggers import logging_through
 
 pytestmark = pytest.mark.linux

@@ -10,7 +10,7 @@ import server.storage.archive.scripts as module
 from server.storage.archive.scripts import ArchiveScripts
 from store.archive.files import ArchivedSlice
 from tests.support.like_macos import like_macos
-from tests.support.processes import wait_until
+from tests.support.servers.processes import wait_until
 
 DEADLINE_S = 20.0
 

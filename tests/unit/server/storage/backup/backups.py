@@ -12,7 +12,7 @@ from store.lmdb.snapshots.snapshot import copy_environment
 from store.lmdb.writing.batch import collect
 from store.lmdb.writing.transaction import write
 from store.machine import cluster
-from tests.support.backup_files import seal
+from tests.support.stores.backup_files import seal
 from tests.unit.store.builders import SETUP, Machine, messages, subscribe
 
 SOURCE = StoreIdentity("test-cluster", "old", "0" * 32)

@@ -14,7 +14,7 @@ from server.errors import BackupError
 from server.storage.backup.file import SIZES, TRAILER_BYTES
 from server.storage.backup.verify import verify
 from store.lmdb.compression import load_zstd
-from tests.support.backup_files import read_backup
+from tests.support.stores.backup_files import read_backup
 from tests.unit.server.storage.backup.backups import INDEX, SOURCE, TERM, make_backup
 
 

@@ -13,7 +13,7 @@ from server.storage.backup.verify import verify
 from store.errors import CorruptionError, FormatVersionError
 from store.lmdb import layout, records
 from store.lmdb.layout import Record
-from tests.support.backup_files import read_backup, seal
+from tests.support.stores.backup_files import read_backup, seal
 from tests.unit.server.storage.backup.backups import make_backup
 
 SAMPLE = [Record(layout.META, b"a", b""), Record(layout.MESSAGES, b"a", b"value")]

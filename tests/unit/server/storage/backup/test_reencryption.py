@@ -25,8 +25,8 @@ from store.entries.operations import SetExtensionState
 from store.errors import EncryptionKeyError
 from store.lmdb.environment import COMPACT_FILE
 from store.sql.rows_pb2 import ServerInfo
-from tests.support.databases import created
-from tests.support.store_digest import digest
+from tests.support.stores.databases import created
+from tests.support.stores.store_digest import digest
 from tests.unit.store.builders import SETUP, append, log_entry, message, no_op
 from tests.unit.store.builders import opened as opened_store
 from tests.unit.store.places import Tables

@@ -25,10 +25,10 @@ from server.storage.opening import open_data
 from store.entries.operations import SetExtensionState
 from store.errors import DirectoryInUseError
 from store.machine.owners import mark_restored
-from tests.support.admin_process import in_process
-from tests.support.failed_starts import fatal_line, refused_start
-from tests.support.server_process import ServerProcess
-from tests.support.store_digest import digest_state
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.failed_starts import fatal_line, refused_start
+from tests.support.servers.server_process import ServerProcess
+from tests.support.stores.store_digest import digest_state
 from tests.support.tiers import full
 from tests.unit.server.storage.backup.backups import GENESIS, INDEX, SOURCE, TERM, machine, make_backup
 

@@ -24,7 +24,7 @@ from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError, EncryptionKeyError, StoreError
 from store.files.directory import DataDirectory
 from store.lmdb.reading.check import check_file
-from tests.support.admin_process import in_process
+from tests.support.commands.admin_process import in_process
 from tests.unit.server.storage.backup.backups import INDEX, TERM, make_backup
 from tests.unit.server.storage.backup.log_entries import NO_OP, published
 

@@ -25,7 +25,7 @@ from store.files.volume import Volume
 from store.lmdb import environment
 from store.lmdb.snapshots.conversion import compact
 from store.lmdb.snapshots.live import UnprotectedReadError
-from tests.support.backup_files import seal
+from tests.support.stores.backup_files import seal
 from tests.unit.server.storage.backup import backups
 from tests.unit.store.builders import messages
 

@@ -20,7 +20,7 @@ from server.storage.directory.location import ClusterRecord, write_record
 from server.storage.opening import open_data
 from store.encryption.key_file import KEY_FILE
 from store.entries.operations import CreateChannel, Expire, SetExtensionState
-from tests.support.server_process import REPOSITORY
+from tests.support.servers.server_process import REPOSITORY
 from tests.unit.store.builders import SETUP, UNLIMITED, LogEntry, append, connect, log_entry, messages
 
 

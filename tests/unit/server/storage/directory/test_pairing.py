@@ -24,8 +24,8 @@ from server.storage.directory.pairing import DATA_PATH_FILE, find_tokens, write_
 from server.storage.new_directory import Clustered
 from server.storage.opening import open_data
 from store.errors import DirectoryInUseError
-from tests.support.admin_process import in_process
-from tests.support.server_process import ServerProcess
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.server_process import ServerProcess
 from tests.unit.server.storage.backup.backups import make_backup
 
 COMMANDS = ["compact", "encrypt --encryption_key k"]

@@ -7,8 +7,7 @@ from server.errors import DataError
 from server.storage.migrate.importing import examine, import_data
 from server.storage.migrate.source import ReadOptions, opened
 from store.errors import CorruptionError
-from tests.support.imported_data import QUIET, imported
-from tests.support.original_cluster import (
+from tests.support.original.cluster import (
     DELETE,
     PROGRESS,
     PUBLISH,
@@ -20,7 +19,8 @@ from tests.support.original_cluster import (
     publish,
     snapshot,
 )
-from tests.support.original_store import EPOCH_NS, OriginalStore, message, protobuf, sub_state
+from tests.support.original.store import EPOCH_NS, OriginalStore, message, protobuf, sub_state
+from tests.support.stores.imported_data import QUIET, imported
 
 CLIENT = protobuf("me", "hb", b"conn", 1, 5, 3)
 

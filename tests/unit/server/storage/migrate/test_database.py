@@ -14,10 +14,10 @@ from store.encryption.payloads import PayloadCipher
 from store.errors import CorruptionError, EncryptedSourceError, OriginalRunningError
 from store.sql.database import Database
 from store.sql.lock_keeper import LockKeeper
-from tests.support.databases import DRIVERS, created
-from tests.support.imported_data import QUIET, imported
-from tests.support.original_store import EPOCH_NS, message, protobuf, sub_state
-from tests.support.original_tables import original_at_work
+from tests.support.original.store import EPOCH_NS, message, protobuf, sub_state
+from tests.support.original.tables import original_at_work
+from tests.support.stores.databases import DRIVERS, created
+from tests.support.stores.imported_data import QUIET, imported
 
 pytestmark = pytest.mark.slow
 

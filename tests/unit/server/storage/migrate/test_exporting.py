@@ -18,7 +18,7 @@ from store.original.original_pb2 import RaftSnapshot
 from store.original.record import read_record
 from store.original.slice_index import ENTRY
 from store.original.target import apply_all
-from tests.support.original_store import OriginalStore, message
+from tests.support.original.store import OriginalStore, message
 
 NODES = ExportOptions(node_ids=("a", "b", "c"))
 

@@ -17,8 +17,8 @@ from server.storage.migrate.importing import PROGRESS_FILE, examine, import_data
 from server.storage.migrate.source import ReadOptions, opened
 from server.storage.new_directory import Clustered
 from store.errors import CorruptionError
-from tests.support.imported_data import QUIET, imported
-from tests.support.original_store import OriginalStore, message, record
+from tests.support.original.store import OriginalStore, message, record
+from tests.support.stores.imported_data import QUIET, imported
 
 DEADLINE_S = 60
 

@@ -19,8 +19,8 @@ from server.storage.original_lock import RAFT_FILE
 from store.errors import DirectoryInUseError
 from store.files.directory import OWN_DIRECTORY, STORE_DIRECTORY, DirectoryLock
 from store.lmdb.environment import read_store_identity
-from tests.support.imported_data import QUIET, imported
-from tests.support.original_store import OriginalStore
+from tests.support.original.store import OriginalStore
+from tests.support.stores.imported_data import QUIET, imported
 from tests.unit.server.storage.migrate.starting import start
 
 pytestmark = pytest.mark.linux

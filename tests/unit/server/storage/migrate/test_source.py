@@ -6,9 +6,9 @@ from server.cli.main import main
 from server.errors import DataError
 from server.storage.migrate.importing import examine, import_data
 from server.storage.migrate.source import ReadOptions, opened, opened_latest
-from tests.support.imported_data import QUIET
-from tests.support.original_cluster import PUBLISH, OriginalLog, field, msgpack, operation, servers, snapshot
-from tests.support.original_store import OriginalStore, message, protobuf
+from tests.support.original.cluster import PUBLISH, OriginalLog, field, msgpack, operation, servers, snapshot
+from tests.support.original.store import OriginalStore, message, protobuf
+from tests.support.stores.imported_data import QUIET
 
 CONFIGURATION = 5
 

@@ -23,8 +23,8 @@ from store.files.directory import STOP_FILE, own_directory
 from store.files.room import NoRoomError
 from store.files.volume import Volume
 from tests.support.effort import sized
-from tests.support.imported_data import QUIET, imported
-from tests.support.original_store import VERSION, OriginalStore
+from tests.support.original.store import VERSION, OriginalStore
+from tests.support.stores.imported_data import QUIET, imported
 
 
 class Messages(NamedTuple):

@@ -15,8 +15,8 @@ from server.storage.migrate.takeover import import_ahead
 from store.errors import StoreError
 from store.files import room
 from store.files.volume import Volume
-from tests.support.imported_data import QUIET, imported
-from tests.support.original_store import OriginalStore, message
+from tests.support.original.store import OriginalStore, message
+from tests.support.stores.imported_data import QUIET, imported
 from tests.unit.server.storage.migrate.starting import start
 
 

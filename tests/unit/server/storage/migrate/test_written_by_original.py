@@ -14,10 +14,10 @@ import pytest
 from server.storage.migrate.importing import examine, import_data
 from server.storage.migrate.source import ReadOptions, opened
 from store.errors import EncryptedSourceError
-from tests.support.imported_data import QUIET, imported
-from tests.support.original_rounds import recordings
-from tests.support.original_rounds.comparison import differences, observe
-from tests.support.original_rounds.site import Site
+from tests.support.original.rounds import recordings
+from tests.support.original.rounds.comparison import differences, observe
+from tests.support.original.rounds.site import Site
+from tests.support.stores.imported_data import QUIET, imported
 
 FOLDER = Path(os.environ["TEST_ORIGINAL_DATA"]) if os.environ.get("TEST_ORIGINAL_DATA") else None
 ARCHIVES = {path.name.removesuffix(".tar.xz"): path for path in sorted(FOLDER.glob("v*.tar.xz"))} if FOLDER else {}

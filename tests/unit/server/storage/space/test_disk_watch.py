@@ -11,8 +11,8 @@ from server.storage.space import disk_gauge
 from server.storage.space.disk_gauge import DiskGauge, Written
 from server.storage.space.disk_watch import MEASURE_INTERVAL_S, DiskSpace, DiskWatch, StorageSpace, space_on
 from store.files.volume import Volume
-from tests.support.inline_worker import InlineWorker
-from tests.support.moved_loop import MovedLoop
+from tests.support.clocks.inline_worker import InlineWorker
+from tests.support.clocks.moved_loop import MovedLoop
 
 OK, LOW, FULL = SpaceLevel
 MIB = 1024 * 1024

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from server.storage.space.footprint import DiskPurpose, measure
-from tests.support.volumes import du
+from tests.support.disks.volumes import du
 
 UNIT = 256 * 1024
 

@@ -9,7 +9,7 @@ from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.reading.load import load
 from store.lmdb.writing.batch import collect
 from store.lmdb.writing.transaction import write
-from tests.support.store_digest import digest_state
+from tests.support.stores.store_digest import digest_state
 from tests.unit.store.builders import SETUP, Machine, connect, messages, subscribe
 
 

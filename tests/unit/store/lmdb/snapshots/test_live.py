@@ -11,7 +11,7 @@ from store.lmdb.reading.check import check_file
 from store.lmdb.snapshots import live
 from store.lmdb.writing.batch import collect
 from store.lmdb.writing.transaction import write
-from tests.support.store_digest import digest_state
+from tests.support.stores.store_digest import digest_state
 from tests.unit.store.builders import SETUP, Machine, messages
 from tests.unit.store.lmdb.live_child import copy_live
 from tests.unit.store.lmdb.live_readers import answer, child

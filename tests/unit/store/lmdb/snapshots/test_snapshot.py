@@ -22,7 +22,7 @@ from store.lmdb.snapshots.snapshot import SharedEnvironment, copy_environment, p
 from store.lmdb.writing.batch import collect
 from store.lmdb.writing.transaction import write
 from store.machine import cluster
-from tests.support.store_digest import digest_state
+from tests.support.stores.store_digest import digest_state
 from tests.unit.store.builders import SETUP, Machine, connect, messages, subscribe
 
 LEADER, FOLLOWER = StoreIdentity("c", "leader", "i1"), StoreIdentity("c", "follower", "i2")

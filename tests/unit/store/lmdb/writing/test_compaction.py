@@ -25,7 +25,7 @@ from store.lmdb.writing import compaction
 from store.lmdb.writing.compaction import TRUNCATE_STEP_BYTES, close_gradually
 from store.lmdb.writing.transaction import write
 from tests.support.effort import sized
-from tests.support.store_digest import digest
+from tests.support.stores.store_digest import digest
 from tests.support.tiers import slow
 from tests.unit.store.builders import IDENTITY, SETUP, UNLIMITED, Machine, fill, messages, opened
 from tests.unit.store.crash_child import FATAL_STATUS, log

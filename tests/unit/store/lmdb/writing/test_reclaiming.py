@@ -14,7 +14,7 @@ from store.lmdb.writing import reclaiming
 from store.lmdb.writing.compaction import Compaction
 from store.lmdb.writing.reclaiming import FreePages
 from tests.support.effort import sized
-from tests.support.store_digest import digest
+from tests.support.stores.store_digest import digest
 from tests.support.tiers import slow
 from tests.unit.store.builders import opened
 from tests.unit.store.lmdb.compaction_steps import MB, apply, file_names, finish, mostly_deleted

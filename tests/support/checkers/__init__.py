@@ -1,0 +1,1 @@
+"""Judges what a test has observed: message histories, log lines and memory use."""

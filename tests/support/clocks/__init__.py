@@ -1,0 +1,1 @@
+"""Event loops and workers whose time a test controls."""

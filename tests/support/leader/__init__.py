@@ -1,0 +1,1 @@
+"""Runs the leader's broker, or parts of it, in virtual time and without sockets."""

@@ -1,0 +1,1 @@
+"""NATS servers, plain NATS connections, ports, certificates and proxies for tests."""

@@ -1,0 +1,1 @@
+"""Writes data as the original server does, and runs migrations against it."""

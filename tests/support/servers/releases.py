@@ -1,0 +1,68 @@
+"""Lists the earlier releases, and runs them from the Git history."""
+
+import io
+import subprocess
+import tarfile
+from dataclasses import dataclass
+
+import pytest
+
+from server.version import COMMIT_VARIABLE
+from tests.support.commands.admin_process import in_process
+from tests.support.servers.server_process import REPOSITORY
+from tests.support.servers.three_nodes import ClusterNode
+from tests.support.servers.warm_python import Host, host_for
+
+OLDER = (
+    "5f9db2a",
+    "1a748bf",
+    "e85ccaf",
+    "9ceb8ae",
+    "021a09f",
+    "b5e0044",
+    "8c19e3f",
+    "fd849eb",
+    "92c9f53",
+    "a3dec12",
+    "41da12d",
+    "37aae69",
+    "3ce1770",
+)
+NEWEST = "be0a78b"
+"""The last release. Its data, and that of each one in `OLDER`, is in tests/releases."""
+
+RUN_IN_CI = ("1a748bf", "92c9f53", NEWEST)
+"""A release with a lower feature level, the last that catches up only through whole snapshots, and the newest.
+
+Only `tools/soak --only releases` starts the others.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """The commit that a node of one release logs, and the fork server that starts it."""
+
+    commit: str
+    host: Host | None = None
+
+
+@pytest.fixture(scope="module")
+def former(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
+    """Provide an earlier release from the Git history of this checkout. The test's parameter is its commit."""
+    commit = request.param
+    command = ["git", "archive", commit, "server", "raft", "st*"]  # store, and stan_common if the release has it
+    done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
+    if done.returncode:
+        pytest.skip(f"{' '.join(command)}: {done.stderr.decode()}")
+    folder = tmp_path_factory.mktemp(commit)
+    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
+        archive.extractall(folder)
+    variables = {"PYTHONPATH": f"{folder}:{REPOSITORY}", "PYTHONSAFEPATH": "1", COMMIT_VARIABLE: commit}
+    return Release(commit, host_for("tests.deploy.warm_release", **variables))
+
+
+def levels(node: ClusterNode) -> tuple[int | None, int | None]:
+    """Return the feature level in effect and the one that was used, as `stan-admin status` shows them."""
+    (status,) = in_process("status", "--json", "--monitor", node.monitoring_url).document
+    return status["feature_level"], status["feature_level_used"]

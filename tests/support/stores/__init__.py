@@ -1,0 +1,1 @@
+"""Creates, inspects and disturbs stores, databases, archives and backups."""
