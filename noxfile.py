@@ -41,14 +41,14 @@ SMOKE_TESTS: Final = (
     "tests/unit/server/storage/archive/test_scripts.py",
     "tests/unit/server/monitoring/http/test_proxy.py",
     "tests/unit/server/nats/test_dial.py",
-    "tests/integration/test_private_ca.py",
-    "tests/integration/test_sql_store.py::test_subjects_of_the_original_are_served",
-    "tests/integration/test_encryption.py::test_nothing_on_disk_is_readable_without_the_key",
-    "tests/integration/test_jetstream_storage.py::test_streams_are_encrypted_and_stay_readable",
-    "tests/integration/test_admin.py",
-    "tests/integration/test_monitoring.py::test_endpoints_report_client_activity",
-    "tests/integration/test_monitoring.py::test_metrics_include_the_embedded_nats_server",
-    "tests/integration/test_nats_security.py::test_jwt_credentials_are_accepted_only_from_the_configured_operator",
+    "tests/integration/nats/test_private_ca.py",
+    "tests/integration/sql/test_store.py::test_subjects_of_the_original_are_served",
+    "tests/integration/storage/test_encryption.py::test_nothing_on_disk_is_readable_without_the_key",
+    "tests/integration/jetstream/test_storage.py::test_streams_are_encrypted_and_stay_readable",
+    "tests/integration/admin/test_admin.py",
+    "tests/integration/monitoring/test_monitoring.py::test_endpoints_report_client_activity",
+    "tests/integration/monitoring/test_monitoring.py::test_metrics_include_the_embedded_nats_server",
+    "tests/integration/nats/test_security.py::test_jwt_credentials_are_accepted_only_from_the_configured_operator",
 )
 """Add every test that demonstrates the reason for a version bound in pyproject.toml."""
 

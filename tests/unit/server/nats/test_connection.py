@@ -1,4 +1,4 @@
-"""The NATS connection, with a scripted server. tests/integration/test_nats_connection.py uses a real one."""
+"""The NATS connection, with a scripted server. tests/integration/nats/test_connection.py uses a real one."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""NKey seed and credentials files. tests/integration/test_nats_security.py uses them with real NATS servers."""
+"""NKey seed and credentials files. tests/integration/nats/test_security.py uses them with real NATS servers."""
 
 import base64
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Connecting to a NATS server. tests/integration/test_nats_security.py covers TLS and authentication."""
+"""Connecting to a NATS server. tests/integration/nats/test_security.py covers TLS and authentication."""
 
 import asyncio
 import socket

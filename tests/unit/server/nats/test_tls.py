@@ -1,4 +1,4 @@
-"""TLS to NATS, with in-memory handshakes. tests/integration/test_nats_security.py uses real NATS servers."""
+"""TLS to NATS, with in-memory handshakes. tests/integration/nats/test_security.py uses real NATS servers."""
 
 import datetime as dt
 import ssl

@@ -1,4 +1,4 @@
-"""Which changes a reload applies, and what it reports to systemd. See also tests/integration/test_reload.py."""
+"""Which changes a reload applies, and what it reports to systemd. See also tests/integration/process/test_reload.py."""
 
 import asyncio
 import socket

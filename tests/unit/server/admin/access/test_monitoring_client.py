@@ -1,4 +1,4 @@
-"""Invalid monitoring URLs, and ports of other services. tests/integration/test_admin.py uses real endpoints."""
+"""Invalid monitoring URLs, and ports of other services. tests/integration/admin/test_admin.py uses real endpoints."""
 
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer

@@ -1,4 +1,4 @@
-"""`stan-admin status` with fake nodes. tests/integration/test_admin.py uses real ones."""
+"""`stan-admin status` with fake nodes. tests/integration/admin/test_admin.py uses real ones."""
 
 import io
 import itertools

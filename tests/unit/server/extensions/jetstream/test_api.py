@@ -1,4 +1,4 @@
-"""JetStream API requests, with a real NATS server. See also tests/integration/test_jetstream.py."""
+"""JetStream API requests, with a real NATS server. See also tests/integration/jetstream/test_jetstream.py."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The console page and its assets. The console's behaviour is tested in tests/integration/test_console.py."""
+"""The console page and its assets. Its behaviour is tested in tests/integration/monitoring/test_console.py."""
 
 import re
 from base64 import b64encode

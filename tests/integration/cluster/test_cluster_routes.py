@@ -45,7 +45,7 @@ COMMAND = (
 
 def compose_commands() -> dict[str, list[str]]:
     """The command line of each node of docker-compose.yml."""
-    nodes = read_nodes(Path(__file__).parents[2] / "docker-compose.yml")
+    nodes = read_nodes(Path(__file__).parents[3] / "docker-compose.yml")
     return {name: shlex.split(str(one["command"])) for name, one in nodes.items()}
 
 

@@ -23,7 +23,7 @@ from tests.support.servers.three_nodes import ThreeNodes
 
 pytestmark = pytest.mark.asyncio
 
-PAGE = (Path(__file__).parents[2] / "docs/reference/subjects.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/reference/subjects.md").read_text()
 LISTED = {verb: json.loads(subjects) for verb, subjects in re.findall(r"(publish|subscribe): (\[.*\])", PAGE)}
 REQUESTS = re.findall(r"^\| `(_STAN\S+)`", PAGE.partition("## Cluster subjects")[0], re.MULTILINE)
 JETSTREAM = re.findall(r"`(\$JS\.A\S+)`", PAGE)

@@ -87,7 +87,7 @@ def test_readme(terminal: Terminal) -> None:
     terminal.start(*page.take("tools/stan sub"))
 
     (commands,) = page.take("--server local://")
-    inspecting, _transfer = commands.rsplit("\n", 1)  # test_admin_socket.py has the cluster that this needs
+    inspecting, _transfer = commands.rsplit("\n", 1)  # test_socket.py has the cluster that this needs
     terminal.run(inspecting, "local://… standalone …", "CHANNEL SUBSCRIPTION …")
     assert page.blocks == []
 

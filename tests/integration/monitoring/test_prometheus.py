@@ -22,7 +22,7 @@ from tests.support.monitoring.prometheus import POLL_S, TIMEOUT_S, prometheus, t
 from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
 
-FOLDER = Path(__file__).parents[2] / "deploy" / "monitoring"
+FOLDER = Path(__file__).parents[3] / "deploy" / "monitoring"
 RULES = FOLDER / "prometheus-rules.yml"
 OURS = ("stan_", "process_")
 """Prefixes of names that follow Prometheus's conventions; inherited ones do not."""

@@ -10,7 +10,7 @@ import pytest
 from tests.support.network.ports import HOST
 from tests.support.servers import warm_python
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 CLUSTERED = "-st FILE -dir d --clustered "
 FILE = "-st FILE -dir d "
 

@@ -20,7 +20,7 @@ from tests.support.servers.server_process import ServerProcess
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 ADVICE = "turn off the injection of Python tracing agents"
 
 
