@@ -1,6 +1,4 @@
-"""The listings that need only a monitoring port: `pending`, `channels info` and most `ls` commands.
-
-They are kept apart from the other `channels` commands, to avoid importing the NATS client.
+"""What the listings share: their options, the choice of a node to query, and the rows and table of subscriptions.
 
 Each row is the endpoint's JSON object. Subscriptions get two additional fields: `channel`, and `lag`, the number of
 stored messages that have not been sent yet.
@@ -10,18 +8,16 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import as_completed, wait
 from dataclasses import replace
 from functools import partial
-from itertools import islice
 from typing import Annotated, Final, TypeVar
 
 import typer
-from rich.console import Group
 from rich.style import Style
 
 from server.admin.access import original
 from server.admin.access.monitoring_client import SERVER_PATH, Entry, Monitor, MonitorError, UnknownNameError
-from server.admin.access.monitors import LocalServer, Urls, open_monitors
+from server.admin.access.monitors import open_monitors
 from server.admin.terminal.columns import ALARMING, Column, Columns, rate, short
-from server.admin.terminal.output import AsJson, fail, show, warn
+from server.admin.terminal.output import fail, warn
 from server.admin.views.status import role_name
 from server.config.units import SECOND_NS, format_duration
 from server.runtime.background import start_in_thread
@@ -43,15 +39,6 @@ PROBLEM_STATES: Final = {"stuck": "stuck", "late_acks": "late acks"}
 
 QUIET_S: Final = 10
 """The time without an ack from which a busy consumer's state includes that time, in seconds."""
-
-CHANNEL_COLUMNS: Final = (
-    Column("CHANNEL"),
-    Column("MSGS", is_number=True),
-    Column("BYTES", is_number=True, rank=2),
-    Column("FIRST", is_number=True, rank=3),
-    Column("LAST", is_number=True, rank=1),
-    Column("SUBS", is_number=True),
-)
 SUBSCRIPTION_COLUMNS: Final = (
     Column("CHANNEL"),
     Column("SUBSCRIPTION"),
@@ -68,122 +55,11 @@ PENDING_COLUMNS: Final = (
     Column("DRAIN", is_number=True, rank=3),
     SUBSCRIPTION_COLUMNS[-1],
 )
-DURABLE_COLUMNS: Final = (
-    Column("CHANNEL"),
-    Column("DURABLE"),
-    Column("GROUP"),
-    Column("CLIENT"),
-    Column("UNACKED", is_number=True, rank=2),
-    Column("LAG", is_number=True, rank=1),
-    Column("STATE"),
-)
 NEEDS_ATTENTION: Final = Style(color="yellow")
 OFFLINE: Final = Style(dim=True)
 
 
-def list_channels(
-    name: OnlyChannel = "",
-    urls: Urls = None,
-    server: LocalServer = None,
-    offset: Offset = 0,
-    limit: Limit = 0,
-    as_json: AsJson = False,
-) -> None:
-    """List channels, sorted by name."""
-    channels = read_listing(
-        urls,
-        server,
-        lambda monitor: (
-            [read_channel(monitor, name)][offset:] if name else list(read_channels(monitor, offset=offset, limit=limit))
-        ),
-        as_json=as_json,
-    )
-    for channel in channels:
-        channel.pop("subscriptions", None)
-    show(channels, as_json=as_json, render=lambda: channels_table(channels))
-
-
-def show_channel(
-    name: Annotated[str, typer.Argument(help="Name of the channel.")],
-    urls: Urls = None,
-    server: LocalServer = None,
-    as_json: AsJson = False,
-) -> None:
-    """Show one channel with its subscriptions."""
-    channel = read_listing(urls, server, lambda monitor: read_channel(monitor, name), as_json=as_json)
-    subscriptions = subscriptions_of(channel)
-
-    def render() -> Group:
-        tables = Group(channels_table([channel]))
-        if subscriptions:
-            tables.renderables.extend(("", subscriptions_table(subscriptions)))
-        return tables
-
-    show(channel | {"subscriptions": subscriptions}, as_json=as_json, render=render)
-
-
-def list_subscriptions(
-    name: OnlyChannel = "",
-    urls: Urls = None,
-    server: LocalServer = None,
-    channel: ChannelOption = "",
-    offset: Offset = 0,
-    limit: Limit = 0,
-    as_json: AsJson = False,
-) -> None:
-    """List subscriptions, sorted by channel. Each queue member has its own row."""
-
-    def read(monitor: Monitor) -> list[Entry]:
-        channels = _selected(monitor, name, channel)
-        every = (subscription for entry in channels for subscription in subscriptions_of(entry))
-        return list(islice(every, offset, offset + limit if limit else None))
-
-    subscriptions = read_listing(urls, server, read, as_json=as_json)
-    show(subscriptions, as_json=as_json, render=lambda: subscriptions_table(subscriptions))
-
-
-def list_durables(
-    name: OnlyChannel = "",
-    urls: Urls = None,
-    server: LocalServer = None,
-    channel: ChannelOption = "",
-    offset: Offset = 0,
-    limit: Limit = 0,
-    as_json: AsJson = False,
-) -> None:
-    """List online and offline durables, sorted by channel. A durable queue group has one row."""
-    every = read_listing(urls, server, lambda monitor: consumers_of(_selected(monitor, name, channel)), as_json=as_json)
-    durables = [consumer for consumer in every if consumer["is_durable"]][offset:][: limit or None]
-    show(durables, as_json=as_json, render=lambda: durables_table(durables))
-
-
-def pending(
-    name: OnlyChannel = "",
-    urls: Urls = None,
-    server: LocalServer = None,
-    channel: ChannelOption = "",
-    offset: Offset = 0,
-    limit: Limit = 0,
-    as_json: AsJson = False,
-) -> None:
-    """List the subscriptions that are falling behind, worst first.
-
-    A subscription is listed if it has unacknowledged messages, has stored messages still to be sent, or has lost
-    messages to the channel's limits. DRAIN is the time until the backlog is gone.
-    `stan-admin manual slow-consumers` explains the states.
-    """
-
-    def read(monitor: Monitor) -> tuple[list[Entry], str]:
-        every = pending_of(_selected(monitor, name, channel, leader=1))
-        return every[offset:][: limit or None], monitor.take_fallback()
-
-    rows, fallback = read_listing(urls, server, read, as_json=as_json)
-    show(rows, as_json=as_json, render=lambda: subscriptions_table(rows, has_rates=True))
-    if fallback and not as_json:
-        warn(fallback)
-
-
-def _selected(monitor: Monitor, argument: str, option: str, **parameters: int) -> Iterable[Entry]:
+def selected_channels(monitor: Monitor, argument: str, option: str, **parameters: int) -> Iterable[Entry]:
     """Read the channel that the argument or --channel names, or all channels."""
     if argument and option and argument != option:
         fail(f"the channel is given twice, as {argument!r} and {option!r}, allowed: one channel")
@@ -323,29 +199,12 @@ def consumers_of(channels: Iterable[Entry]) -> list[Entry]:
     return consumers
 
 
-def channels_table(channels: Sequence[Entry]) -> Columns:
-    return Columns(
-        CHANNEL_COLUMNS,
-        [
-            (
-                channel["name"],
-                str(channel["msgs"]),
-                short(channel["bytes"], base=1024),
-                str(channel["first_seq"]),
-                str(channel["last_seq"]),
-                str(channel["subs_count"]),
-            )
-            for channel in channels
-        ],
-    )
-
-
 def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = False, has_rates: bool = False) -> Columns:
     rows = [
         (
             subscription["channel"],
             subscription.get("queue_name") or subscription.get("durable_name") or "-",
-            _client(subscription),
+            client_cell(subscription),
             str(subscription["last_sent"]),
             short(subscription["pending_count"]),
             short(subscription["lag"]),
@@ -389,16 +248,6 @@ def _roughly(seconds: int) -> str:
     return f"{seconds}s"
 
 
-def durables_table(durables: Sequence[Entry]) -> Columns:
-    """Return a table with the names that `durables rm` and `durables reset` take."""
-    rows = []
-    for durable in durables:
-        name, _, group = durable.get("queue_name", "").partition(":")
-        names = (durable["channel"], name or durable["durable_name"], group or "-", _client(durable))
-        rows.append((*names, short(durable["pending_count"]), short(durable["lag"]), state(durable) or "online"))
-    return Columns(DURABLE_COLUMNS, rows)
-
-
 def state(subscription: Entry) -> str:
     """Describe the state that the server reports. Without one, only `stalled` is known, which is busy or stuck."""
     if subscription["is_offline"]:
@@ -430,6 +279,6 @@ def _backlog(subscription: Entry) -> int:
     return int(subscription["pending_count"] + subscription["lag"] + subscription.get("lost_count", 0))
 
 
-def _client(subscription: Entry) -> str:
+def client_cell(subscription: Entry) -> str:
     members = subscription.get("members")
     return str(subscription["client_id"]) or (f"{members} members" if members else "-")

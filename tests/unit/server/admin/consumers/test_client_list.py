@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.admin.views.client_list import clients_table
+from server.admin.consumers.client_list import clients_table
 
 
 @pytest.mark.spec("O944")

@@ -1,0 +1,92 @@
+"""`stan-admin channels ls` and `channels info`, which need only a monitoring port.
+
+They import no other module of this package, to avoid importing the NATS client.
+"""
+
+from collections.abc import Sequence
+from typing import Annotated, Final
+
+import typer
+from rich.console import Group
+
+from server.admin.access.monitoring_client import Entry
+from server.admin.access.monitors import LocalServer, Urls
+from server.admin.terminal.columns import Column, Columns, short
+from server.admin.terminal.output import AsJson, show
+from server.admin.views.listings import (
+    Limit,
+    Offset,
+    OnlyChannel,
+    read_channel,
+    read_channels,
+    read_listing,
+    subscriptions_of,
+    subscriptions_table,
+)
+
+CHANNEL_COLUMNS: Final = (
+    Column("CHANNEL"),
+    Column("MSGS", is_number=True),
+    Column("BYTES", is_number=True, rank=2),
+    Column("FIRST", is_number=True, rank=3),
+    Column("LAST", is_number=True, rank=1),
+    Column("SUBS", is_number=True),
+)
+
+
+def list_channels(
+    name: OnlyChannel = "",
+    urls: Urls = None,
+    server: LocalServer = None,
+    offset: Offset = 0,
+    limit: Limit = 0,
+    as_json: AsJson = False,
+) -> None:
+    """List channels, sorted by name."""
+    channels = read_listing(
+        urls,
+        server,
+        lambda monitor: (
+            [read_channel(monitor, name)][offset:] if name else list(read_channels(monitor, offset=offset, limit=limit))
+        ),
+        as_json=as_json,
+    )
+    for channel in channels:
+        channel.pop("subscriptions", None)
+    show(channels, as_json=as_json, render=lambda: channels_table(channels))
+
+
+def show_channel(
+    name: Annotated[str, typer.Argument(help="Name of the channel.")],
+    urls: Urls = None,
+    server: LocalServer = None,
+    as_json: AsJson = False,
+) -> None:
+    """Show one channel with its subscriptions."""
+    channel = read_listing(urls, server, lambda monitor: read_channel(monitor, name), as_json=as_json)
+    subscriptions = subscriptions_of(channel)
+
+    def render() -> Group:
+        tables = Group(channels_table([channel]))
+        if subscriptions:
+            tables.renderables.extend(("", subscriptions_table(subscriptions)))
+        return tables
+
+    show(channel | {"subscriptions": subscriptions}, as_json=as_json, render=render)
+
+
+def channels_table(channels: Sequence[Entry]) -> Columns:
+    return Columns(
+        CHANNEL_COLUMNS,
+        [
+            (
+                channel["name"],
+                str(channel["msgs"]),
+                short(channel["bytes"], base=1024),
+                str(channel["first_seq"]),
+                str(channel["last_seq"]),
+                str(channel["subs_count"]),
+            )
+            for channel in channels
+        ],
+    )
