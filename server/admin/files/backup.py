@@ -1,7 +1,6 @@
-"""Implements `stan-admin backup`, `verify` and `restore`, which work directly on stored data."""
+"""`stan-admin backup`, which reads the data directory of a running or stopped server."""
 
 import dataclasses
-import glob
 import os
 import sys
 from contextlib import suppress
@@ -15,54 +14,31 @@ from rich.console import Group
 from raft.errors import RaftError
 from raft.journal.identity import read_identity
 from raft.journal.reader import read_last_index
-from server.admin.files.backup_folder import DEFAULT_PREFIX, Series, backups, warn_of_passed_files
+from server.admin.files.backup_folder import DEFAULT_PREFIX, Series
+from server.admin.files.backup_io import STANDARD_STREAM, show_warnings
 from server.admin.files.process_id import with_free_process_id
 from server.admin.terminal.arguments import USAGE_STATUS
 from server.admin.terminal.encryption_key import KeyOption, operator_key
-from server.admin.terminal.output import AsJson, DryRun, IgnoredYes, Yes, clean, fail, finish_dry_run, show, warn
+from server.admin.terminal.output import AsJson, DryRun, Yes, fail, finish_dry_run, show, warn
 from server.admin.terminal.progress import shown_phases
 from server.admin.terminal.summaries import exit_on_error, show_notes, show_summary, summary_table
 from server.errors import ServerError
 from server.storage.backup.output import Target
-from server.storage.backup.restore import Restored
-from server.storage.backup.restore import restore as restore_file
-from server.storage.backup.source import Source
 from server.storage.backup.verify import VerifiedContents
-from server.storage.backup.verify import verify as verify_path
 from server.storage.directory.last_backup import record_backup
 from server.storage.directory.location import DataPaths, find_data_paths
-from server.storage.new_directory import Clustered
 from store.errors import StoreError
 from store.files.directory import is_in_use
 from store.files.ownership import Owner
-
-STANDARD_STREAM: Final = Path("-")
 
 UNCERTAIN_TEXT: Final = (
     "log entries that are not known to be committed: {0.uncertain_entries:,}, with {0.uncertain_messages:,} messages,"
     " from index {0.uncertain_from_index:,} on; they are in the backup, whether they were acknowledged or not"
 )
 
-UNCOUNTED_TEXT: Final = (
-    "warning: the journal has entries up to index {0.journal_last_index:,}, but the store only up to {0.index:,}:"
-    " messages and other changes that are only in the journal were not counted. The server applies them, if they are"
-    " committed, when it starts"
-)
-
 STOPPED_TEXT: Final = (
     'warning: no server is running on "{0}", so its backup has nothing that was published after it stopped. If the'
     " server has moved, use --server local:// without --dir"
-)
-
-OMITTED_TEXT: Final = (
-    "warning: the backup does not contain the embedded JetStream's streams ({0.omitted_streams:,}) and consumers"
-    " ({0.omitted_consumers:,}): back up and restore the JetStream directory separately"
-)
-
-MIRRORED_TEXT: Final = (
-    "warning: the backup has channels that were mirrored to JetStream ({0.mirrored_channels:,}). Messages that were"
-    " acknowledged after the backup survive only if they had reached the stream. The restored server cannot list the"
-    " others, so `stan-admin jetstream status` does not report them as lost"
 )
 
 
@@ -156,13 +132,13 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
             if made.uncertain_entries:
                 typer.echo(UNCERTAIN_TEXT.format(made), err=True)
             show_notes("lost", made.losses)
-            _warn(made)
+            show_warnings(made)
             return made
         with shown_phases(is_logged=True) as begin:
             report = make_backup(
                 directory, target, wait_s=wait, read_commit_index=read_commit_index, begin=begin, user=user
             )
-        _warn(report)
+        show_warnings(report)
         return report
 
     def write_backup(target: Target) -> VerifiedContents:
@@ -282,89 +258,3 @@ def _check_room(paths: DataPaths, target: Target, *, survivor: bool) -> None:
     from server.storage.backup.salvage import check_survivor_room  # noqa: PLC0415  as above
 
     (check_survivor_room if survivor else check_backup_room)(paths, target)
-
-
-def verify(
-    path: Annotated[
-        Path,
-        typer.Argument(help="Backup file, data directory of a stopped server, or - for standard input."),
-    ],
-    key: KeyOption = "",
-    fail_if_empty: Annotated[
-        bool, typer.Option("--fail-if-empty", help="Also exit with status 1 if there are no messages.")
-    ] = False,
-    lists: Annotated[
-        bool,
-        typer.Option("--list", help="First list the backups beside the file, and end with the line `Verified PATH`."),
-    ] = False,
-    as_json: AsJson = False,
-) -> None:
-    """Check a backup or data directory for corruption. This reads all of it, and prints a summary of its contents."""
-    if lists and as_json:
-        fail("--list cannot be used with --json: run `stan-admin backups --json` instead", USAGE_STATUS)
-    if lists:
-        backups(path.parent)
-    with exit_on_error(), shown_phases(is_logged=True) as begin:
-        report = dataclasses.replace(verify_path(_source(path), operator_key(key), begin), path=str(path))
-    show_summary(report, as_json=as_json)
-    show_notes("warning", report.warnings)
-    if (report.journal_last_index or 0) > report.index:
-        typer.echo(UNCOUNTED_TEXT.format(report), err=True)
-    if fail_if_empty and not report.messages:
-        name = "the backup" if path == STANDARD_STREAM else f'"{path}"'
-        fail(f"{name} is intact, but has no messages: a server that has lost its data starts empty")
-    if lists:
-        typer.echo(clean(f"Verified {path}"))
-
-
-def restore(  # noqa: PLR0913, PLR0917  options of a command
-    file: Annotated[Path, typer.Argument(help="Backup file, or - for standard input.")],
-    directory: Annotated[Path, typer.Option("--dir", help="Data directory to create. If it exists, it must be empty.")],
-    clustered: Annotated[
-        bool,
-        typer.Option("--clustered", help="Restore as the first node of a new cluster, which the others then join."),
-    ] = False,
-    node_id: Annotated[
-        str, typer.Option(help="With --clustered: the node ID. Defaults to the ID of the backed-up node.")
-    ] = "",
-    log_path: Annotated[
-        str, typer.Option(help="With --clustered: the node's -cluster_log_path, if it will not use the default.")
-    ] = "",
-    last_match: Annotated[
-        bool,
-        typer.Option("--last-match", help="FILE is a pattern such as `stan.*.backup`: restore its last match by name."),
-    ] = False,
-    key: KeyOption = "",
-    yes: IgnoredYes = False,  # noqa: ARG001
-    dry_run: DryRun = False,
-    as_json: AsJson = False,
-) -> None:
-    """Create a new data directory from a backup. Then start the server on it, with its usual limits."""
-    if not clustered and (node_id or log_path):
-        fail("--node-id and --log-path require --clustered")
-    if last_match:
-        matches = sorted(glob.glob(str(file)))  # noqa: PTH207  the pattern may be absolute
-        file = Path(matches[-1]) if matches else file
-        typer.echo(clean(f"Restoring {file}"), err=True)
-        warn_of_passed_files(matches)
-    node = Clustered(node_id=node_id, log_path=log_path) if clustered else None
-    with exit_on_error(), shown_phases(is_logged=True) as begin:
-        done = restore_file(_source(file), directory, node, operator_key(key), dry_run=dry_run, begin=begin)
-    _warn(done)
-    if done.mirrored_channels:
-        typer.echo(MIRRORED_TEXT.format(done), err=True)
-    if dry_run:
-        effect = f'Restoring creates "{done.path}" with the data that cluster "{done.cluster_id}" had at {done.created}'
-        planned = dataclasses.asdict(done) | ({} if clustered else {"node_id": None})  # a single server's ID is random
-        finish_dry_run(effect, planned, as_json=as_json)
-    show_summary(done, as_json=as_json)
-
-
-def _warn(result: VerifiedContents | Restored) -> None:
-    show_notes("warning", result.warnings)
-    if result.omitted_streams:
-        typer.echo(OMITTED_TEXT.format(result), err=True)
-
-
-def _source(file: Path) -> Source:
-    return sys.stdin.buffer if file == STANDARD_STREAM else file

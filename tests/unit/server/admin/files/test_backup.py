@@ -1,30 +1,12 @@
-"""The backup, restore, verify and encrypt commands: prompts, pipes, JSON output and errors."""
+"""The backup command, and what the other commands on stored data share with it: pipes, dry runs and errors."""
 
 import json
 import os
 
 import pytest
-from typer.testing import CliRunner, Result
 
-from server.admin.main import app
-from server.storage.backup.restore import restore
 from server.storage.directory.location import ClusterRecord, write_record
-from tests.unit.server.storage.backup.backups import make_backup
-from tests.unit.server.storage.backup.log_entries import log_one_more
-
-
-def run(*words: object, status: int = 0, given: bytes | str | None = None) -> Result:
-    """Run a command, check its exit status, and return its result."""
-    result = CliRunner().invoke(app, [str(word) for word in words], input=given)
-    assert result.exit_code == status, result.output
-    return result
-
-
-@pytest.fixture
-def folder(tmp_path):
-    """The data directory of a stopped server."""
-    restore(make_backup(tmp_path), tmp_path / "data")
-    return tmp_path / "data"
+from tests.unit.server.admin.files.commands import run
 
 
 def test_existing_file_is_replaced_only_after_confirmation_or_with_yes(folder, tmp_path):
@@ -42,14 +24,6 @@ def test_named_pipe_is_not_replaced_by_a_file(folder, tmp_path):
     os.mkfifo(pipe := tmp_path / "pipe")
     assert "pass - and redirect" in run("backup", "--dir", folder, pipe, "--yes", status=1).output
     assert pipe.is_fifo()
-
-
-def test_verify_warns_of_entries_that_are_only_in_the_journal(folder):
-    assert run("verify", folder).stderr == ""
-    log_one_more(folder)
-    result = run("verify", folder, "--json")
-    assert json.loads(result.stdout)["messages"] == 30
-    assert "only in the journal were not counted" in result.stderr
 
 
 @pytest.mark.spec("O660")
@@ -88,10 +62,6 @@ def test_backup_can_be_piped_through_stdout_and_stdin(folder, tmp_path):
     assert not (tmp_path / "other").exists()
 
 
-def test_cluster_options_require_clustered(tmp_path):
-    assert "require --clustered" in run("restore", "x", "--dir", tmp_path, "--node-id", "a", status=1).stderr
-
-
 @pytest.mark.parametrize(
     ("words", "text"),
     [
@@ -110,11 +80,6 @@ def test_encrypt_refuses_an_unusable_target_without_showing_the_password(words, 
     error = run("encrypt", "--encryption_key", "k", *words.split(), status=1).stderr
     assert text in error
     assert "secret" not in error
-
-
-def test_missing_file_is_a_one_line_error(tmp_path):
-    path = tmp_path / "absent"
-    assert run("verify", path, status=1).stderr == f'stan-admin: "{path}": no such file or directory\n'
 
 
 @pytest.mark.parametrize("words", [("backup", "-"), ("compact", "--yes")])
