@@ -120,7 +120,8 @@ def full_steps() -> list[Step]:
     The steps without slots use the CPU time that is left while the steps after them build images and wait for clusters.
     """
     workers = 2 * CORES + 1
-    for_windows = ("--no-warn-unreachable", "--exclude", "server/(admin/screen|nats/embedded/launcher).py")
+    posix_only = "server/(admin/terminal/screen|nats/embedded/launcher).py"
+    for_windows = ("--no-warn-unreachable", "--exclude", posix_only)
     like_macos = (*PYTHON, "tests.support.macos_site", *PYTEST_OPTIONS)
     slow = ("-m", "slow", "-n", str(workers), "--dist", "loadfile", "--no-loadscope-reorder")
     patient = ("--timeout=1800", "-o", "faulthandler_timeout=0")
