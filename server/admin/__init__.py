@@ -4,6 +4,6 @@ It reads the monitoring endpoints over HTTP, and sends requests about cluster me
 modifies a data directory only while no server has it open. Access control is therefore left to NATS permissions and to
 the file system.
 
-`main.py` names the module of each command. The commands share `arguments` and `times` for their input, `output` and
-`columns` for their output, `connection`, `retries` and `data_requests` for NATS, and `monitoring_client` for HTTP.
+`main.py` names the module of each command. The commands share two packages: `access` reaches a server, and `terminal`
+checks arguments and prints results.
 """

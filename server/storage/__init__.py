@@ -1,1 +1,1 @@
-"""Manages a node's data directory or database: opening, locking, disk space, backups and imports."""
+"""Manages a node's data directory or database: opening, locking, disk space, damage, archives, backups and imports."""

@@ -104,13 +104,12 @@ def test_only_asyncio_nats_client_provides_the_nats_package() -> None:
     assert set(importlib.metadata.packages_distributions()["nats"]) == {"asyncio-nats-client"}
 
 
-@pytest.mark.parametrize("package", ["server", "raft", "store"])
+@pytest.mark.parametrize("package", ["server", "server.admin", "server.storage", "raft", "store"])
 def test_map_of_the_code_shows_the_enforced_layers(package: str) -> None:
     configuration = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     contracts = configuration["tool"]["importlinter"]["contracts"]
     (layers,) = (one["layers"] for one in contracts if one.get("containers") == [package])
-    _, _, section = (
-        (ROOT / "internals/design/map.md").read_text(encoding="utf-8").partition(f"## `{package}/`\n\n```text\n")
-    )
+    heading = f"## `{package.replace('.', '/')}/`\n\n```text\n"
+    _, _, section = (ROOT / "internals/design/map.md").read_text(encoding="utf-8").partition(heading)
     lines = section.partition("\n```")[0].splitlines()
     assert [line.split(", ") for line in lines] == [layer.split(" | ") for layer in layers]

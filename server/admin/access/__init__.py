@@ -1,1 +1,1 @@
-"""How a command reaches a server: over NATS, a monitoring port or a local socket."""
+"""How a command reaches a server, over NATS, a monitoring port or a local socket, and selects a range of messages."""

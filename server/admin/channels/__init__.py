@@ -1,1 +1,1 @@
-"""The `stan-admin channels` commands that change something. `channels ls` and `info` are in `listings.py`."""
+"""The `stan-admin channels` commands, which list, purge, delete, move and assign channels."""

@@ -1,1 +1,1 @@
-"""The commands that change a durable, close a client or skip a consumer's message."""
+"""The commands that list subscriptions, durables and clients, change or close them, or skip a consumer's message."""

@@ -1,1 +1,1 @@
-"""The commands that show a server's state, and need only its monitoring endpoints."""
+"""The commands that show a server's state from its monitoring endpoints, and what all listings share."""

@@ -1,1 +1,1 @@
-"""Finds a node's files, and keeps the records that identify its data directory."""
+"""Finds a node's files, and keeps the records of its data directory: identity, last release and last backup."""

@@ -1,1 +1,1 @@
-"""Writes data as the original server does, and runs migrations against it."""
+"""Writes data in the formats of the original server, as input for imports and migrations."""
