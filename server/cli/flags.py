@@ -81,33 +81,42 @@ def parse(argv: Sequence[str], flags: Iterable[Flag]) -> ParsedLine:
         position += 1
         if word == "--":
             break
-        body = word[2:] if word[1] == "-" else word[1:]
-        if not body or body[0] in "-=":
-            raise FlagError(f"bad flag syntax: {word}")
-        name, equals, text = body.partition("=")
-        flag = by_name.get(name)
-        if flag is None:
-            unexpected = _UNEXPECTED_CHARACTER.search(name)  # the rest is not shown, as it may be a secret
-            shown = (
-                name
-                if unexpected is None
-                else f"{name[: unexpected.start()]} with {describe_character(unexpected[0])} after it"
-            )
-            suggested = nearest(name, by_name)[1] if unexpected is None else ""
-            hint = f": did you mean {by_name[suggested].dashed(suggested)}?" if suggested else ""
-            raise FlagError(f"flag provided but not defined: -{shown}{hint}")
+
+        flag, name, text = _split_flag(word, by_name)
         if flag.kind is FlagKind.BOOL:
-            value: FlagValue = _boolean(name, text) if equals else True
-        else:
-            if not equals:
-                if position == len(argv):
-                    raise FlagError(f"flag needs an argument: -{name}")
-                text = argv[position]
-                position += 1
+            value: FlagValue = True if text is None else _boolean(name, text)
+        elif text is not None:
             value = _value(flag.kind, name, text)
-        given.pop(name, None)
+        elif position < len(argv):
+            value = _value(flag.kind, name, argv[position])
+            position += 1
+        else:
+            raise FlagError(f"flag needs an argument: -{name}")
+
+        given.pop(name, None)  # `given` is ordered by last occurrence
         given[name] = value
     return ParsedLine(given, tuple(argv[position:]))
+
+
+def _split_flag(word: str, by_name: dict[str, Flag]) -> tuple[Flag, str, str | None]:
+    """Return the flag in `word`, its name as typed, and the text after `=`, or None without `=`. Raises FlagError."""
+    body = word[2:] if word[1] == "-" else word[1:]
+    if not body or body[0] in "-=":
+        raise FlagError(f"bad flag syntax: {word}")
+    name, equals, text = body.partition("=")
+    if name not in by_name:
+        raise _undefined_flag(name, by_name)
+    return by_name[name], name, text if equals else None
+
+
+def _undefined_flag(name: str, by_name: dict[str, Flag]) -> FlagError:
+    """Return the error for an unknown flag, which names its first invalid character or suggests a similar flag."""
+    shown, hint = name, ""
+    if unexpected := _UNEXPECTED_CHARACTER.search(name):  # the rest is not shown, as it may be a secret
+        shown = f"{name[: unexpected.start()]} with {describe_character(unexpected[0])} after it"
+    elif suggested := nearest(name, by_name)[1]:
+        hint = f": did you mean {by_name[suggested].dashed(suggested)}?"
+    return FlagError(f"flag provided but not defined: -{shown}{hint}")
 
 
 def _boolean(name: str, text: str) -> bool:
