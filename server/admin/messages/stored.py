@@ -7,6 +7,7 @@ import sys
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from datetime import UTC
 from functools import partial
 from pathlib import Path
@@ -300,48 +301,70 @@ def republish(
     If the command stops early, its error includes `describe_progress(count, next_sequence, is_certain=...)`: `count`
     messages before `next_sequence` were published, and possibly more if `is_certain` is false.
     """
-    count, next_sequence, is_complete = 0, 0, True
+    job = _Republishing(request, describe_progress)
+    run_requests(address, job.run)
+    return job.count, job.is_complete
 
-    async def run(data: DataLink) -> None:
-        nonlocal request, count, next_sequence, is_complete
+
+@dataclass(slots=True)
+class _Republishing:
+    """The progress of one call of `republish`."""
+
+    request: RepublishMessages | ReplayDeadLetters
+    """The request for the messages that remain."""
+    describe_progress: Callable[..., str]
+    count: int = 0
+    is_complete: bool = True
+    _next_sequence: int = 0
+    """The sequence at which the server's last reply ended, or 0 before the first reply."""
+
+    async def run(self, data: DataLink) -> None:
         begin, was_full = 0, False
-        if request.is_idempotent:
+        if self.request.is_idempotent:
             # The count is derived from sequences, so that it includes messages whose reply was lost.
-            begin = (await data.request(ReadMessages(channel=request.channel, count=0))).first
+            begin = (await data.request(ReadMessages(channel=self.request.channel, count=0))).first
+
         with _interruptible() as is_interrupted, progress() as report:
             while True:
-                try:
-                    reply = await data.request(request)
-                except ServerError as error:
-                    is_certain = not isinstance(error, UnknownOutcomeError)
-                    raise ServerError(
-                        f"{error}; {describe_progress(count, next_sequence, is_certain=is_certain)}"
-                        if next_sequence
-                        else str(error)
-                    ) from error
-                next_sequence, last = reply.next, reply.last
-                count = next_sequence - begin if request.is_idempotent else count + reply.count
+                reply = await self._send(data)
+                self._next_sequence = reply.next
+                self.count = reply.next - begin if self.request.is_idempotent else self.count + reply.count
+                self.is_complete = self.is_complete and not reply.damage
                 _warn_of_leftovers(reply)
-                is_complete = is_complete and not reply.damage
-                reason = reply.stopped
-                if reason in responses.LOST and (request.is_idempotent or not reply.uncertain):
-                    reason = ""
-                if not reason and next_sequence > last:
+
+                reason = self._stop_reason(reply)
+                left = reply.last + 1 - reply.next
+                if not reason and left <= 0:
                     return
                 if reason or is_interrupted():
-                    is_certain = not reply.uncertain
-                    raise ServerError(
-                        f"{reason or 'interrupted'}; {describe_progress(count, next_sequence, is_certain=is_certain)}"
-                    )
-                if reply.full and (reply.count or not was_full):
-                    left = last + 1 - next_sequence
-                    warn(f"{count} sent back, {left} waiting for room in channel {quote(reply.full)}; see `status`")
-                was_full = bool(reply.full)
-                report(count, count + last - next_sequence + 1)
-                request = request.model_copy(update={"first": next_sequence, "last": last})
+                    raise ServerError(f"{reason or 'interrupted'}; {self._progress(is_certain=not reply.uncertain)}")
 
-    run_requests(address, run)
-    return count, is_complete
+                is_still_waiting = was_full and not reply.count
+                if reply.full and not is_still_waiting:
+                    warn(
+                        f"{self.count} sent back, {left} waiting for room in channel {quote(reply.full)}; see `status`"
+                    )
+                was_full = bool(reply.full)
+                report(self.count, self.count + left)
+                self.request = self.request.model_copy(update={"first": reply.next, "last": reply.last})
+
+    async def _send(self, data: DataLink) -> Republished:
+        """Send the request. If it fails after an earlier one succeeded, add the progress to the error."""
+        try:
+            return await data.request(self.request)
+        except ServerError as error:
+            is_certain = not isinstance(error, UnknownOutcomeError)
+            raise ServerError(
+                f"{error}; {self._progress(is_certain=is_certain)}" if self._next_sequence else str(error)
+            ) from error
+
+    def _stop_reason(self, reply: Republished) -> str:
+        """Return the error in `reply`, or "" if it has none, or if the next leader can continue without duplicates."""
+        is_safe_to_continue = self.request.is_idempotent or not reply.uncertain
+        return "" if reply.stopped in responses.LOST and is_safe_to_continue else reply.stopped
+
+    def _progress(self, *, is_certain: bool) -> str:
+        return self.describe_progress(self.count, self._next_sequence, is_certain=is_certain)
 
 
 def _warn_of_leftovers(reply: Republished) -> None:

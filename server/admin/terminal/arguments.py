@@ -116,20 +116,32 @@ def _check(parameters: list[Parameter], types: dict[str, Any], words: list[str])
     given = list(_values(parameters, words))
     if any(label in ("-h", "--help") for _, label, _ in given):
         return
+
     seen: dict[Parameter, str] = {}
     has_owner = any(value for _, label, value in given if label in _OWNERS)
     for parameter, label, value in given:
         if value is None or label in UNCHECKED:
             continue
-        if not (has_owner and label in _OWNERS):
+        may_be_empty = has_owner and label in _OWNERS
+        if not may_be_empty:
             _check_value(parameter, types.get(parameter.name or ""), label, value)
-        is_single = isinstance(parameter, TyperOption) and not parameter.multiple
-        if is_single and seen.setdefault(parameter, value) != value:
-            is_secret = label == "--server"  # a URL may hold a password
-            both = "different values" if is_secret else f"{seen[parameter]!r} and {value!r}"
-            fail(f"{label} is given twice, with {both}, allowed: one value")
+        if isinstance(parameter, TyperOption) and not parameter.multiple:
+            _check_repetition(label, seen.setdefault(parameter, value), value)
+
+    _check_environment([parameter for parameter in parameters if parameter not in seen], types)
+
+
+def _check_repetition(label: str, first: str, value: str) -> None:
+    if value != first:
+        is_secret = label == "--server"  # a URL may hold a password
+        both = "different values" if is_secret else f"{first!r} and {value!r}"
+        fail(f"{label} is given twice, with {both}, allowed: one value")
+
+
+def _check_environment(parameters: list[Parameter], types: dict[str, Any]) -> None:
+    """Check the environment variables that supply the values of `parameters`."""
     for parameter in parameters:
-        if parameter not in seen and isinstance(parameter.envvar, str):
+        if isinstance(parameter.envvar, str):
             value = os.environ.get(parameter.envvar)
             # An empty variable is harmless unless a default, such as the local NATS server, would replace it.
             if value is not None and parameter.default:
@@ -145,25 +157,34 @@ def _values(parameters: list[Parameter], words: list[str]) -> Iterator[tuple[Par
     arguments = [argument for argument in parameters if isinstance(argument, TyperArgument)]
     remaining, has_options = iter(words), True
     for word in remaining:
-        name, equals, attached = word.partition("=")
-        if has_options and word == "--":
+        is_option = has_options and word.startswith("-") and word != "-"
+        name = word.partition("=")[0]
+        if is_option and word == "--":
             has_options = False
-        elif not has_options or word == "-" or not word.startswith("-"):
-            if arguments:
-                argument = arguments[0] if arguments[0].nargs < 0 else arguments.pop(0)
-                yield argument, argument.metavar or str(argument.name).upper(), word
-        elif name in options:
-            if equals or options[name].is_flag:
-                yield options[name], name, attached if equals else None
-                continue
-            value = next(remaining, None)
-            following = (value or "").partition("=")[0]
-            if following in options and following != "-h":  # earlier releases accept -h as a value
-                fail(
-                    f"{name} has no value: it is followed by the option {following},"
-                    f" allowed: {name} VALUE, or {name}=VALUE if the value looks like an option"
-                )
-            yield options[name], name, value
+        elif is_option and name in options:
+            yield options[name], name, _option_value(word, remaining, options)
+        elif not is_option and arguments:
+            takes_the_rest = arguments[0].nargs < 0
+            argument = arguments[0] if takes_the_rest else arguments.pop(0)
+            yield argument, argument.metavar or str(argument.name).upper(), word
+
+
+def _option_value(word: str, remaining: Iterator[str], options: dict[str, TyperOption]) -> str | None:
+    """Return the value of the option in `word`, which follows `=` or is consumed from `remaining`, or else None."""
+    name, equals, attached = word.partition("=")
+    if equals:
+        return attached
+    if options[name].is_flag:
+        return None
+
+    value = next(remaining, None)
+    following = (value or "").partition("=")[0]
+    if following in options and following != "-h":  # earlier releases accept -h as a value
+        fail(
+            f"{name} has no value: it is followed by the option {following},"
+            f" allowed: {name} VALUE, or {name}=VALUE if the value looks like an option"
+        )
+    return value
 
 
 def _check_value(parameter: Parameter, annotation: Any, label: str, value: str) -> None:
