@@ -45,34 +45,45 @@ def handlers(port: BrokerPort) -> Handlers:
 
 
 def _read(port: BrokerPort, request: ReadDurables, done: Respond[list[DurableInfo]]) -> None:
-    channel, state = port.admin.channel(request.channel), port.state
-    name, client_id, group_name = request.durable, request.client, request.group
+    port.shell.schedule_in_slices(_search(port, port.admin.channel(request.channel), request, done))
 
-    def entry(durable: Durable) -> DurableInfo:
-        info = _describe(port, channel, durable)
-        if request.next is not None:
-            info.skipped, info.repeated = _reset_effect(channel, durable, request.next)
-        return info
 
-    def steps() -> Iterator[None]:
-        infos: list[DurableInfo] = []
-        for key in tuple(channel.subscription_ids) if group_name is None else ():
-            yield
-            record = state.subscriptions.get(key)
-            if record is None or record.queue_group or record.durable_name != name:
-                continue
-            if client_id in (None, record.client_id):
-                infos.append(entry(record))
-        for key in tuple(channel.group_ids) if client_id is None else ():
-            yield
-            group = state.groups.get(key)
-            if group is None or name not in (group.durable_name, f"{group.durable_name}:{group.name}"):
-                continue
-            if group.durable_name and group_name in (None, group.name):
-                infos.append(entry(group))
-        done(infos)
+def _search(
+    port: BrokerPort, channel: Channel, request: ReadDurables, done: Respond[list[DurableInfo]]
+) -> Iterator[None]:
+    """Reply with the durables that `request` selects. Each step examines one subscription or queue group."""
+    state = port.state
+    infos: list[DurableInfo] = []
+    for key in tuple(channel.subscription_ids) if request.group is None else ():
+        yield
+        record = state.subscriptions.get(key)
+        if record is not None and _selects_subscription(request, record):
+            infos.append(_describe_with_reset(port, channel, record, request.next))
+    for key in tuple(channel.group_ids) if request.client is None else ():
+        yield
+        group = state.groups.get(key)
+        if group is not None and _selects_group(request, group):
+            infos.append(_describe_with_reset(port, channel, group, request.next))
+    done(infos)
 
-    port.shell.schedule_in_slices(steps())
+
+def _selects_subscription(request: ReadDurables, record: Subscription) -> bool:
+    if record.queue_group or record.durable_name != request.durable:  # a queue member is listed as its group
+        return False
+    return request.client in (None, record.client_id)
+
+
+def _selects_group(request: ReadDurables, group: QueueGroup) -> bool:
+    has_name = request.durable in (group.durable_name, f"{group.durable_name}:{group.name}")
+    return has_name and bool(group.durable_name) and request.group in (None, group.name)
+
+
+def _describe_with_reset(port: BrokerPort, channel: Channel, durable: Durable, next_seq: int | None) -> DurableInfo:
+    """Describe `durable`, including the effect of a reset to `next_seq` if that is given."""
+    info = _describe(port, channel, durable)
+    if next_seq is not None:
+        info.skipped, info.repeated = _reset_effect(channel, durable, next_seq)
+    return info
 
 
 def _read_all(port: BrokerPort, request: ReadAllDurables, done: Respond[DurablePage]) -> None:

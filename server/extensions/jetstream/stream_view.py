@@ -47,45 +47,70 @@ def view_of(shared: Shared, info: Info, channel: Channel, offset: int) -> Stream
 
     `info` must be fresh, because its timestamp is used to convert JetStream's times to this node's clock.
     """
-    jetstream, store = shared.jetstream, shared.port.store
-    name, state = info["config"]["name"], info["state"]
-    skew_ns = shared.port.shell.wall_ns() - time_ns(info["ts"]) if "ts" in info else 0
-    small_bytes = jetstream.link.connection.max_payload // 2
-    is_large = state["bytes"] > small_bytes
+    config, state = info["config"], info["state"]
+    reader = _StampReader(shared, info, channel, offset)
+    first_seq = state["first_seq"] if state["messages"] else state["last_seq"] + 1
+    last_ns = reader.local_ns(time_ns(state["last_ts"]))
+    ahead = reader.read_ahead if config.get("retention") == "limits" else None  # it would consume the messages
+    return StreamView(config["name"], first_seq, state["last_seq"], last_ns, reader.read, ahead)
 
-    def local(remote_ns: int) -> int:
-        return remote_ns + skew_ns if remote_ns > 0 else 0
 
-    stamps: dict[int, HeaderStamp] = {}
+class _StampReader:
+    """Fetches the stamps of a mirror stream's messages, with their times converted to this node's clock."""
 
-    async def read_ahead(first: int, last: int) -> None:
+    def __init__(self, shared: Shared, info: Info, channel: Channel, offset: int) -> None:
+        self._jetstream = shared.jetstream
+        self._store = shared.port.store
+        self._channel = channel
+        self._offset = offset
+        self._config = info["config"]
+        self._name = self._config["name"]
+        self._skew_ns = shared.port.shell.wall_ns() - time_ns(info["ts"]) if "ts" in info else 0
+        self._small_bytes = self._jetstream.link.connection.max_payload // 2
+        self._is_stream_large = info["state"]["bytes"] > self._small_bytes
+        self._stamps: dict[int, HeaderStamp] = {}
+        """The stamps that were read ahead, by stream sequence."""
+
+    def local_ns(self, remote_ns: int) -> int:
+        return remote_ns + self._skew_ns if remote_ns > 0 else 0
+
+    async def read_ahead(self, first: int, last: int) -> None:
         with suppress(JetStreamError):  # `read` requests the remaining ones
-            async with aclosing(read_batches(jetstream, name, first)) as batches:
+            async with aclosing(read_batches(self._jetstream, self._name, first)) as batches:
                 async for messages in batches:
-                    stamps.update((msg.sequence, stamp_of(msg.headers, local(msg.timestamp_ns))) for msg in messages)
+                    self._stamps.update((message.sequence, self._stamp(message)) for message in messages)
                     if messages[-1].sequence >= last:
                         break
 
-    async def read(seq: int) -> HeaderStamp | None:
-        if seq in stamps:
+    async def read(self, seq: int) -> HeaderStamp | None:
+        if seq in self._stamps:
             await asyncio.sleep(0)  # the caller compares each stamp with the store
-            return stamps[seq]
+            return self._stamps[seq]
+
         # A request is cheaper than a consumer, but its reply has the payload in base64. A leaf node closes its
         # connection if that exceeds max_payload.
-        if is_large and not 0 < (size := len(stored_message(store, channel, seq - offset))) <= small_bytes:
-            if info["config"]["retention"] != "workqueue":
-                probed = await probe(jetstream, name, seq)
-                return (
-                    stamp_of(probed.headers, local(probed.timestamp_ns)) if probed and probed.sequence == seq else None
-                )
-            if size:
-                return None
-        message = (await if_found(jetstream.request(f"STREAM.MSG.GET.{name}", seq=seq))).get("message")
-        return stamp_of(b64decode(message.get("hdrs", "")), local(time_ns(message["time"]))) if message else None
+        if not self._is_stream_large:
+            return await self._request(seq)
+        size = len(stored_message(self._store, self._channel, seq - self._offset))
+        if 0 < size <= self._small_bytes:
+            return await self._request(seq)
+        if self._config["retention"] != "workqueue":
+            return await self._probe(seq)
+        # JetStream refuses a probe's consumer on a work-queue stream, so a message known to be large is not read.
+        return None if size else await self._request(seq)
 
-    first_seq = state["first_seq"] if state["messages"] else state["last_seq"] + 1
-    ahead = read_ahead if info["config"].get("retention") == "limits" else None  # it would consume the messages
-    return StreamView(name, first_seq, state["last_seq"], local(time_ns(state["last_ts"])), read, ahead)
+    async def _request(self, seq: int) -> HeaderStamp | None:
+        message = (await if_found(self._jetstream.request(f"STREAM.MSG.GET.{self._name}", seq=seq))).get("message")
+        if not message:
+            return None
+        return stamp_of(b64decode(message.get("hdrs", "")), self.local_ns(time_ns(message["time"])))
+
+    async def _probe(self, seq: int) -> HeaderStamp | None:
+        message = await probe(self._jetstream, self._name, seq)
+        return self._stamp(message) if message and message.sequence == seq else None
+
+    def _stamp(self, message: StreamMessage) -> HeaderStamp:
+        return stamp_of(message.headers, self.local_ns(message.timestamp_ns))
 
 
 def hole_count(info: Info) -> int:
