@@ -83,7 +83,7 @@ def keep_owner(owner: Owner, paths: Sequence[Path]) -> Iterator[None]:
 @contextmanager
 def only_as(user: Owner | None) -> Iterator[None]:
     """Let root write only what `user` may write, for paths that this user controls. Raises PermissionError."""
-    if user is None or not _is_root_for(user):
+    if sys.platform == "win32" or user is None or not _is_root_for(user):
         yield
         return
 

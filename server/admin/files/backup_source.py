@@ -6,6 +6,7 @@ The owner can change the directory after that check, so root writes there only w
 """
 
 import os
+import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -92,7 +93,7 @@ def _ask_directory(url: str, name: str | None) -> SourceDirectory:
     peer = monitor.peer
     assert peer is not None
     files = (paths.store / DATA_FILE, paths.store / LOCK_FILE, paths.path / data_directory.LOCK_FILE)
-    is_trusted = peer.uid in (0, os.geteuid())
+    is_trusted = sys.platform != "win32" and peer.uid in (0, os.geteuid())
     users = [_as_owner(peer, file) for file in files]
     if not is_trusted and None in users:
         raise ServerError(
