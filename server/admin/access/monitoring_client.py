@@ -288,15 +288,16 @@ class LocalMonitor(Monitor):
 
     @contextmanager
     def _get(self, url: str, timeout_s: float) -> Iterator[http.client.HTTPResponse]:
-        if self._name is None or sys.platform != "linux":
+        if self._name is None or sys.platform == "win32":
             advice = "upgrade it, or pass its monitoring port to --monitor"
             raise MonitorError(f"{self.url}: release 0.13.0 or earlier cannot answer this through its socket: {advice}")
         with closing(http.client.HTTPConnection("localhost")) as connection:
             connection.sock = socket.socket(socket.AF_UNIX)
             connection.sock.settimeout(timeout_s)
             connection.sock.connect(f"\0{self._name}")
-            credentials = connection.sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
-            self.peer = Peer(*CREDENTIALS.unpack(credentials))
+            if sys.platform == "linux":  # no other system has these sockets
+                credentials = connection.sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
+                self.peer = Peer(*CREDENTIALS.unpack(credentials))
             try:
                 connection.request("GET", url.removeprefix(self.url))
                 response = connection.getresponse()
