@@ -27,8 +27,9 @@ OLDER = (
     "41da12d",
     "37aae69",
     "3ce1770",
+    "be0a78b",
 )
-NEWEST = "be0a78b"
+NEWEST = "0f7c708"
 """The last release. Its data, and that of each one in `OLDER`, is in tests/releases."""
 
 RUN_IN_CI = ("1a748bf", "92c9f53", NEWEST)
