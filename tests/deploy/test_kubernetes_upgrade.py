@@ -89,7 +89,11 @@ class Installation:
         return {name for name, uid in self._uids().items() if uid != self._first_uids[name]}
 
     def wait_replaced(self, *pods: str) -> None:
-        """The first replacement follows the script's whole command, so this has the script's deadline."""
+        """Wait until exactly these pods have been replaced. The deadline only ends a hang.
+
+        The script deletes the first pod only after its Helm command and its kubectl checks, which on an overloaded CPU
+        have taken longer than the default of 30 s. This wait therefore has the deadline of the whole script.
+        """
         wait_until(lambda: self.replaced() == set(pods), f"exactly {pods} are replaced", timeout_s=SCRIPT_DEADLINE_S)
 
     def set_ready(self, *pods: str, is_ready: bool = True) -> None:
