@@ -237,3 +237,10 @@ def test_backup_does_not_accept_the_commit_index_of_another_cluster(tmp_path):
         assert "belongs to no member" in at(other, line).err
         assert not list(tmp_path.iterdir())
         assert at(own, line).status == 0
+
+
+@pytest.mark.parametrize("monitoring", [False, True])
+def test_server_stops_cleanly_after_its_monitoring_socket_was_used(monitoring):
+    with ServerProcess(monitoring=monitoring) as server:
+        assert at(server, "status").status == 0
+        assert server.stop() == SIGTERM_STATUS, server.log
