@@ -55,7 +55,6 @@ PEER_UP: Final = "stan_raft_peer_up"
 LEVEL_AWAITED: Final = "stan_feature_level_awaited"
 SCRUBBED: Final = "stan_store_scrub_finished_timestamp_seconds"
 FINDINGS: Final = "stan_store_scrub_findings"
-LAST_BACKUP: Final = "stan_last_backup_timestamp_seconds"
 
 HEALTH_KINDS: Final = ("not_ready", "store_unreadable", "publishes_refused", "disk_low")
 """The kinds of problems that already appear in a node's `error` field, and so are left out of its `warning`."""
@@ -343,7 +342,7 @@ def _read(monitor: Monitor) -> tuple[NodeRow, int, int | None, dict[str, str]]:
         monitor = monitor.pinned_to(serverz.get("server_id", ""))
         health, error = monitor.health()
         of_raft = (TERM, COMMITTED, APPLIED, IS_MEMBER, HAS_LEADER, LEVEL, LEVEL_USED)
-        samples = monitor.samples((*of_raft, LOAD, BUILD, SCRUBBED, FINDINGS, LAST_BACKUP))
+        samples = monitor.samples((*of_raft, LOAD, BUILD, SCRUBBED, FINDINGS))
         values = {name: sample.value for name, sample in samples.items()}
         statusz = monitor.get_optional_json(STATUS_PATH)
         problems, omitted = read_problems(monitor, serverz, statusz, (health, error), values)
@@ -370,7 +369,7 @@ def _read(monitor: Monitor) -> tuple[NodeRow, int, int | None, dict[str, str]]:
         load=values.get(LOAD),
         scrubbed=values.get(SCRUBBED),
         scrub_findings=numbers.get(FINDINGS) if values.get(SCRUBBED) else None,
-        last_backup=numbers.get(LAST_BACKUP),
+        last_backup=_own_backup_time(statusz or {}, serverz),
         problems=problems,
         problems_omitted=omitted,
     )
@@ -379,6 +378,14 @@ def _read(monitor: Monitor) -> tuple[NodeRow, int, int | None, dict[str, str]]:
     if statusz is not None and node.role != "non-member":  # a removed node no longer learns of changes
         node = replace(node, other_members=[_member(entry, node) for entry in statusz.get("nodes", ())])
     return node, numbers.get(COMMITTED, 0), numbers.get(APPLIED), serverz.get("arriving_channels", {})
+
+
+def _own_backup_time(statusz: Entry, serverz: Entry) -> int | None:
+    """Return when the node's last backup started. Looking for its metric, which may be absent, would read them all."""
+    nodes = statusz.get("nodes")
+    if not nodes:  # a standalone server
+        return statusz.get("last_backup")
+    return next((entry.get("last_backup") for entry in nodes if entry["id"] == serverz.get("node_id")), None)
 
 
 def _member(entry: Entry, reporter: NodeRow) -> NodeRow:

@@ -82,6 +82,8 @@ async def test_console_and_status_show_the_age_of_a_backup_of_another_node(tmp_p
             assert await page.run(OVERFLOWING) == []
             ages = {row.split()[0]: row.split()[-1] for row in status(other).splitlines()[1:4]}
             assert (ages[backed_up.node_id], ages[other.node_id]) == ("50h", "-")
+            (own,) = admin("status", "--json", "--monitor", backed_up.monitoring_url).document
+            assert own["last_backup"] == backed_up.metric(METRIC)
 
             shift_record(backed_up.directory, 7200)
             await page.until(f"{AGE} === 'future'")
