@@ -62,6 +62,7 @@ async def test_every_acked_publish_survives_a_signal(number: signal.Signals, sta
             server.start()
             reader_client = await clients.connect()
             reader = await reader_client.subscribe(channel, start=pb.First)
+            await reader.wait_count(history.count(Outcome.OK))  # `settle` does not wait for what exceeds MaxInflight
             await settle(reader_client)
             read = [(message.sequence, message.data.decode()) for message in reader.received]
             assert history.count(Outcome.OK) > 500
