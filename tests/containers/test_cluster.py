@@ -329,10 +329,9 @@ async def test_nightly_backups_of_the_manual_outlive_the_loss_of_all_volumes(tmp
     for _ in range(KEEP + 1):
         operator.back_up()
     # Equal backups of the empty store give their places to older ones of the lost store.
-    good = before_the_loss[-1]
-    empty = [name for name in operator.backups() if name not in before_the_loss]
-    assert good in operator.backups()
-    assert len(operator.backups()) == KEEP + 1
+    first, good, *empty = operator.backups()
+    assert (first, good) == (before_the_loss[0], before_the_loss[-1])
+    assert len(empty) == KEEP - 2
 
     damaged = bytearray((operator.folder / good).read_bytes())
     damaged[len(damaged) // 2] ^= 1
