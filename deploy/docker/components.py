@@ -1,6 +1,6 @@
 """Writes the project's licence, and a list of the installed components with their licences, into a directory.
 
-usage: python deploy/docker/components.py DIRECTORY
+usage: python deploy/docker/components.py [DIRECTORY]     the default is the Python environment's
 
 The Dockerfiles run this script in the checkout, with the server's Python. The list is read from what is installed, so
 it matches the image's architecture and versions.
@@ -119,7 +119,8 @@ def describe(package: importlib.metadata.Distribution) -> str:
 
 
 def main() -> None:
-    licence = Path(sys.argv[1], "LICENSE")
+    directory = sys.argv[1] if len(sys.argv) > 1 else sys.prefix
+    licence = Path(directory, "LICENSE")
     licence.write_bytes(Path("LICENSE").read_bytes())  # a copy would keep the checkout's mode
 
     project = tomllib.loads(Path("pyproject.toml").read_text(encoding="utf-8"))["project"]
