@@ -271,6 +271,7 @@ def conditions(options: argparse.Namespace, arguments: Sequence[str]) -> Row:
         "against": options.against and _commit(options.against),
         "original": options.original and _version(options.original, "--version"),
         "original_nats": options.original and _version(options.original, "--version", after="nats-server:"),
+        "original_go": options.original and _version("go", "version", options.original, after=": go"),
         "jetstream": options.jetstream,
     }
 
