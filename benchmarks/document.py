@@ -142,7 +142,8 @@ Version {version} (commit `{commit}`) was measured on {date}:
 
 Figures are medians of {length}. The servers and the clients shared {cores} cores ({processor}),
 with {file_system}, Python {python}, nats-server {nats_server}, PostgreSQL {postgres} and stan.go {stan_go}.
-The original embeds nats-server {original_nats}. The load average before the run was {load_average}.
+The original was built with Go {original_go}, and embeds nats-server {original_nats}.
+The load average before the run was {load_average}.
 """
 
 LIGHT: Final = """
