@@ -78,8 +78,9 @@ async def check_served(server: ServerProcess, payloads: list[bytes], channel: st
 
 async def stored(directory: Path, mebibytes: int, options: tuple[str, ...] = ()) -> list[bytes]:
     payloads = orders(mebibytes)
-    with ServerProcess(directory=directory, options=options) as server:
+    with ServerProcess(directory=directory, options=options, monitoring=True) as server:
         assert len(await publish(server, payloads)) == len(payloads)
+        server.wait_stored()  # otherwise the journal may keep all messages, uncompressed, until after the next start
     return payloads
 
 
