@@ -1,8 +1,8 @@
 """Republishes stored messages in order, with new sequences and timestamps, for copies and dead-letter replays.
 
 Messages are proposed in chunks, and a chunk never spans log entries. Clients are served between chunks, and the number
-of chunks awaiting commit is bounded. A request runs for at most REQUEST_BUDGET_NS and then reports its progress, so
-that the caller can continue with another request.
+of chunks awaiting commit is bounded. A request adds chunks for at most REQUEST_BUDGET_NS and then reports its progress,
+so that the caller can continue with another request.
 
 A message for a channel of another cluster group is appended to an outbox, from which it is forwarded (O796).
 """
@@ -44,8 +44,15 @@ REQUEST_BUDGET_NS: Final = 1_000_000_000
 FORWARDING_WAIT_NS: Final = 5_000_000_000
 """Extra time for which the final request of a copy or replay waits for outboxes to empty, in nanoseconds."""
 
+SPACE_WAIT_NS: Final = 10_000_000_000
+"""Extra time for which a copy waits for disk space, in nanoseconds. The reply must precede the command's timeout.
+
+Until the store has written a chunk and the journal has shrunk, the chunk counts twice, and with its uncompressed size.
+A copy that fits can therefore lack space for a moment.
+"""
+
 POLL_INTERVAL_S: Final = 0.02
-"""Interval at which a request checks whether a channel move or another cluster group still holds it up, in seconds."""
+"""Interval at which a paused request checks whether it can continue, in seconds."""
 
 CHUNK_MAX_BYTES: Final = 1024 * 1024
 CHUNK_MAX_COUNT: Final = 500
@@ -204,11 +211,16 @@ class Republisher:
             return
         shell, begin = self.port.shell, self._position
         self._reason = self._reason or self._stop_reason()
+        has_more = begin <= self.last_seq and self.port.serves(self.source.name)
+        if has_more and self._waits_for_room():
+            shell.call_later(POLL_INTERVAL_S, self.advance)
+            return
+
         is_budget_spent = self.port.shell.monotonic_ns() >= self._deadline_ns or len(self._damage) >= DAMAGE_MAX
-        is_over = self._reason or is_budget_spent or begin > self.last_seq or not self.port.serves(self.source.name)
+        is_over = self._reason or is_budget_spent or not has_more
         self._must_wait = not is_over and self.port.is_frozen(self.source.name)
         try:
-            count = 0 if is_over or self._must_wait or self._lacks_room() else self._add_chunk()
+            count = 0 if is_over or self._must_wait else self._add_chunk()
         except NotLoadedError as missing:
             self._advance_after(missing.load)
             return
@@ -265,16 +277,18 @@ class Republisher:
             return ""  # after a move, the caller continues with the channel's new owner
         return f"channel {format_value(name)} is being deleted"
 
-    def _lacks_room(self) -> bool:
-        """Return whether a copy must wait or stop for disk space (O617). A replay removes as much as it adds."""
-        if self.is_replay or self._added_bytes < STEP_BYTES:
+    def _waits_for_room(self) -> bool:
+        """Return whether a copy must wait for disk space, and stop it if the wait is over (O617).
+
+        A replay removes as much as it adds.
+        """
+        if self._reason or self.is_replay or self._added_bytes < STEP_BYTES:
             return False
         text = self.port.disk.store_shortage("the next step of the copy", CHUNK_MAX_BYTES)
-        if text and self._chunks_in_flight:  # they count twice until they are applied
-            self._must_wait = True
-        else:
-            self._reason = text
-        return bool(text)
+        if text and self.port.shell.monotonic_ns() < self._deadline_ns + SPACE_WAIT_NS:
+            return True
+        self._reason = text
+        return False
 
     def _refused(self, text: str, next_position: int) -> None:
         """Record that the chunk which ends before `next_position` was refused, or that its outcome is unknown."""

@@ -2,11 +2,17 @@
 
 import pytest
 
+from server.admin.access.data_requests import REPLY_TIMEOUT_S
 from server.broker.ingest.open_batch import TIMESTAMP_STEP_NS
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.extensions.data_api import republishing
-from server.extensions.data_api.republishing import CHUNK_MAX_COUNT, CHUNKS_IN_FLIGHT_MAX, REQUEST_BUDGET_NS
+from server.extensions.data_api.republishing import (
+    CHUNK_MAX_COUNT,
+    CHUNKS_IN_FLIGHT_MAX,
+    REQUEST_BUDGET_NS,
+    SPACE_WAIT_NS,
+)
 from server.protocol import responses
 from server.protocol.stan_pb2 import MsgProto
 from store.entries.operations import Append, CleanStop
@@ -261,12 +267,36 @@ def test_range_of_small_messages_is_not_refused_for_the_size_of_the_others(leade
     assert ask(leader, COPY, channel="mixed", target="bar", first=41)["count"] == 400
 
 
-@pytest.mark.spec("O617")
-def test_copy_stops_at_a_known_position_when_disk_space_runs_out(leader: Leader):
+@pytest.fixture
+def paused(leader: Leader):
+    """Return a leader whose copy of foo to bar has lacked disk space for almost as long as it may wait."""
     leader.client("bulk").publish("foo", 4000, data=bytes(1000))
     leader.disk.store_shortage = lambda task, _size: "no room" if "step" in task else ""
     send(leader, COPY, channel="foo", target="bar")
-    leader.loop.move(0.1)
-    (result,) = (answer["result"] for answer in answers(leader))
+    count = leader.channel("bar").count
+    leader.loop.move((REQUEST_BUDGET_NS + SPACE_WAIT_NS) / 1e9 - 0.1)
+    assert answers(leader) == []
+    assert leader.channel("bar").count == count < 4000
+    return leader
+
+
+@pytest.mark.spec("O617")
+def test_copy_stops_at_a_known_position_when_disk_space_runs_out(paused: Leader):
+    paused.loop.move(0.2)
+    (result,) = (answer["result"] for answer in answers(paused))
     assert result["stopped"] == "no room"
-    assert result["next"] - 1 == leader.channel("bar").count < 4000
+    assert result["next"] - 1 == paused.channel("bar").count < 4000
+
+
+@pytest.mark.spec("O617")
+def test_copy_continues_when_the_store_has_caught_up_and_frees_disk_space(paused: Leader):
+    paused.disk.store_shortage = lambda _task, _size: ""
+    paused.loop.move(0.05)
+    (result,) = (answer["result"] for answer in answers(paused))
+    assert "stopped" not in result
+    assert ask(paused, COPY, channel="foo", target="bar", first=result["next"])["next"] == 4006
+    assert paused.channel("bar").count == 4005
+
+
+def test_copy_that_waits_for_disk_space_replies_before_the_command_times_out():
+    assert (REQUEST_BUDGET_NS + SPACE_WAIT_NS) / 1e9 < REPLY_TIMEOUT_S
