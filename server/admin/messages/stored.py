@@ -1,5 +1,6 @@
 """`stan-admin messages`: lists, shows and copies stored messages, in as many requests as needed."""
 
+import asyncio
 import os
 import re
 import signal
@@ -379,11 +380,14 @@ def _warn_of_leftovers(reply: Republished) -> None:
 def _interruptible() -> Iterator[Callable[[], bool]]:
     """Yield a function that says whether Ctrl-C was pressed, so a pending reply is not lost. A second Ctrl-C exits."""
     seen: list[int] = []
+    loop = asyncio.get_running_loop()
 
     def on_sigint(number: int, _frame: object) -> None:
         if seen:
             raise KeyboardInterrupt
         seen.append(number)
+        # The signal may have interrupted a write to stderr, which is not reentrant.
+        loop.call_soon_threadsafe(warn, "waiting for the server to report how far it got; a second Ctrl-C skips that")
 
     previous_handler = signal.signal(signal.SIGINT, on_sigint)
     try:

@@ -32,6 +32,7 @@ def asked(monkeypatch):
             found = script.pop(0)
             while found == 0:
                 signal.raise_signal(signal.SIGINT)
+                await asyncio.sleep(0)  # a real request yields to the event loop
                 found = script.pop(0)
             if isinstance(found, Exception):
                 raise found
@@ -100,7 +101,6 @@ def test_skipped_damage_is_reported_and_makes_the_result_incomplete(asked, capsy
         ([answer(4, 5, 9), "no leader"], "no leader; 4 up to 4"),
         ([answer(4, 5, 9), UnknownOutcomeError("x")], f"{UnknownOutcomeError('x')}; 4 up to 4 or more"),
         (["no answer"], "no answer"),
-        ([0, answer(4, 5, 9)], "interrupted; 4 up to 4"),
     ],
 )
 def test_message_copy_that_stops_early_prints_how_far_it_got(asked, capsys, answers, text):
@@ -109,6 +109,17 @@ def test_message_copy_that_stops_early_prints_how_far_it_got(asked, capsys, answ
     with pytest.raises(typer.Exit):
         run()
     assert capsys.readouterr().err == f"stan-admin: {text}\n"
+    assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+
+
+def test_interrupted_copy_says_that_it_waits_for_its_position(asked, capsys):
+    script, _ = asked
+    script += [0, answer(4, 5, 9)]
+    with pytest.raises(typer.Exit):
+        run()
+    waiting, result = capsys.readouterr().err.splitlines()
+    assert waiting.startswith("stan-admin: waiting for the server to report")
+    assert result == "stan-admin: interrupted; 4 up to 4"
     assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
 
 
