@@ -45,10 +45,11 @@ FORWARDING_WAIT_NS: Final = 5_000_000_000
 """Extra time for which the final request of a copy or replay waits for outboxes to empty, in nanoseconds."""
 
 SPACE_WAIT_NS: Final = 10_000_000_000
-"""Extra time for which a copy waits for disk space, in nanoseconds. The reply must precede the command's timeout.
+"""Time after REQUEST_BUDGET_NS for which a copy waits for disk space, in nanoseconds.
 
-Until the store has written a chunk and the journal has shrunk, the chunk counts twice, and with its uncompressed size.
-A copy that fits can therefore lack space for a moment.
+Until the store has written a chunk and the journal has shrunk, the chunk is counted twice against the free space, at
+its uncompressed size. A copy that fits can therefore lack space for a moment. The reply must still arrive before
+`stan-admin` times out.
 """
 
 POLL_INTERVAL_S: Final = 0.02
@@ -278,9 +279,9 @@ class Republisher:
         return f"channel {format_value(name)} is being deleted"
 
     def _waits_for_room(self) -> bool:
-        """Return whether a copy must wait for disk space, and stop it if the wait is over (O617).
+        """Return whether a copy must wait for disk space, and stop it if the wait has timed out (O617).
 
-        A replay removes as much as it adds.
+        A replay never waits for disk space, because it removes as much as it adds.
         """
         if self._reason or self.is_replay or self._added_bytes < STEP_BYTES:
             return False

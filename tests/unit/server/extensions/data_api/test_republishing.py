@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.admin.access.data_requests import REPLY_TIMEOUT_S
+from server.admin.access.retries import REQUEST_TIMEOUT_S
 from server.broker.ingest.open_batch import TIMESTAMP_STEP_NS
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
@@ -299,4 +299,4 @@ def test_copy_continues_when_the_store_has_caught_up_and_frees_disk_space(paused
 
 
 def test_copy_that_waits_for_disk_space_replies_before_the_command_times_out():
-    assert (REQUEST_BUDGET_NS + SPACE_WAIT_NS) / 1e9 < REPLY_TIMEOUT_S
+    assert (REQUEST_BUDGET_NS + SPACE_WAIT_NS) / 1e9 < REQUEST_TIMEOUT_S
