@@ -46,13 +46,16 @@ def replying(done: Respond[T], reply: Callable[[], T]) -> Done:
 
 
 class DiskRoom(Protocol):
-    """Applies the rule of `store.files.room`. Each method describes the disk space that `task` lacks, or returns ""."""
+    """Applies the rule of `store.files.room`. Each check describes the disk space that `task` lacks, or returns ""."""
 
     def store_shortage(self, task: str, size: int) -> str:
         """Check that the store of every reachable member can grow by `size` bytes."""
 
     def stream_shortage(self, task: str, size: int, backlog_bytes: int) -> str:
         """Check that the embedded JetStream has room for `size` bytes of maintenance, or for the whole backlog."""
+
+    def count_stream_write(self, size: int) -> None:
+        """Report `size` bytes of a backlog that were sent to JetStream, so that the next check accounts for them."""
 
 
 class Extension:

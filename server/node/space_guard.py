@@ -102,6 +102,8 @@ class SpaceGuard:
         self._last_lsn = data.log.lsn
         """The log's write counter at the last periodic check. If it has not changed by the next, the log is idle."""
         self._idle_rounds = 0
+        self._stream_bytes = 0
+        """The running total of `count_stream_write`."""
 
         store_directory = None if reloader.options.store == "SQL" else data.directory
         self.gauge = DiskGauge(
@@ -267,11 +269,15 @@ class SpaceGuard:
         if directory is None:
             return ""
 
-        space = self._storage_space.space_in(directory)
+        space = self._storage_space.space_for_streams(directory)
         # Publishes continue down to the reserve, and limits would remove the messages for which a mirror waits.
         if space is None or backlog_bytes <= space.available_bytes - space.reserve_bytes:
             return ""
         return shortage(f"in {quote(str(directory))}", task, size, space.spare_bytes)
+
+    def count_stream_write(self, size: int) -> None:
+        """Deduct `size` bytes from the room for streams until a measurement of the volume includes them."""
+        self._stream_bytes += size
 
     def claim_space(self, size: int) -> bool:
         """Return whether this follower may append `size` bytes of entries, and if so reserve the space."""
@@ -391,10 +397,11 @@ class SpaceGuard:
         return store.pending_bytes + self._bytes_after(applied_index)
 
     def _written(self) -> Written:
-        """Return running totals of the bytes that have reached the journal and the store."""
+        """Return running totals of the bytes that have reached the journal, the store and the streams."""
         journaled = self._data.writer.totals().record_bytes
         logged = journaled + self._bytes_after(self._data.log.durable_index)
-        return Written(journal_bytes=journaled, store_bytes=logged - self.unstored_bytes())
+        stored = logged - self.unstored_bytes()
+        return Written(journal_bytes=journaled, store_bytes=stored, stream_bytes=self._stream_bytes)
 
     def _bytes_after(self, index: int) -> int:
         """Return the size of the log entries after `index`, counting at most `UNAPPLIED_COUNTED_MAX` of them."""

@@ -466,6 +466,8 @@ class Mirror(Runner):
         if not self._jetstream.link.write(outgoing):
             raise JetStreamError(NOT_CONNECTED)
         self._room -= size
+        if self._backlog_bytes > 0:
+            self._port.disk.count_stream_write(size)
         self._backlog_bytes -= size
         self._window.add(len(outgoing), size)
 

@@ -27,6 +27,8 @@ class Written(NamedTuple):
 
     journal_bytes: int
     store_bytes: int
+    stream_bytes: int = 0
+    """The backlogs that mirrors have sent to JetStream."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +94,11 @@ class DiskGauge:
 
     def written_since_reading(self) -> Written:
         now, before = self._written(), self.reading.written
-        return Written(now.journal_bytes - before.journal_bytes, max(now.store_bytes - before.store_bytes, 0))
+        return Written(
+            journal_bytes=now.journal_bytes - before.journal_bytes,
+            store_bytes=max(now.store_bytes - before.store_bytes, 0),
+            stream_bytes=now.stream_bytes - before.stream_bytes,
+        )
 
     def stop(self) -> None:
         self._worker.stop()

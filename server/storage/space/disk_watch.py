@@ -234,15 +234,19 @@ class StorageSpace:
         spare = {key: (watch.measure() if is_fresh else watch).spare_bytes for key, watch in self._watches.items()}
         return min(spare[None], spare[self._store_directory]) if all(spare.values()) else 0
 
-    def space_in(self, directory: Path) -> DiskSpace | None:
-        """Return the space on the volume of `directory`, or None if the node does not use that volume.
+    def space_for_streams(self, directory: Path) -> DiskSpace | None:
+        """Return the space on the volume of JetStream's `directory`, or None if the node does not use that volume.
 
         Only the first call for a directory queries the file system.
         """
         if directory not in self._devices:
             self._devices[directory] = device_of(directory)
         same = (own for own in self.directories() if self._devices[own] == self._devices[directory])
-        return next((self._watches[own].measure() for own in same), None)
+        space = next((self._watches[own].measure() for own in same), None)
+        if space is None:
+            return None
+        unmeasured = self._gauge.written_since_reading().stream_bytes
+        return replace(space, available_bytes=max(space.available_bytes - unmeasured, 0))
 
     def claim(self, size: int) -> bool:
         """Return whether a follower has the disk space to append `size` bytes of log entries, and if so reserve it.

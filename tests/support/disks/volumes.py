@@ -79,3 +79,6 @@ class FakeDisk:
 
     def stream_shortage(self, task: str, size: int, _backlog_bytes: int) -> str:
         return self.store_shortage(task, size)
+
+    def count_stream_write(self, size: int) -> None:
+        self.spare_bytes -= size

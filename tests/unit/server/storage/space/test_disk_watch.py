@@ -217,6 +217,23 @@ def test_writes_count_against_the_free_space_until_a_later_measurement_includes_
     room.stop()
 
 
+@pytest.mark.spec("O618")
+def test_mirrored_bytes_count_against_the_room_for_streams_until_a_measurement_includes_them(tmp_path, monkeypatch):
+    monkeypatch.setattr(disk_gauge, "read_volume", lambda _: Volume(GIB, 100 * MIB))
+    late = []
+    monkeypatch.setattr(InlineWorker, "run", lambda _self, work, done: late.append((done, work())))
+    size = 0
+    room, loop = watched(dict(UNUSED, written=lambda: Written(0, 0, size)), tmp_path, tmp_path)
+    size = 50 * MIB
+    loop.move(0.1)
+    assert room.refusal == ""
+
+    for (done, reading), available_mib in ((late[0], 50), (late[-1], 100)):
+        done(reading)
+        assert room.space_for_streams(tmp_path).available_bytes == available_mib * MIB
+    room.stop()
+
+
 def test_holes_in_the_data_file_are_not_reusable(tmp_path, monkeypatch):
     monkeypatch.setattr(disk_gauge, "allocated_bytes", lambda _: 3 * MIB)
     room, _ = watched(dict(UNUSED, reusable_bytes=lambda: 900 * MIB), tmp_path, tmp_path)
