@@ -103,7 +103,7 @@ class SpaceGuard:
         """The log's write counter at the last periodic check. If it has not changed by the next, the log is idle."""
         self._idle_rounds = 0
         self._stream_bytes = 0
-        """The running total of `count_stream_write`."""
+        """The total bytes of backlog that mirrors have sent to JetStream."""
 
         store_directory = None if reloader.options.store == "SQL" else data.directory
         self.gauge = DiskGauge(
@@ -276,7 +276,7 @@ class SpaceGuard:
         return shortage(f"in {quote(str(directory))}", task, size, space.spare_bytes)
 
     def count_stream_write(self, size: int) -> None:
-        """Deduct `size` bytes from the room for streams until a measurement of the volume includes them."""
+        """Deduct `size` bytes from the room for streams until the volume has been measured again."""
         self._stream_bytes += size
 
     def claim_space(self, size: int) -> bool:

@@ -28,7 +28,7 @@ class Written(NamedTuple):
     journal_bytes: int
     store_bytes: int
     stream_bytes: int = 0
-    """The backlogs that mirrors have sent to JetStream."""
+    """The bytes of backlog that mirrors have sent to JetStream."""
 
 
 @dataclass(frozen=True, slots=True)

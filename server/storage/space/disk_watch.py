@@ -237,7 +237,8 @@ class StorageSpace:
     def space_for_streams(self, directory: Path) -> DiskSpace | None:
         """Return the space on the volume of JetStream's `directory`, or None if the node does not use that volume.
 
-        Only the first call for a directory queries the file system.
+        What mirrors have sent since the last measurement began is subtracted. Only the first call for a directory
+        queries the file system.
         """
         if directory not in self._devices:
             self._devices[directory] = device_of(directory)
