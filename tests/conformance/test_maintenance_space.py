@@ -13,12 +13,27 @@ from server.storage.migrate.exporting import ExportOptions, export_data
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.files.room import NoRoomError
+from store.files.volume import read_volume
 from tests.support.clients.jetstream import stream_of
 from tests.support.clients.raw_client import RawClient
 from tests.support.disks.volumes import remount, volume
 from tests.support.servers.server_process import REPOSITORY, ServerProcess
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
+
+WITH_LATE_MEASUREMENTS = """
+import runpy, time
+from server.storage.space import disk_gauge
+
+def read_late(directory, read=disk_gauge.read_volume):
+    volume = read(directory)
+    time.sleep(0.3)
+    return volume
+
+disk_gauge.read_volume = read_late
+runpy.run_module("server", run_name="__main__")
+"""
+"""A server whose measurements of free space are out of date when they arrive, as on a busy machine."""
 
 
 async def publish(server: ServerProcess, megabytes: int) -> None:
@@ -52,6 +67,22 @@ async def test_mirror_and_listing_leave_the_space_of_a_running_server(tmp_path: 
         remount(disk, "size=160m")
         server.wait_for_log("Resumed mirroring")
         assert "publishes are refused" not in server.log
+
+
+@pytest.mark.spec("O618")
+async def test_mirror_stops_above_the_reserve_although_measurements_are_late(tmp_path: Path) -> None:
+    with volume(tmp_path / "disk", 160) as disk, ServerProcess(directory=disk / "data", monitoring=True) as server:
+        await publish(server, 30)
+        server.wait_stored()
+        server.stop()
+        remount(disk, "size=72m")
+        (tmp_path / "stan.conf").write_text('jetstream { max_file: 8GB }, streaming { jetstream { mirror: ["logs"] } }')
+        server.options = ("-c", str(tmp_path / "stan.conf"), "-ma", "1h")
+        server.command = (sys.executable, "-c", WITH_LATE_MEASUREMENTS)
+        server.start()
+        server.wait_for_log("the next step of the mirror")
+        space = read_volume(disk)
+        assert space.free_bytes > space.reserve_bytes
 
 
 @pytest.mark.spec("O618")
