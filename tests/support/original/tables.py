@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager
 from typing import Final, Self
 
 import psycopg
@@ -12,6 +12,7 @@ from store.encryption.payloads import PayloadCipher
 from store.sql.database import Database
 from store.sql.source import parse_source
 from tests.support.original.store import protobuf, sub_state
+from tests.support.stores.lock_conflicts import wait_until
 
 STATEMENTS: Final = 52
 """The number of statements that the original prepares at startup."""
@@ -136,27 +137,39 @@ def fill_as_original(database: Database, key: str = "") -> None:
 
 
 @contextmanager
-def original_at_work(driver: str, source: str, statement: str = "COMMIT") -> Iterator[None]:
+def original_at_work(driver: str, source: str, statement: str = "COMMIT") -> Iterator[int]:
     """Simulate a running original server, which the database sees as a session with many prepared statements.
 
-    For PostgreSQL, `statement` is the last statement that the session ran.
+    Yields the session's ID. For PostgreSQL, `statement` is the last statement that the session ran.
     """
     if driver == "postgres":
         with psycopg.connect(source, autocommit=True) as session:
+            session_id = session.info.backend_pid
             session.execute(statement.encode())
-            yield
-        return
-    arguments = {**parse_source(driver, source).arguments}
-    with (
-        pymysql.connect(**arguments, ssl_disabled=True) as connection,  # type: ignore[arg-type]
-        connection.cursor() as cursor,
-    ):
-        for number in range(STATEMENTS):
-            cursor.execute(f"PREPARE s{number} FROM 'SELECT COALESCE(MAX(seq), 0) FROM Messages WHERE id=?'")
-        yield
-        with suppress(pymysql.OperationalError):  # the session was ended
-            for number in range(STATEMENTS):  # closing frees them only after a delay
-                cursor.execute(f"DEALLOCATE PREPARE s{number}")
+            yield session_id
+    else:
+        arguments = {**parse_source(driver, source).arguments}
+        with (
+            pymysql.connect(**arguments, ssl_disabled=True) as connection,  # type: ignore[arg-type]
+            connection.cursor() as cursor,
+        ):
+            session_id = connection.thread_id()
+            for number in range(STATEMENTS):
+                cursor.execute(f"PREPARE s{number} FROM 'SELECT COALESCE(MAX(seq), 0) FROM Messages WHERE id=?'")
+            yield session_id
+    wait_session_closed(driver, source, session_id)
+
+
+def wait_session_closed(driver: str, source: str, session_id: int) -> None:
+    """Wait until the database no longer lists a session. Neither a disconnect nor a kill waits for that."""
+    sessions = "SELECT pid FROM pg_stat_activity" if driver == "postgres" else "SHOW PROCESSLIST"
+
+    def is_closed() -> bool:
+        with database.transaction() as connection:
+            return all(row[0] != session_id for row in connection.rows(sessions))
+
+    with closing(Database.connect(parse_source(driver, source))) as database:
+        wait_until(is_closed)
 
 
 class OriginalTables:

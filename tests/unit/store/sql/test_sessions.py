@@ -12,7 +12,7 @@ from store.errors import OriginalRunningError
 from store.sql.database import Database
 from store.sql.opening import find
 from store.sql.source import parse_source
-from tests.support.original.tables import OriginalTables, fill_as_original, original_at_work
+from tests.support.original.tables import OriginalTables, fill_as_original, original_at_work, wait_session_closed
 from tests.support.stores.databases import DRIVERS, HOST, PASSWORD, created, shared_server
 from tests.support.stores.lock_conflicts import wait_until
 from tests.unit.store.builders import Host, fill, no_op, opened
@@ -34,7 +34,7 @@ def tables(request: pytest.FixtureRequest) -> Tables:
 
 
 def test_database_in_use_by_the_original_is_refused(tables: Tables) -> None:
-    with original_at_work(*tables[:2]):
+    with original_at_work(*tables[:2]) as session_id:
         with pytest.raises(OriginalRunningError, match=IN_USE) as refusal, opened(tables):
             pass
         command = re.search(r"if that server has stopped, run (.*) to close its session$", str(refusal.value))
@@ -43,6 +43,7 @@ def test_database_in_use_by_the_original_is_refused(tables: Tables) -> None:
         with database.transaction() as connection:
             connection.execute(command[1])
         database.close()
+        wait_session_closed(tables.driver, tables.source, session_id)
         with opened(tables) as (store, _):
             store.apply([no_op(1)])
     with opened(tables) as (store, _):
