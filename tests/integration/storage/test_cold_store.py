@@ -15,7 +15,7 @@ from tests.support.disks.hosts import Host, create_image, missing_prerequisite, 
 from tests.support.servers.encryption import admin
 from tests.support.servers.processes import wait_until
 from tests.support.servers.server_process import INTERPRETER, ServerProcess
-from tests.support.stores.cold_stores import PAYLOAD, Contents, fill
+from tests.support.stores.cold_stores import PAYLOAD, Contents, fill, only_trees_cached
 from tests.support.tiers import full
 
 pytestmark = [pytest.mark.skipif(bool(missing_prerequisite()), reason=missing_prerequisite()), pytest.mark.asyncio]
@@ -156,7 +156,8 @@ async def test_pings_are_answered_while_a_replay_waits_for_the_disk(host):
             subscription = await reader.subscribe(contents.names[0], start=pb.First, auto_ack=False, ack_wait_s=600)
             await subscription.next(timeout_s=DEADLINE_S)
             await read_bytes(host)
-            with host.throttled(100, reads_only=True):  # A single page takes longer than a ping's timeout.
+            # A single page takes longer than a ping's timeout.
+            with only_trees_cached(host.directory / "data"), host.throttled(100, reads_only=True):
                 subscription.auto_ack = True
                 for sequence in subscription.sequences:
                     subscription.ack(sequence)

@@ -4,10 +4,13 @@ The blocks are written directly to LMDB. That is faster than publishing, gives t
 allows timestamps in the past.
 """
 
+import ctypes
+import mmap
 import os
+import struct
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -20,9 +23,10 @@ from store.entries import block
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb import layout, stored
 from store.lmdb.backend import LmdbBackend
-from store.lmdb.environment import open_environment, read_store_identity
+from store.lmdb.environment import DATA_FILE, open_environment, read_store_identity
 from store.machine.state import Channel
 from store.original.target import find_or_create
+from tests.support.disks.hosts import empty_page_cache
 from tests.support.servers.server_process import ServerProcess
 
 PREFIX: Final = "old"
@@ -31,6 +35,11 @@ KEY: Final = "the key of the cold stores"
 AGE_NS: Final = 30 * 24 * 3600 * 10**9
 TRANSACTION_BYTES: Final = 8 * 2**20
 """The size of a busy server's transactions."""
+
+PAGE_HEADER: Final = struct.Struct("=Q2xH")
+"""The number and the flags of an LMDB page."""
+TREE_FLAGS: Final = (1, 2, 8)
+"""The flags of a branch, a leaf and a meta page. The remaining pages hold large values, such as blocks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,3 +132,28 @@ def _next_message(channel: Channel, timestamp_ns: int) -> bytes:
     data = message.SerializeToString()
     channel.total_bytes += len(data)
     return data
+
+
+@contextmanager
+def only_trees_cached(directory: Path) -> Iterator[None]:
+    """Evict the blocks of the idle store in `directory`, and lock the pages of its trees in the page cache.
+
+    The server stalls if it must read a root page from a hung volume (O885). Some machines evict such pages within
+    seconds, even with free memory.
+    """
+    store, library = directory / STORE_DIRECTORY, ctypes.CDLL(None, use_errno=True)
+    with (store / DATA_FILE).open("r+b", buffering=0) as file, mmap.mmap(file.fileno(), 0) as mapped:
+        offsets = [offset for offset in range(0, len(mapped), mmap.PAGESIZE) if _is_tree_page(file.fileno(), offset)]
+        empty_page_cache(store)
+
+        mapped.madvise(mmap.MADV_RANDOM)  # read-ahead would cache the blocks again
+        start = ctypes.addressof(ctypes.c_char.from_buffer(mapped))
+        for offset in offsets:
+            status = library.mlock(ctypes.c_void_p(start + offset), ctypes.c_size_t(mmap.PAGESIZE))
+            assert status == 0, os.strerror(ctypes.get_errno())
+        yield
+
+
+def _is_tree_page(descriptor: int, offset: int) -> bool:
+    number, flags = PAGE_HEADER.unpack(os.pread(descriptor, PAGE_HEADER.size, offset))
+    return number * mmap.PAGESIZE == offset and flags in TREE_FLAGS
