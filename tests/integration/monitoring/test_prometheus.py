@@ -115,6 +115,58 @@ def test_alert_keeps_firing_while_a_node_is_down_for_days(tmp_path: Path) -> Non
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.spec("O645", "O1210")
+def test_each_partition_is_judged_separately(tmp_path: Path) -> None:
+    """Each job is one installation. A server without a partition runs release 0.15.0."""
+    always = "1x80"
+    servers = [
+        # job, partition, whether it serves, and when it is scraped
+        ("failed", "a", 1, always),
+        ("failed", "ft:b", 0, always),
+        ("failed", "ft:c", 0, always),
+        ("failed", "ft:c", 1, always),
+        ("vanished", "a", 1, always),
+        ("vanished", "b", 1, "1x60 stale"),
+        ("standby-upgraded", "ft:a", 0, always),
+        ("standby-upgraded", "", 1, always),
+        ("active-upgraded", "ft:a", 1, always),
+        ("active-upgraded", "", 0, always),
+        ("pod-upgraded", "", 1, "1x60 stale"),
+        ("pod-upgraded", "a", 1, "_x60 1x20"),
+    ]
+    series = {}
+    for instance, (job, partition, is_serving, history) in enumerate(servers):
+        target = f'job="{job}", instance="{instance}"'
+        series[f'stan_build_info{{{target}, cluster_id="c", partition="{partition}"}}'] = history
+        for name in ("stan_serving", "nss_server_active"):
+            series[f"{name}{{{target}}}"] = history.replace("1x", f"{is_serving}x")
+    for partition, times in (("a", "1+1800x80"), ("b", always)):
+        labels = f'{{job="backups", instance="{partition}", cluster_id="c", partition="{partition}"}}'
+        series |= {f"stan_last_backup_timestamp_seconds{labels}": times, f"stan_backup_recorded{labels}": always}
+
+    def expect(query: str, *samples: tuple[str, int]) -> dict[str, object]:
+        expected = [{"labels": f"{{{labels}}}", "value": number} for labels, number in samples]
+        return {"expr": query, "eval_time": "35h", "exp_samples": expected}
+
+    def firing(alert: str) -> str:
+        return f'count by (job, partition) (ALERTS{{alertname="{alert}", alertstate="firing"}})'
+
+    case = {
+        "interval": "30m",
+        "input_series": [{"series": name.replace(', partition=""', ""), "values": one} for name, one in series.items()],
+        "promql_expr_test": [
+            expect(firing("StanNoLeader"), ('job="failed", partition="ft:b"', 1)),
+            expect(firing("StanMetricsMissing"), ('job="vanished", partition="b"', 1)),
+            expect(firing("StanBackupOverdue"), ('job="backups", partition="b"', 1)),
+            expect(query_of("Without a leader").replace('job=~".*"', 'job="failed"'), ("", 1)),
+        ],
+    }
+    tests = tmp_path / "partitions.yml"
+    tests.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "30m", "tests": [case]}))
+    done = promtool("test", "rules", str(tests))
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 @pytest.mark.spec("O1125")
 def test_dashboard_marks_an_election_and_hides_other_nats_servers(tmp_path: Path) -> None:
     """The intervals are those that Grafana uses for one hour of samples that are 15 seconds apart."""

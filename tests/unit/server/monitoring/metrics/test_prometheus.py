@@ -12,6 +12,8 @@ from raft.node.statistics import NodeStatistics, PeerStatistics
 from server.broker.recent_counts import RECENT_NS, RecentRefusals, RefusedWrite
 from server.clock import monotonic_ns
 from server.cluster.feature_level import FeatureLevel
+from server.config.channel_limits import ChannelLimits
+from server.config.model import StoreLimits
 from server.monitoring.certificates import CERTIFICATE, FileInUse
 from server.monitoring.endpoints.serverz import RUNTIME
 from server.monitoring.metrics.exposition import CONTENT_TYPE
@@ -324,7 +326,26 @@ def test_build_info_has_version_commit_python_cluster_and_node(source):
         "python": RUNTIME.removeprefix("python"),
         "cluster_id": "orders",
         "node_id": "b",
+        "partition": "",
     }
+
+
+@pytest.mark.spec("O1210")
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, ""),
+        ({"cluster": None}, "eu.>"),
+        ({"cluster": None, "ft_group": "west"}, "ft:west"),
+        ({"cluster": None, "ft_group": "west", "partitioning": False}, ""),
+    ],
+)
+def test_partitions_without_a_cluster_group_have_a_label(source, changes, expected):
+    limits = StoreLimits(channels={"us.>": ChannelLimits(), "eu.>": ChannelLimits()})
+    source.current = GROUPED.model_copy(update={"limits": limits, **changes})
+    found = shown(source)
+    for name in ("stan_build_info", "stan_backup_recorded", "stan_last_backup_timestamp_seconds"):
+        assert found[name].labels()["partition"] == expected
 
 
 @pytest.mark.spec("O474")
