@@ -79,11 +79,14 @@ def backups(
     show(files, as_json=as_json, render=lambda: _table(files, notes))
 
 
-def warn_of_passed_files(paths: Sequence[str]) -> None:
-    """Name the backups among `paths` that may have data which the last one lacks."""
+def check_last_match(paths: Sequence[str]) -> None:
+    """Exit with an error if a backup among `paths` may have data which the last one lacks (O1184)."""
     files = [dataclasses.replace(describe(Path(path)), name=path) for path in paths]
-    for name, mark in _marks(files).items():
-        warn(f"warning: this passes over {name}, {mark}: compare them with `stan-admin verify`")
+    if skipped := [f"{name} is {mark}" for name, mark in _marks(files).items()]:
+        fail(
+            f"the last match, {paths[-1]}, may lack data that another backup has: {'; '.join(skipped)}."
+            " Compare them with `stan-admin verify`, and pass the name of one instead of the pattern"
+        )
 
 
 def _marks(files: Sequence[BackupFile]) -> dict[str, str]:

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from server.admin.files.backup_folder import warn_of_passed_files
+from server.admin.files.backup_folder import check_last_match
 from server.admin.files.backup_io import show_warnings, source_of
 from server.admin.terminal.encryption_key import KeyOption, operator_key
 from server.admin.terminal.output import AsJson, DryRun, IgnoredYes, clean, fail, finish_dry_run
@@ -50,9 +50,9 @@ def restore(  # noqa: PLR0913, PLR0917  options of a command
         fail("--node-id and --log-path require --clustered")
     if last_match:
         matches = sorted(glob.glob(str(file)))  # noqa: PTH207  the pattern may be absolute
+        check_last_match(matches)
         file = Path(matches[-1]) if matches else file
         typer.echo(clean(f"Restoring {file}"), err=True)
-        warn_of_passed_files(matches)
     node = Clustered(node_id=node_id, log_path=log_path) if clustered else None
     with exit_on_error(), shown_phases(is_logged=True) as begin:
         done = restore_file(source_of(file), directory, node, operator_key(key), dry_run=dry_run, begin=begin)

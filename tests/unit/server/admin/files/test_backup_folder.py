@@ -302,7 +302,7 @@ def test_verify_fails_for_an_empty_backup_only_on_request(tmp_path):
 
 
 def test_restore_expands_a_pattern_only_on_request(add, tmp_path):
-    _, newest = add("old", "current")
+    _, newest = add("current", "current")
     pattern = tmp_path / "stan.*Z.backup"
     assert "no such file" in admin("restore", pattern, "--dir", tmp_path / "data").err
     assert "no such file" in admin("restore", "none*", "--last-match", "--dir", tmp_path / "data").err
@@ -461,8 +461,13 @@ def test_store_of_another_member_is_not_an_earlier_one(add, tmp_path, monkeypatc
     ],
 )
 @pytest.mark.spec("O1184")
-def test_last_match_warns_of_a_backup_that_it_passes_over(member, add, tmp_path, names, mark):
-    first, _ = add(*names)
-    done = admin("restore", tmp_path / "stan.*.backup", "--last-match", "--dir", tmp_path / "data")
-    assert done.status == 0
-    assert f"warning: this passes over {first}, {mark}" in done.err if mark else "warning" not in done.err
+def test_last_match_refuses_to_skip_a_backup_that_may_have_more_data(member, add, tmp_path, names, mark):
+    first, last = add(*names)
+    options = ("--last-match", "--dir", tmp_path / "data")
+    for mode in (["--dry-run"], []):
+        done = admin("restore", tmp_path / "stan.*.backup", *options, *mode)
+        assert done.status == (1 if mark else 0)
+    if mark:
+        assert f"{first} is {mark}" in done.err
+        assert not (tmp_path / "data").exists()
+        assert admin("restore", last, *options).status == 0
