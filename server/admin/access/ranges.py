@@ -14,7 +14,7 @@ from server.admin.access.connection import ClusterAddress
 from server.admin.access.data_requests import DataLink, run_requests, send_request
 from server.admin.access.times import parse_sequence, past_time_ns, time_advice
 from server.admin.terminal.arguments import USAGE_STATUS
-from server.admin.terminal.output import fail, warn
+from server.admin.terminal.output import fail
 from server.errors import ServerError
 from server.protocol.data_api import INTEGER_MAX
 from server.protocol.data_requests import ReadMessages
@@ -78,7 +78,7 @@ def parse_range(
             fail(f"{option} cannot be {text!r}, allowed: a sequence of at least 1, or a time", status)
         if sequence is not None:
             if not is_strict:  # such a command refuses a sequence beyond the channel's end
-                _warn_unless_stored(address, channel, option, text)
+                _check_not_a_time(address, channel, option, text, status)
             return Bound(sequence=min(sequence, INTEGER_MAX))
         time_ns = past_time_ns(address, channel, option, text, "a sequence, ", is_strict=is_strict, status=status)
         return Bound(time_ns=time_ns)
@@ -86,25 +86,24 @@ def parse_range(
     first, last = parse("--from", begin), parse("--to", end)
     # Durations are easily swapped. Reversed sequences are normal for a script that copies whatever is new.
     if first.time_ns and last.time_ns and first.time_ns > last.time_ns:
-        warn(f"the range is empty, because --from {begin} is after --to {end}")
+        fail(f"the range is empty, because --from {begin} is after --to {end}: swap them", status)
     return first, last
 
 
-def warn_if_time(option: str, text: str) -> None:
-    """Say that a number beyond the channel's end was read as a sequence, if it looks like a time (O949)."""
-    if advice := time_advice(text):
-        warn(f"warning: {option} {text} is read as a sequence, not as a time{advice}")
+def _check_not_a_time(address: ClusterAddress, channel: str, option: str, text: str, status: int) -> None:
+    """Exit with `status` if the number `text` looks like a time, and is far beyond the channel's end (O949)."""
 
-
-def _warn_unless_stored(address: ClusterAddress, channel: str, option: str, text: str) -> None:
-    async def is_stored(data: DataLink) -> bool:
+    async def is_far_beyond_end(data: DataLink) -> bool:
         try:
-            return float(text) <= (await data.request(ReadMessages(channel=channel, count=0))).end + 1
+            end = (await data.request(ReadMessages(channel=channel, count=0))).end
         except ServerError:  # the command reports its own error, or does not need this permission
             return False
+        # Every sequence from one to three billion looks like a Unix time, and a script's range may overshoot the end.
+        return float(text) > 2 * end
 
-    if time_advice(text) and not run_requests(address, is_stored):
-        warn_if_time(option, text)
+    advice = time_advice(text)
+    if advice and run_requests(address, is_far_beyond_end):
+        fail(f"{option} {text} is far beyond the channel's end. If it is a sequence, write seq:{text}{advice}", status)
 
 
 def stored_range(

@@ -212,21 +212,24 @@ def test_replay_from_a_work_queue_warns_only_of_a_durable_that_keep_for_lists(tm
 
 
 @pytest.mark.spec("O949")
-def test_number_that_resembles_a_time_is_a_sequence_and_the_command_says_so(server):
+def test_number_that_resembles_a_time_is_refused(server):
     publish(server, "timed", 3)
     for line, status in (
-        ("messages copy timed x --dry-run --to", 0),
-        ("messages copy timed x --dry-run --from", 0),
-        ("messages ls timed --to", 0),
+        ("messages copy timed x --to", 2),
+        ("messages copy timed x --from", 2),
+        ("messages ls timed --to", 1),
         ("messages ls timed --from", 1),
-        ("dead-letters replay timed --dry-run --to", 0),
-        ("channels purge timed --dry-run --to-seq", 0),
+        ("dead-letters replay timed --to", 2),
+        ("channels purge timed --yes --to-seq", 1),
         ("channels purge timed --dry-run --to", 1),
         ("channels purge timed --dry-run --before", 1),
         ("durables reset timed d --dry-run --to", 1),
     ):
         done = run(server, f"{line} 1700000000")
         assert (done.status, done.err.count("If it is a Unix time, write 2023-11-14T22:13:20Z")) == (status, 1), line
+    for line, status in (("messages copy timed x", 2), ("messages ls timed", 1)):
+        done = run(server, f"{line} --from 1h --to 2h")
+        assert (done.status, "swap them" in done.err) == (status, True), line
     for options in ("--to 9999999999", "--to seq:1700000000", "--from -1h --to now", "--from=-1h"):
         assert run(server, f"messages copy timed x {options}") == (0, "3 copied\n", "")
     assert run(server, "channels purge timed --to -1h --yes").out == "purged: 0 channels, 0 messages\n"
