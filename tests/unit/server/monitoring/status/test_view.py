@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from raft.engine import Role
 from raft.node.statistics import PeerStatistics
 from server.monitoring.status.facts import NodeFacts, NodeReport
 from server.monitoring.status.reports import NodeReports
@@ -18,6 +19,18 @@ INVALID = ("", "javascript:void(0)", "//a:1", "http://user@a:1", "http://a:1/pat
 def test_lag_is_unknown_until_a_follower_has_responded_to_this_leader():
     raft = replace(LEADER, peers=(PeerStatistics("a", False, 0, 21, 0), PeerStatistics("c", False, 5, 6, 0)))
     assert [member.lag for member in members(raft, "b")] == [None, 1, 15]
+
+
+@pytest.mark.spec("O1129")
+def test_member_that_the_leader_has_never_heard_from_is_down():
+    node = Node()
+    raft = replace(LEADER, members=(*LEADER.members, "retired"))
+    node.source.rest = replace(node.source.rest, raft=raft)
+    problems = [one for one in node.event()["problems"] if one["node"] == "retired"]
+    assert [(one["kind"], one["severity"]) for one in problems] == [("node_down", "error")]
+
+    as_follower = replace(raft, role=Role.FOLLOWER, leader_id="a", peers=())
+    assert members(as_follower, "b")[-1].is_up is None
 
 
 @pytest.mark.spec("O356")
