@@ -9,7 +9,7 @@ from typing import Annotated, Final
 import typer
 from rich.console import Group
 
-from server.admin.access.monitoring_client import Entry
+from server.admin.access.monitoring_client import Entry, Monitor
 from server.admin.access.monitors import LocalServer, Urls
 from server.admin.terminal.columns import Column, Columns, short
 from server.admin.terminal.output import AsJson, show
@@ -17,9 +17,9 @@ from server.admin.views.listings import (
     Limit,
     Offset,
     OnlyChannel,
+    listing,
     read_channel,
     read_channels,
-    read_listing,
     subscriptions_of,
     subscriptions_table,
 )
@@ -43,17 +43,16 @@ def list_channels(
     as_json: AsJson = False,
 ) -> None:
     """List channels, sorted by name."""
-    channels = read_listing(
-        urls,
-        server,
-        lambda monitor: (
-            [read_channel(monitor, name)][offset:] if name else list(read_channels(monitor, offset=offset, limit=limit))
-        ),
-        as_json=as_json,
-    )
-    for channel in channels:
-        channel.pop("subscriptions", None)
-    show(channels, as_json=as_json, render=lambda: channels_table(channels))
+
+    def read(monitor: Monitor) -> list[Entry]:
+        if name:
+            return [read_channel(monitor, name)][offset:]
+        return list(read_channels(monitor, offset=offset, limit=limit))
+
+    with listing(urls, server, read) as channels:
+        for channel in channels:
+            channel.pop("subscriptions", None)
+        show(channels, as_json=as_json, render=lambda: channels_table(channels))
 
 
 def show_channel(
@@ -63,16 +62,17 @@ def show_channel(
     as_json: AsJson = False,
 ) -> None:
     """Show one channel with its subscriptions."""
-    channel = read_listing(urls, server, lambda monitor: read_channel(monitor, name), as_json=as_json)
-    subscriptions = subscriptions_of(channel)
+    with listing(urls, server, lambda monitor: read_channel(monitor, name)) as channel:
+        subscriptions = subscriptions_of(channel)
+        document = channel | {"subscriptions": subscriptions}
+        show(document, as_json=as_json, render=lambda: _channel_tables(channel, subscriptions))
 
-    def render() -> Group:
-        tables = Group(channels_table([channel]))
-        if subscriptions:
-            tables.renderables.extend(("", subscriptions_table(subscriptions)))
-        return tables
 
-    show(channel | {"subscriptions": subscriptions}, as_json=as_json, render=render)
+def _channel_tables(channel: Entry, subscriptions: Sequence[Entry]) -> Group:
+    tables = Group(channels_table([channel]))
+    if subscriptions:
+        tables.renderables.extend(("", subscriptions_table(subscriptions)))
+    return tables
 
 
 def channels_table(channels: Sequence[Entry]) -> Columns:

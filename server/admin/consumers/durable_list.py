@@ -14,7 +14,7 @@ from server.admin.views.listings import (
     OnlyChannel,
     client_cell,
     consumers_of,
-    read_listing,
+    listing,
     selected_channels,
     state,
 )
@@ -40,11 +40,9 @@ def list_durables(
     as_json: AsJson = False,
 ) -> None:
     """List online and offline durables, sorted by channel. A durable queue group has one row."""
-    every = read_listing(
-        urls, server, lambda monitor: consumers_of(selected_channels(monitor, name, channel)), as_json=as_json
-    )
-    durables = [consumer for consumer in every if consumer["is_durable"]][offset:][: limit or None]
-    show(durables, as_json=as_json, render=lambda: durables_table(durables))
+    with listing(urls, server, lambda monitor: consumers_of(selected_channels(monitor, name, channel))) as every:
+        durables = [consumer for consumer in every if consumer["is_durable"]][offset:][: limit or None]
+        show(durables, as_json=as_json, render=lambda: durables_table(durables))
 
 
 def durables_table(durables: Sequence[Entry]) -> Columns:

@@ -10,7 +10,7 @@ from server.admin.views.listings import (
     Limit,
     Offset,
     OnlyChannel,
-    read_listing,
+    listing,
     selected_channels,
     subscriptions_of,
     subscriptions_table,
@@ -33,5 +33,5 @@ def list_subscriptions(
         every = (subscription for entry in channels for subscription in subscriptions_of(entry))
         return list(islice(every, offset, offset + limit if limit else None))
 
-    subscriptions = read_listing(urls, server, read, as_json=as_json)
-    show(subscriptions, as_json=as_json, render=lambda: subscriptions_table(subscriptions))
+    with listing(urls, server, read) as subscriptions:
+        show(subscriptions, as_json=as_json, render=lambda: subscriptions_table(subscriptions))

@@ -4,8 +4,9 @@ Each row is the endpoint's JSON object. Subscriptions get two additional fields:
 stored messages that have not been sent yet.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import as_completed, wait
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import Annotated, Final, TypeVar
@@ -68,26 +69,34 @@ def selected_channels(monitor: Monitor, argument: str, option: str, **parameters
     return read_channels(monitor, **parameters)
 
 
-def read_listing(
-    urls: list[str] | None, server: str | None, read: Callable[[Monitor], Result], *, as_json: bool
-) -> Result:
-    """Return `read` applied to the best of the nodes that the options select, and warn if that node is not ready.
+@contextmanager
+def listing(urls: list[str] | None, server: str | None, read: Callable[[Monitor], Result]) -> Iterator[Result]:
+    """Yield `read` applied to the best of the nodes that the options select, for the block to print (O1211).
 
-    There is no warning with `as_json`, because a script may parse both output streams.
+    If that node is not ready or has no leader, the reason goes to stderr, and the command fails after the block.
     """
 
-    def check_and_read(monitor: Monitor) -> Result:
-        # The check comes first, because the node may become ready just after it has answered.
-        if not as_json and (reason := _unready_reason(monitor)):
-            warn(f"warning: {monitor.url} is not ready, so its answer may be incomplete or outdated: {reason}")
-        return read(monitor)
+    def check_and_read(monitor: Monitor) -> tuple[str, Result]:
+        # The check comes first, because the node may become ready just after it has answered. The reason is printed
+        # at once, because it may also explain why `read` finds no such channel.
+        if doubt := doubt_about(monitor, listable_server(monitor)):
+            warn(doubt)
+        return doubt, read(monitor)
 
     with open_monitors(urls, server) as monitors:
-        return read_from_best(monitors, check_and_read)
+        doubt, result = read_from_best(monitors, check_and_read)
+    yield result
+    if doubt:
+        raise typer.Exit(1)
 
 
-def _unready_reason(monitor: Monitor) -> str:
-    serverz = listable_server(monitor)
+def doubt_about(monitor: Monitor, serverz: Entry) -> str:
+    """Return a sentence that says why the node's answers cannot be relied on, or "" if it is ready and has a leader."""
+    reason = _unready_reason(monitor, serverz)
+    return reason and f"{monitor.url} is not ready, so its answer may be incomplete or outdated: {reason}"
+
+
+def _unready_reason(monitor: Monitor, serverz: Entry) -> str:
     if original.is_original(serverz):
         _, reason = original.health(serverz)
         return reason
@@ -113,9 +122,9 @@ def read_from_best(monitors: Sequence[Monitor], read: Callable[[Monitor], Result
 def best(monitors: Sequence[Monitor]) -> Monitor:
     """Choose the node to query for lists of channels and clients.
 
-    The order of preference is a leader or the active server of an FT group, the first ready node, and any reachable
-    node. Raises MonitorError if no node is reachable, or if the nodes are in several cluster groups, since none of them
-    then has all channels.
+    A ready node is preferred, and among equals a leader or the active server of an FT group. An FT standby comes last.
+    Raises MonitorError if no node is reachable, or if the nodes are in several cluster groups or partitions, since none
+    of them then has all channels.
     """
     if len(monitors) == 1:
         return monitors[0]
@@ -132,20 +141,35 @@ def best(monitors: Sequence[Monitor]) -> Monitor:
     reached = {monitor: serverz for monitor, serverz in zip(monitors, documents, strict=True) if serverz}
     if not reached:
         raise MonitorError(f"no node can be reached at {', '.join(monitor.url for monitor in monitors)}")
-    return max(
-        reached,
-        key=lambda monitor: (role_name(reached[monitor]) in ("leader", "ft_active"), reached[monitor]["is_ready"]),
-    )
+    _require_one_store(reached)
+    return max(reached, key=lambda monitor: _rank(reached[monitor]))
+
+
+def _require_one_store(reached: Mapping[Monitor, Entry]) -> None:
+    """Raise MonitorError if several servers are standalone or active in an FT group, as partitions are."""
+    urls_by_id = {
+        serverz.get("server_id"): monitor.url
+        for monitor, serverz in reached.items()
+        if serverz["state"] in ("STANDALONE", "FT_ACTIVE")
+    }
+    if len(urls_by_id) > 1:
+        raise MonitorError(
+            f"each of these servers has its own channels, {', '.join(urls_by_id.values())}: pass only one to --monitor"
+        )
+
+
+def _rank(serverz: Entry) -> tuple[bool, bool, bool]:
+    role = role_name(serverz)
+    return role != "ft_standby", serverz["is_ready"], role in ("leader", "ft_active")
 
 
 def _read_serverz(monitor: Monitor) -> Entry:
     """Return the node's `serverz` document with `is_ready` added, or an empty one if the node is unreachable."""
     try:
         serverz = monitor.get_json(SERVER_PATH)
-        health, _ = original.health(serverz) if original.is_original(serverz) else monitor.health()
     except MonitorError:
         return {}
-    return serverz | {"is_ready": health != "not ready"}
+    return serverz | {"is_ready": not _unready_reason(monitor, serverz)}
 
 
 def read_channels(monitor: Monitor, *, offset: int = 0, limit: int = 0, **parameters: int) -> Iterator[Entry]:

@@ -13,8 +13,16 @@ from rich.text import Text
 from server.admin.access.monitoring_client import Entry, Monitor, MonitorError
 from server.admin.access.monitors import LocalServer, Urls, open_monitors
 from server.admin.terminal.columns import Column, Columns, rate, short
-from server.admin.terminal.output import AsJson, clean, show
-from server.admin.views.listings import pending_of, read_channels, read_from_best, subscriptions_of, subscriptions_table
+from server.admin.terminal.output import AsJson, clean, show, warn
+from server.admin.views.listings import (
+    doubt_about,
+    listable_server,
+    pending_of,
+    read_channels,
+    read_from_best,
+    subscriptions_of,
+    subscriptions_table,
+)
 from server.admin.views.status import NodeRow, nodes_table, read_nodes
 from server.runtime.background import start_in_thread
 
@@ -40,7 +48,11 @@ def top(
     count: Annotated[int, typer.Option(min=0, help="Exit after this many refreshes. 0 runs until q or Ctrl-C.")] = 0,
     as_json: AsJson = False,
 ) -> None:
-    """Watch nodes, busy channels and lagging subscriptions."""
+    """Watch nodes, busy channels and lagging subscriptions.
+
+    With --json or without a terminal, the exit status is 1 if the channels of any refresh could not be read, or came
+    from a node that is not ready or has no leader.
+    """
     with open_monitors(urls, server) as monitors:
         sampler = RateSampler(monitors)
         if sys.platform != "win32" and sys.stdin.isatty() and sys.stdout.isatty() and not as_json:
@@ -73,6 +85,8 @@ class TopRefresh:
     error: str = ""
     warning: str = ""
     """Why the leader's rates are missing, if a node has answered in its place."""
+    unready: str = ""
+    """Why the channels and subscriptions may be outdated, if their node is not ready or has no leader."""
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         """Yield the tables, shortened to fit a terminal's height. Other output gets `ROWS_MAX` rows of each."""
@@ -83,7 +97,7 @@ class TopRefresh:
         lagging = self.subscriptions[: min(max(available_rows // 2, 1), ROWS_MAX)]
         busy = self.channels[: min(max(available_rows - len(lagging), 1), ROWS_MAX)]
         yield nodes
-        yield Text(clean(self.warning))  # otherwise an empty line
+        yield Text(clean(self.warning or self.unready))  # otherwise an empty line
         if self.error:
             yield Text(clean(self.error))
             return
@@ -117,21 +131,23 @@ class RateSampler:
     """For each channel at the previous sample: its last sequence, and the last one sent to each subscription."""
 
     def sample(self) -> TopRefresh:
-        def read(monitor: Monitor) -> tuple[list[Entry], str]:
+        def read(monitor: Monitor) -> tuple[list[Entry], str, str]:
+            unready = doubt_about(monitor, listable_server(monitor))
             channels = list(read_channels(monitor, leader=1))
-            return channels, monitor.take_fallback()
+            return channels, monitor.take_fallback(), unready
 
         nodes = start_in_thread(lambda: read_nodes(self.monitors))
         try:
             now_s = time.monotonic()
-            channels, warning = read_from_best(self.monitors, read)
+            channels, warning, unready = read_from_best(self.monitors, read)
         except MonitorError as error:
             return TopRefresh(nodes.result(), error=str(error))
         rates = self._rates(channels, now_s)
         rates.sort(
             key=lambda channel: (-(channel.in_per_s or 0) - (channel.out_per_s or 0), -channel.msgs, channel.name)
         )
-        return TopRefresh(nodes.result(), rates[:ROWS_MAX], pending_of(channels)[:ROWS_MAX], warning=warning)
+        lagging = pending_of(channels)[:ROWS_MAX]
+        return TopRefresh(nodes.result(), rates[:ROWS_MAX], lagging, warning=warning, unready=unready)
 
     def _rates(self, channels: Sequence[Entry], now_s: float) -> list[ChannelRate]:
         elapsed_s, before = now_s - self._sampled_s, self._sent
@@ -156,12 +172,18 @@ class RateSampler:
 def print_views(sampler: RateSampler, *, interval_s: float, count: int, as_json: bool) -> None:
     """Print the tables after each interval, `count` times or forever if 0. Sample once beforehand, to have rates."""
     shown = 0
+    has_failed = False
     sampler.sample()
     while not count or shown < count:
         time.sleep(interval_s)
         view = sampler.sample()
         show(view, as_json=as_json, render=lambda view=view: Group(view, ""))  # type: ignore[misc]
         shown += 1
+        if reason := view.error or view.unready:
+            warn(reason)
+            has_failed = True
+    if has_failed:
+        raise typer.Exit(1)
 
 
 def _sent(channel: Entry) -> Sent:

@@ -94,7 +94,7 @@ def kinds(row):
     return [problem["kind"] for problem in row["problems"]]
 
 
-@pytest.mark.spec("O870", "O1193")
+@pytest.mark.spec("O870", "O1193", "O1211")
 def test_every_command_that_talks_to_a_server_works_through_a_follower(tmp_path):
     assert EXAMPLES.keys() == COMMANDS.keys() - WITHOUT_A_SERVER
     with ThreeNodes(cluster_id="test-cluster", is_patient=True) as cluster:
@@ -117,9 +117,11 @@ def test_every_command_that_talks_to_a_server_works_through_a_follower(tmp_path)
                 node.kill()
         wait_until(lambda: '"no_quorum"' in at(follower, "status --json").out, "the lost quorum")
         assert at(follower, "status").status == 1
-        for name in ("channels ls", "channels info orders", "subs ls", "durables ls", "clients ls", "pending"):
-            done = at(follower, name)
-            assert (done.status, "may be incomplete or outdated" in done.err) == (0, True), (name, done)
+        listings = ("channels ls", "channels info orders", "subs ls", "durables ls", "clients ls", "pending", "disk")
+        for name in (*listings, "top --count 1 --interval 0.1"):
+            for done in (at(follower, name), at(follower, f"{name} --json")):
+                assert (done.status, "may be incomplete or outdated" in done.err) == (1, True), (name, done)
+                assert "orders" in done.out or name == "clients ls", (name, done)
 
 
 def test_commands_without_a_server_take_no_address():

@@ -118,18 +118,16 @@ def list_empty_node(command, health, **serverz):
         return in_process(*command.split(), "--monitor", address)
 
 
-def test_json_listing_of_a_node_that_is_not_ready_prints_only_json():
-    done = list_empty_node("channels ls --json", (503, '{"error": "the state is not recovered yet"}'))
-    assert (done.status, done.out, done.err) == (0, "[]\n", "")
-
-
+@pytest.mark.spec("O1211")
+@pytest.mark.parametrize("form", ["", "--json"])
 @pytest.mark.parametrize("command", LISTINGS)
-def test_listing_of_a_node_that_is_not_ready_has_a_warning_and_the_same_output(command):
-    ready = list_empty_node(command, (200, "{}"))
-    unready = list_empty_node(command, (503, '{"error": "the state is not recovered yet"}'))
-    assert "warning" not in ready.err
+def test_listing_of_a_node_that_is_not_ready_has_the_same_output_and_fails(command, form):
+    ready = list_empty_node(f"{command} {form}", (200, "{}"))
+    unready = list_empty_node(f"{command} {form}", (503, '{"error": "the state is not recovered yet"}'))
+    assert "not ready" not in ready.err
+    assert ready.status == int("info" in command)  # the node has no such channel
     assert "may be incomplete or outdated: the state is not recovered yet" in unready.err
-    assert (unready.status, unready.out) == (ready.status, ready.out)
+    assert (unready.status, unready.out) == (1, ready.out)
 
 
 @pytest.mark.parametrize("health", [(200, '{"error": "low disk"}'), (403, '{"error": "denied"}'), (503, "<html>")])
@@ -138,7 +136,7 @@ def test_listing_has_no_warning_if_the_node_is_only_degraded_or_a_proxy_hides_it
     assert (done.status, done.err) == (0, "")
 
 
-@pytest.mark.parametrize(("role", "is_warned"), [("Candidate", True), ("Follower", False)])
-def test_listing_of_the_original_has_a_warning_only_if_it_has_no_leader(role, is_warned):
+@pytest.mark.parametrize(("role", "status"), [("Candidate", 1), ("Follower", 0)])
+def test_listing_of_the_original_fails_only_if_it_has_no_leader(role, status):
     done = list_empty_node("channels ls", (503, '{"error": "NATS is external"}'), go="go1.20", role=role)
-    assert (done.status, "warning" in done.err) == (0, is_warned)
+    assert (done.status, "no leader is known" in done.err) == (status, bool(status))
