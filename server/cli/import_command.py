@@ -17,7 +17,7 @@ from server.admin.terminal.output import AsJson, clean, show
 from server.admin.terminal.progress import shown_phases
 from server.cli.file_errors import explained_file_errors
 from server.cli.printing import fail, print_output, print_warning
-from server.config.encryption import KEY_VARIABLE, EncryptionOptions, KeyText
+from server.config.encryption import KEY_VARIABLE
 from server.config.files import read_secret
 from server.config.pasted_text import check_path
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
@@ -129,8 +129,7 @@ def stan_file(  # noqa: PLR0913, PLR0917  options of a command
             )
         with _exit_on_error(sources[0], is_clustered=False), _progress() as progress:
             reading = _read_options(drop_damaged, key_file, not_encrypted, None, file_crc_poly)
-            key = EncryptionOptions(encrypt=True, key=KeyText(reading.key.decode())).operator_key()
-            count = import_ahead(sources[0], reading, key, progress, is_compressing=file_compress)
+            count = import_ahead(sources[0], reading, reading.operator_key(), progress, is_compressing=file_compress)
         text = f"{count:,} messages are copied: the server imports the rest when it starts on this directory"
         print_output(f"{json.dumps({'messages': count}) if as_json else text}\n")
         return

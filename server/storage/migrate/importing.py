@@ -55,6 +55,8 @@ def import_data(
 ) -> ImportReport:
     """Import `original` into `target`, the data directory of a new node, which must be absent or empty.
 
+    If the source is read with a key, the new store is encrypted with it, so that no plaintext reaches the disk (O1255).
+
     Blocks. Raises DataError, OptionError, StoreError, RaftError, OSError. The next import then resumes the work.
     """
     destination = NewDirectory.at(target, IMPORT_SUFFIX)
@@ -118,9 +120,9 @@ def _populate_store(
     Returns the items that the import had to drop or alter, the resulting state, and the index of the last log entry.
     """
     is_serving = is_served(directory)
-    target = TargetStore(
-        directory, StoreIdentity(node.cluster_id, *node.member), is_serving=is_serving, is_compressing=is_compressing
-    )
+    identity = StoreIdentity(node.cluster_id, *node.member)
+    key = source.reading.operator_key()
+    target = TargetStore(directory, identity, key, is_serving=is_serving, is_compressing=is_compressing)
     try:
         copied_bytes = sum(channel.total_bytes for channel in target.state.channels.values())
         advice = "free some space, and run the same command again"
@@ -179,12 +181,8 @@ def _report(
     channels = channel_reports(state)
     directory, node = created if created is not None else (None, None)
     warnings, start_options = check_limits(channels, source.byte_limits)
-    if source.is_encrypted:
-        label = "the new directory" if directory is None else str(directory)
-        warnings.append(
-            f"messages were encrypted, but {label} is not: run stan-admin encrypt --dir {directory or 'DIR'} before"
-            " starting the server"
-        )
+    if source.reading.key:
+        start_options.append("-encrypt")
     return ImportReport(
         source=source.place,
         may_be_in_use=source.may_be_in_use,

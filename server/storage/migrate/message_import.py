@@ -70,7 +70,6 @@ def copy_messages(source: OriginalData, target: ImportTarget, progress: Progress
         _check_key(key, readers)
         raise
     _check_key(key, readers)
-    source.is_encrypted = key is not None and key.has_decrypted
 
 
 def _check_key(key: _Decryptor | None, readers: Mapping[str, MessageReader]) -> None:

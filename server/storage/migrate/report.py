@@ -71,7 +71,7 @@ class ImportReport:
     losses: list[ImportLoss]
     """The data that could not be read from the source."""
     start_options: list[str]
-    """The command line options that keep limits from deleting imported messages when the server first starts."""
+    """The command line options for encryption, and those that keep limits from deleting imported messages."""
     warnings: list[str]
 
 

@@ -10,6 +10,7 @@ import json
 import mmap
 import os
 import re
+import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -17,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from server.config.channel_limits import LimitRules
+from server.config.encryption import EncryptionOptions, KeyText
 from server.errors import DataError
 from server.storage.original_lock import (
     CLIENTS_FILE,
@@ -28,6 +30,7 @@ from server.storage.original_lock import (
     locked,
     unused,
 )
+from store.encryption.operator_key import OperatorKey
 from store.errors import CorruptionError
 from store.files.directory import FOREIGN_FILE, OWN_DIRECTORY, STORE_DIRECTORY
 from store.original.messages import ImportLoss
@@ -107,6 +110,10 @@ class ReadOptions:
     def max_subs(self, channel: str) -> int:
         return 0 if self.limits is None else self.limits.limits_of(channel).max_subs
 
+    def operator_key(self) -> OperatorKey | None:
+        """Return the key that encrypts the imported messages, or None if no key was given."""
+        return EncryptionOptions(encrypt=True, key=KeyText(self.key.decode())).operator_key()
+
 
 @dataclass(slots=True, kw_only=True)
 class OriginalData:
@@ -123,8 +130,6 @@ class OriginalData:
     """The message files of each channel, in sequence order."""
     resumed: dict[Path, tuple[int, int]] = field(default_factory=dict)
     """The sequence and offset at which to start reading each message file that an earlier run has partly copied."""
-    is_encrypted: bool = False
-    """Whether the given key decrypted at least one message. It is set only after the messages have been copied."""
     byte_limits: dict[str, int] = field(default_factory=dict)
     """The max_bytes limit of each channel, if the source records it."""
     rows: Callable[[str], Iterator[bytes]] | None
@@ -160,6 +165,12 @@ class OriginalData:
 def opened(directory: Path, reading: ReadOptions) -> Iterator[OriginalData]:
     """Lock and read the original server's file store in `directory`. Raises DataError, StoreError, OSError."""
     info = read_info(directory, reading)
+    if (directory / OWN_DIRECTORY / STORE_DIRECTORY).exists():
+        raise DataError(
+            f'this server has its own data in "{directory}", which an import would omit: start the server on that'
+            " directory, or back it up and restore the backup. To import only the original's files, first move that"
+            f" data away with: stan-admin migrate undo --dir {shlex.quote(str(directory))} --to PATH"
+        )
     with unused(directory) as (confirm, is_certain):
         source = read_data(directory, info, reading, confirm)
         source.may_be_in_use = not is_certain
@@ -179,7 +190,8 @@ def read_info(directory: Path, reading: ReadOptions) -> ServerInfo:
 
 def fingerprint(reading: ReadOptions, *traits: object) -> str:
     """Return a hash that identifies an import: of its read options, and of `traits`, which describe the source data."""
-    key = hashlib.sha256(reading.key).hexdigest()
+    # An interrupted import that wrote plaintext has the digest without the prefix, and must not be resumed with a key.
+    key = ("encrypted:" if reading.key else "") + hashlib.sha256(reading.key).hexdigest()
     how = (reading.polynomial, reading.is_salvaging, reading.is_plain, key, str(reading.log_path))
     return hashlib.sha256(repr((how, traits)).encode()).hexdigest()
 
@@ -207,9 +219,8 @@ def list_messages(directory: Path, info: ServerInfo, reading: ReadOptions, confi
     )
     for entry in sorted(directory.iterdir()):
         if entry.name == OWN_DIRECTORY:
-            if (entry / STORE_DIRECTORY).exists():
-                source.warnings.append(f"the messages that this server has since stored in {entry} are left out")
-        elif entry.is_dir():
+            continue
+        if entry.is_dir():
             with suppress(FileNotFoundError):
                 _find_slices(source, entry)
         elif entry.name not in KNOWN_FILES:

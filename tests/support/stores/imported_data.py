@@ -3,17 +3,21 @@
 import asyncio
 
 from raft.membership import Member, decode_configuration
+from server.config.encryption import EncryptionOptions
 from server.config.model import Options
 from server.storage.opening import open_data
 
 QUIET = lambda _done, _total: None  # noqa: E731
 
 
-def imported(directory, cluster_id="test-cluster", cluster=None):
+def imported(directory, cluster_id="test-cluster", cluster=None, key=""):
     """Return the state and the messages by channel, as a starting server finds them."""
     loop = asyncio.new_event_loop()
     try:
-        options = Options(cluster_id=cluster_id, store="FILE", dir=str(directory), cluster=cluster)
+        encryption = EncryptionOptions.from_fields({"key": key}, {})
+        options = Options(
+            cluster_id=cluster_id, store="FILE", dir=str(directory), cluster=cluster, encryption=encryption
+        )
         data = open_data(options, loop=loop, on_durable=lambda _: None, on_fatal=lambda _: None)
         try:
             store, messages = data.store, {}

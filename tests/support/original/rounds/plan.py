@@ -76,7 +76,7 @@ def choose_setup(seed: int, topology: str | None = None) -> Setup:
 
 
 def possible_steps(setup: Setup, state: str) -> list[str]:
-    excluded = {"partial": setup.topology != "three", "import": setup.is_encrypted}  # `import --dir` decrypts
+    excluded = {"partial": setup.topology != "three"}
     return [step for step in STEPS[state] if not excluded.get(step)]
 
 

@@ -7,7 +7,9 @@ import pytest
 from server.cli.main import main
 from store.encryption.payloads import PayloadCipher
 from store.original.record import CASTAGNOLI, checksum
+from tests.support.commands.admin_process import in_process
 from tests.support.original.store import OriginalStore, message
+from tests.support.servers.server_process import ServerProcess
 from tests.support.stores.imported_data import imported
 
 
@@ -109,10 +111,7 @@ def test_encrypted_store_needs_its_key_from_a_file_or_the_environment(tmp_path, 
     monkeypatch.setenv("NATS_STREAMING_ENCRYPTION_KEY", "secret")
     status, output, _ = run(capsys, *look)
     assert status == 0
-    assert (
-        "messages were encrypted, but the new directory is not: run stan-admin encrypt --dir DIR before starting"
-        " the server" in output
-    )
+    assert "warning" not in output
     monkeypatch.setenv("NATS_STREAMING_ENCRYPTION_KEY", "other")
     for options in ((), ("--drop-damaged",)):
         status, _, complaint = run(capsys, *look, *options)
@@ -146,8 +145,37 @@ def test_unencrypted_messages_in_an_encrypted_store_are_imported_unchanged(tmp_p
     store.channel("foo").slice(1, *(message(seq, "foo", data) for seq, data in enumerate(payloads, 1)))
     monkeypatch.setenv("NATS_STREAMING_ENCRYPTION_KEY", "secret")
     assert run(capsys, store.directory, "--dir", tmp_path / "new")[0] == 0
-    found = imported(tmp_path / "new")[1]["foo"]
+    found = imported(tmp_path / "new", key="secret")[1]["foo"]
     assert found == {seq: message(seq, "foo", data) for seq, data in enumerate([*plain, b"data"], 1)}
+
+
+@pytest.mark.spec("O1255")
+def test_encrypted_messages_are_never_written_as_plaintext(tmp_path, capsys, monkeypatch):
+    cipher = PayloadCipher("secret")
+    cipher.begin("foo", b"rand" + (1).to_bytes(8))
+    store, new = OriginalStore(tmp_path / "old"), tmp_path / "new"
+    store.channel("foo").slice(1, message(1, "foo", cipher.seal("foo", b"confidential")))
+    monkeypatch.setenv("NATS_STREAMING_ENCRYPTION_KEY", "secret")
+
+    status, output, _ = run(capsys, store.directory, "--dir", new)
+    assert status == 0
+    assert not [file for file in new.rglob("*") if file.is_file() and b"confidential" in file.read_bytes()]
+    assert output.endswith(f"-dir {new} -encrypt\n")
+    assert imported(new, key="secret")[1]["foo"] == {1: message(1, "foo", b"confidential")}
+
+
+@pytest.mark.spec("O1256")
+def test_directory_that_was_taken_over_is_imported_only_after_an_undo(old, tmp_path, capsys):
+    with ServerProcess(directory=old.directory):
+        pass
+    for options in (["--dry-run"], ["--dir", tmp_path / "new"]):
+        status, _, complaint = run(capsys, old.directory, *options)
+        assert status == 1
+        assert "stan-admin migrate undo" in complaint
+
+    undo = ("migrate", "undo", "--dir", old.directory, "--to", tmp_path / "saved", "--yes")
+    assert in_process(*map(str, undo)).status == 0
+    assert run(capsys, old.directory, "--dir", tmp_path / "new")[0] == 0
 
 
 @pytest.mark.parametrize("text", ["secret\r", "\ufeffsecret", "secret ", "secret\n"])

@@ -154,7 +154,7 @@ def test_encrypted_messages_need_the_key_and_are_imported_as_plaintext(options, 
     with pytest.raises(EncryptedSourceError, match="message 2003 looks encrypted"):
         examine(database.opened(options, ReadOptions()), QUIET)
     import_data(database.opened(options, ReadOptions(key=b"secret")), tmp_path / "new", None, QUIET)
-    messages = imported(tmp_path / "new")[1]["foo"]
+    messages = imported(tmp_path / "new", key="secret")[1]["foo"]
     assert [messages[seq] for seq in (2002, 2003, 2004)] == [
         message(2002, "foo"),
         *(message(seq, "foo", b"new") for seq in (2003, 2004)),
