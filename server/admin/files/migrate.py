@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from server.admin.terminal.output import AsJson, DryRun, Yes, confirm, counted, finish_dry_run, show_result, warn
+from server.admin.terminal.output import AsJson, DryRun, Yes, confirm, counted, finish_dry_run, show_result
 from server.admin.terminal.summaries import exit_on_error
 from server.config.pasted_text import check_path
 from server.storage.migrate import separation
@@ -65,8 +65,6 @@ def _separate(
     with exit_on_error():
         check_path(str(to or ""), "--to")
         planned = run(dry_run=True)
-        for warning in planned.warnings:
-            warn(f"warning: {warning}")
         what = f"{counted(planned.files, 'file')} of {owner} ({planned.bytes:,} bytes)"
         log = "" if planned.log_directory is None else f' and "{planned.log_directory}"'
         effect = f'{what} from "{directory}"{log}' + ("" if to is None else f' to "{to}"')

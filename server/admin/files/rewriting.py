@@ -10,11 +10,9 @@ import typer
 from pydantic import SecretStr
 
 from server.admin.terminal.encryption_key import CipherOption, KeyOption, operator_key
-from server.admin.terminal.output import AsJson, DryRun, IgnoredYes, clean, fail, finish_dry_run, progress
-from server.admin.terminal.summaries import exit_on_error, show_notes, show_summary
+from server.admin.terminal.output import AsJson, DryRun, IgnoredYes, fail, finish_dry_run, progress
+from server.admin.terminal.summaries import exit_on_error, show_summary
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
-from server.storage.streams.layout import SUBDIRECTORY, location_of, streams
-from store.files.directory import own_directory
 from store.sql.source import Driver
 
 OwnLogPath = Annotated[
@@ -59,10 +57,6 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
         if given is None:
             fail("encryption key required")
         if directory is not None:
-            elsewhere = location_of(directory)
-            if store_dir is None and elsewhere != own_directory(directory) / SUBDIRECTORY and streams(elsewhere):
-                text = f'warning: the JetStream streams in "{elsewhere}" are left unchanged: pass --store-dir for them'
-                typer.echo(clean(text), err=True)
             run = partial(reencrypt, directory, given, log_path=log_path, store_dir=store_dir)
         else:
             source = SecretStr(sql_source or os.environ.get(SOURCE_VARIABLE, ""))
@@ -70,13 +64,11 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
             run = partial(reencrypt_database, sql, given, store_dir=store_dir)
         if dry_run:
             planned = run(dry_run=True)
-            show_notes("warning", planned.warnings)
             form = "unencrypted" if planned.cipher is None else f"encrypted with {planned.cipher}"
             effect = f"All data in {planned.path} is rewritten, {form}"
             finish_dry_run(effect, dataclasses.asdict(planned), as_json=as_json)
         with progress() as report:
             done = run(report)
-    show_notes("warning", done.warnings)
     show_summary(done, as_json=as_json)
 
 
@@ -109,10 +101,8 @@ def compact(  # noqa: PLR0913, PLR0917  options of a command
         )
         if dry_run:
             planned = run(dry_run=True)
-            show_notes("warning", planned.warnings)
             effect = f"The store in {planned.path} is rewritten, and then takes about {planned.store_bytes:,} bytes"
             finish_dry_run(effect, dataclasses.asdict(planned), as_json=as_json)
         with progress() as report:
             done = run(report)
-    show_notes("warning", done.warnings)
     show_summary(done, as_json=as_json)

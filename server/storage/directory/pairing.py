@@ -4,7 +4,7 @@ A copy has the same cluster record and symbolic links as its source, so both nam
 a store or streams that are not in the directory itself. Three rules protect those parts:
 
 1. The store and the journal each have a lock, and every start records its directory's path in its outside parts.
-2. A command does not change an outside part that another recorded directory still uses.
+2. A command does not change an outside part that another recorded directory still uses, or that has no record.
 3. A start takes the parts over, unless another journal may have entries that the store lacks. Two things show that: a
    *token*, which a start puts into a linked store and its journal, and the journal of the recorded directory.
 
@@ -61,9 +61,17 @@ def find_tokens(part: Path) -> list[Path]:
     return list(part.glob("[0-9a-f]" * TOKEN_DIGITS + RUN_TOKEN_SUFFIX))
 
 
-def is_unrecorded(directory: Path, part: Path) -> bool:
-    """Return whether `part` is outside `directory`, and no start has recorded which directory uses it."""
-    return _is_outside(directory, part) and read_data_path(part) is None
+def check_recorded(directory: Path, part: Path, option: str = "") -> None:
+    """Raise DataError if `part` is outside `directory`, and no start has recorded which directory uses it (O1082).
+
+    `option` is the one with which the operator can vouch for `part`, if there is any.
+    """
+    if _is_outside(directory, part) and read_data_path(part) is None:
+        remedy = f"pass {option}, or start the server once" if option else "start the server once"
+        raise DataError(
+            f"no server has recorded which data directory uses {quote(str(part.resolve()))}, so nothing was changed."
+            f" If {quote(str(directory))} is a copy, first give it its own files. Then {remedy}"
+        )
 
 
 def check_owner(directory: Path, part: Path) -> None:

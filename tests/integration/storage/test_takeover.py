@@ -304,13 +304,15 @@ async def test_finish_and_undo_in_a_cluster(cluster, tmp_path):
 
     (record,) = first.log_path.glob("*/*/data.path")
     record.unlink()  # as after releases up to 0.11.0; a running server would write it again
-    question = migrate("finish", first).stderr
-    assert question.index("no server has recorded") < question.index("pass --yes")
+    for words in (("finish",), ("undo", "--to", tmp_path / "ours")):
+        refused = migrate(words[0], first, *words[1:], "--yes")
+        assert (refused.returncode, "no server has recorded" in refused.stderr) == (1, True)
     assert "no server has recorded" not in migrate("finish", first, "--log-path", first.log_path, "--dry-run").stderr
 
     assert "export stan-file" in migrate("undo", second, "--to", tmp_path / "ours", "--yes").stderr
-    assert "must be outside" in migrate("undo", first, "--to", first.directory / "ours", "--yes").stderr
-    assert f"-dir {tmp_path}/ours/store" in migrate("undo", first, "--to", tmp_path / "ours", "--yes").stdout
+    named = ("--log-path", first.log_path, "--yes")
+    assert "must be outside" in migrate("undo", first, "--to", first.directory / "ours", *named).stderr
+    assert f"-dir {tmp_path}/ours/store" in migrate("undo", first, "--to", tmp_path / "ours", *named).stdout
     assert not list(first.home.rglob("stan..data*"))
     assert "5 messages" in export(tmp_path / "ours/store", second.directory, "--dir", tmp_path / "back").stdout
 

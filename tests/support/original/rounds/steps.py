@@ -173,9 +173,9 @@ class Round:
         expected = await restart_of_original(reference, quorum, memory, is_corrected=False)
         site.stop()
         for home in site.homes.values():
-            self._command(
-                "server.admin", "migrate", "undo", "--dir", home / "store", "--to", site.new_path("undone"), "--yes"
-            )
+            # A node that was killed during its takeover has not recorded its directory in the Raft log yet.
+            places = ["--dir", home / "store", *["--log-path", home / "log"] * site.setup.is_clustered]
+            self._command("server.admin", "migrate", "undo", *places, "--to", site.new_path("undone"), "--yes")
         await self._attach(memory)
         view = await self._observe(quorum, is_original=True, is_after_snapshot=reference.has_snapshot)
         require_none(differences(expected, view))

@@ -23,6 +23,7 @@ from server.storage.backup.restore import restore
 from server.storage.directory.pairing import DATA_PATH_FILE, find_tokens, write_data_path
 from server.storage.new_directory import Clustered
 from server.storage.opening import open_data
+from server.storage.streams.layout import record_location
 from store.errors import DirectoryInUseError
 from tests.support.commands.admin_process import in_process
 from tests.support.servers.server_process import ServerProcess
@@ -150,7 +151,7 @@ def test_neighbouring_copies_are_not_read(running, is_recorded, monkeypatch):
     listed = set()
     for name in ("scandir", "listdir"):
         monkeypatch.setattr(os, name, partial(record_listing, getattr(os, name), listed))
-    assert admin("compact --dir node/store").status == 0
+    assert admin("compact --dir node/store --log-path node/log").status == 0
     with running():
         pass
     assert Path("disk").resolve() in listed
@@ -164,32 +165,34 @@ def record_listing(function, listed, path):
 
 
 @pytest.mark.spec("O1082")
-def test_compact_leaves_an_unrecorded_journal_alone_unless_it_is_named(running):
+@pytest.mark.parametrize("command", COMMANDS)
+def test_unrecorded_journal_is_refused_unless_it_is_named(running, command):
     forget_directories()
     before = files("node/log")
-    for option in ("--dry-run", "--compress"):
-        done = admin(f"compact --dir node/store {option}")
-        assert done.status == 0
-        assert "may still contain removed messages" in " ".join(done.err.split())
+    for option in ("--dry-run", ""):
+        done = admin(f"{command} --dir node/store {option}")
+        assert done.status == 1
+        assert "--log-path" in done.err
     assert files("node/log") == before
 
-    done = admin("compact --dir node/store --log-path node/log")
+    done = admin(f"{command} --dir node/store --log-path node/log")
     assert (done.status, done.err) == (0, "")
     assert files("node/log") != before
-    with running():
+    encryption = EncryptionOptions.from_fields({"key": "k"}, {})
+    with started("node/store", ClusterOptions(log_path="node/log"), encryption=encryption):
         pass
 
 
 @pytest.mark.parametrize("part", ["store", "journal"])
 @pytest.mark.spec("O1082")
-def test_encrypt_warns_about_an_unrecorded_part(single, part):
+def test_encrypt_refuses_an_unrecorded_part_until_a_start_records_it(single, part):
     link_elsewhere(f"data/{part}")
     done = admin("encrypt --encryption_key k --dir data")
-    assert done.status == 0
+    assert done.status == 1
     assert f'uses "{Path("disk").resolve()}"' in done.err
-    with started("data", encryption=EncryptionOptions.from_fields({"key": "k"}, {})) as data:
+    with started("data") as data:
         assert data.recovered_channels
-    assert admin("encrypt --encryption_key k --dir data").err == ""
+    assert admin("encrypt --encryption_key k --dir data").status == 0
 
 
 @pytest.mark.slow
@@ -281,7 +284,7 @@ def test_store_of_a_predecessor_does_not_stop_the_rewrite_of_the_node(running, b
     Path("node/store").rename("node/store.old")
     shutil.rmtree("node/log")
     restore(backup, Path("node/store"), Clustered(log_path="node/log"))
-    assert admin("compact --dir node/store").status == 0
+    assert admin("compact --dir node/store --log-path node/log").status == 0
 
 
 @pytest.mark.spec("O1076")
@@ -329,12 +332,28 @@ def test_linked_streams_are_not_encrypted_through_a_copy(stream_block, link):
 
 @pytest.mark.parametrize("link", ["jetstream", "jetstream/jetstream"])
 @pytest.mark.spec("O1144")
-def test_encrypt_warns_about_unrecorded_streams_unless_they_are_named(stream_block, link):
+def test_encrypt_refuses_unrecorded_streams_unless_they_are_named(stream_block, link):
     link_elsewhere(f"data/{link}")
     encrypt = "encrypt --encryption_key k --dir data"
-    assert admin(f"{encrypt} --store-dir data/jetstream --dry-run").err == ""
-    assert "needs the new keys too" in " ".join(admin(encrypt).err.split())
+    assert "--store-dir" in admin(encrypt).err
+    assert stream_block.read_bytes() == b"payload"
+    assert admin(f"{encrypt} --store-dir data/jetstream").status == 0
     assert stream_block.read_bytes() != b"payload"
+
+
+@pytest.mark.spec("O1257")
+def test_encrypt_refuses_to_omit_streams_in_another_directory(stream_block):
+    streams = Path("data/jetstream").rename("streams")
+    record_location(Path("data"), streams)
+    block = streams / stream_block.relative_to("data/jetstream")
+    encrypt = "encrypt --encryption_key k --dir data"
+    for option in ("--dry-run", ""):
+        done = admin(f"{encrypt} {option}")
+        assert (done.status, "pass --store-dir" in done.err) == (1, True)
+    assert admin("verify data").status == 0  # it needs no key
+
+    assert admin(f"{encrypt} --store-dir streams").status == 0
+    assert block.read_bytes() != b"payload"
 
 
 @pytest.mark.spec("O1081")
@@ -343,6 +362,8 @@ def test_store_and_journal_may_be_linked_to_the_same_volume(single, tmp_path):
     for part in ("store", "journal"):
         Path("data", part).symlink_to(Path("data", part).rename(tmp_path / "disk" / part))
 
+    with started("data"):
+        pass
     assert admin("compact --dir data").status == 0
     with started("data"):
         pass
