@@ -1,5 +1,6 @@
-"""The compose files build the server's image from the checkout, once."""
+"""The compose files build the server's image from the checkout, once, and publish its ports on loopback."""
 
+import re
 import subprocess
 from pathlib import Path
 from typing import Final
@@ -40,3 +41,24 @@ def test_services_that_mount_files_of_the_checkout_are_in_its_group(file: Path) 
     for name, service in yaml.safe_load(file.read_text())["services"].items():
         if any(volume.startswith(".") for volume in service["volumes"]):
             assert service.get("group_add") == ["${CHECKOUT_GID:-0}"], name
+
+
+def assert_published_on_loopback(mappings: list[str]) -> None:
+    """Docker publishes a port without an address on all interfaces. Only the client ports may follow the variable."""
+    assert mappings
+    for mapping in mappings:
+        address, _, container_port = mapping.rsplit(":", 2)
+        is_for_clients = container_port.startswith("422")
+        assert address == ("${STREAMING_BIND:-127.0.0.1}" if is_for_clients else "127.0.0.1"), mapping
+
+
+@pytest.mark.parametrize("file", FILES, ids=lambda file: str(file.relative_to(ROOT)))
+def test_compose_file_publishes_its_ports_on_loopback(file: Path) -> None:
+    services = yaml.safe_load(file.read_text())["services"].values()
+    assert_published_on_loopback([mapping for service in services for mapping in service.get("ports", ())])
+
+
+def test_manual_publishes_the_ports_of_containers_on_loopback() -> None:
+    text = "".join(page.read_text() for page in (ROOT / "README.md", ROOT / "SECURITY.md", *ROOT.glob("docs/**/*.md")))
+    commands = re.findall(r"(?:docker|podman) run .*", text.replace("\\\n", ""))
+    assert_published_on_loopback(re.findall(r' (?:-p|--publish) "?([^\s"]+:\d+)', " ".join(commands)))

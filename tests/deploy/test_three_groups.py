@@ -51,7 +51,10 @@ def test_compose_file_gives_each_node_valid_options_its_own_volume_and_routes_to
         routes.append((f"nats://{name}:{cluster['listen'].rpartition(':')[2]}", cluster["routes"]))
         if "ports" in service:
             client, monitoring = options.port, options.http_port
-            assert service["ports"] == [f"{client}:{client}", f"127.0.0.1:{monitoring}:{monitoring}"]
+            assert service["ports"] == [
+                f"${{STREAMING_BIND:-127.0.0.1}}:{client}:{client}",
+                f"127.0.0.1:{monitoring}:{monitoring}",
+            ]
             ports.append((client, name.partition("-")[2]))
     assert all(known == [own for own, _ in routes] for _, known in routes)
     assert ports == [(4222, "1"), (4223, "2"), (4224, "3")]  # the loss of a machine leaves two
