@@ -99,6 +99,7 @@ nav:
       - Details:
           - docs/reference/migration.md
           - docs/reference/builds.md
+          - docs/reference/supervisors.md
           - docs/reference/cluster.md
           - docs/reference/security.md
           - docs/reference/monitoring.md

@@ -16,11 +16,12 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import groupby
-from typing import Any, Final, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
 
 from server.clock import monotonic_ns
 from server.config.nats_urls import QueueGroupMode
 from server.errors import NatsUnavailableError
+from server.runtime.signals import SIGNAL_SPREAD_S
 from stan_common.memory_budget import scaled
 from stan_common.rate_limit import RateLimit
 
@@ -79,6 +80,7 @@ class ConnectOptions(TypedDict):
     security: Security
     follows_announced: bool
     on_closed: Callable[[str], None]
+    stops_with_nats: NotRequired[Callable[[], bool]]
 
 
 class NatsConnection:
@@ -101,6 +103,7 @@ class NatsConnection:
         follows_announced: bool = True,
         reply_probe_subject: str = "",
         queue_groups: QueueGroupMode = "never",
+        stops_with_nats: Callable[[], bool] | None = None,
     ) -> None:
         """Create the connection without connecting.
 
@@ -112,6 +115,9 @@ class NatsConnection:
         permitted, that is treated like a refused subscription.
 
         `queue_groups` decides whether subscriptions may use NATS queue groups to exclude messages published earlier.
+
+        `stops_with_nats` is given for the embedded server, which can get the same stop signal as this process. It
+        returns whether this process is stopping, in which case a lost connection is not logged (O1237).
         """
         self.name = name
         self._configured = tuple(parse(url) for url in servers)
@@ -122,6 +128,7 @@ class NatsConnection:
         self._on_closed = on_closed
         self._on_writable = on_writable
         self._follows_announced = follows_announced
+        self._stops_with_nats = stops_with_nats
         self._discovered: tuple[Address, ...] = ()
         self._queue_groups = QueueGroups(queue_groups)
         self._subscriptions = NatsSubscriptions(self._queue_groups)
@@ -367,11 +374,18 @@ class NatsConnection:
                 waiter.set_exception(NatsUnavailableError(f"connection {self.name!r} is down", reasons=(reason,)))
         try:
             if not self._closing:
-                logger.error('connection "%s" has been disconnected: %s', self.name, reason)
+                if self._stops_with_nats is None:
+                    self._log_loss(reason)
+                else:
+                    asyncio.get_running_loop().call_later(SIGNAL_SPREAD_S, self._log_loss, reason)
                 if self._on_disconnected is not None:
                     self._on_disconnected(reason)
         finally:
             self._lost.set_result(None)
+
+    def _log_loss(self, reason: str) -> None:
+        if self._stops_with_nats is None or not self._stops_with_nats():
+            logger.error('connection "%s" has been disconnected: %s', self.name, reason)
 
     # Connecting.
 

@@ -34,7 +34,7 @@ class Link:
     the connection handles it.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913  # independent settings and callbacks
         self,
         *,
         name: str,
@@ -45,6 +45,7 @@ class Link:
         on_connected: Callable[[], None] | None = None,
         on_disconnected: Callable[[str], None] | None = None,
         on_control: Callable[[bytes], None] | None = None,
+        stops_with_nats: Callable[[], bool] | None = None,
     ) -> None:
         self.sent_count = 0
         self.received_count = 0
@@ -64,6 +65,7 @@ class Link:
             on_writable=None,
             security=security,
             follows_announced=follows_announced,
+            stops_with_nats=stops_with_nats,
         )
 
     async def connect(self) -> None:

@@ -27,12 +27,15 @@ class NatsAccess:
 
         Raises OptionError if a credentials, key or certificate file cannot be used.
         """
-        return {
+        dialling: ConnectOptions = {
             "servers": self._options.nats_urls if self.child is None else (self.child.url,),
             "security": security(self._options),
             "follows_announced": self.child is None,
             "on_closed": self._shutdown.connection_closed,
         }
+        if self.child is not None:
+            dialling["stops_with_nats"] = lambda: self._shutdown.is_requested
+        return dialling
 
     @asynccontextmanager
     async def temporary_link(self) -> AsyncIterator[Link]:

@@ -11,7 +11,7 @@ a cluster group and a dot may precede a verb, to address that group's leader (O1
 import json
 import struct
 from hashlib import sha256
-from typing import Final
+from typing import Final, NamedTuple
 
 URL: Final = "local://"
 """The value of `stan-admin --server` that selects the local socket. A process ID or a cluster's tag may follow."""
@@ -26,6 +26,12 @@ MONITORING_PREFIX: Final = "stan-monitor."
 """The start of the name of a second socket, which serves the monitoring endpoints over HTTP (O1193).
 
 It opens before the store does, so a standby has it too. Releases up to 0.13.0 have none, and their tools ignore it.
+"""
+
+RELOAD_PATH: Final = "/streaming/reload"
+"""A POST to this path on the monitoring socket reloads the server, and returns a `ReloadResult` as a JSON object.
+
+The monitoring port never has it, and releases up to 0.15.0 answer with 404 (O1235).
 """
 
 CREDENTIALS: Final = struct.Struct("iII")
@@ -47,6 +53,13 @@ MACHINES: Final = "machines"
 
 NOT_SERVED: Final = "is not served here: run this on the server that owns it"
 """The end of the error for a request about another server's channel. Such a request has had no effect."""
+
+
+class ReloadResult(NamedTuple):
+    """The messages of one reload, for the operator who requested it. It has succeeded if there are no errors."""
+
+    errors: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 def encode_reply(**fields: object) -> bytes:

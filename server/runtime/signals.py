@@ -2,7 +2,7 @@
 
 | signal | effect |
 |---|---|
-| SIGINT, SIGTERM | The first one starts an orderly shutdown with exit status 0 or 143. Later ones are ignored. |
+| SIGINT, SIGQUIT, SIGTERM | The first starts an orderly shutdown, and later ones are ignored. |
 | SIGUSR1 | Reopens the log file. |
 | SIGHUP | Reloads the configuration. During a shutdown, it is logged and ignored. |
 | SIGUSR2 | Logged and ignored. The default action would kill the process. |
@@ -25,10 +25,16 @@ from typing import Final
 logger = logging.getLogger(__name__)
 
 EXIT_INTERRUPTED: Final = 0
-"""Exit status after SIGINT. Source: O225."""
+"""Exit status after SIGINT and SIGQUIT. Source: O225."""
 
 EXIT_TERMINATED: Final = 128 + signal.SIGTERM
 """Exit status after SIGTERM: 143. Source: O225."""
+
+SIGNAL_SPREAD_S: Final = 0.2
+"""The time that a process manager may take between signalling the embedded NATS server and this process (O1237).
+
+The loss of that NATS server is logged only after this delay, because it is not an error if this process stops too.
+"""
 
 if sys.platform == "win32":
     # Windows can send only these two signals, and has no signal mask. It also sends SIGBREAK when a console window
@@ -44,7 +50,7 @@ if sys.platform == "win32":
 
 else:
     _HELD: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-    _STOPS: Final = {signal.SIGINT: EXIT_INTERRUPTED, signal.SIGTERM: EXIT_TERMINATED}
+    _STOPS: Final = {signal.SIGINT: EXIT_INTERRUPTED, signal.SIGQUIT: EXIT_INTERRUPTED, signal.SIGTERM: EXIT_TERMINATED}
 
     def _mask(*, is_held: bool) -> None:
         signal.pthread_sigmask(signal.SIG_BLOCK if is_held else signal.SIG_UNBLOCK, _HELD)
@@ -68,7 +74,7 @@ def held() -> Iterator[None]:
     """Protect the process from signals during startup, until `install` sets the real handlers.
 
     SIGHUP, SIGUSR1 and SIGUSR2 are blocked, because they would kill the process by default and other processes may
-    already know its PID. SIGINT and SIGTERM exit immediately. They need a handler because PID 1 of a container does not
+    already know its PID. The stop signals exit immediately. They need a handler because PID 1 of a container does not
     receive them otherwise. Enter this context before any thread starts, because a thread that does not block the
     signals would receive them.
     """
@@ -84,7 +90,7 @@ def held() -> Iterator[None]:
 
 
 def _exit_immediately(number: int, _frame: FrameType | None) -> None:
-    """Handle SIGINT or SIGTERM during early startup with `os._exit`, because SystemExit could be swallowed.
+    """Handle a stop signal during early startup with `os._exit`, because SystemExit could be swallowed.
 
     This is safe: the store is not open yet, and an embedded NATS server exits with this process (O119).
     """

@@ -43,3 +43,10 @@ def test_pipx_installs_a_path_and_never_a_bare_name() -> None:
 def test_security_policy_warns_that_raft_subjects_need_a_cluster_secret() -> None:
     (row,) = re.findall(r"(?m)^\|.*`_STAN\.raft\.>`.*", pages()["SECURITY.md"])
     assert re.search(r"Without a cluster secret.* data and .*members, whatever the `allow` options", row)
+
+
+def test_pm2_is_told_not_to_run_the_server_with_node() -> None:
+    """By default, pm2 passes a script without an extension to Node.js."""
+    commands = re.findall(r"pm2 start .*", "\n".join(pages().values()))
+    assert commands
+    assert [command for command in commands if "--interpreter none" not in command.partition(" -- ")[0]] == []

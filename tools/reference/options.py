@@ -62,8 +62,8 @@ _STATUS: Final = """\
 
 | status | when |
 |---|---|
-| 0 | `help`, `version`, `-t` with a valid configuration, `-sl`, SIGINT, or a leader was removed from its cluster |
-| 1 | an invalid option, a startup failure or a fatal error |
+| 0 | `help`, `version`, `-t` with a valid configuration, `-sl`, SIGINT, SIGQUIT, or a leader left its cluster |
+| 1 | an invalid option, a startup failure, a fatal error, or `-sl` has failed, as after a rejected reload |
 | 143 | SIGTERM |
 """
 

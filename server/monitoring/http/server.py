@@ -1,12 +1,14 @@
 """The HTTP server, which validates each request and passes it to the endpoint that `routes` selects (O300-O311).
 
-Any method but CONNECT is answered like GET, and the body of a request is ignored (O305).
+Any method but CONNECT is answered like GET, and the body of a request is ignored (O305). The exception is the
+request for a reload, which only the local socket accepts (O1235).
 """
 
 import asyncio
+import json
 import logging
 import socket
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
@@ -19,6 +21,7 @@ from server.monitoring.endpoints.streaming import NOT_FOUND
 from server.monitoring.node_status import NodeStatus, is_degraded
 from server.monitoring.response import EndpointResponse, text_response
 from server.monitoring.routes import Responder, Route
+from server.protocol.local_socket import RELOAD_PATH, ReloadResult
 
 from .chunked import ResponseSender
 from .connections import Acceptor
@@ -29,6 +32,8 @@ from .listener import MonitoringPort
 from .proxy import Child, ChildProxy
 
 logger = logging.getLogger(__name__)
+
+Reload = Callable[[], Awaitable[ReloadResult]]
 
 
 class Endpoints(Protocol):
@@ -60,6 +65,7 @@ class MonitoringServer:
     """Serves HTTP on `port`, which is already listening, from its construction until `stop`.
 
     Connections wait in the port's backlog until `accepting` is set. `child` is None with an external NATS server.
+    `reload` must be None unless the port checks who connects.
     """
 
     def __init__(
@@ -71,10 +77,12 @@ class MonitoringServer:
         child: Child | None,
         base_path: str,
         limits: HttpLimits,
+        reload: Reload | None = None,
     ) -> None:
         self.port = port.number
         self._is_local = port.socket.family not in (socket.AF_INET, socket.AF_INET6)
         self._endpoints = endpoints
+        self._reload = reload
         self._base_path = routes.normalize_base_path(base_path)
         self._console = Console()
         self._proxy = None if child is None else ChildProxy(child, limits)
@@ -113,6 +121,9 @@ class MonitoringServer:
             return await exchange.send_text(405, "405 method not allowed: use GET or HEAD", (("Allow", "GET, HEAD"),))
         if (request.method, request.target) == ("OPTIONS", "*"):  # a health check that needs no endpoint
             return await exchange.send(EndpointResponse(200, "text/plain; charset=utf-8", []), "")
+        if self._reload is not None and (request.method, request.target) == ("POST", RELOAD_PATH):
+            result = await self._reload()
+            return await exchange.send(EndpointResponse(200, "application/json", []), json.dumps(result._asdict()))
         route = routes.route(request.target, base_path=self._base_path, has_child=self._proxy is not None)
         if route is None:
             return await exchange.send_text(400, "400 the request has no path")

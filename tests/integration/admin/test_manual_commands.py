@@ -321,6 +321,9 @@ SYSTEMCTL = """systemctl() {
   kill "$(cat stan.pid)"; wait
   $(sed -n 's/^ExecStart=//p' etc/systemd/system/nats-streaming-server.service.d/release.conf) &
 }"""
+EXEC_RELOAD = (
+    "MAINPID=$! sh -c \"$(sed -n 's/^ExecReload=//p' etc/systemd/system/nats-streaming-server.service.d/release.conf)\""
+)
 VENV = 'python3() { mkdir -p "$3"; cp -R bin "$3"; ln -s /bin/true "$3/bin/pip"; }'
 """Stand-ins for systemd, and for an installation, which needs a package index."""
 
@@ -335,6 +338,7 @@ def test_upgrade_with_systemd_and_its_restore(terminal: Terminal, tmp_path: Path
     start_last_release(terminal, tmp_path, str(config))
     terminal.run(f"{SYSTEMCTL}\n{VENV}\nstan-pub orders tea")
     terminal.run(below(tmp_path, upgrade), READY)
+    terminal.run(EXEC_RELOAD, "… Reloaded: nothing has changed")
     go_back_to_the_backup(terminal, state, config, 1)
 
 

@@ -164,6 +164,24 @@ def test_stop_while_waiting_for_a_hung_external_nats_server_is_a_normal_exit() -
         assert "Failed to start" not in server.log
 
 
+@pytest.mark.spec("O225", "O1237")
+@pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 0), (signal.SIGTERM, SIGTERM_STATUS)])
+@pytest.mark.linux
+def test_stop_signal_to_every_process_logs_no_error(number: signal.Signals, status: int, server: ServerProcess) -> None:
+    """The server is paused, so that it finds its NATS server stopped and its own signal pending at the same time."""
+    children = Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text().split()
+    os.kill(server.pid, signal.SIGSTOP)
+    try:
+        for child in children:
+            os.kill(int(child), number)
+        wait_served(server.port, served=False, timeout_s=STOP_TIMEOUT_S)
+        os.kill(server.pid, number)
+    finally:
+        os.kill(server.pid, signal.SIGCONT)
+    assert server.wait_end(STOP_TIMEOUT_S) == status
+    assert [line for line in messages(server.log) if not line.startswith("INF]")] == []
+
+
 @pytest.mark.spec("O228", "O234")
 @pytest.mark.parametrize("second", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2])
 def test_signals_while_stopping_change_nothing(second: signal.Signals, server: ServerProcess) -> None:

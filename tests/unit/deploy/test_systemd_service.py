@@ -36,10 +36,10 @@ def test_server_accepts_the_command_line_of_the_unit(service: configparser.Secti
     assert line.words == ()
 
 
-@pytest.mark.spec("O225", "O227")
+@pytest.mark.spec("O225", "O1235")
 def test_unit_uses_the_signals_and_exit_statuses_of_the_server(service: configparser.SectionProxy) -> None:
-    """SIGHUP reloads and SIGINT stops. Both exit statuses of a graceful stop count as success."""
-    assert service["ExecReload"] == "/bin/sh -c 'kill -HUP ${MAINPID}'"
+    """A reload waits for its result, and SIGINT stops. Both exit statuses of a graceful stop count as success."""
+    assert service["ExecReload"] == f"{PROGRAM} -sl reload=${{MAINPID}}"
     assert (service["KillSignal"], service["SuccessExitStatus"]) == ("SIGINT", str(EXIT_TERMINATED))
 
 
@@ -54,7 +54,7 @@ def test_systemd_analyze_accepts_the_unit_file(tmp_path: Path) -> None:
     copy = tmp_path / UNIT.name
     true = shutil.which("true")
     assert true is not None
-    copy.write_text(UNIT.read_text().replace(f"ExecStart={PROGRAM} ", f"ExecStart={true} "))
+    copy.write_text(UNIT.read_text().replace(f"={PROGRAM} ", f"={true} "))
     done = subprocess.run(
         ["systemd-analyze", "verify", str(copy)], capture_output=True, text=True, check=False, timeout=60
     )

@@ -12,6 +12,7 @@ import pytest
 
 from server.cli.processes import PID_MAX, Process, read_pid
 from server.cli.signal_command import (
+    ONLY_SIGNALLED,
     SignalRequest,
     is_server_command,
     parse,
@@ -377,14 +378,14 @@ def test_real_process_is_found_through_proc_and_through_ps(source: str, tmp_path
 # ---- the whole command
 
 
-@pytest.mark.spec("O229")
+@pytest.mark.spec("O229", "O1236")
 @pytest.mark.parametrize("name", ["quit", "stop", "reopen", "term", "ldm", "reload"])
-def test_signal_reaches_the_process_and_nothing_is_printed(name: str, capfd: pytest.CaptureFixture[str]) -> None:
+def test_signal_reaches_the_process_and_only_a_reload_warns(name: str, capfd: pytest.CaptureFixture[str]) -> None:
     program = f"from signal import *; signal(SIGINT, SIG_DFL); signal(SIGHUP, SIG_DFL); {STAND_IN}"
     with process_running(sys.executable, "-c", program) as process:
         assert run(f"{name}={process.pid}") == 0
         assert process.wait(ENDED_IN_TIME_S) == -parse(name).number
-    assert capfd.readouterr() == ("", "")
+    assert capfd.readouterr() == ("", f"warning: {ONLY_SIGNALLED}\n" if name == "reload" else "")
 
 
 @pytest.mark.spec("O231")

@@ -1,6 +1,7 @@
 """Which changes a reload applies, and what it reports to systemd. See also tests/integration/process/test_reload.py."""
 
 import asyncio
+import queue
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -10,9 +11,11 @@ import pytest
 
 from server.config.channel_limits import ChannelLimits
 from server.config.model import Evaluation, Options, StoreLimits
+from server.errors import OptionError
 from server.node.nats_access import NatsAccess
-from server.node.reloader import Reloader, plan
+from server.node.reloader import STOPPING, Reloader, plan
 from server.node.shutdown import Shutdown
+from server.protocol.local_socket import ReloadResult
 from server.runtime.notifications import Notifications
 
 DEADLINE_S = 20
@@ -57,6 +60,53 @@ async def test_reload_notifies_systemd_only_while_the_server_is_ready(
         assert await told_by(notifications.ready) == ["READY=1", "RELOADING=1", "READY=1"]
         assert await told_by(notifications.stopping) == ["STOPPING=1"]
         notifications.close()
+
+
+class PausedReads:
+    """A reloader whose reads of the configuration wait for the test, which supplies an error message or ""."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.begun: asyncio.Queue[None] = asyncio.Queue()
+        self.errors: queue.Queue[str] = queue.Queue()
+        nats = NatsAccess(Options(), Shutdown(self._loop, Options()))
+        notifications = Notifications(self._loop, ports_file_dir="", is_healthy=lambda: True)
+        self.reloader = Reloader(self._read, Options(), nats, notifications)
+
+    def _read(self) -> Evaluation:
+        self._loop.call_soon_threadsafe(self.begun.put_nowait, None)
+        if error := self.errors.get(timeout=DEADLINE_S):
+            raise OptionError(error, option="--config")
+        return Evaluation(Options(), ())
+
+
+@pytest.mark.spec("O1235")
+@pytest.mark.asyncio
+async def test_each_caller_gets_the_result_of_a_reload_that_began_after_its_call() -> None:
+    reads = PausedReads()
+    async with asyncio.timeout(DEADLINE_S):
+        first = asyncio.create_task(reads.reloader.reload())
+        await reads.begun.get()
+        abandoned, second = (asyncio.create_task(reads.reloader.reload()) for _ in range(2))
+        await asyncio.sleep(0)
+        abandoned.cancel()
+
+        reads.errors.put("")
+        reads.errors.put("a brace is missing")
+        assert await first == ReloadResult()
+        assert await second == ReloadResult(errors=("no setting has changed: a brace is missing",))
+
+
+@pytest.mark.spec("O1235")
+@pytest.mark.asyncio
+async def test_shutdown_fails_a_reload_that_has_not_finished() -> None:
+    reads = PausedReads()
+    async with asyncio.timeout(DEADLINE_S):
+        caller = asyncio.create_task(reads.reloader.reload())
+        await reads.begun.get()
+        await reads.reloader.stop()
+        reads.errors.put("")
+        assert await caller == STOPPING
 
 
 def options(**fields: object) -> Options:

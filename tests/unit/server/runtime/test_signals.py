@@ -90,8 +90,8 @@ def stop(process: subprocess.Popen[str], number: signal.Signals) -> int:
 
 
 @pytest.mark.spec("O225")
-@pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 0), (signal.SIGTERM, 143)])
-def test_sigint_exits_gracefully_with_0_and_sigterm_with_143(number: signal.Signals, status: int) -> None:
+@pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 0), (signal.SIGQUIT, 0), (signal.SIGTERM, 143)])
+def test_sigint_and_sigquit_exit_gracefully_with_0_and_sigterm_with_143(number: signal.Signals, status: int) -> None:
     with running() as process:
         assert stop(process, number) == status
 

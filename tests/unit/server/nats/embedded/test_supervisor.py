@@ -307,6 +307,30 @@ async def test_killed_child_is_restarted_on_the_same_ports() -> None:
         await child.stop()
 
 
+@pytest.mark.spec("O118", "O1237")
+@pytest.mark.asyncio
+async def test_child_that_alone_gets_a_stop_signal_is_reported_and_restarted(watched: Watched) -> None:
+    os.kill(watched.supervisor.statistics().pid, signal.SIGINT)
+    await watched.until(lambda: watched.lines.count(("INF", "Server is ready")) == 2)
+    (text,) = watched.exits
+    assert text.startswith("nats-server exited unexpectedly: exit status 0. ")
+
+
+@pytest.mark.spec("O1237")
+@pytest.mark.asyncio
+async def test_crash_during_a_shutdown_is_reported_without_a_restart() -> None:
+    watched = Watched(ChildConfig(host=HOST, port=-1))
+    stopping = asyncio.get_running_loop().create_future()
+    await watched.supervisor.start(stopping)
+    try:
+        stopping.set_result(None)
+        os.kill(watched.supervisor.statistics().pid, signal.SIGKILL)
+        await watched.until(lambda: watched.exits)
+        assert watched.exits == ["nats-server exited during the shutdown: killed by SIGKILL"]
+    finally:
+        await watched.supervisor.stop()
+
+
 @pytest.mark.asyncio
 async def test_repeated_child_failures_are_fatal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supervisor, "DELAY_MIN_NS", 1_000_000)

@@ -1,0 +1,99 @@
+"""`--signal reload` reports the result of its reload (O1235, O1236)."""
+
+import os
+import signal
+from contextlib import closing
+from http import HTTPStatus
+from http.client import HTTPConnection
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+import trustme
+
+from server.cli import reload_request, signal_command
+from server.protocol.local_socket import RELOAD_PATH
+from tests.support.network.certificates import write_certificate
+from tests.support.network.ports import HOST
+from tests.support.servers.server_process import ServerProcess
+
+pytestmark = pytest.mark.linux
+
+Capture = pytest.CaptureFixture[str]
+
+
+def reload(server: ServerProcess, capfd: Capture) -> tuple[int, str]:
+    """Run the command, and return its exit status and its stderr."""
+    status = signal_command.run(f"reload={server.pid}")
+    return status, capfd.readouterr().err
+
+
+@pytest.mark.spec("O1235")
+def test_rejected_file_fails_with_its_reason_and_without_its_secrets(tmp_path: Path, capfd: Capture) -> None:
+    config = tmp_path / "stan.conf"
+    login = 'authorization { user: alice, password: "s3cret" }\n'
+    config.write_text(login)
+    with ServerProcess(store="MEMORY", options=("-c", str(config))) as server:
+        rejected = {
+            login.replace("}", ""): str(config),
+            login + 'max_control_line: "s3cret"': "max_control_line",
+            login + 'server_name: "s3cret"': "config reload not supported for ServerName",
+        }
+        for text, reason in rejected.items():
+            config.write_text(text)
+            status, output = reload(server, capfd)
+            assert status == 1
+            assert output.startswith("reload failed: no setting has changed: ")
+            assert reason in output
+            assert "s3cret" not in output
+
+        config.write_text(login.replace("s3cret", "new"))
+        assert reload(server, capfd) == (0, "")
+        server.wait_for_log("Reloaded: NATS server")
+
+        config.write_text(login + 'streaming { hb_interval: "7s" }')
+        assert reload(server, capfd) == (0, "warning: Reload: changes that need a restart are ignored: hb_interval\n")
+
+
+@pytest.mark.spec("O1235")
+def test_key_that_the_nats_server_rejects_fails_although_limits_are_reloaded(tmp_path: Path, capfd: Capture) -> None:
+    files = write_certificate(trustme.CA(), tmp_path, "server", HOST)
+    config = tmp_path / "stan.conf"
+    tls = f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 30 }}\n'
+    config.write_text(tls)
+    with ServerProcess(store="MEMORY", options=("-c", str(config))) as server:
+        Path(files.key).write_text("")
+        config.write_text(tls + "streaming { limits { max_msgs: 5 } }")
+        status, output = reload(server, capfd)
+    assert status == 1
+    assert output.startswith("reload failed: the NATS server keeps its certificates and keys: ")
+    assert output.endswith("warning: reloaded despite the error: limits\n")
+
+
+@pytest.mark.spec("O1235")
+def test_server_that_does_not_answer_is_a_failure(monkeypatch: pytest.MonkeyPatch, capfd: Capture) -> None:
+    monkeypatch.setattr(reload_request, "TIMEOUT_S", 0.05)
+    with ServerProcess(store="MEMORY") as server:
+        os.kill(server.pid, signal.SIGSTOP)
+        try:
+            status, output = reload(server, capfd)
+        finally:
+            os.kill(server.pid, signal.SIGCONT)
+    assert status == 1
+    assert "the result is unknown, see the server's log: the server has not answered within 0.05 s" in output
+
+
+@pytest.mark.spec("O1235", "O1236")
+def test_port_has_no_reload_and_socket_without_one_gets_a_signal(
+    monkeypatch: pytest.MonkeyPatch, capfd: Capture
+) -> None:
+    with ServerProcess(store="MEMORY", monitoring=True) as server:
+        with closing(HTTPConnection(urlsplit(server.monitoring_url).netloc)) as connection:
+            connection.request("POST", RELOAD_PATH)
+            assert connection.getresponse().status == HTTPStatus.NOT_FOUND
+
+        # To an earlier release, the real path is just as unknown.
+        monkeypatch.setattr(reload_request, "RELOAD_PATH", "/streaming/unknown")
+        assert reload(server, capfd) == (0, f"warning: {signal_command.ONLY_SIGNALLED}\n")
+        server.wait_for_log("Reloaded: ")
+    assert server.log.count("Reloaded: ") == 1
