@@ -5,15 +5,20 @@ import os
 import re
 import shutil
 import ssl
+import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 import trustme
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 
 from store.errors import DatabaseUnreachableError
 from store.sql.database import Database
+from store.sql.libpq import connection_arguments
 from store.sql.source import parse_source
 from tests.support.network.certificates import write_authority, write_certificate
 from tests.support.network.ports import HOST
@@ -150,7 +155,7 @@ def test_postgres_verifies_with_the_systems_cas_unless_another_is_named(
 
     full = f"{postgres} sslmode=verify-full"
     assert_refused(f"{full} sslrootcert={other}")
-    assert_refused(f"{full} sslrootcert={home}/missing.pem", "does not exist")
+    assert_refused(f"{full} sslrootcert={home}/missing.pem", "missing.pem. cannot be read: No such file")
     (home / "services").write_text(f"[nss]\nsslrootcert={other}\n")
     for variables in ({"PGSSLROOTCERT": other}, {"PGSERVICEFILE": f"{home}/services", "PGSERVICE": "nss"}):
         with monkeypatch.context() as patch:
@@ -212,3 +217,102 @@ def test_ca_of_a_service_is_not_replaced_by_the_variable(
     monkeypatch.setenv("PGSERVICEFILE", f"{home}/services")
     monkeypatch.setenv("PGSSLROOTCERT", "system")
     assert cipher("postgres", f"{postgres} service=nss host=localhost") != ""  # the certificate has another name
+
+
+@pytest.mark.spec("O564", "O1245")
+@pytest.mark.parametrize(
+    ("parameters", "service", "variables", "expected"),
+    [
+        ("", "", {}, {"sslmode": "require", "gssencmode": "disable", "host": "localhost"}),
+        ("", "", {"PGSSLMODE": ""}, {"sslmode": "require"}),
+        ("", "sslmode=prefer", {}, {"sslmode": "prefer"}),
+        ("", "sslmode=disable", {}, {"sslmode": "disable"}),
+        ("", "sslrootcert=system", {}, {"sslmode": "verify-full"}),
+        ("", "sslmode=verify-full", {"PGSSLMODE": "disable"}, {"sslmode": "verify-full"}),
+        ("sslmode=disable", "sslmode=verify-full", {}, {"sslmode": "disable"}),
+        ("sslmode=''", "", {"PGSSLMODE": "verify-full"}, {"sslmode": "verify-full"}),
+        ("", "host=db\ngssencmode=require", {}, {"host": None, "gssencmode": None}),
+    ],
+)
+def test_defaults_do_not_override_the_service_or_the_environment(
+    home: Path, monkeypatch: pytest.MonkeyPatch, parameters, service, variables, expected
+) -> None:
+    (home / "pg_service.conf").write_text(f"[nss]\n{service}\n")
+    for name, value in {"PGSYSCONFDIR": str(home), "PGSERVICE": "nss", **variables}.items():
+        monkeypatch.setenv(name, value)
+    arguments = connection_arguments(parse_source("postgres", parameters))
+    assert {name: arguments.get(name) for name in expected} == expected
+
+
+@pytest.mark.spec("O1245")
+def test_mode_and_ca_file_apply_from_every_source(
+    postgres: str, authority_file: str, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    missing = home / "missing.pem"
+    services = f"[full]\nsslmode=verify-full\nsslrootcert={authority_file}\n[lost]\nsslrootcert={missing}\n"
+    (home.parent / ".pg_service.conf").write_text(services)
+    assert cipher("postgres", f"{postgres} service=full") != ""
+    assert_refused(f"{postgres} service=full host=localhost", "does not match host name")
+    assert_refused(f"{postgres} service=other", 'service "other" not found')
+
+    unreadable = "sslrootcert .* cannot be read"
+    assert_refused(f"{postgres} service=lost", unreadable)
+    for mode in ("allow", "prefer", "require"):
+        assert_refused(f"{postgres} sslmode={mode} sslrootcert={missing}", unreadable)
+    named = shutil.copy(authority_file, home / "ca.pem")
+    with hidden(home.parent):
+        assert_refused(f"{postgres} sslrootcert={named}", f"{unreadable}: Permission denied")
+
+    home.parent.chmod(0o755)
+    with hidden(home):
+        assert_refused(postgres, "root.crt. cannot be read: Permission denied")
+    (home / "root.crt").symlink_to(missing)
+    assert_refused(postgres, "root.crt. cannot be read: No such file")
+
+    monkeypatch.setenv("PGSSLROOTCERT", str(missing))
+    assert_refused(postgres, "missing.pem. cannot be read")
+    assert cipher("postgres", f"{postgres} sslmode=disable") == ""
+    monkeypatch.setenv("SSL_CERT_FILE", str(missing))
+    assert_refused(f"{postgres} sslrootcert=system", "SSL_CERT_FILE .* cannot be read")
+
+
+def write_revocation_list(authority: trustme.CA, path: Path, *revoked: x509.Certificate) -> Path:
+    yesterday = datetime.now(UTC) - timedelta(days=1)
+    builder = x509.CertificateRevocationListBuilder(
+        x509.load_pem_x509_certificate(authority.cert_pem.bytes()).subject,
+        yesterday,
+        yesterday + timedelta(days=3),
+        revoked_certificates=[x509.RevokedCertificateBuilder(one.serial_number, yesterday).build() for one in revoked],
+    )
+    key = serialization.load_pem_private_key(authority.private_key_pem.bytes(), None)
+    path.write_bytes(builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+    return path
+
+
+@pytest.mark.spec("O1245")
+def test_revocation_list_is_never_skipped(
+    postgres: str, authority: trustme.CA, authority_file: str, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    served = shared_server("postgres").folder / "tls.crt"
+    certificate = x509.load_pem_x509_certificate(served.read_bytes())
+    (directory := home / "lists").mkdir()
+    revoking = write_revocation_list(authority, directory / "revoking.crl", certificate)
+    subprocess.run(["openssl", "rehash", directory], check=True)
+    empty = write_revocation_list(authority, home / "empty.crl")
+    (home / "damaged.crl").write_text("not PEM")
+
+    monkeypatch.setenv("SSL_CERT_FILE", authority_file)
+    for verifying in (f"{postgres} sslmode=verify-full", f"{postgres} sslrootcert={authority_file}"):
+        assert cipher("postgres", f"{verifying} sslcrl={empty}") != ""
+        assert_refused(f"{verifying} sslcrl={revoking}")
+        assert_refused(f"{verifying} sslcrldir={directory}")
+        assert_refused(f"{verifying} sslcrldir={home}/missing")
+        assert_refused(f"{verifying} sslcrl={home}/missing.crl", "sslcrl .* cannot be read")
+        assert_refused(f"{verifying} sslcrl={home}/damaged.crl", "not a certificate revocation list")
+    assert_refused(f"{postgres} sslcrl={revoking}", "set sslrootcert or sslmode=verify-full")
+
+    shutil.copy(revoking, home / "root.crl")
+    assert_refused(f"{postgres} sslrootcert=system")
+    monkeypatch.delenv("SSL_CERT_FILE")
+    monkeypatch.setenv("SSL_CERT_DIR", str(home))
+    assert_refused(f"{postgres} sslrootcert=system", "requires a CA file")
