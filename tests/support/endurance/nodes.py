@@ -13,6 +13,7 @@ from store.lmdb.environment import DATA_FILE
 from tests.support.cluster.commands import run
 from tests.support.disks.hosts import Host
 from tests.support.endurance import verdicts
+from tests.support.endurance.memory import MemoryProbe
 from tests.support.monitoring.pages import wait_page
 from tests.support.network.ports import free_port
 from tests.support.servers.installations import installed_environment
@@ -32,6 +33,8 @@ class InstalledNode(ClusterNode):
         self.monitoring_port = free_port()
         self.environment = installed_environment()
         self.environment.pop(LIMIT_VARIABLE, None)  # tools/soak sets it, but the node must find its cgroup's limit
+        self._probe = MemoryProbe(conf.with_name(f"{name}.malloc"))
+        self.environment |= self._probe.variables
         self._store_file = self.directory / STORE_DIRECTORY / DATA_FILE
         self._log_file = conf.with_name(f"{name}.log")
         self._checked_lines = 0
@@ -84,14 +87,16 @@ class InstalledNode(ClusterNode):
     def sample(self) -> dict[str, int]:
         """Measure the store and the quantities in `TOLERANCES`.
 
-        Memory excludes mapped files, which the kernel can reclaim. Disk use excludes the store's free pages: the
-        slowest backup so far determines their number, and they are too few for a compaction.
+        Memory excludes mapped files, which the kernel can reclaim. The server's is judged by the part in use. Disk use
+        excludes the store's free pages: the slowest backup so far determines their number, and they are too few for a
+        compaction.
         """
         (volume,) = wait_page(f"{self.monitoring_url}/streaming/diskz", bool)["volumes"]
         free_bytes = volume["parts"]["free_pages"]
         values = {
             "stored MiB": volume["parts"]["messages"] >> 20,
             "cached MiB": self.cached_bytes() >> 20,
+            "used memory MiB": self._probe.used_bytes(self.pid) >> 20,
             "free pages MiB": free_bytes >> 20,
             "disk MiB": (shutil.disk_usage(self.host.directory).used - free_bytes) >> 20,
         }

@@ -11,7 +11,7 @@ Together with the waits and commands of `run.py`, these checks fail a run:
 - After a cycle, if a reader lacks an acknowledged message, `stan-admin status` lists an unexpected problem, or a store
   fits in memory. One durable is offline during most faults.
 - At the end, if `stan-admin verify` rejects a node's data, the node that is never killed has not completed a scrub, a
-  scrub has found damage or has stalled, or anonymous memory, descriptors or disk use keep growing.
+  scrub has found damage or has stalled, or memory in use, descriptors or disk use keep growing.
 """
 
 import itertools
@@ -32,7 +32,13 @@ FATAL_LINE: Final = re.compile(rf"Traceback|\[FTL\]|^panic: |{STUCK_TEXT}")
 EXPECTED_PROBLEM: Final = ("channel_full", "bulk")
 """The saturating publisher may fill its channel, and `status` rightly remembers that after the recovery."""
 
-TOLERANCES: Final = {"memory MiB": 12, "NATS memory MiB": 24, "descriptors": 1, "NATS descriptors": 5, "disk MiB": 24}
+TOLERANCES: Final = {
+    "used memory MiB": 12,
+    "NATS memory MiB": 24,
+    "descriptors": 1,
+    "NATS descriptors": 5,
+    "disk MiB": 24,
+}
 """The rise from one quarter of a run to the next that is still noise.
 
 A journal segment has 24 MiB, and up to ten clients move between the NATS servers.

@@ -1,9 +1,14 @@
 """Each verdict of the endurance run can fail, and accepts what a healthy cluster does."""
 
+import platform
+import subprocess
+import sys
+
 import pytest
 
 from store.lmdb.reading.scrub import ScrubPosition
 from tests.support.campaigns.endurance import selected_environment
+from tests.support.endurance.memory import MemoryProbe
 from tests.support.endurance.verdicts import (
     Checker,
     ScrubState,
@@ -121,3 +126,40 @@ def test_environment_that_the_run_cannot_provide_is_refused(monkeypatch: pytest.
     monkeypatch.setenv("TEST_ENVIRONMENT", "overlayfs,distant")
     with pytest.raises(ValueError, match="does not support 'distant', allowed: debian-python, "):
         selected_environment()
+
+
+ALLOCATIONS = """
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+def allocate():
+    return [b"x" * 32768 for _ in range(1024)]
+
+def pause():
+    print(flush=True)
+    sys.stdin.readline()
+
+pause()
+in_main_arena, in_other_arena = allocate(), ThreadPoolExecutor().submit(allocate).result()
+pause()
+kept = in_main_arena[::64], in_other_arena[::64], in_main_arena[-1], in_other_arena[-1]  # malloc cannot shrink a heap
+del in_main_arena, in_other_arena
+pause()
+small_objects = [bytes(400) for _ in range(75_000)]
+pause()
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
+def test_memory_in_use_counts_a_leak_but_not_the_free_memory_of_malloc(tmp_path) -> None:
+    probe = MemoryProbe(tmp_path / "report")
+    command = [sys.executable, "-c", ALLOCATIONS]
+    samples = []
+    with subprocess.Popen(command, env=probe.variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdin
+        assert process.stdout
+        while process.stdout.readline():
+            samples.append(probe.used_bytes(process.pid) / 2**20)
+            process.stdin.write(b"\n")
+            process.stdin.flush()
+    assert [sample - samples[0] for sample in samples] == pytest.approx([0, 64, 1, 33], abs=4)
