@@ -51,7 +51,10 @@ cluster { name: east, listen: "127.0.0.1:PORT", routes: ["nats://127.0.0.1:PORT"
 gateway { name: east, listen: "127.0.0.1:PORT" }
 leafnodes { remotes: [{url: "nats://127.0.0.1:PORT"}] }
 jetstream { Store_Dir: "streams" }
-streaming { log_json: true, store: file, dir: data, jetstream { mirror: [orders], replicas: 3, domain: hub }, MODE }
+streaming {
+    log_json: true, store: file, dir: data, file { slice_archive_script: "missing" }, MODE
+    jetstream { mirror: [orders], replicas: 3, domain: hub, url: "nats://127.0.0.1:PORT", credentials: "missing" }
+}
 """
 
 
@@ -81,6 +84,7 @@ def test_servers_with_a_production_file_share_nothing(tmp_path, monkeypatch, mod
             first.restart()
             with Server("-c", "stan.conf") as second:
                 assert "JetStream is disabled" not in first.log
+                assert "ignores the file's external JetStream" in first.log
                 assert (count(first), count(second)) == (1, 0)
                 assert [path.name for path in tmp_path.iterdir()] == ["stan.conf"]
         production.setblocking(False)
