@@ -37,8 +37,9 @@ class ClientTls(Frozen):
 
     @property
     def is_required(self) -> bool:
-        """Whether connections to a NATS server that does not offer TLS are refused (O73, O74)."""
-        return self.secure or bool(self.cert or self.key or self.ca)
+        """Whether connections to a NATS server that does not offer TLS are refused (O73, O74, O171)."""
+        checks_name = bool(self.server_name) and not self.skip_verify
+        return self.secure or checks_name or bool(self.cert or self.key or self.ca)
 
     @model_validator(mode="after")
     def _validate(self) -> Self:

@@ -27,9 +27,11 @@ def test_secure_option_or_any_tls_file_requires_tls(fields: dict[str, object]) -
 
 
 @pytest.mark.spec("O171")
-@pytest.mark.parametrize("fields", [{"server_name": "n"}, {"skip_verify": True}])
-def test_verification_settings_alone_do_not_require_tls(fields: dict[str, object]) -> None:
-    assert not ClientTls.model_validate(fields).is_required
+@pytest.mark.parametrize(
+    "fields", [{"server_name": "n"}, {"skip_verify": True}, {"server_name": "n", "skip_verify": True}]
+)
+def test_server_name_requires_tls_unless_verification_is_skipped(fields: dict[str, object]) -> None:
+    assert ClientTls.model_validate(fields).is_required == ("skip_verify" not in fields)
 
 
 @pytest.mark.spec("O74", "O75")
