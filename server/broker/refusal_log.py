@@ -15,6 +15,7 @@ from server.broker.recent_counts import LOCK_OUT_LIMITS, NAME_MAX, RecentRefusal
 from server.config.units import quote
 from server.nats.reader import Message
 from server.protocol import responses
+from server.protocol.names import length_note
 from server.protocol.stan_pb2 import CloseRequest, ConnectRequest, PubMsg, SubscriptionRequest, UnsubscribeRequest
 from stan_common.rate_limit import RateLimit
 
@@ -111,7 +112,8 @@ class RefusalLog(IngestObserver):
         suppressed = self._admit("publish", "")
         if suppressed is not None:
             shown = f"clientID:{quote(message.clientID)} guid:{quote(message.guid)} subject:{quote(message.subject)}"
-            self._log(f"Received invalid client publish message {shown}", suppressed)
+            note = length_note(message.subject, "the channel name")
+            self._log(f"Received invalid client publish message {shown}{note}", suppressed)
 
     def store(self, message: PubMsg, subject: bytes, text: str) -> None:
         """Log a valid publish that cannot be stored, and count it for monitoring if a limit has refused it."""
@@ -186,7 +188,8 @@ def _subscribe_line(request: SubscriptionRequest, subject: str, text: str) -> st
     details = f"in subscription request from {subject}"
     match text:
         case responses.INVALID_SUBSCRIPTION_REQUEST:
-            line = f"Invalid Subscription request from {subject}: {text}"
+            note = length_note(request.durableName, "the durable name") or length_note(request.qGroup, "the queue name")
+            line = f"Invalid Subscription request from {subject}: {text}{note}"
         case responses.CLIENT_ID_MISSING:
             line = f"Missing ClientID {details}"
         case responses.INVALID_ACK_WAIT:
@@ -196,7 +199,7 @@ def _subscribe_line(request: SubscriptionRequest, subject: str, text: str) -> st
         case responses.INVALID_START_POSITION:
             line = f"{client} Invalid StartPosition ({request.startPosition}) {details}"
         case responses.INVALID_SUBJECT:
-            line = f"{client} Invalid channel {quote(request.subject)} {details}"
+            line = f"{client} Invalid channel {quote(request.subject)} {details}{length_note(request.subject)}"
         case responses.INVALID_DURABLE_NAME:
             name = quote(request.durableName)
             line = f"{client} Invalid DurableName ({name}) for queue subscriber from {request.subject}"

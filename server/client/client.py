@@ -18,7 +18,8 @@ from server.config.units import quote
 from server.nats.dial import Security
 from server.nats.link import Link, new_inbox
 from server.nats.reader import Received
-from server.protocol.names import NAME_MAX_BYTES, SUBJECT_MAX_BYTES, is_channel, is_inbox
+from server.protocol.names import NAME_MAX_BYTES, SUBJECT_MAX_BYTES, is_channel, is_inbox, length_note
+from server.protocol.responses import INVALID_SUBSCRIPTION_REQUEST
 from server.protocol.stan_pb2 import (
     CloseRequest,
     CloseResponse,
@@ -166,7 +167,7 @@ class StanClient:
             reply = await self._request(
                 self._subjects.subRequests, request, SubscriptionResponse, errors.SUBSCRIBE_TIMEOUT
             )
-            _check(reply.error)
+            _check(_explained(reply.error, options))
         except BaseException:
             subscription.stop_receiving()
             # The server may have created the subscription although no reply arrived. Close it by its inbox (B100).
@@ -270,6 +271,17 @@ def check_channel(name: str) -> None:
     if not is_channel(name):
         reason = _name_error(name, NAME_MAX_BYTES, "wildcards, slashes, spaces or empty tokens")
         raise ClientError(f"stan: invalid subject {quote(name)}: {reason}")
+
+
+def _explained(error: str, options: SubscriptionOptions) -> str:
+    """Return the error of a subscribe request, with the limit if a name exceeds it.
+
+    Only the server can refuse such a name, because an imported durable or queue group may have one (B66).
+    """
+    if error != INVALID_SUBSCRIPTION_REQUEST:
+        return error
+    note = length_note(options.durable, "the durable name") or length_note(options.group, "the queue name")
+    return error + note
 
 
 def _name_error(name: str, max_bytes: int, forbidden: str) -> str:

@@ -122,6 +122,8 @@ def check_dead_letters(value: str) -> str:
     It must expand to a valid channel name, and must not consist of `{channel}` alone.
     """
     example = value.replace(CHANNEL_PLACEHOLDER, "x")
+    if note := names.length_note(example):
+        raise OptionError(f"invalid dead-letter channel {quote(value)}{note}", option="dead_letters")
     is_misspelled = "{" in example or "}" in example
     if value == CHANNEL_PLACEHOLDER or is_misspelled or not names.is_channel(example):
         raise OptionError(

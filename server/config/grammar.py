@@ -3,7 +3,7 @@
 The module is pure, apart from the `read` callback that the caller supplies. A duplicate key replaces the earlier one
 (O143). `$name` refers to a key defined earlier in an enclosing map, innermost first, or else to an environment variable
 (O142). As in nats-server, an included file sees only its own variables. The amount of text, the nesting depth, the
-include depth and the expansion of references are all limited.
+includes and the expansion of references are all limited.
 """
 
 import os.path
@@ -32,6 +32,9 @@ NESTING_MAX: Final = 100
 
 INCLUDES_MAX: Final = 10
 """Maximum length of a chain of included files, counting the top-level file."""
+
+INCLUDED_FILES_MAX: Final = 10_000
+"""Maximum number of includes in all. A few short files that include each other repeatedly would need millions."""
 
 ENVIRONMENT_MAX: Final = 10
 """Maximum length of a chain of environment variables that refer to one another."""
@@ -120,6 +123,20 @@ def plain(node: ConfigValue | ConfigBlock) -> PlainValue:
     return value
 
 
+def replacement_warning(key: str, earlier: ConfigValue, later: ConfigValue) -> str:
+    """Return the warning for a value that replaces an earlier one, or an empty string if that seems deliberate (O143).
+
+    A file may override a value from another file, or a variable that it has used. The values may be secret.
+    """
+    if earlier.is_referenced:
+        return ""
+    if isinstance(earlier.value, ConfigBlock):
+        return f"{excerpt(key)!r} is defined again: the block at {earlier.position} is ignored"
+    if earlier.position.file == later.position.file and plain(earlier) != plain(later):
+        return f"{excerpt(key)!r} is defined again: the value at {earlier.position} is ignored"
+    return ""
+
+
 @dataclass(slots=True)
 class _Session:
     """The parser state that a file shares with its includes."""
@@ -130,6 +147,7 @@ class _Session:
     from_environ: dict[str, ConfigValue] = field(default_factory=dict)
     """Cache of parsed environment variables, which keeps the cost of chained references linear."""
     text_left: int = TEXT_MAX
+    includes_left: int = INCLUDED_FILES_MAX
     copied_left: int = COPIED_MAX
 
     def warn(self, position: FilePosition, text: str) -> None:
@@ -244,10 +262,8 @@ class _Document:
         node = self._value(key, is_secret=bool(self.variables or _SECRET_KEY.search(key)))
         if node is not None:
             earlier = block.entries.get(key)
-            if earlier is not None and isinstance(earlier.value, ConfigBlock) and not earlier.is_referenced:
-                self.session.warn(
-                    key_position, f"{excerpt(key)!r} is defined again: the block at {earlier.position} is ignored"
-                )
+            if earlier is not None and (text := replacement_warning(key, earlier, node)):
+                self.session.warn(key_position, text)
             _define(block, key, key_position, node)
 
     def _expect_map_value(self) -> None:
@@ -343,6 +359,9 @@ class _Document:
             raise GrammarError(position, prefix + "it includes itself")
         if len(self.paths) == INCLUDES_MAX:
             raise GrammarError(position, prefix + f"more than {INCLUDES_MAX} levels of included files")
+        self.session.includes_left -= 1
+        if self.session.includes_left < 0:
+            raise GrammarError(position, prefix + f"more than {INCLUDED_FILES_MAX} includes in all")
         try:
             text = self.session.read(path)
         except OSError as error:

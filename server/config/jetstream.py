@@ -5,7 +5,7 @@ from typing import Self
 from pydantic import Field, field_validator, model_validator
 
 from server.errors import OptionError
-from server.protocol.names import JETSTREAM_NAME_ALLOWED, is_channel, is_inbox, is_jetstream_name
+from server.protocol.names import JETSTREAM_NAME_ALLOWED, is_channel, is_inbox, is_jetstream_name, length_note
 from server.protocol.sublist import Sublist
 
 from .channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
@@ -115,7 +115,9 @@ class JetStreamOptions(Frozen):
         owners: dict[str, str] = {}
         for entry in self.streams:
             channel, _, stream = entry.rpartition("=")
-            if not is_channel(channel):
+            if note := length_note(channel):
+                reason = f"the channel name is too long{note}"
+            elif not is_channel(channel):
                 reason = 'expected a channel without wildcards and a stream, such as "orders=ORDERS"'
             elif not _is_stream(stream):
                 reason = f"the name of a stream must be {JETSTREAM_NAME_ALLOWED}"
@@ -140,6 +142,8 @@ class JetStreamOptions(Frozen):
                 )
         for entry in self.source:
             channel, _, stream = entry.partition("/")[0].partition("=")
+            if note := length_note(channel, "the channel name") or length_note(stream, "the stream name"):
+                raise OptionError(f"invalid source {quote(entry)}{note}", option="jetstream.source")
             if not (is_pattern(channel) and is_literal(channel) and _is_stream(stream)):
                 raise OptionError(
                     f'invalid source {quote(entry)}: expected a channel and a stream, such as "orders=ORDERS", '

@@ -11,6 +11,7 @@ from typing import Final, Literal, Self, get_args
 from pydantic import Field, SecretStr, ValidationInfo, field_validator, model_validator
 
 from server.errors import OptionError
+from server.protocol.names import length_note
 
 from .channel_limits import (
     ChannelLimits,
@@ -68,7 +69,7 @@ class StoreLimits(Frozen):
     def _channel_names(cls, channels: Mapping[str, ChannelLimits]) -> Mapping[str, ChannelLimits]:
         for name in channels:
             if not is_pattern(name):
-                raise OptionError(f"invalid channel name {quote(name)}", option=_CHANNELS)
+                raise OptionError(f"invalid channel name {quote(name)}{length_note(name)}", option=_CHANNELS)
         return channels
 
     @model_validator(mode="after")

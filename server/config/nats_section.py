@@ -27,7 +27,7 @@ from .file_keys import (
 from .grammar import ConfigBlock, ConfigValue, PlainValue, Variable, plain
 from .lexer import FilePosition
 from .nats_adapted import adapted
-from .streaming_section import Settings, converted, error_at, find_section, type_of
+from .streaming_section import Settings, converted, error_at, find_section, synonym_warnings, targets_of, type_of
 from .units import quote
 from .unknown_keys import TOP, suggestion
 
@@ -79,6 +79,7 @@ def read(root: ConfigBlock) -> NatsSettings:
             _read_child(lower, node, root.key_positions[name], settings, is_flat=is_flat)
     for name, node in addresses.items():
         _read_address(name, node, settings.own)
+    settings.own.warnings += synonym_warnings(root, {name: name for name in TOP_NAMES} | targets_of(OWN_KEYS))
     settings.own.warnings += unknown_keys(root)
     return settings
 

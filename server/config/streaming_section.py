@@ -31,7 +31,7 @@ from .file_keys import (
     Section,
     by_name,
 )
-from .grammar import ConfigBlock, ConfigValue
+from .grammar import ConfigBlock, ConfigValue, replacement_warning
 from .lexer import BOOLEANS, FilePosition
 from .nats_urls import split_urls
 from .option_table import CLUSTERED_TARGET
@@ -103,8 +103,26 @@ def has_keys_of(section: Section, block: ConfigBlock) -> bool:
     return any(name.lower() in known for name in block.entries)
 
 
+def synonym_warnings(block: ConfigBlock, targets: Mapping[str, str]) -> Iterator[str]:
+    """Yield a warning for each key that replaces one in another spelling, which the parser takes for another key.
+
+    `targets` maps the lower-case names of the keys to what they set, or to an empty string if they have no effect.
+    """
+    values: dict[str, ConfigValue] = {}
+    for name, node in block.entries.items():
+        if target := targets.get(name.lower()):
+            if target in values and (text := replacement_warning(name, values[target], node)):
+                yield f"{block.key_positions[name]}: {text}"
+            values[target] = node
+
+
+def targets_of(keys: Sequence[Key]) -> dict[str, str]:
+    return {name: key.target for name, key in by_name(keys).items()}
+
+
 def _read_block(block: ConfigBlock, settings: Settings) -> None:
     keys = by_name(KEYS)
+    settings.warnings += synonym_warnings(block, targets_of(KEYS))
     for name, node in block.entries.items():
         lower = name.lower()
         if lower in keys:
@@ -128,6 +146,10 @@ def _read_section(section: Section, name: str, node: ConfigValue, settings: Sett
     if section is CLUSTER:
         settings.put(CLUSTERED_TARGET, True, node.position)
     keys = by_name(section.keys)
+    targets = targets_of(section.keys)
+    if section is LIMITS:
+        targets |= dict.fromkeys(CHANNELS_NAMES, CHANNELS_TARGET)
+    settings.warnings += synonym_warnings(block, targets)
     for inner, value in block.entries.items():
         lower = inner.lower()
         if lower in keys:
@@ -155,6 +177,7 @@ def _channels(name: str, node: ConfigValue, settings: Settings) -> Mapping[str, 
     for channel, entry in node.value.entries.items():
         if not isinstance(entry.value, ConfigBlock):
             raise _wrong_type(channel, "map", entry)
+        settings.warnings += synonym_warnings(entry.value, targets_of(CHANNEL_KEYS))
         limits: dict[str, object] = {}
         for inner, value in entry.value.entries.items():
             key = keys.get(inner.lower())

@@ -48,3 +48,11 @@ def is_jetstream_name(name: str) -> bool:
 def fits(name: str) -> bool:
     """Return whether a durable or queue group name is short enough to be stored (B66)."""
     return len(name.encode()) <= NAME_MAX_BYTES
+
+
+def length_note(name: str, kind: str = "it") -> str:
+    """Return the text to append to an error if `name` is too long, and otherwise an empty string."""
+    size_bytes = len(name.encode(errors="replace"))
+    if size_bytes <= NAME_MAX_BYTES:
+        return ""
+    return f": {kind} has {size_bytes} bytes, and the maximum is {NAME_MAX_BYTES}"

@@ -59,7 +59,8 @@ _GRAMMAR: Final = f"""\
 Files use the NATS configuration syntax:
 
 - Write `key value`, `key: value` or `key = value`. An entry ends at a line break, `,` or `;`. Maps are written as
-  `{{ … }}`. Keys are case-insensitive. If a key is repeated, the last value is used.
+  `{{ … }}`. Keys are case-insensitive. If a key is repeated, the last value is used, with a warning if
+  one file has different values.
 - Comments begin with `#` or `//`.
 - Arrays are written as `[a, b]`, or with one item per line.
 - Strings do not need quotes. `"…"` supports the escapes `\\t \\n \\r \\" \\\\ \\xHH`, and `'…'` supports none. A
@@ -77,7 +78,7 @@ Files use the NATS configuration syntax:
 - `include PATH` inserts another file. The path is relative to the including file. The included file can use only its
   own variables and environment variables.
 - A configuration is limited to {grammar.NESTING_MAX} levels of maps and arrays, {grammar.INCLUDES_MAX} levels of
-  includes and {grammar.TEXT_MAX >> 20} MiB of text.
+  includes, {grammar.INCLUDED_FILES_MAX:,} includes in all and {grammar.TEXT_MAX >> 20} MiB of text.
 
 Examples of values:
 """

@@ -298,3 +298,6 @@ def test_every_command_names_the_length_of_a_channel_name_that_is_too_long(serve
         capfd.readouterr()
         assert main(["-s", server.url, f"{longest}x", *words]) == 1
         assert "it has 256 bytes, and the maximum is 255" in capfd.readouterr().err
+    for option in ("--durable", "--qgroup"):
+        assert sub.main(["-s", server.url, option, f"{longest}x", "orders"]) == 1
+        assert "name has 256 bytes, and the maximum is 255" in capfd.readouterr().err

@@ -6,11 +6,13 @@ import pytest
 
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
+from server.config.units import quote
 from server.nats.reader import Message
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.support.leader.harness import CLUSTER_ID, Client, leading
 
+TOO_LONG = "has 256 bytes, and the maximum is 255"
 SUBSCRIBE = f"_STAN.sub.{CLUSTER_ID}"
 
 
@@ -35,6 +37,17 @@ def errors(caplog):
         ({"maxInFlight": -1}, f"[Client:me] Invalid MaxInflight (-1) in subscription request from {SUBSCRIBE}"),
         ({"startPosition": 9}, f"[Client:me] Invalid StartPosition (9) in subscription request from {SUBSCRIBE}"),
         ({"subject": "foo.*"}, f'[Client:me] Invalid channel "foo.*" in subscription request from {SUBSCRIBE}'),
+        (
+            {"subject": "x" * 256},
+            f"[Client:me] Invalid channel {quote('x' * 256)} in subscription request from {SUBSCRIBE}: it {TOO_LONG}",
+        ),
+        (
+            {"durableName": "é" * 128},
+            (
+                f"Invalid Subscription request from {SUBSCRIBE}: {responses.INVALID_SUBSCRIPTION_REQUEST}:"
+                f" the durable name {TOO_LONG}"
+            ),
+        ),
         ({"inbox": ""}, f"Invalid Subscription request from {SUBSCRIBE}: {responses.INVALID_SUBSCRIPTION_REQUEST}"),
         ({"clientID": "nobody"}, f"Unable to add subscription for foo: {responses.UNKNOWN_CLIENT_ID}"),
         (

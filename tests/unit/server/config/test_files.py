@@ -1,10 +1,11 @@
-"""The file with the secret of a cluster."""
+"""The file with the secret of a cluster, and mistakes that concern all sections of a configuration file."""
 
 from pathlib import Path
 
 import pytest
 
-from server.config.files import read_secret
+from server.cli.evaluate import evaluate
+from server.config.files import read_files, read_secret
 from server.errors import OptionError
 
 
@@ -87,3 +88,41 @@ def test_world_readable_secret_file_causes_a_warning(path: Path, mode: int, is_r
     path.chmod(mode)
     _, warnings = read_secret(str(path))
     assert warnings == ((f'cluster secret file "{path}" is readable by other users',) if is_readable else ())
+
+
+@pytest.mark.spec("O143")
+@pytest.mark.parametrize(
+    "text",
+    [
+        "streaming { jetstream { mirror: [orders]\nmirror: [bills] } }",
+        "streaming { jetstream { mirror: [orders]\nMirror: [bills] } }",
+        "streaming { id: orders\ncluster_id: bills }",
+        "streaming { limits { channels { orders: {} }\nper_channel { bills: {} } } }",
+        "streaming { limits { channels { a: { max_msgs: 1\nmax_count: 2 }, A: {} } } }",
+        "streaming { id: orders }\nStreaming { id: bills }",
+        "server_name: orders\nSERVER_NAME: bills",
+        "logfile: orders\nlog_file: bills",
+    ],
+)
+def test_replaced_setting_causes_one_warning_in_any_spelling(tmp_path, text):
+    (tmp_path / "stan.conf").write_text(text)
+    files = read_files(str(tmp_path / "stan.conf"), "", {})
+    (warning,) = (*files.warnings, *files.streaming.warnings, *files.nats.own.warnings)
+    assert "stan.conf:2:1: " in warning
+    assert "is defined again" in warning
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "limits { channels { NAME: {} } }",
+        "limits { max_deliveries: 1, dead_letters: NAME }",
+        'jetstream { source: ["NAME=S"] }',
+        'jetstream { source: ["a=NAME"] }',
+        'jetstream { mirror: [">"], streams: ["NAME=S"] }',
+    ],
+)
+def test_name_that_is_too_long_is_refused_with_its_limit(tmp_path, text):
+    (tmp_path / "stan.conf").write_text(f"streaming {{ {text.replace('NAME', 'x' * 256)} }}")
+    with pytest.raises(OptionError, match="has 256 bytes, and the maximum is 255"):
+        evaluate({"c": str(tmp_path / "stan.conf")}, {})

@@ -9,6 +9,7 @@ import pytest
 from server.config.grammar import (
     COPIED_MAX,
     ENVIRONMENT_MAX,
+    INCLUDED_FILES_MAX,
     INCLUDES_MAX,
     NESTING_MAX,
     TEXT_MAX,
@@ -157,13 +158,31 @@ def test_syntax_errors_are_config_errors() -> None:
 
 @pytest.mark.spec("O143")
 def test_redefining_a_section_causes_a_warning() -> None:
-    """The last definition wins. Redefining a single value or a variable may be deliberate, and has no warning."""
-    parsed = parse("a: {b: 1}\nc: 1\nc: 2\nd: {}\ne: $d\nd: {}\nf: {a: {}, a: {}}\na: {c: 1}")
+    """The last definition wins. Redefining a variable may be deliberate, and has no warning."""
+    parsed = parse("a: {b: 1}\nc: 1\nc: 1\nd: {}\ne: $d\nd: {}\nf: {a: {}, a: {}}\na: {c: 1}")
     assert plain(parsed.root)["a"] == {"c": 1}
     assert parsed.warnings == (
         "/etc/f.conf:7:12: 'a' is defined again: the block at /etc/f.conf:7:8 is ignored",
         "/etc/f.conf:8:1: 'a' is defined again: the block at /etc/f.conf:1:4 is ignored",
     )
+
+
+@pytest.mark.spec("O143")
+def test_repeated_key_with_another_value_causes_a_warning_without_the_values() -> None:
+    parsed = parse("mirror: [orders]\nmirror: [bills]\nm {pass: one\npass: $P}", {"P": "two"})
+    assert plain(parsed.root) == {"mirror": ["bills"], "m": {"pass": "two"}}
+    assert parsed.warnings == (
+        "/etc/f.conf:2:1: 'mirror' is defined again: the value at /etc/f.conf:1:9 is ignored",
+        "/etc/f.conf:4:1: 'pass' is defined again: the value at /etc/f.conf:3:10 is ignored",
+    )
+
+
+@pytest.mark.spec("O143")
+@pytest.mark.parametrize(
+    "text", ["a: [1k]\na: [1000]", "a: 1\nb: $a\na: 2", "include base.conf\na: 2", "a: 2\ninclude base.conf"]
+)
+def test_equal_values_variables_and_overrides_of_other_files_cause_no_warning(text: str) -> None:
+    assert parse(text, base="a: 1").warnings == ()
 
 
 @pytest.mark.spec("O143")
@@ -285,6 +304,12 @@ def test_include_depth_is_bounded() -> None:
 
     with pytest.raises(GrammarError, match=f"more than {INCLUDES_MAX} levels of included files"):
         parse_file("f", {}, read)
+
+
+def test_total_number_of_includes_is_bounded() -> None:
+    texts = {str(level): f"include '{level + 1}'\n" * 50 for level in range(8)} | {"8": ""}
+    with pytest.raises(GrammarError, match=f"more than {INCLUDED_FILES_MAX} includes in all"):
+        parse_file("0", {}, texts.__getitem__)
 
 
 def test_repeated_includes_count_towards_the_size_limit() -> None:
