@@ -40,3 +40,14 @@ def test_one_address_shows_every_member_while_nodes_fail():
         assert [line.split()[0] for line in both.out.splitlines()[1:4]] == [
             node.node_id for node in (asked, leader, other)
         ]
+
+
+@pytest.mark.linux
+@pytest.mark.spec("O1129")
+def test_member_that_has_never_responded_fails_the_status():
+    with ThreeNodes(is_patient=True) as nodes:
+        server = ("--server", f"local://{nodes.wait_leader().pid}")
+        assert "does not respond" in in_process("cluster", "add", "retired", *server).out
+
+        done = in_process("status", "--fail-on-error", *server)
+        assert (done.status, 'error: node "retired": the leader cannot reach it' in done.out) == (1, True), done
