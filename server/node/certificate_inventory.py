@@ -44,7 +44,7 @@ class CertificateInventory:
         self._of_nats_built_from: Options | None = None
         """The options for which `_of_nats` is cached, because NATS settings can list thousands of users."""
         self._configured = connection_files(reloader.options, os.environ)  # a reload cannot change these names
-        self._reads = Periodic("check of certificates", self._read)
+        self._reads = Periodic("check of certificates", self.read)
 
     def start(self) -> None:
         if self._configured:
@@ -74,7 +74,8 @@ class CertificateInventory:
         loaded = child.tls_files
         return [replace(file, periods=loaded[file.path].periods) for file in self._of_nats if file.path in loaded]
 
-    async def _read(self) -> float:
+    async def read(self) -> float:
+        """Read the files of outgoing connections, and return the seconds until that is due again."""
         self._of_connections = await asyncio.wrap_future(start_in_thread(lambda: read_periods(self._configured)))
         return INTERVAL_S
 

@@ -81,6 +81,7 @@ def test_optional_libraries_are_imported_only_when_used() -> None:
         "nkeys",
         "server.cluster.ft",
         "server.cluster.node",
+        "server.monitoring.status.survey",
         "psycopg",
         "pymysql",
         "rich",

@@ -1,18 +1,22 @@
 """`stan-admin --server local://` reaches servers that have neither a monitoring port nor any `allow` option."""
 
 import asyncio
+import json
 import os
 import socket
 import subprocess
 import sys
+from datetime import UTC, datetime
 
 import pytest
+import trustme
 import typer
 
 from server.admin.access import local, monitoring_client, monitors
 from server.admin.main import COMMANDS, app
 from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
+from tests.support.network.certificates import write_certificate
 from tests.support.network.nats_process import NatsProcess
 from tests.support.network.ports import HOST, free_port
 from tests.support.servers.processes import wait_until
@@ -147,6 +151,39 @@ def test_status_of_a_standalone_server_says_that_its_watch_has_just_begun():
 
 
 @pytest.mark.spec("O1193")
+def test_first_status_reports_the_losses_since_the_start_but_not_earlier_ones(tmp_path):
+    async def overflow(url):
+        async with await RawClient.connect(url, "till") as client:
+            for _ in range(3):
+                assert not (await client.publish("orders", b"more tea")).error
+
+    with ServerProcess(directory=tmp_path, options=("-max_msgs", "1")) as server:
+        fill(server.url)
+        asyncio.run(overflow(server.url))
+        done = at(server, "status --fail-on-error --json")
+        assert (done.status, "lost" in kinds(json.loads(done.out)[0])) == (1, True), done
+        assert server.stop() == SIGTERM_STATUS
+
+    with ServerProcess(directory=tmp_path, options=("-max_msgs", "1")) as server:
+        assert at(server, "status --fail-on-error").status == 0
+
+
+@pytest.mark.spec("O1102", "O1193")
+def test_first_status_reports_an_expired_certificate_of_an_outgoing_connection(tmp_path):
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "root.pem")
+    own = write_certificate(authority, tmp_path, "server", HOST)
+    expired = write_certificate(authority, tmp_path, "client", HOST, not_after=datetime(2020, 1, 1, tzinfo=UTC))
+    (tmp_path / "stan.conf").write_text(
+        f'tls {{ cert_file: "{own.cert}", key_file: "{own.key}", timeout: 30 }}\n'
+        f'streaming {{ tls {{ client_cert: "{expired.cert}", client_key: "{expired.key}",'
+        f' client_ca: "{tmp_path / "root.pem"}" }} }}'
+    )
+    with ServerProcess(options=("-c", str(tmp_path / "stan.conf"))) as server:
+        assert kinds(at(server, "status --json").document[0]) == ["certificate_expiring"]
+
+
+@pytest.mark.spec("O1193")
 def test_status_works_on_an_ft_standby(tmp_path):
     with NatsProcess() as nats:
         options = {"directory": tmp_path, "nats_url": nats.url, "options": ("-ft_group", "pair")}
@@ -154,6 +191,7 @@ def test_status_works_on_an_ft_standby(tmp_path):
             standby.wait_for_log("Starting in standby mode")
             assert at(active, "status --json").document[0]["role"] == "ft_active"
             wait_until(lambda: at(standby, "status").status == 0, "the standby has heard the active server")
+            assert at(standby, "status --fail-on-error").status == 0
             assert at(standby, "status --json").document[0]["role"] == "ft_standby"
             assert "is an FT standby" in at(standby, "messages ls orders").err
 
