@@ -80,6 +80,37 @@ tests:
           - {labels: '{cluster_id="wiped"}', value: 1}
           - {labels: '{cluster_id="groups", cluster_group="eu"}', value: 1}
 
+  - name: the first attempt starts the clock of a cluster that has no backup
+    interval: 30m
+    input_series:
+      - series: stan_first_backup_attempt_timestamp_seconds{cluster_id="failing", instance="a"}
+        values: "1x70"
+      - series: stan_backup_recorded{cluster_id="failing", instance="a"}
+        values: "0x70"
+      - series: stan_first_backup_attempt_timestamp_seconds{cluster_id="failing", instance="b"}
+        values: "_x48 86400x22"
+      - series: stan_first_backup_attempt_timestamp_seconds{cluster_id="corrected", instance="c"}
+        values: "1x70"
+      - series: stan_last_backup_timestamp_seconds{cluster_id="corrected", instance="d"}
+        values: "_x48 86400x22"
+      - series: stan_backup_recorded{cluster_id="corrected", instance="d"}
+        values: "0x47 1x22"
+      - series: stan_last_backup_timestamp_seconds{cluster_id="wiped", instance="e"}
+        values: "1x47 stale"
+      - series: stan_first_backup_attempt_timestamp_seconds{cluster_id="wiped", instance="e"}
+        values: "_x48 86400x22"
+      - series: stan_backup_recorded{cluster_id="wiped", instance="e"}
+        values: "1x47 0x22"
+    promql_expr_test:
+      - expr: count by (cluster_id) (ALERTS{alertname=~"StanBackupOverdue", alertstate="firing"})
+        eval_time: 30h
+        exp_samples: []
+      - expr: count by (cluster_id) (ALERTS{alertname=~"StanBackupOverdue", alertstate="firing"})
+        eval_time: 31h
+        exp_samples:
+          - {labels: '{cluster_id="failing"}', value: 1}
+          - {labels: '{cluster_id="wiped"}', value: 1}
+
   - name: a time in the future neither counts as a recent backup nor hides one
     interval: 30m
     input_series:

@@ -328,10 +328,10 @@ async def test_nightly_backups_of_the_manual_outlive_the_loss_of_all_volumes(tmp
     await all_ready()
     for _ in range(KEEP + 1):
         operator.back_up()
-    # Equal backups of the empty store give their places to older ones of the lost store.
+    # Equal backups of the empty store replace only the duplicates among those of the lost store.
     first, good, *empty = operator.backups()
     assert (first, good) == (before_the_loss[0], before_the_loss[-1])
-    assert len(empty) == KEEP - 2
+    assert len(empty) == KEEP
 
     damaged = bytearray((operator.folder / good).read_bytes())
     damaged[len(damaged) // 2] ^= 1

@@ -64,7 +64,9 @@ def run(job, backups, *arguments):
 
 
 def back_up(backups, keep, store="current"):
-    return run(chart_job("stan-backup", schedule="@daily", keep=keep), backups, f"--dir={backups.parent / store}")
+    return run(
+        chart_job("stan-backup", schedule="@daily", keep=keep), backups, f"--dir={backups.parent / store}", "--stopped"
+    )
 
 
 @pytest.mark.parametrize(
@@ -98,6 +100,16 @@ def test_last_backup_of_an_earlier_store_is_kept_and_named(backups):
     assert [line.split()[0] for line in done.stdout.splitlines() if EARLIER in line] == [files[1].name]
 
 
+@pytest.mark.parametrize(("value", "status"), [(None, 1), (True, 0)])
+def test_backup_job_omits_streams_only_on_request(backups, value, status):
+    stream = backups.parent / "current/jetstream/jetstream/$G/streams/PAYMENTS"
+    stream.mkdir(parents=True)
+    (stream / "meta.inf").touch()
+    job = chart_job("stan-backup", schedule="@daily", withoutStreams=value)
+    done = run(job, backups, f"--dir={backups.parent / 'current'}", "--stopped")
+    assert (done.returncode, "PAYMENTS" in done.stderr) == (status, not value)
+
+
 def test_verify_job_lists_the_backups_and_confirms_only_an_intact_named_file(backups):
     damaged, intact = add_daily(backups, "lost", "current")
     content = bytearray(damaged.read_bytes())
@@ -126,7 +138,7 @@ def test_verify_job_needs_no_data_volume() -> None:
 @pytest.mark.parametrize(("keep", "kept"), [(None, 7), (3, 3)])
 def test_merged_arguments_change_neither_the_names_nor_the_number_of_backups(backups, keep, kept):
     add_daily(backups, *["current"] * 8)
-    pod = {"containers": [{"name": "stan-admin", "args": [f"--dir={backups.parent / 'current'}"]}]}
+    pod = {"containers": [{"name": "stan-admin", "args": [f"--dir={backups.parent / 'current'}", "--stopped"]}]}
     merge = {"spec": {"jobTemplate": {"spec": {"template": {"spec": pod}}}}}
     job = chart_job("stan-backup", schedule="@daily", keep=keep, cronJob={"merge": merge})
     assert run(job, backups, *pod_of(job)["containers"][0]["args"]).returncode == 0

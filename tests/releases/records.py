@@ -32,7 +32,7 @@ from server.protocol.stan_pb2 import MsgProto
 from server.storage.backup import file as backup
 from server.storage.backup import records as backup_records
 from server.storage.damage import scrubbing
-from server.storage.directory import location, pairing
+from server.storage.directory import last_backup, location, pairing
 from server.storage.migrate import ahead, importing
 from server.storage.migrate.shared_directory import FileStamp, SharedDirectory, TakeoverRecord
 from server.storage.streams import identity as stream_identity
@@ -50,6 +50,7 @@ from store.entries.ranges import Ranges
 from store.entries.tallies import Delays, Tallies, TallyPages
 from store.files.directory import RUN_TOKEN_SUFFIX
 from store.files.fence import NO_FENCE
+from store.files.ownership import owner_of
 from store.lmdb import layout, records, stored
 from store.lmdb.digest_file import DigestFile, DigestRecorder
 from store.lmdb.layout import Record
@@ -467,6 +468,26 @@ SAMPLES = {
         ),
         write_backup,
         lambda path: read_backup(path / "backup"),
+    ),
+    "doubtful backup": files(
+        backup.Manifest(
+            cluster_id="prod",
+            node_id="a",
+            index=9,
+            term=2,
+            created="2026-12-31T12:00:00Z",
+            data_bytes=4,
+            release="0.16.0",
+            doubts={"stopped": "no server is running"},
+            owner_id=1000,
+        ),
+        write_backup,
+        lambda path: read_backup(path / "backup"),
+    ),
+    "backup attempt": files(
+        86400,
+        lambda path, _: last_backup.record_piped(path, INCARNATION, "1970-01-02T00:00:00Z", owner_of(path)),
+        lambda path: last_backup.read_attempt_time(path, INCARNATION),
     ),
     "backup records": single(
         [Record(name, b"k", b"v") for name in BACKUP_DATABASES],

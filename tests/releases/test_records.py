@@ -27,7 +27,18 @@ RECORDED = {
     for name, parts in json.loads(path.read_text()).items()
 }
 
-UNRELEASED: dict[str, Parts] = {}
+UNRELEASED: dict[str, Parts] = {
+    "doubtful backup": {
+        "backup": b'data{"cluster_id": "prod", "node_id": "a", "index": 9, "term": 2, '
+        b'"created": "2026-12-31T12:00:00Z", "data_bytes": 4, "omitted_streams": null, "omitted_consumers": null, '
+        b'"release": "0.16.0", "doubts": {"stopped": "no server is running"}, "owner_id": 1000}'
+        b"\xfb\x00\x00\x00\x01\x00\x00\x00\x9c\xd4\xe3\x98STANBKUP"
+    },
+    "backup attempt": {
+        "backup-attempt.json": b'{"store": "0123456789abcdef0123456789abcdef", "first": "1970-01-02T00:00:00Z", '
+        b'"piped": "1970-01-02T00:00:00Z"}\n'
+    },
+}
 """The bytes that the page declares for the samples that no release has recorded yet."""
 
 EXPECTED = RECORDED | {("unreleased", name): parts for name, parts in UNRELEASED.items()}

@@ -159,6 +159,9 @@ backup:
   schedule: ""
   # The number of backups to keep, besides the last one of each earlier store.
   keep: 7
+  # A backup omits the embedded JetStream's streams and consumers, and fails if a restore would lose any. Set this once you
+  # back them up separately. See docs/operate/jetstream/storage.md.
+  withoutStreams: false
   # The file that the verify Job checks, and the file or pattern that the restore Job reads. Set them only for `helm template`.
   # deploy/k8s/restore.sh needs neither.
   verify: ""

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from server.config.units import quote
 from server.errors import NatsUnavailableError, ServerError
-from server.protocol.local_socket import MONITORING_PREFIX, NAME_PREFIX, NO_LEADER, URL
+from server.protocol.local_socket import MONITORING_PREFIX, NAME_PREFIX, NO_LEADER, URL, tag
 
 SOCKETS: Final = Path("/proc/net/unix")
 
@@ -53,6 +53,19 @@ def all_monitoring_sockets(url: str) -> list[tuple[str, str | None]]:
     """Return the URL and monitoring socket of each server with an open store that matches `url`, in any cluster."""
     names = {one.server_id: one.name for one in _listening(MONITORING_PREFIX)}
     return [(URL + one.pid, names.get(one.server_id)) for one in _listening(NAME_PREFIX) if _matches(url, one)]
+
+
+def node_monitoring_sockets(node_id: str) -> list[tuple[str, str | None]]:
+    """Return the URL and monitoring socket of each server with this node ID, in any cluster."""
+    names = {one.server_id: one.name for one in _listening(MONITORING_PREFIX)}
+    nodes = (one for one in _listening(NAME_PREFIX) if one.node_tag == tag(node_id.encode()))
+    return [(URL + one.pid, names.get(one.server_id)) for one in nodes]
+
+
+def cluster_monitoring_sockets(url: str) -> list[tuple[str, str | None]]:
+    """Return the URL and monitoring socket of each server that matches `url`, and of its cluster's other nodes here."""
+    tags = {one.cluster_tag for one in _listening(NAME_PREFIX) if _matches(url, one) and one.cluster_tag}
+    return [found for cluster_tag in sorted(tags) for found in all_monitoring_sockets(URL + cluster_tag)]
 
 
 def names_process(url: str) -> bool:

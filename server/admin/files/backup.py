@@ -3,43 +3,44 @@
 import dataclasses
 import os
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Final, NoReturn
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 from rich.console import Group
 
 from raft.errors import RaftError
-from raft.journal.identity import read_identity
+from raft.journal.identity import JournalIdentity, read_identity
 from raft.journal.reader import read_last_index
 from server.admin.files.backup_folder import DEFAULT_PREFIX, Series
-from server.admin.files.backup_io import STANDARD_STREAM, show_warnings
+from server.admin.files.backup_io import STANDARD_STREAM
 from server.admin.files.process_id import with_free_process_id
 from server.admin.terminal.arguments import USAGE_STATUS
 from server.admin.terminal.encryption_key import KeyOption, operator_key
 from server.admin.terminal.output import AsJson, DryRun, Yes, fail, finish_dry_run, show, warn
 from server.admin.terminal.progress import shown_phases
 from server.admin.terminal.summaries import exit_on_error, show_notes, show_summary, summary_table
-from server.errors import ServerError
+from server.config.units import quote
+from server.storage.backup.folder import BackupFile
 from server.storage.backup.output import Target
 from server.storage.backup.verify import VerifiedContents
-from server.storage.directory.last_backup import record_backup
-from server.storage.directory.location import DataPaths, find_data_paths
-from store.errors import StoreError
-from store.files.directory import is_in_use
-from store.files.ownership import Owner
+from server.storage.directory.last_backup import forget_piped, record_attempt, record_backup, record_piped
+from server.storage.directory.location import DataPaths
+
+if TYPE_CHECKING:
+    from server.admin.files.backup_doubts import Examination
+    from server.storage.backup.create import Notes
 
 UNCERTAIN_TEXT: Final = (
     "log entries that are not known to be committed: {0.uncertain_entries:,}, with {0.uncertain_messages:,} messages,"
     " from index {0.uncertain_from_index:,} on; they are in the backup, whether they were acknowledged or not"
 )
 
-STOPPED_TEXT: Final = (
-    'warning: no server is running on "{0}", so its backup has nothing that was published after it stopped. If the'
-    " server has moved, use --server local:// without --dir"
-)
+DOUBTFUL_SUFFIX: Final = ".doubtful"
+"""What is appended to the name of an existing file, which a backup that may be incomplete must not replace."""
 
 
 def backup(  # noqa: PLR0913, PLR0917  options of a command
@@ -88,6 +89,21 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
             help="How long to wait for the server to write acknowledged data to its store, beyond the usual 10 s.",
         ),
     ] = 30,
+    stopped: Annotated[
+        bool, typer.Option("--stopped", help="With --into: succeed although no server is running on the directory.")
+    ] = False,
+    no_leader: Annotated[
+        bool,
+        typer.Option(
+            "--no-leader", help="Succeed although no leader confirms that the node has all acknowledged data."
+        ),
+    ] = False,
+    without_streams: Annotated[
+        bool,
+        typer.Option(
+            "--without-streams", help="Succeed although the embedded JetStream's streams and consumers are omitted."
+        ),
+    ] = False,
     survivor: Annotated[
         bool,
         typer.Option(
@@ -106,61 +122,105 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
 ) -> None:
     """Write all acknowledged data to a backup file. The server may be running or stopped.
 
-    --keep removes only files with the same prefix. It never removes the last backup of an earlier store, such as one
-    whose data was lost, or a file that cannot be read.
+    If the backup may be incomplete, the command writes it, but removes no older one, and exits with status 1.
+
+    --keep removes only files with the same prefix and cluster ID. It never removes the last backup of an earlier store,
+    such as one whose data was lost, or a file that cannot be read.
     """
+    from server.admin.files.backup_doubts import Doubt, Examination  # noqa: PLC0415  slow to import
     from server.admin.files.backup_source import find_source  # noqa: PLC0415  slow to import
-    from server.admin.files.commit_index import leader_query  # noqa: PLC0415  slow to import
-    from server.storage.backup.create import make_backup  # noqa: PLC0415  slow to import
+    from server.storage.backup.create import current_timestamp  # noqa: PLC0415  slow to import
 
     _check_survivor_options(directory, monitoring, server, log_path, survivor=survivor)
-    with exit_on_error():
-        (directory, user), server = find_source(directory, server, has_urls=bool(monitoring))
-    read_commit_index = leader_query(directory, monitoring, server)
-
-    file, series = _destination(file, into, prefix, keep)
-    target = _target_of(file)
-
-    def write_here(target: Target) -> VerifiedContents:
-        if survivor:
-            from server.storage.backup.salvage import back_up_survivor  # noqa: PLC0415  loads Raft
-
-            with shown_phases(is_logged=True) as begin:
-                made = back_up_survivor(
-                    directory, target, log_path=log_path, operator_key=operator_key(key), begin=begin
-                )
-            if made.uncertain_entries:
-                typer.echo(UNCERTAIN_TEXT.format(made), err=True)
-            show_notes("lost", made.losses)
-            show_warnings(made)
-            return made
-        with shown_phases(is_logged=True) as begin:
-            report = make_backup(
-                directory, target, wait_s=wait, read_commit_index=read_commit_index, begin=begin, user=user
-            )
-        show_warnings(report)
-        return report
-
-    def write_backup(target: Target) -> VerifiedContents:
-        return with_free_process_id(partial(write_here, target))
+    _check_destination_options(file, into, prefix, keep)
+    created = current_timestamp()
+    accepted = {
+        Doubt.STOPPED: stopped or survivor or into is None,  # only a job is likely to outlive its directory
+        Doubt.NO_LEADER: no_leader,
+        Doubt.STREAMS: without_streams,
+    }
 
     with exit_on_error():
-        is_stopped = series is not None and not survivor and not is_in_use(find_data_paths(directory).path)
-        if is_stopped:
-            warn(STOPPED_TEXT.format(directory))
+        source = find_source(directory, server, monitoring or (), log_path)
+        paths = source.paths
+        identity = _identity_in(paths)
+        store = None if identity is None else identity.incarnation
+        monitored_store = None if survivor or dry_run else store
+        if monitored_store is not None:
+            record_attempt(paths.path, monitored_store, created, paths.owner, paths.user)
+            if file == STANDARD_STREAM:
+                forget_piped(paths.path, monitored_store, paths.owner, paths.user)
+
+        series = None if into is None else Series(into, DEFAULT_PREFIX if prefix is None else prefix, keep, created)
+        if series is not None:
+            file = series.new
+            if paths.user is not None:
+                series.require_owner(store, paths.user.uid)
+        assert file is not None
+        _check_file(file, may_replace=yes or dry_run, dry_run=dry_run)
+
+        examination = Examination(
+            source=source,
+            accepted=[doubt for doubt, is_accepted in accepted.items() if is_accepted],
+            is_survivor=survivor,
+            wait_s=wait,
+        )
+        notes = with_free_process_id(partial(_examine, examination, created))
+        if notes.doubts and file != STANDARD_STREAM and file.exists():
+            file = file.with_name(file.name + DOUBTFUL_SUFFIX)
+        planned = _planned(file, identity, notes)
+
         if dry_run:
-            paths = dataclasses.replace(find_data_paths(directory, log_path), user=user)
-            with_free_process_id(lambda: _check_room(paths, target, survivor=survivor))
-            _finish_backup_dry_run(directory, paths, file, series, survivor=survivor, as_json=as_json)
-
-        store = None if survivor else _store_in(directory)
-        if series is None:
-            _confirm(file, yes=yes)
-            made = write_backup(target)
+            with_free_process_id(partial(_check_room, paths, _target_of(file), survivor=survivor))
+            _show_dry_run(paths, file, series, planned, survivor=survivor, as_json=as_json)
         else:
-            made = series.extend(write_backup)
-        _record(directory, user, store, made)
-        _show(made, file, series, as_json=as_json)
+            write = partial(_write_survivor, log_path=log_path, key=key) if survivor else _write
+            write_to = partial(_in_free_process, partial(write, paths, notes))
+            made = write_to(_target_of(file)) if series is None else series.extend(planned, write_to)
+            if monitored_store is not None and not notes.doubts:
+                record = record_piped if file == STANDARD_STREAM else record_backup
+                record(paths.path, monitored_store, created, paths.owner, paths.user)
+            _show(made, file, series, as_json=as_json)
+
+    if notes.doubts:
+        fail(f"the backup to {_name_of(file)} may be incomplete, so it replaces no older one, and is not recorded")
+
+
+def _examine(examination: "Examination", created: str) -> "Notes":
+    with shown_phases(is_logged=True) as begin:
+        notes = examination.run(created, begin)
+    for text in notes.doubts.values():  # they must be shown even if the backup then fails
+        warn(text)
+    return notes
+
+
+def _in_free_process(write: Callable[[Target], VerifiedContents], target: Target) -> VerifiedContents:
+    return with_free_process_id(partial(write, target))
+
+
+def _write(paths: DataPaths, notes: "Notes", target: Target) -> VerifiedContents:
+    from server.storage.backup.create import write_backup  # noqa: PLC0415  slow to import
+
+    with shown_phases(is_logged=True) as begin:
+        made = write_backup(paths.store, paths, target, notes, begin)
+    show_notes("warning", made.warnings)
+    return made
+
+
+def _write_survivor(
+    paths: DataPaths, notes: "Notes", target: Target, *, log_path: Path | None, key: str
+) -> VerifiedContents:
+    from server.storage.backup.salvage import back_up_survivor  # noqa: PLC0415  loads Raft
+
+    with shown_phases(is_logged=True) as begin:
+        made = back_up_survivor(
+            paths.path, target, notes, log_path=log_path, operator_key=operator_key(key), begin=begin
+        )
+    if made.uncertain_entries:
+        typer.echo(UNCERTAIN_TEXT.format(made), err=True)
+    show_notes("lost", made.losses)
+    show_notes("warning", made.warnings)
+    return made
 
 
 def _check_survivor_options(
@@ -175,61 +235,56 @@ def _check_survivor_options(
         fail("--log-path requires --survivor: otherwise the location of the log is read from the data directory")
 
 
-def _confirm(file: Path, *, yes: bool) -> None:
+def _check_destination_options(file: Path | None, into: Path | None, prefix: str | None, keep: int | None) -> None:
+    if (file is None) == (into is None):
+        fail("pass either FILE or --into DIRECTORY", USAGE_STATUS)
+    if into is None and (keep is not None or prefix is not None):
+        fail("--keep and --prefix require --into", USAGE_STATUS)
+
+
+def _check_file(file: Path, *, may_replace: bool, dry_run: bool) -> None:
     if file == STANDARD_STREAM:
-        if sys.stdout.isatty():
+        if sys.stdout.isatty() and not dry_run:
             fail("cannot write a backup to a terminal: redirect standard output, or pass a file name")
-    elif file.exists() and not yes:
+    elif os.path.exists(file) and not os.path.isfile(file):  # noqa: PTH110, PTH113  these raise no PermissionError
+        fail(f'"{file}" is not a regular file: to write to a pipe or a device, pass - and redirect standard output')
+    elif file.exists() and not may_replace:
         typer.confirm(f"Replace {file}?", abort=True, err=True)
 
 
-def _store_in(directory: Path) -> str | None:
-    with suppress(ServerError, StoreError, RaftError, OSError):  # the backup explains the error
-        if (identity := read_identity(find_data_paths(directory).journal)) is not None:
-            return identity.incarnation
+def _identity_in(paths: DataPaths) -> JournalIdentity | None:
+    with suppress(RaftError, OSError):  # the backup explains the error
+        return read_identity(paths.journal)
     return None
 
 
-def _record(directory: Path, user: Owner | None, store: str | None, made: VerifiedContents) -> None:
-    """Record the backup of `store` for the server's monitoring. A failure does not fail the backup."""
-    if store is not None and made.created is not None:
-        with suppress(ServerError, StoreError, OSError):
-            paths = find_data_paths(directory)
-            record_backup(paths.path, store, made.created, paths.owner, user)
+def _planned(file: Path, identity: JournalIdentity | None, notes: "Notes") -> BackupFile:
+    """Describe the backup as far as it is known before it is written."""
+    planned = BackupFile(name=file.name, doubts=notes.doubts)
+    if identity is not None:
+        planned = dataclasses.replace(planned, cluster_id=identity.cluster_id, store=identity.incarnation)
+    return planned
 
 
-def _destination(
-    file: Path | None, into: Path | None, prefix: str | None, keep: int | None
-) -> tuple[Path, Series | None]:
-    """Return the file to write, and the series that it joins, if any."""
-    from server.storage.backup.create import current_timestamp  # noqa: PLC0415  slow to import
-
-    if into is not None and file is None:
-        series = Series(into, DEFAULT_PREFIX if prefix is None else prefix, keep, current_timestamp())
-        return series.new, series
-    if into is not None or file is None:
-        fail("pass either FILE or --into DIRECTORY", USAGE_STATUS)
-    if keep is not None or prefix is not None:
-        fail("--keep and --prefix require --into", USAGE_STATUS)
-    return file, None
+def _name_of(file: Path) -> str:
+    return "standard output" if file == STANDARD_STREAM else quote(str(file))
 
 
-def _finish_backup_dry_run(
-    directory: Path, paths: DataPaths, file: Path, series: Series | None, *, survivor: bool, as_json: bool
-) -> NoReturn:
+def _show_dry_run(
+    paths: DataPaths, file: Path, series: Series | None, planned: BackupFile, *, survivor: bool, as_json: bool
+) -> None:
     replaces = file != STANDARD_STREAM and file.exists()
-    name = "standard output" if file == STANDARD_STREAM else f'"{file}"'
-    effect = f'Backing up "{directory}" {"replaces" if replaces else "writes to"} {name}'
-    document: dict[str, object] = {"path": str(file), "replaces": replaces}
+    effect = f'Backing up "{paths.path}" {"replaces" if replaces else "writes to"} {_name_of(file)}'
+    document: dict[str, object] = {"path": str(file), "replaces": replaces, "doubts": planned.doubts}
     if series is not None:
-        identity = read_identity(paths.journal)
-        index = None
         with suppress(RaftError, OSError):  # the journal of a survivor may be damaged
-            index = read_last_index(paths.journal)
-        surplus = series.plan(None if identity is None else identity.incarnation, index, may_have_losses=survivor)
+            planned = dataclasses.replace(planned, index=read_last_index(paths.journal))
+        surplus = series.plan(planned, may_have_losses=survivor)
         effect += f", and removes {', '.join(surplus) or 'no other file'}"
         document["removes"] = surplus
-    finish_dry_run(effect, document, as_json=as_json)
+
+    with suppress(typer.Exit):  # the exit status is that of a real run
+        finish_dry_run(effect, document, as_json=as_json)
 
 
 def _show(made: VerifiedContents, file: Path, series: Series | None, *, as_json: bool) -> None:
@@ -246,11 +301,7 @@ def _show(made: VerifiedContents, file: Path, series: Series | None, *, as_json:
 
 
 def _target_of(file: Path) -> Target:
-    if file == STANDARD_STREAM:
-        return getattr(sys.stdout.buffer, "raw", sys.stdout.buffer)
-    if os.path.exists(file) and not os.path.isfile(file):  # noqa: PTH110, PTH113  these raise no PermissionError
-        fail(f'"{file}" is not a regular file: to write to a pipe or a device, pass - and redirect standard output')
-    return file
+    return getattr(sys.stdout.buffer, "raw", sys.stdout.buffer) if file == STANDARD_STREAM else file
 
 
 def _check_room(paths: DataPaths, target: Target, *, survivor: bool) -> None:

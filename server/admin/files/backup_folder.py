@@ -16,16 +16,15 @@ from server.admin.terminal.output import AsJson, fail, show, warn
 from server.config.units import quote
 from server.storage.backup.folder import (
     BackupFile,
-    Verdict,
     describe,
-    judge,
-    last_backups,
     list_backups,
-    other_server,
+    may_continue,
+    other_member,
     prefix_of,
     series_name,
 )
 from server.storage.backup.output import DIRECTORY_PREFIX
+from server.storage.backup.retention import Verdict, judge, last_backups, room_for
 from server.storage.backup.verify import VerifiedContents
 from store.files.room import NoRoomError
 from store.files.system import sync_directory
@@ -54,6 +53,9 @@ _NOTES: Final = {
     Verdict.NEWEST: "kept",
     Verdict.EARLIER_STORE: f"kept until you delete it: {_MARKS[Verdict.EARLIER_STORE]}",
     Verdict.OUT_OF_ORDER: f"kept: {_MARKS[Verdict.OUT_OF_ORDER]}",
+    Verdict.OTHER_STORE: "kept until the current store has enough newer backups",
+    Verdict.OTHER_CLUSTER: "kept: another cluster ID",
+    Verdict.DOUBTFUL: "kept",
     Verdict.UNREADABLE: "kept",
 }
 
@@ -124,31 +126,39 @@ class Series:
         self.errors: dict[str, str] = {}
         """The reason for each surplus file that could not be removed, by name."""
 
-    def extend(self, write: Callable[[Path], VerifiedContents]) -> VerifiedContents:
-        """Call `write`, which creates the file that it is given, and then remove the surplus files."""
+    def require_owner(self, store: str | None, owner_id: int) -> None:
+        """Exit unless the server of another user may continue the series. Any user can start one (O1221)."""
+        if not may_continue(self._earlier(), store, owner_id):
+            fail(
+                f"the running server belongs to user ID {owner_id}, and no backup in {quote(str(self._folder))} is"
+                " known to be of that user's server: if it is the right one, pass its data directory in --dir once"
+            )
+
+    def extend(self, planned: BackupFile, write: Callable[[Path], VerifiedContents]) -> VerifiedContents:
+        """Call `write`, which creates the file that it is given, and then remove the surplus files.
+
+        `planned` has the cluster ID, store and doubts that this file will have.
+        """
         # Files that appear later belong to another run. Two runs that judged each other's could remove both.
         earlier = self._earlier()
         try:
             made, new = self._add(write)
         except OSError as error:
-            if not self._make_room(error, earlier):
+            if not self._make_room(error, planned, earlier):
                 raise
-            earlier = self._kept
+            earlier = [file for file in earlier if file not in self._removed]
             made, new = self._add(write)
 
         # The new file counts as the newest, even if the clock was ahead when others were named.
-        self._prune([*earlier, new], judge([*earlier, new], self._keep))
-        self._warn_if_shared(new)
-        return dataclasses.replace(made, path=str(self.new))
+        files = [*earlier, new]
+        self._verdicts = judge(files, self._keep)
+        self._remove([file for file in files if self._verdicts[file.name] is Verdict.SURPLUS])
+        self._kept = [file for file in files if file not in self._removed]
 
-    def _warn_if_shared(self, new: BackupFile) -> None:
-        """Warn if this run has removed a file of another server, or one of its own to keep another server's."""
-        if self._keep is None or not self._removed:
-            return
-        counted = [*self._removed, *self._kept[-self._keep :]]
-        if others := sorted({name for file in counted if (name := other_server(file, new))}):
+        if others := sorted({quote(str(file.node_id)) for file in self._removed if other_member(file, new)}):
             names = ", ".join(others)
-            warn(f"warning: --keep also counts and removes the backups of {names}: give each server its own --prefix")
+            warn(f"warning: --keep has removed backups of node {names}: give each server its own --prefix")
+        return dataclasses.replace(made, path=str(self.new))
 
     def _add(self, write: Callable[[Path], VerifiedContents]) -> tuple[VerifiedContents, BackupFile]:
         with TemporaryDirectory(DIRECTORY_PREFIX, self._folder) as staging:
@@ -158,26 +168,21 @@ class Series:
             self._publish(staged)
         return made, new
 
-    def _make_room(self, error: OSError, files: Sequence[BackupFile]) -> bool:
+    def _make_room(self, error: OSError, planned: BackupFile, files: Sequence[BackupFile]) -> bool:
         """Remove the surplus if the backup may fit without it, and return whether any file was removed.
 
-        After `keep` was lowered on a full volume, no backup could succeed otherwise.
+        After `keep` was lowered on a full volume, or doubtful backups have filled it, none could succeed otherwise.
         """
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
             return False
         missing_bytes = error.missing_bytes if isinstance(error, NoRoomError) else 0
-
-        # The volume may have no room for the files that only their index protects. They go as a last resort.
-        for judged in (files, [dataclasses.replace(file, index=None) for file in files]):
-            verdicts = judge(judged, self._keep)
-            surplus = [file.bytes or 0 for file in files if verdicts[file.name] is Verdict.SURPLUS]
-            if surplus and sum(surplus) >= missing_bytes:
-                self._prune(files, verdicts)
-                break
+        self._remove(room_for(planned, files, self._keep, missing_bytes))
 
         if self._removed:
             names = ", ".join(file.name for file in self._removed)
             warn(f"warning: the backup does not fit, so files beyond --keep were removed: {names}")
+        elif self._keep is not None and files:
+            warn("--keep cannot make room: enlarge the volume, or delete some files that `stan-admin backups` lists")
         return bool(self._removed)
 
     def _publish(self, staged: Path) -> None:
@@ -194,14 +199,14 @@ class Series:
         advice = "give each server its own --prefix, and make at most one backup per second"
         fail(f"{quote(str(self.new))} already exists: {advice}")
 
-    def plan(self, store: str | None, index: int | None, *, may_have_losses: bool = False) -> list[str]:
-        """Return the names of the files that a backup of `store` after log entry `index` would remove."""
+    def plan(self, planned: BackupFile, *, may_have_losses: bool = False) -> list[str]:
+        """Return the names of the files that the backup `planned` would remove. Its size need not be known."""
         earlier = self._earlier()
-        # Without losses, it has the size of the last backup of the same state.
-        sizes = {(file.store, file.index): file.bytes for file in earlier}
-        size = None if may_have_losses else sizes.get((store, index))
-        verdicts = judge([*earlier, BackupFile(name=self.new.name, bytes=size, store=store, index=index)], self._keep)
-        return [name for name, verdict in verdicts.items() if verdict is Verdict.SURPLUS]
+        if not may_have_losses:  # then it has the size of the last backup of the same state
+            sizes = {(file.store, file.index): file.data_bytes for file in earlier}
+            planned = dataclasses.replace(planned, data_bytes=sizes.get((planned.store, planned.index)))
+        verdicts = judge([*earlier, planned], self._keep)
+        return [file.name for file in earlier if verdicts[file.name] is Verdict.SURPLUS]
 
     def document(self) -> dict[str, Any]:
         """Return the fields that `--json` adds to the summary of the backup."""
@@ -216,23 +221,15 @@ class Series:
     def _earlier(self) -> list[BackupFile]:
         return list_backups(self._folder, self._prefix)
 
-    def _prune(self, files: Sequence[BackupFile], verdicts: dict[str, Verdict]) -> None:
-        self._verdicts = verdicts
-        self._kept = []
+    def _remove(self, files: Sequence[BackupFile]) -> None:
         self.errors = {}
         for file in files:
-            if self._verdicts[file.name] is Verdict.SURPLUS and self._remove(file):
-                self._removed.append(file)
+            try:
+                (self._folder / file.name).unlink(missing_ok=True)
+            except OSError as error:
+                self.errors[file.name] = _reason(error)
             else:
-                self._kept.append(file)
-
-    def _remove(self, file: BackupFile) -> bool:
-        try:
-            (self._folder / file.name).unlink(missing_ok=True)
-        except OSError as error:
-            self.errors[file.name] = _reason(error)
-            return False
-        return True
+                self._removed.append(file)
 
 
 def _table(files: Sequence[BackupFile], notes: dict[str, str]) -> RenderableType:
@@ -253,6 +250,8 @@ def _table(files: Sequence[BackupFile], notes: dict[str, str]) -> RenderableType
 def _defect(file: BackupFile) -> str:
     if file.error:
         return f"cannot be read: {file.error}"
+    if file.doubts:
+        return f"may be incomplete ({', '.join(file.doubts)})"
     return "not a backup, or truncated" if file.store is None else ""
 
 

@@ -9,7 +9,6 @@ import typer
 from server.admin.terminal.summaries import show_notes
 from server.storage.backup.restore import Restored
 from server.storage.backup.source import Source
-from server.storage.backup.verify import VerifiedContents
 
 STANDARD_STREAM: Final = Path("-")
 
@@ -19,7 +18,7 @@ OMITTED_TEXT: Final = (
 )
 
 
-def show_warnings(result: VerifiedContents | Restored) -> None:
+def show_warnings(result: Restored) -> None:
     show_notes("warning", result.warnings)
     if result.omitted_streams:
         typer.echo(OMITTED_TEXT.format(result), err=True)

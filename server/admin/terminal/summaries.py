@@ -43,7 +43,7 @@ def summary_table(value: object) -> Table:
     assert dataclasses.is_dataclass(value)
     for field in dataclasses.fields(value):
         content = getattr(value, field.name)
-        if content is not None and field.name not in ("warnings", "losses"):  # those go to stderr
+        if content is not None and field.name not in ("warnings", "losses", "doubts"):  # those go to stderr
             text = f"{content:,}" if isinstance(content, int) else clean(str(content))
             table.add_row(field.name.replace("_", " "), Text(text))  # Text, unlike str, is not parsed as markup
     return table

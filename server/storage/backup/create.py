@@ -1,24 +1,25 @@
 """Creates a backup of a node's data directory, whether or not its server is running.
 
-Rules:
+The steps are `check_directory`, `await_entries` and `write_backup`. Rules:
 - Entries are acknowledged once they are in the journal, and the store is written later. The backup therefore reads the
-  journal's last index first, and copies the store only when the store has reached that index. Otherwise it fails.
+  journal's last index first, and copies the store only when the store has reached that index.
 - Uncommitted entries may be truncated from the journal. The backup then waits only for the new, lower last index.
 - A follower may lack entries that other nodes have acknowledged. The backup waits for entries in transit. A follower
-  that is disconnected from the cluster can only be detected by querying the leader, so the caller may pass a function
-  that returns the leader's commit index.
+  that is disconnected from the cluster can only be detected by querying the leader, so the caller may pass the
+  leader's commit index.
 - The store is verified while it is copied, and the trailer is written only afterwards.
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
 from raft.errors import CorruptionError
+from raft.journal.identity import read_identity
 from raft.journal.reader import read_journal, read_last_index
 from server.clock import now_ns
 from server.config.units import SECOND_NS
@@ -27,14 +28,13 @@ from server.storage.backup.file import Manifest
 from server.storage.backup.incomplete import INCOMPLETE
 from server.storage.backup.output import BackupWriter, Target, open_target, require_backup_room
 from server.storage.backup.verify import VerifiedContents, report
-from server.storage.directory.location import DataPaths, find_data_paths
+from server.storage.directory.linked_files import check_shared_files
+from server.storage.directory.location import DataPaths
 from server.storage.directory.release import read_newer_release
 from server.storage.phases import BeginPhase, no_phases
-from server.storage.streams.layout import consumers, location_of, streams
 from server.version import VERSION
 from store.constants import POSTPONED_MAX_S
 from store.files.directory import is_in_use
-from store.files.ownership import Owner
 from store.files.room import NoRoomError
 from store.lmdb.environment import DATA_FILE
 from store.lmdb.reading.structure import check_structure
@@ -61,37 +61,43 @@ It exceeds the leader's lease, the time for which a leader keeps serving without
 """
 
 
-def make_backup(
-    directory: Path,
-    target: Target,
-    *,
-    wait_s: float,
-    read_commit_index: Callable[[], int] | None = None,
-    begin: BeginPhase = no_phases,
-    user: Owner | None = None,
-) -> VerifiedContents:
-    """Write a backup of the data directory to `target`, replacing any existing file, and return a summary. Blocks.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Notes:
+    """The fields of a `Manifest` that do not come from the store."""
 
-    `wait_s` is the timeout for the store to catch up with the entries that were acknowledged before the call.
+    created: str
+    omitted_streams: int | None = None
+    omitted_consumers: int | None = None
+    doubts: Mapping[str, str] = field(default_factory=dict)
+    owner_id: int | None = None
 
-    Raises DataError, UnavailableError, StoreError, RaftError, OSError. In that case a file is unchanged, and a stream
-    has no trailer.
+
+def check_directory(paths: DataPaths, begin: BeginPhase = no_phases) -> None:
+    """Refuse a directory on which a server would not start, or not serve. Blocks.
+
+    Raises DataError, StoreError, RaftError, OSError.
     """
-    created = current_timestamp()
-    paths = replace(find_data_paths(directory), user=user)
     if paths.is_diverged:
         raise DataError(f"{paths.warnings()[0]}: back up another node, or stop this one and use --survivor")
-    if not is_in_use(paths.path):  # a running server has checked this at startup
-        begin(f"Checking {paths.path}", None)
-        check_structure(paths.store / DATA_FILE)  # reading past the end of a truncated file would kill the process
-        try:
-            read_journal(paths.journal, keeps_commands=False)
-        except CorruptionError as error:
-            raise DataError(f"{error}; use --survivor to back up the readable data") from error
-    begin("Waiting for the server to write its store", None)
-    wanted = 0 if read_commit_index is None else read_commit_index()
-    _await_entries(paths, wanted, wait_s)
-    return write_backup(paths.store, paths, target, created, location_of(directory), begin)
+    if is_in_use(paths.path):  # a running server has checked the rest at startup
+        return
+
+    begin(f"Checking {paths.path}", None)
+    check_structure(paths.store / DATA_FILE)  # reading past the end of a truncated file would kill the process
+    try:
+        read_journal(paths.journal, keeps_commands=False)
+        identity = read_identity(paths.journal)
+    except CorruptionError as error:
+        raise DataError(f"{error}; use --survivor to back up the readable data") from error
+
+    # Only the store's own, newest journal shows whether the store has every acknowledged entry.
+    stored, _ = read_applied(paths.store, paths.user)
+    if identity is None or identity.incarnation != stored.incarnation:
+        raise DataError(
+            f'"{paths.journal}" is not the journal of the store in "{paths.path}", which may lack acknowledged'
+            " messages: restore the journal, or use --survivor to back up the readable data"
+        )
+    check_shared_files(paths.path, paths.journal, may_be_ahead=paths.is_clustered)
 
 
 def check_backup_room(paths: DataPaths, target: Target) -> None:
@@ -109,14 +115,12 @@ def current_timestamp() -> str:
 
 
 def write_backup(
-    store: Path, source: DataPaths, target: Target, created: str, store_dir: Path, begin: BeginPhase
+    store: Path, source: DataPaths, target: Target, notes: Notes, begin: BeginPhase = no_phases
 ) -> VerifiedContents:
-    """Verify the LMDB environment in `store`, and write it to `target` as a backup.
+    """Verify the LMDB environment in `store`, and write it to `target` as a backup, replacing any file. Blocks.
 
-    `store_dir` is the directory of the embedded JetStream. The backup records the number of its streams, but not their
-    data. Raises DataError, StoreError, OSError.
+    Raises DataError, StoreError, OSError. In that case a file is unchanged, and a stream has no trailer.
     """
-    stream_count = len(streams(store_dir)) or None
 
     def attempt() -> VerifiedContents:
         with open_target(target) as write:
@@ -133,11 +137,13 @@ def write_backup(
                 node_id=checked.identity.node_id,
                 index=checked.index,
                 term=checked.term,
-                created=created,
+                created=notes.created,
                 data_bytes=writer.data_bytes,
-                omitted_streams=stream_count,
-                omitted_consumers=stream_count and len(consumers(store_dir)),
+                omitted_streams=notes.omitted_streams,
+                omitted_consumers=notes.omitted_consumers,
                 release=read_newer_release(source.journal) or VERSION,
+                doubts=notes.doubts or None,
+                owner_id=notes.owner_id,
             )
             writer.finish(manifest)
         name = str(target) if isinstance(target, Path) else "-"
@@ -149,10 +155,11 @@ def write_backup(
     return attempt()
 
 
-def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
+def await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
     """Wait up to `wait_s` until the store has the journal's last entry and the leader's commit index, `wanted`.
 
     This process cannot end the pause between the server's transactions, so that does not count towards `wait_s`.
+    Raises UnavailableError if the time is over, and DataError if the store cannot get there.
     """
     if paths.is_clustered and not wanted and is_in_use(paths.path):
         time.sleep(REPLICATION_WAIT_S)

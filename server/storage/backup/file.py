@@ -15,7 +15,7 @@ backup that has failed or was interrupted is therefore not a backup.
 import json
 import os
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import MISSING, asdict, dataclass, fields
 from typing import BinaryIO, Final
 
@@ -44,6 +44,9 @@ MANIFEST_MAX_BYTES: Final = 64 * 1024
 _COMPRESSORS: Final = {"gzip": b"\x1f\x8b", "zstd": b"\x28\xb5\x2f\xfd", "xz": b"\xfd7zXZ\0", "bzip2": b"BZh"}
 """The first bytes of the output of common compression programs."""
 
+_OPTIONAL: Final = ("doubts", "owner_id")
+"""The fields of a manifest that are written only if they have a value."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Manifest:
@@ -61,14 +64,22 @@ class Manifest:
     omitted_consumers: int | None = None
     release: str = ""
     """The newest release that has written the data or the backup. Empty if that was 0.7.0 or older."""
+    doubts: Mapping[str, str] | None = None
+    """The text of each reason why the backup may be incomplete, by its kind. None if there was none (O1220)."""
+    owner_id: int | None = None
+    """The ID of the user who owned the store."""
 
     def warnings(self) -> list[str]:
-        return [newer_release_text("the backup", self.release)] if is_newer(self.release) else []
+        texts = [f"the backup may be incomplete. Its command reported: {text}" for text in (self.doubts or {}).values()]
+        if is_newer(self.release):
+            texts.append(newer_release_text("the backup", self.release))
+        return texts
 
 
 def encode_end(manifest: Manifest, checksum: int, version: int = FORMAT_VERSION) -> bytes:
     """Return the manifest and trailer that follow data whose CRC-32C is `checksum`."""
-    text = json.dumps(asdict(manifest)).encode()
+    document = {key: value for key, value in asdict(manifest).items() if value is not None or key not in _OPTIONAL}
+    text = json.dumps(document).encode()
     end = text + SIZES.pack(len(text), version)
     return end + CHECKSUM.pack(google_crc32c.extend(checksum, end)) + MAGIC
 

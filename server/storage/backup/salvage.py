@@ -29,14 +29,13 @@ from raft.membership import Member, decode_configuration
 from raft.state_machine import CommittedEntry
 from server.errors import DataError
 from server.storage.backup import incomplete
-from server.storage.backup.create import current_timestamp, write_backup
+from server.storage.backup.create import Notes, current_timestamp, write_backup
 from server.storage.backup.output import DIRECTORY_PREFIX, Target
 from server.storage.backup.verify import VerifiedContents
 from server.storage.damage.repair_option import owner_of, read_trimmed
 from server.storage.damage.stranded_entries import rescue
 from server.storage.directory.location import DataPaths, find_data_paths
 from server.storage.phases import BeginPhase, no_phases
-from server.storage.streams.layout import location_of
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import stored_keyring
 from store.encryption.operator_key import OperatorKey
@@ -85,6 +84,7 @@ def check_survivor_room(paths: DataPaths, file: Target) -> None:
 def back_up_survivor(
     directory: Path,
     file: Target,
+    notes: Notes | None = None,
     *,
     log_path: Path | None = None,
     operator_key: OperatorKey | None = None,
@@ -96,12 +96,12 @@ def back_up_survivor(
 
     Raises DataError, StoreError, RaftError, OSError. In that case `file` is unchanged.
     """
-    created = current_timestamp()
+    notes = notes or Notes(created=current_timestamp())
     paths = find_data_paths(directory, log_path)
     TemporaryDirectory(DIRECTORY_PREFIX, _temporary_parent(file)).remove()  # frees what a killed backup has left
     check_survivor_room(paths, file)
     with recovered_copy(paths, _temporary_parent(file), operator_key, begin) as copy:
-        backup = write_backup(copy.directory / STORE_DIRECTORY, paths, file, created, location_of(directory), begin)
+        backup = write_backup(copy.directory / STORE_DIRECTORY, paths, file, notes, begin)
     return SurvivorReport(
         **asdict(backup),
         uncertain_from_index=copy.entries[0].index if copy.entries else None,

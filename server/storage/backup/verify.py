@@ -1,7 +1,7 @@
 """Verifies a backup, or the data directory of a stopped server: every record, every message and the journal."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError
 from store.lmdb.environment import DATA_FILE
 from store.lmdb.reading.check import CheckedFile, check_file
+from store.machine.state import State
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,7 +40,7 @@ class VerifiedContents:
     message_bytes: int
     clients: int
     subscriptions: int
-    """The number of subscriptions, including offline durables."""
+    """The number of subscriptions, including offline durables and queue groups."""
     journal_last_index: int | None = None
     """The index of the last entry in the data directory's on-disk Raft log. None for a backup."""
     omitted_streams: int | None = None
@@ -47,6 +48,13 @@ class VerifiedContents:
     omitted_consumers: int | None = None
     warnings: Sequence[str] = ()
     """The reasons why acknowledged messages may be missing, although no damage was found."""
+    doubts: Mapping[str, str] = field(default_factory=dict)
+    """The reasons why the backup's command has failed although it wrote the file. See `Manifest`."""
+
+
+def count_subscriptions(state: State) -> int:
+    """Count as the server does, for which a durable queue group without members is one subscription (B330)."""
+    return len(state.subscriptions) + sum(channel.offline_groups for channel in state.channels.values())
 
 
 def report(
@@ -64,11 +72,12 @@ def report(
         messages=sum(channel.last_seq + 1 - channel.first_seq for channel in state.channels.values()),
         message_bytes=sum(channel.total_bytes for channel in state.channels.values()),
         clients=len(state.clients),
-        subscriptions=len(state.subscriptions),
+        subscriptions=count_subscriptions(state),
         journal_last_index=journal_last_index,
         omitted_streams=None if manifest is None else manifest.omitted_streams,
         omitted_consumers=None if manifest is None else manifest.omitted_consumers,
         warnings=[] if manifest is None else manifest.warnings(),
+        doubts={} if manifest is None else manifest.doubts or {},
     )
 
 

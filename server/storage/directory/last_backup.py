@@ -1,7 +1,10 @@
 """Records in a data directory when its store was last backed up, so that monitoring can notice a job that has stopped.
 
-The record is only a hint. It is written without the directory's lock or a fence, and no failure to write or read it is
-an error. It names its store, so a record that outlives a loss of data says nothing about the next store.
+A second record describes the attempts that have not become such a backup. With it, monitoring also notices a job that
+has never succeeded, and a backup to a pipe can be recorded once its upload is complete.
+
+The records are only hints. They are written without the directory's lock or a fence, and no failure to write or read
+them fails a backup. Each names its store, so a record that outlives a loss of data says nothing about the next store.
 """
 
 import json
@@ -20,6 +23,12 @@ logger = logging.getLogger(__name__)
 LAST_BACKUP_FILE: Final = "last-backup.json"
 """It must not be in the store's directory, where a file that the server cannot write prevents the start."""
 
+ATTEMPT_FILE: Final = "backup-attempt.json"
+"""It is removed when the attempts have become a recorded backup."""
+
+RECORD_FILES: Final = (LAST_BACKUP_FILE, "last-backup.new", ATTEMPT_FILE, "backup-attempt.new")
+"""The records, and what remains if a command is killed while it writes one."""
+
 RECORD_MAX_BYTES: Final = 1024
 
 
@@ -29,32 +38,90 @@ def record_backup(directory: Path, incarnation: str, created: str, owner: Owner,
     With a `user`, root writes only with that user's rights.
     """
     file = directory / LAST_BACKUP_FILE
-    staged = file.with_suffix(".new")
-    is_monitored = os.path.lexists(file)
+    is_monitored = os.path.lexists(file) or os.path.lexists(directory / ATTEMPT_FILE)
     try:
-        with only_as(user):
-            staged.unlink(missing_ok=True)  # a new file follows no link
-            try:
-                with nullcontext() if user else keep_owner(owner, [staged]), staged.open("xb") as record:
-                    record.write(json.dumps({"store": incarnation, "created": created}).encode() + b"\n")
-                    record.flush()
-                    sync_file(record.fileno())
-                staged.replace(file)
-            finally:
-                staged.unlink(missing_ok=True)
-            sync_directory(directory)
+        _write(file, {"store": incarnation, "created": created}, owner, user)
+        if read_piped(directory, incarnation) is None:  # another job may still be uploading
+            _remove(directory / ATTEMPT_FILE, user)
     except OSError as error:
         if is_monitored:  # otherwise, no alert will fire, and a job on a read-only mount would warn every night
             logger.warning('cannot update "%s" (%s), so monitoring will not show this backup', file, error.strerror)
 
 
+def record_attempt(directory: Path, incarnation: str, started: str, owner: Owner, user: Owner | None = None) -> None:
+    """Record that a backup has started, unless the store has had a backup or an attempt before. Blocks."""
+    if read_backup_time(directory, incarnation) is None and read_attempt_time(directory, incarnation) is None:
+        with suppress(OSError):
+            _write(directory / ATTEMPT_FILE, {"store": incarnation, "first": started}, owner, user)
+
+
+def forget_piped(directory: Path, incarnation: str, owner: Owner, user: Owner | None = None) -> None:
+    """Undo `record_piped` when the next backup to a pipe starts, whose upload must not confirm the earlier one."""
+    file = directory / ATTEMPT_FILE
+    if read_piped(directory, incarnation) and (first := _read_time(file, incarnation, "first")):
+        with suppress(OSError):
+            _write(file, {"store": incarnation, "first": first}, owner, user)
+
+
+def record_piped(directory: Path, incarnation: str, created: str, owner: Owner, user: Owner | None = None) -> None:
+    """Note that a backup which started at `created` was written to a pipe completely, for `confirm_piped`. Blocks."""
+    file = directory / ATTEMPT_FILE
+    with suppress(OSError):
+        first = _read_time(file, incarnation, "first") or created
+        _write(file, {"store": incarnation, "first": first, "piped": created}, owner, user)
+
+
+def read_piped(directory: Path, incarnation: str) -> str | None:
+    """Return the time that `record_piped` has noted, or None if there is no such backup. Blocks."""
+    return _read_time(directory / ATTEMPT_FILE, incarnation, "piped")
+
+
+def confirm_piped(directory: Path, incarnation: str, created: str, owner: Owner, user: Owner | None = None) -> None:
+    """Record the backup that `read_piped` has returned. Blocks. Raises OSError, since that is the command's purpose."""
+    _write(directory / LAST_BACKUP_FILE, {"store": incarnation, "created": created}, owner, user)
+    _remove(directory / ATTEMPT_FILE, user)
+
+
 def read_backup_time(directory: Path, incarnation: str) -> int | None:
     """Return the Unix time of the last backup of the store `incarnation`, or None if none is recorded. Blocks."""
-    file = directory / LAST_BACKUP_FILE
+    return _to_unix(_read_time(directory / LAST_BACKUP_FILE, incarnation, "created"))
+
+
+def read_attempt_time(directory: Path, incarnation: str) -> int | None:
+    """Return the Unix time of the first attempt that has not become a recorded backup, or None. Blocks."""
+    return _to_unix(_read_time(directory / ATTEMPT_FILE, incarnation, "first"))
+
+
+def _write(file: Path, fields: dict[str, str], owner: Owner, user: Owner | None) -> None:
+    staged = file.with_suffix(".new")
+    with only_as(user):
+        staged.unlink(missing_ok=True)  # a new file follows no link
+        try:
+            with nullcontext() if user else keep_owner(owner, [staged]), staged.open("xb") as record:
+                record.write(json.dumps(fields).encode() + b"\n")
+                record.flush()
+                sync_file(record.fileno())
+            staged.replace(file)
+        finally:
+            staged.unlink(missing_ok=True)
+        sync_directory(file.parent)
+
+
+def _remove(file: Path, user: Owner | None) -> None:
+    with only_as(user):
+        file.unlink(missing_ok=True)
+
+
+def _read_time(file: Path, incarnation: str, key: str) -> str | None:
+    """Return the field `key` of a record, if it is a valid time and the record is that of the store `incarnation`."""
     with suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
         if file.is_file():  # opening a named pipe would block
             with file.open("rb") as opened:
                 record = json.loads(opened.read(RECORD_MAX_BYTES))
-            if record["store"] == incarnation:
-                return int(datetime.fromisoformat(record["created"]).timestamp())
+            if record["store"] == incarnation and _to_unix(record[key]) is not None:
+                return str(record[key])
     return None
+
+
+def _to_unix(time: str | None) -> int | None:
+    return None if time is None else int(datetime.fromisoformat(time).timestamp())

@@ -24,13 +24,21 @@ logger = logging.getLogger(__name__)
 def check_linked_files(directory: Path, location: DataLocation, options: Options) -> None:
     """Raise DataError if a server on another directory has written entries that this directory's journal lacks."""
     journal = location.journal_directory
-    _check_spares(journal)
     if options.store == "SQL" or not location.has_store:
+        _check_spares(journal)
         return
 
     # A cluster node may apply an entry before it has written it, and a repair may shorten the journal.
     was_clustered = options.cluster is not None or (directory / RECORD_FILE).exists()
-    may_be_ahead = was_clustered or options.file.truncate_bad_eof
+    check_shared_files(directory, journal, may_be_ahead=was_clustered or options.file.truncate_bad_eof)
+
+
+def check_shared_files(directory: Path, journal: Path, *, may_be_ahead: bool) -> None:
+    """Do the checks of `check_linked_files` for an existing file store. A backup needs them too.
+
+    `may_be_ahead` is whether the store can have entries after the end of its own journal.
+    """
+    _check_spares(journal)
     check_newest_journal(directory, journal, may_be_ahead=may_be_ahead)
     _check_store(directory, journal, may_be_ahead=may_be_ahead)
 

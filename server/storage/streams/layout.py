@@ -49,10 +49,17 @@ def file_stores(directory: Path) -> list[Path]:
     return streams(directory) + sorted(file.parent for file in logs)
 
 
-def consumers(directory: Path) -> list[Path]:
-    return [
-        file.parent for stream in streams(directory) for file in stream.glob(f"{CONSUMERS_DIRECTORY}/*/{META_FILE}")
-    ]
+def consumers_of(stream: Path) -> list[Path]:
+    return [file.parent for file in stream.glob(f"{CONSUMERS_DIRECTORY}/*/{META_FILE}")]
+
+
+def account_of(stream: Path) -> str:
+    return stream.parent.parent.name
+
+
+def is_clustered(directory: Path) -> bool:
+    """Return whether the streams belong to a JetStream cluster, whose other nodes may have further ones."""
+    return any(directory.glob(f"{SUBDIRECTORY}/*/{RAFT_DIRECTORY}/_meta_"))
 
 
 def has_key(directory: Path) -> bool:
@@ -74,6 +81,11 @@ def location_of(data_directory: Path) -> Path:
     data_directory = own_directory(data_directory)
     file = data_directory / LOCATION_FILE
     return Path(os.fsdecode(file.read_bytes())) if file.exists() else data_directory / SUBDIRECTORY
+
+
+def is_located(data_directory: Path) -> bool:
+    """Return whether a node has, or names, a JetStream directory. It need not be accessible to this process."""
+    return any(os.path.lexists(own_directory(data_directory) / name) for name in (LOCATION_FILE, SUBDIRECTORY))
 
 
 def record_version(directory: Path, version: str) -> None:

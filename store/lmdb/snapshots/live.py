@@ -61,6 +61,12 @@ def is_incomplete(directory: Path, user: Owner | None = None) -> bool:
     return _read(directory, user, lambda environment: records.is_incomplete(_meta(environment, layout.FORMAT_KEY)))
 
 
+def read_configuration(directory: Path, user: Owner | None = None) -> bytes:
+    """Return the encoded cluster configuration that the store in `directory` has persisted. Raises StoreError."""
+    record = _read(directory, user, lambda environment: _meta(environment, layout.CLUSTER_KEY))
+    return records.decode_cluster(record).configuration
+
+
 def used_bytes(directory: Path, user: Owner | None = None) -> int:
     """Return the size of the store in `directory` without its free pages. Raises StoreError."""
     return _read(directory, user, lambda environment: _with_databases(environment).usage().live_bytes)

@@ -1,18 +1,19 @@
-"""`stan-admin backup` finds the running server's directory, and warns if it was pointed at another."""
+"""`stan-admin backup` finds the running server's directory, and fails if it was pointed at another."""
 
-import asyncio
+import json
 import os
 import sys
+from pathlib import Path
 
 import pytest
 
-from server.admin.access import local
+from server.admin.access import local, retries
 from server.admin.access.monitoring_client import Monitor
 from server.admin.files import backup_source
 from server.monitoring.routes import DIRECTORY
 from server.storage.directory.last_backup import LAST_BACKUP_FILE
-from tests.support.clients.raw_client import RawClient
 from tests.support.commands.admin_process import in_process
+from tests.support.servers.publishing import publish_one
 from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
 
@@ -35,23 +36,15 @@ def servers(monkeypatch):
     return own
 
 
-def publish_one(url):
-    async def run():
-        async with await RawClient.connect(url, "till", cluster_id="test-cluster") as client:
-            assert not (await client.publish("orders", b"one tea")).error
-
-    asyncio.run(run())
-
-
 def backup(line, **variables):
     return in_process("backup", *line.split(), **variables)
 
 
 @pytest.mark.spec("O1193")
-def test_job_follows_a_server_that_has_moved_or_else_warns(tmp_path, servers):
+def test_job_follows_a_server_that_has_moved_or_else_fails(tmp_path, servers):
     old, new = tmp_path / "data", tmp_path / "restored"
     with ServerProcess(directory=old) as server:
-        assert "warning" not in backup(f"--dir {old} --into {tmp_path} --prefix first").err
+        assert backup(f"--dir {old} --into {tmp_path} --prefix first").status == 0
         server.stop()
     (first,) = tmp_path.glob("first.*")
     assert in_process("restore", str(first), "--dir", str(new)).status == 0
@@ -60,9 +53,9 @@ def test_job_follows_a_server_that_has_moved_or_else_warns(tmp_path, servers):
         servers.append(server)
         publish_one(server.url)
         stale = backup(f"--dir {old} --into {tmp_path} --prefix stale --json", STAN_SERVER="local://")
-        assert stale.document["messages"] == 0
-        assert f'warning: no server is running on "{old}"' in stale.err
-        assert "warning" not in backup(f"--dir {old} {tmp_path}/once.backup").err
+        assert (stale.status, json.loads(stale.out)["messages"]) == (1, 0)
+        assert f'no server is running on "{old}"' in stale.err
+        assert backup(f"--dir {old} {tmp_path}/once.backup").status == 0
 
         (new / LAST_BACKUP_FILE).unlink(missing_ok=True)
         assert backup(f"--server local:// --into {tmp_path} --dry-run").status == 0
@@ -157,21 +150,59 @@ def test_root_writes_only_what_the_servers_user_may_write(tmp_path, others, monk
         os.chown(path, NOBODY, -1)
 
 
-@pytest.mark.spec("O643")
-def test_monitor_of_another_cluster_causes_a_warning(tmp_path):
-    def errors(node, *asked):
-        urls = ",".join(one.monitoring_url for one in asked)
-        done = backup(f"--dir {node.directory} {tmp_path}/orders.backup --yes --monitor {urls}")
-        assert done.status == 0, done
-        return done.err
+@pytest.mark.slow
+@pytest.mark.spec("O1221")
+def test_root_does_not_continue_a_series_with_another_users_server(tmp_path, others):
+    with ServerProcess() as own:
+        assert backup(f"--server local://{own.pid} --into {tmp_path}").status == 0
+    first = next(tmp_path.iterdir()).rename(tmp_path / "stan.20200101T030000Z.backup")
+    for name in ("store/data.mdb", "store/lock.mdb", "store.lock"):
+        os.chown(others.directory / name, NOBODY, -1)
+
+    job = f"--server local://{others.pid} --into {tmp_path} --keep 1"
+    done = backup(job)
+    assert (done.status, f"belongs to user ID {NOBODY}" in done.err) == (1, True)
+    assert list(tmp_path.iterdir()) == [first]
+
+    Path(backup(f"{job} --dir {others.directory} --json").document["path"]).rename(first)
+    assert backup(job).status == 0
+
+
+@pytest.mark.slow
+@pytest.mark.spec("O643", "O1220")
+def test_backup_of_a_cluster_node_fails_unless_its_own_leader_confirms_it(tmp_path, monkeypatch):
+    file = tmp_path / "orders.backup"
+
+    def doubt(node, options=""):
+        file.unlink(missing_ok=True)
+        done = backup(f"--dir {node.directory} {file} --json {options}")
+        doubts = json.loads(done.out)["doubts"]
+        assert (done.status, file.exists()) == (len(doubts), True)
+        return doubts.get("no_leader")
+
+    def monitors(*asked):
+        return "--monitor " + ",".join(one.monitoring_url for one in asked)
 
     with ThreeNodes(cluster_id="test-cluster", is_patient=True, monitoring=True) as cluster:
-        follower, _ = cluster.followers()
+        follower, other_follower = cluster.followers()
+        leader = cluster.wait_leader()
         publish_one(cluster.url)
-        for node in (follower, cluster.wait_leader()):
-            assert "warning" not in errors(node, *cluster.running)
+        assert doubt(follower) is None
+        for node in (follower, leader):
+            assert doubt(node, monitors(*cluster.running)) is None
+
+        with monkeypatch.context() as patch:  # as in another container
+            patch.setattr(local, "_listening", lambda _: [])
+            assert "local socket is not reachable" in doubt(follower)
+            assert doubt(follower, "--no-leader") is None
+
         with ServerProcess(cluster_id="staging", monitoring=True) as other:
-            assert 'belongs to cluster "staging", not "test-cluster"' in errors(follower, other)
-            assert "warning" not in errors(other, other)
+            assert 'belongs to cluster "staging", not "test-cluster"' in doubt(follower, monitors(other))
+            assert doubt(other, monitors(other)) is None
         with ThreeNodes(["x"], cluster_id="test-cluster", peers=False, options=BOOTSTRAP, monitoring=True) as twin:
-            assert f'has no cluster member "{follower.node_id}"' in errors(follower, *twin.running)
+            assert f'has no cluster member "{follower.node_id}"' in doubt(follower, monitors(*twin.running))
+
+        leader.kill()
+        other_follower.kill()
+        monkeypatch.setattr(retries, "REQUEST_TIMEOUT_S", 0.5)
+        assert "pass --no-leader" in doubt(follower)

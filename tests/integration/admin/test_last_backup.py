@@ -16,6 +16,7 @@ from tests.support.servers.server_process import ServerProcess
 from tests.support.servers.three_nodes import ThreeNodes
 
 METRIC = "stan_last_backup_timestamp_seconds"
+FIRST_ATTEMPT = "stan_first_backup_attempt_timestamp_seconds"
 
 AGE = (
     "[...totals.children].find((one) => !one.hidden && one.firstChild.innerText === 'Backup age')?.lastChild.innerText"
@@ -53,7 +54,10 @@ def test_backup_and_restore_record_the_time_of_the_backup(tmp_path):
         assert "BACKUP_AGE" not in status(server)
         metrics = fetch(f"{server.monitoring_url}/metrics").text
         assert (METRIC in metrics, "stan_backup_recorded{" in metrics) == (False, True)
+        assert in_process("backup", "--dir", str(server.directory), "--into", str(tmp_path / "missing")).status == 1
+        wait_until(lambda: server.metric(FIRST_ATTEMPT), "the first attempt", server)
         time_s = back_up(server, tmp_path / "backup")
+        wait_until(lambda: not server.metric(FIRST_ATTEMPT), "the end of the attempts", server)
         assert "BACKUP_AGE" in status(server)
         assert server.metric("stan_backup_recorded") == 1
 

@@ -200,7 +200,7 @@ def test_backup(terminal: Terminal, tmp_path: Path) -> None:
     terminal.run(*page.take("stan-admin backup"))
     terminal.run('ssh() { shift; sh -c "$*"; }')
     terminal.run(*page.take("pipefail"))
-    terminal.run("set +o pipefail; test -d downloaded/store")
+    terminal.run("set +o pipefail; test -d downloaded/store && test ! -e data/backup-attempt.json")
 
     terminal.run("stan-admin channels purge orders --keep 0 --server local:// --yes")
     terminal.run(*page.take("--dir rescue"), READY)
@@ -252,22 +252,31 @@ def test_nightly_backup_with_borg(terminal: Terminal, tmp_path: Path) -> None:
     (init,), (nightly,), (extract,) = map(Page("docs/reference/backups.md").take, BORG_BLOCKS)
     (tmp_path / "borg-passphrase").write_text("secret")
     terminal.start("nats-streaming-server -st FILE -dir data", READY)
-    terminal.run("stan-pub orders darjeeling")
-    terminal.stop()
-    terminal.run("export BORG_BASE_DIR=$PWD")
+    terminal.run("stan-pub orders darjeeling; export BORG_BASE_DIR=$PWD")
     terminal.run(alone(init))
     terminal.run(alone(nightly))
+    terminal.run("test -f data/last-backup.json")
     listing = "BORG_PASSPHRASE=secret borg list borg-orders"
     terminal.run(f"{listing} >archives")
 
     # A backup that fails neither adds an archive nor displaces the good one.
-    file = tmp_path / "data/store/data.mdb"
-    file.write_bytes(file.read_bytes().replace(b"darjeeling", b"DARJEELING"))
+    with (tmp_path / "data/store/data.mdb").open("r+b") as file:
+        for found in re.finditer(b"darjeeling", file.read()):
+            file.seek(found.start())
+            file.write(b"DARJEELING")
     terminal.run(f"{alone(nightly.replace('{utcnow}', 'next'))} || echo status $?", "… is damaged: …", "status 2")
     terminal.run(f"{listing} | cmp - archives")
+    terminal.stop()
 
+    # Borg keeps one archive of each day, and the oldest, so the lost store needs two to show a removal.
     (archive,) = re.findall(r"(?m)^orders-\S+", (tmp_path / "archives").read_text())
-    terminal.run(alone(extract.replace("orders-TIME", archive)))
+    terminal.run(
+        f"BORG_PASSPHRASE=secret borg create --timestamp 2020-01-01T00:00:00 borg-orders::{archive}.0 archives"
+    )
+    terminal.run("rm -r data")
+    terminal.start("nats-streaming-server -st FILE -dir data", READY)
+    terminal.run(alone(nightly))
+    terminal.run(alone(extract.replace("orders-STORE-TIME", archive)))
     terminal.run("stan-admin verify last-night", "messages 1")
 
 

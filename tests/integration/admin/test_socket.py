@@ -33,6 +33,8 @@ WITHOUT_A_SERVER = {
 
 EXAMPLES = {
     "backup": ("{scratch}/orders.backup", "messages"),
+    "record-backup": ("", "has no backup to record"),
+    "store-id": ("--json", '"store"'),
     "scrub": ("", "scrub started"),
     "status": ("", "leader"),
     "pending": ("", "billing"),
@@ -274,9 +276,9 @@ def test_jetstream_command_in_a_pod_uses_nats_although_only_a_flag_allows_that(t
 def test_backup_does_not_accept_the_commit_index_of_another_cluster(tmp_path):
     with ServerProcess() as own, ServerProcess() as other:
         line = f"backup --dir {own.directory} {tmp_path}/orders.backup"
-        assert "belongs to no member" in at(other, line).err
-        assert not list(tmp_path.iterdir())
-        assert at(own, line).status == 0
+        done = at(other, line)
+        assert (done.status, "belongs to no member" in done.err) == (1, True)
+        assert at(own, f"{line} --yes").status == 0
 
 
 @pytest.mark.parametrize("monitoring", [False, True])

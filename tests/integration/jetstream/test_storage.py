@@ -1,4 +1,4 @@
-"""Tests where the embedded JetStream stores its streams, how they are encrypted, and what a backup reports."""
+"""Tests where the embedded JetStream stores its streams, and how they are encrypted."""
 
 import os
 import re
@@ -70,22 +70,6 @@ def test_streams_are_encrypted_and_stay_readable(tmp_path: Path) -> None:
     with NatsProcess(configuration=f'jetstream {{ store_dir: "{streams}" }}') as nats:
         assert_complete(nats.url)
         assert [line for line in nats.log.splitlines() if "[WRN]" in line and not STALL.search(line)] == []
-
-
-@pytest.mark.spec("O762")
-def test_backup_reports_that_it_omits_the_streams(tmp_path: Path) -> None:
-    """`backup` and `restore` warn how many streams and consumers of the embedded JetStream are left out."""
-    data, file = str(tmp_path / "data"), str(tmp_path / "backup")
-    with configured(tmp_path, MIRROR, "-sd", str(tmp_path / "kept" / "jetstream")) as server:
-        assert in_process("backup", file, "--dir", data).err == ""
-        fill(server.url)
-        made = in_process("backup", file, "--dir", data, "--yes", "--json")
-    restored = in_process("restore", file, "--dir", str(tmp_path / "new"), "--json")
-    for done in (made, restored):
-        assert "does not contain the embedded JetStream's streams (1) and consumers (1)" in done.err
-        assert (done.document["omitted_streams"], done.document["omitted_consumers"]) == (1, 1)
-    assert "found jetstream" in in_process("restore", file, "--dir", str(tmp_path / "kept")).err
-    assert "pass --store-dir" in in_process("encrypt", "--dir", data, "--dry-run", **{KEY_VARIABLE: "one"}).err
 
 
 @pytest.mark.spec("O759")

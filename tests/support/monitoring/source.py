@@ -41,6 +41,7 @@ STANDALONE = NodeStatus(
     is_nats_connected=True,
     scrub=ScrubStatus(finished_ns=1_500_000_000, found=3, is_running=True, repairs=2),
     last_backup_s=1_400_000_000,
+    first_backup_attempt_s=1_300_000_000,
     copy=CatchUpProgress(remaining_bytes=900, bytes_per_s=30, is_outrun=True),
 )
 

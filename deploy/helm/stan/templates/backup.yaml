@@ -42,6 +42,9 @@ spec:
                 - --into=.
                 - --prefix={{ $name }}
                 - --keep={{ .Values.backup.keep | default 7 | int }}
+                {{- if .Values.backup.withoutStreams }}
+                - --without-streams
+                {{- end }}
               args:
                 - --dir={{ .Values.store.file.path }}
                 {{- if include "stan.clustered" . }}

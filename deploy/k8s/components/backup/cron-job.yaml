@@ -54,6 +54,9 @@ spec:
                 - --into=.
                 - --prefix=stan
                 - --keep=7
+                # A backup fails if a restore would lose streams or consumers of the embedded JetStream.
+                # Add this once you back them up separately:
+                # - --without-streams
               args:
                 - --dir=/data/store
                 - --monitoring=http://stan-0.stan:8222

@@ -30,6 +30,7 @@ READING = {
     "pending",
     "scrub",
     "status",
+    "store-id",
     "subs ls",
     "tables",
     "top",

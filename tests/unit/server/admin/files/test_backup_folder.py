@@ -4,7 +4,6 @@ import dataclasses
 import errno
 import json
 import os
-import random
 import re
 import shutil
 from pathlib import Path
@@ -15,9 +14,10 @@ import pytest
 from server.admin.files.backup_folder import Series
 from server.storage.backup import create, folder, output
 from server.storage.backup.file import FORMAT_VERSION, TRAILER_BYTES, peek_manifest
-from server.storage.backup.folder import BackupFile, Verdict, describe, judge
+from server.storage.backup.folder import describe
 from server.storage.backup.restore import restore
 from server.storage.backup.verify import verify
+from server.storage.directory.last_backup import LAST_BACKUP_FILE
 from store.files.room import NoRoomError
 from tests.support.commands.admin_process import in_process
 from tests.support.servers.server_process import ServerProcess
@@ -56,7 +56,8 @@ def add(stores, tmp_path):
 
 @pytest.fixture
 def back_up(stores, tmp_path):
-    return lambda *options, store="current": admin("backup", "--dir", stores / store, "--into", tmp_path, *options)
+    job = ("backup", "--into", tmp_path, "--stopped")
+    return lambda *options, store="current": admin(*job, "--dir", stores / store, *options)
 
 
 def files_in(directory):
@@ -183,8 +184,8 @@ def test_truncated_file_does_not_count_towards_keep(add, back_up, tmp_path):
 
 def finish_meanwhile(monkeypatch, other_run):
     """Let another run finish while the next one writes its backup."""
-    make = create.make_backup
-    monkeypatch.setattr(create, "make_backup", lambda *words, **options: (other_run(), make(*words, **options))[1])
+    make = create.write_backup
+    monkeypatch.setattr(create, "write_backup", lambda *words, **options: (other_run(), make(*words, **options))[1])
 
 
 @pytest.mark.spec("O1183")
@@ -293,7 +294,7 @@ def test_verify_with_list_confirms_only_an_intact_named_file(add, tmp_path, monk
 def test_verify_fails_for_an_empty_backup_only_on_request(tmp_path):
     with ServerProcess(directory=tmp_path / "data"):
         pass
-    file = admin("backup", "--dir", tmp_path / "data", "--into", tmp_path, "--json").document["path"]
+    file = admin("backup", "--dir", tmp_path / "data", "--into", tmp_path, "--stopped", "--json").document["path"]
     assert admin("verify", file).status == 0
     done = admin("verify", file, "--list", "--fail-if-empty")
     assert done.status == 1
@@ -309,51 +310,6 @@ def test_restore_expands_a_pattern_only_on_request(add, tmp_path):
     done = admin("restore", pattern, "--last-match", "--dir", tmp_path / "data", "--json")
     assert f"Restoring {newest}\n" in done.err
     assert json.loads(done.out)["created"] == admin("verify", newest, "--json").document["created"]
-
-
-def series(line):
-    """Describe files such as `a7`, a backup of store `a` at index 7. Their names are their positions."""
-    words = enumerate(line.split())
-    return [BackupFile(name=str(at), bytes=100, store=word[0], index=int(word[1:])) for at, word in words]
-
-
-@pytest.mark.parametrize(
-    ("line", "keep", "kept"),
-    [
-        ("a1 a2 a3 a4", 2, "a3 a4"),
-        ("a1 a2 a3 a3 a3", 3, "a1 a2 a3"),
-        ("a1 a2 a3 a3", 2, "a2 a3"),
-        ("a1 a1 a2 a2 a2", 3, "a1 a2 a2"),
-        ("a1 a2 a2", 1, "a2"),
-        ("a1 a2 b2 b2", 2, "a1 a2 b2"),
-        ("a4 a5 a1 b1 b2", 2, "a5 a1 b1 b2"),  # the clock was ahead for a1
-        ("a8 a9 a2 a3 a4", 2, "a9 a3 a4"),  # the volume has returned to a snapshot
-        ("a7 a3 a4 a8", 2, "a4 a8"),
-    ],
-)
-@pytest.mark.spec("O1183")
-def test_keep_prefers_different_backups_and_protects_the_highest_index(line, keep, kept):
-    verdicts = judge(series(line), keep)
-    assert [word for at, word in enumerate(line.split()) if verdicts[str(at)] is not Verdict.SURPLUS] == kept.split()
-
-
-@pytest.mark.parametrize(("size", "surplus"), [(100, "1"), (99, "0"), (None, "0")])
-@pytest.mark.spec("O1183")
-def test_backup_with_losses_is_not_a_duplicate_of_the_last_good_one(size, surplus):
-    older, good, survivor = series("a5 a9 a9")
-    verdicts = judge([older, good, dataclasses.replace(survivor, bytes=size)], 2)
-    assert [name for name, verdict in verdicts.items() if verdict is Verdict.SURPLUS] == [surplus]
-
-
-@pytest.mark.parametrize("keep", [1, 2, 5])
-def test_series_stays_bounded_whatever_the_indexes_are(keep):
-    chance, files = random.Random(keep), []
-    for night in range(200):
-        files.append(BackupFile(name=str(night), bytes=100, store=chance.choice("ab"), index=chance.randrange(6)))
-        verdicts = judge(files, keep)
-        files = [file for file in files if verdicts[file.name] is not Verdict.SURPLUS]
-        assert files[-1].name == str(night)
-        assert min(keep, night + 1) <= len(files) <= keep + 3  # two of the other store, and this one's highest index
 
 
 @pytest.fixture(scope="module")
@@ -407,34 +363,73 @@ def test_highest_index_is_removed_only_if_nothing_else_makes_room(add, back_up, 
     assert remaining == left
 
 
-@pytest.mark.parametrize(
-    ("fields", "named"),
-    [({"cluster_id": "eu"}, 'cluster "eu"'), ({"node_id": "third"}, 'node "third"'), ({"node_id": "no member"}, None)],
-)
+@pytest.mark.parametrize(("node_id", "is_named"), [("third", True), ("no member", False)])
 @pytest.mark.spec("O1183")
-def test_removing_a_file_of_another_server_names_prefix(member, add, stores, tmp_path, capsys, fields, named):
+def test_removing_a_file_of_another_member_names_prefix(member, add, stores, tmp_path, capsys, node_id, is_named):
     files = add("lost", "lost")
     for file in files:
-        relabel(file, **fields)
-    made = verify(stores / "late.backup")
+        relabel(file, node_id=node_id)
+    late = stores / "late.backup"
+    made = verify(late)
     for keep, day in ((9, 1), (1, 2)):
-        Series(tmp_path, "stan", keep, f"2021-01-0{day}T03:00:00Z").extend(
-            lambda path: shutil.copy(stores / "late.backup", path) and made
+        series = Series(tmp_path, "stan", keep, f"2021-01-0{day}T03:00:00Z")
+        series.extend(describe(late), lambda path: shutil.copy(late, path) and made)
+        assert ('node "third": give each server its own --prefix' in capsys.readouterr().err) == (
+            is_named and keep == 1
         )
-        warning = f"warning: --keep also counts and removes the backups of {named}: give each server its own --prefix"
-        assert capsys.readouterr().err == (f"stan-admin: {warning}\n" if named and keep == 1 else "")
     assert not files[0].exists()
 
 
-@pytest.mark.parametrize(("position", "warns"), [(0, False), (2, True)])
+def fill_volume(monkeypatch, is_full):
+    def require_room(*_, **__):
+        if is_full():
+            raise NoRoomError("no room", 1)
+
+    monkeypatch.setattr(output, "require_room", require_room)
+
+
+@pytest.mark.parametrize(("cluster_id", "keep"), [("eu", 1), ("test-cluster", 2)])
 @pytest.mark.spec("O1183")
-def test_kept_file_of_another_server_causes_a_warning_only_while_it_counts(add, back_up, position, warns):
-    names = ["current"] * 3
-    names[position] = "lost"
-    relabel(add(*names)[position], cluster_id="eu")
-    done = back_up("--keep", 2)
-    assert "removed" in done.out
-    assert ("--prefix" in done.err) == warns
+def test_backups_of_another_server_stay(add, back_up, tmp_path, monkeypatch, cluster_id, keep):
+    files = add(*["lost"] * 4)
+    for file in files:
+        relabel(file, cluster_id=cluster_id)
+    assert back_up("--keep", keep, "--dry-run", "--json").document["removes"] == []
+
+    with monkeypatch.context() as patch:
+        fill_volume(patch, files[0].exists)
+        assert "--keep cannot make room" in back_up("--keep", keep).err
+    assert back_up("--keep", keep).status == 0
+    assert files_in(tmp_path)[:-1] == files
+
+
+@pytest.mark.spec("O1220")
+def test_doubtful_backup_is_written_and_marked_but_removes_nothing(add, back_up, stores, tmp_path, monkeypatch):
+    files = add(*["current"] * 3)
+    (stores / "current" / LAST_BACKUP_FILE).unlink(missing_ok=True)
+    job = ("backup", "--dir", stores / "current", "--into", tmp_path, "--keep", 1, "--json")
+
+    with monkeypatch.context() as patch:
+        fill_volume(patch, files[0].exists)
+        assert "pass --stopped" in admin(*job).err
+    planned, done = admin(*job, "--dry-run"), admin(*job)
+    for run, key in ((planned, "removes"), (done, "removed")):
+        document = json.loads(run.out)
+        assert (run.status, document[key]) == (1, [])
+        assert "pass --stopped" in document["doubts"]["stopped"] in run.err
+    *earlier, doubtful = files_in(tmp_path)
+    assert earlier == files
+    assert not (stores / "current" / LAST_BACKUP_FILE).exists()
+
+    assert "may be incomplete (stopped)" in admin("backups", tmp_path).out
+    for command in (("verify", doubtful), ("restore", doubtful, "--dir", tmp_path / "data", "--dry-run")):
+        assert "warning: the backup may be incomplete" in admin(*command).err
+
+    # When the job is corrected on a full volume, the doubtful backup makes room, and not the good ones.
+    doubtful = doubtful.rename(tmp_path / "stan.20210101T030000Z.backup")
+    fill_volume(monkeypatch, doubtful.exists)
+    assert back_up("--keep", 4).status == 0
+    assert files_in(tmp_path)[:-1] == files
 
 
 @pytest.mark.spec("O1184")

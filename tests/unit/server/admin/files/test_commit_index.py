@@ -3,6 +3,7 @@
 import itertools
 import socket
 import threading
+from contextlib import nullcontext
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 
@@ -36,7 +37,7 @@ def test_invalid_url_beside_the_leaders_is_tolerated():
 
 
 @pytest.mark.parametrize(("node_id", "is_member"), [("a", True), ("b", True), ("x", False)])
-def test_followers_behind_a_load_balancer_do_not_answer_for_the_leader(node_id, is_member, capsys):
+def test_followers_behind_a_load_balancer_do_not_answer_for_the_leader(node_id, is_member):
     nodes = itertools.cycle("bca")
 
     def respond(_):
@@ -47,9 +48,30 @@ def test_followers_behind_a_load_balancer_do_not_answer_for_the_leader(node_id, 
             text += 'stan_raft_peer_up{peer="a"} 1\nstan_raft_peer_up{peer="c"} 1\n'
         return 200, {SERVER_HEADER: node}, text
 
-    with web_server(respond) as address:
+    outcome = nullcontext() if is_member else pytest.raises(UnavailableError, match="has no cluster member")
+    with web_server(respond) as address, outcome:
         assert committed_index([address], SimpleNamespace(cluster_id="shop", node_id=node_id)) == 7
-    assert ("has no cluster member" not in capsys.readouterr().err) == is_member
+
+
+@pytest.mark.parametrize(
+    ("labels", "reason"),
+    [
+        ('cluster_id="staging",node_id="a"', 'belongs to cluster "staging"'),
+        ('cluster_id="shop",node_id=""', "is not clustered"),
+        ("", "does not name its cluster"),
+    ],
+)
+@pytest.mark.spec("O1220")
+def test_leader_of_another_cluster_does_not_count(labels, reason):
+    def leader(labels, index):
+        text = f"stan_build_info{{{labels}}} 1\nstan_serving 1\nstan_raft_commit_index {index}\n"
+        return web_server(lambda _: (200, {}, text))
+
+    node = SimpleNamespace(cluster_id="shop", node_id="a")
+    with leader(labels, 1) as foreign, leader('cluster_id="shop",node_id="a"', 7) as own:
+        assert committed_index([foreign, own], node, is_clustered=True) == 7
+        with pytest.raises(UnavailableError, match=reason):
+            committed_index([foreign], node, is_clustered=True)
 
 
 class LeaderPage(BaseHTTPRequestHandler):

@@ -3,8 +3,11 @@
 from pathlib import Path
 
 from raft.membership import Configuration, Member
+from server.storage.backup.create import Notes, await_entries, check_directory, current_timestamp, write_backup
 from server.storage.backup.file import FORMAT_VERSION, Manifest
 from server.storage.backup.records import encode_record, encode_start
+from server.storage.directory.location import find_data_paths
+from server.storage.phases import no_phases
 from store.entries.operations import SetExtensionState
 from store.lmdb.environment import DATA_FILE, StoreIdentity, open_environment
 from store.lmdb.snapshots.live import sequential_copy
@@ -31,13 +34,23 @@ def machine() -> Machine:
     return made
 
 
-def make_backup(directory: Path, *, index: int = INDEX, version: int = FORMAT_VERSION) -> Path:
+def back_up(directory, target, *, wait_s=0, begin=no_phases):
+    """Take the steps of a backup that has no doubts."""
+    paths = find_data_paths(directory)
+    check_directory(paths, begin)
+    await_entries(paths, 0, wait_s)
+    return write_backup(paths.store, paths, target, Notes(created=current_timestamp()), begin)
+
+
+def make_backup(
+    directory: Path, *, index: int = INDEX, version: int = FORMAT_VERSION, source: Machine | None = None
+) -> Path:
     """Back up the state of `machine`, as a member of a three-node cluster would have it after entry `index`."""
     store, copy = directory / "source", directory / "copied"
     store.mkdir()
     copy.mkdir()
     environment = open_environment(store, SOURCE, is_synced=False)
-    write(environment, collect(machine().state, index, TERM))
+    write(environment, collect((source or machine()).state, index, TERM))
     copy_environment(environment, copy)
     environment.close()
     file = copy / DATA_FILE

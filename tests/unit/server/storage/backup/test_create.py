@@ -9,7 +9,6 @@ from raft.journal.identity import read_identity
 from raft.journal.reader import read_last_index
 from server.errors import DataError, UnavailableError
 from server.storage.backup import create
-from server.storage.backup.create import make_backup
 from server.storage.backup.restore import restore
 from server.storage.backup.verify import verify
 from store.errors import CorruptionError, ForeignDirectoryError
@@ -28,7 +27,7 @@ def folder(tmp_path):
 def test_stopped_server_is_backed_up_completely(folder, tmp_path):
     file = tmp_path / "new"
     file.write_text("old")
-    made = make_backup(folder, file, wait_s=0)
+    made = backups.back_up(folder, file)
     assert (made.index, made.messages, made.created[-1]) == (backups.INDEX, 30, "Z")
     assert verify(file) == made
     assert file.stat().st_mode & 0o777 == 0o600
@@ -40,7 +39,7 @@ def test_killed_server_whose_store_is_behind_its_journal_is_refused(folder, tmp_
     file = tmp_path / "new"
     file.write_text("old")
     with pytest.raises(DataError, match=r"entry 77 in its store and needs entry 78.*: start the server.*is ready$"):
-        make_backup(folder, file, wait_s=0)
+        backups.back_up(folder, file)
     assert file.read_text() == "old"
     assert verify(folder).journal_last_index == backups.INDEX + 1
 
@@ -50,7 +49,7 @@ def test_pause_between_transactions_does_not_count_towards_the_timeout(folder, t
     indexes = [backups.INDEX, backups.INDEX - 1, backups.INDEX - 1]
     monkeypatch.setattr(create, "read_applied", lambda _, _user: (None, indexes.pop()))
     lock = DataDirectory(folder)
-    assert make_backup(folder, tmp_path / "new", wait_s=0).index == backups.INDEX
+    assert backups.back_up(folder, tmp_path / "new").index == backups.INDEX
     assert not indexes
     lock.unlock()
 
@@ -60,7 +59,7 @@ def test_backup_times_out_if_the_last_entry_is_never_committed(folder, tmp_path,
     log_one_more(folder)
     lock = DataDirectory(folder)
     with pytest.raises(UnavailableError, match=r"needs entry 78, which was not committed within 0 s"):
-        make_backup(folder, tmp_path / "new", wait_s=0)
+        backups.back_up(folder, tmp_path / "new")
     lock.unlock()
 
 
@@ -84,7 +83,7 @@ def test_backup_does_not_wait_for_an_entry_that_a_new_leader_truncated(folder, t
     monkeypatch.setattr(create, "read_last_index", read_and_cut_off)
     monkeypatch.setattr(create, "JOURNAL_INTERVAL_S", 0)
     monkeypatch.setattr(create, "POSTPONED_MAX_S", 0)
-    assert make_backup(folder, tmp_path / "new", wait_s=60).index == backups.INDEX
+    assert backups.back_up(folder, tmp_path / "new", wait_s=60).index == backups.INDEX
     assert found == [backups.INDEX + 1, backups.INDEX]
     lock.unlock()
 
@@ -92,10 +91,10 @@ def test_backup_does_not_wait_for_an_entry_that_a_new_leader_truncated(folder, t
 def test_directory_without_a_store_is_refused(tmp_path):
     for path in (tmp_path, tmp_path / "absent"):
         with pytest.raises(DataError, match="MEMORY"):
-            make_backup(path, tmp_path / "new", wait_s=0)
+            backups.back_up(path, tmp_path / "new")
     (tmp_path / "server.dat").touch()
     with pytest.raises(ForeignDirectoryError):
-        make_backup(tmp_path, tmp_path / "new", wait_s=0)
+        backups.back_up(tmp_path, tmp_path / "new")
 
 
 def test_truncated_or_corrupt_store_is_refused(folder, tmp_path):
@@ -103,10 +102,10 @@ def test_truncated_or_corrupt_store_is_refused(folder, tmp_path):
     content = data.read_bytes()
     os.truncate(data, 5 * 4096)
     with pytest.raises(CorruptionError):
-        make_backup(folder, tmp_path / "new", wait_s=0)
+        backups.back_up(folder, tmp_path / "new")
     at = content.index(bytes([15]) * 400)
     data.write_bytes(content[:at] + b"x" + content[at + 1 :])
-    for act in (verify, lambda path: make_backup(path, tmp_path / "new", wait_s=0)):
+    for act in (verify, lambda path: backups.back_up(path, tmp_path / "new")):
         with pytest.raises(CorruptionError, match="checksum") as caught:
             act(folder)
         assert str(folder) in str(caught.value)

@@ -10,7 +10,7 @@ import pytest
 
 from server.errors import BackupError, DataError
 from server.storage.backup import output
-from server.storage.backup.create import check_backup_room, make_backup
+from server.storage.backup.create import check_backup_room
 from server.storage.backup.file import CHUNK_BYTES, BackupReader, Manifest
 from server.storage.backup.output import free_bytes_floor
 from server.storage.backup.restore import restore
@@ -64,7 +64,7 @@ def test_backup_is_piped_into_a_restore_without_temporary_files(data, tmp_path, 
 
     def back_up():
         with io.FileIO(writing, "w") as stream:
-            return make_backup(data, stream, wait_s=0)
+            return backups.back_up(data, stream)
 
     with ThreadPoolExecutor() as pool, os.fdopen(reading, "rb") as stream:
         made = pool.submit(back_up)
@@ -115,7 +115,7 @@ def test_output_of_a_failed_backup_does_not_restore(data, tmp_path):
     file, stream = data / "store" / "data.mdb", Pipe()
     file.write_bytes(file.read_bytes().replace(bytes([60]) * 400, bytes(400), 1))
     with pytest.raises(CorruptionError, match="sequence 60"):
-        make_backup(data, stream, wait_s=0)
+        backups.back_up(data, stream)
     assert stream.tell() > MIB
     with pytest.raises(BackupError, match="truncated"):
         restore(Pipe(stream.getvalue()), tmp_path / "new" / "data")
@@ -152,9 +152,9 @@ def test_stalled_backup_ends_when_the_volume_fills(data, monkeypatch):
     lock = DataDirectory(data)
     try:
         with pytest.raises(DataError, match="has fallen to 60 MiB"):
-            make_backup(data, Stalled(), wait_s=0)
+            backups.back_up(data, Stalled())
         set_free(monkeypatch, 1)  # a volume that is already full can be backed up
-        assert make_backup(data, Pipe(), wait_s=0).messages == 60
+        assert backups.back_up(data, Pipe()).messages == 60
     finally:
         lock.unlock()
         released.set()
@@ -170,18 +170,18 @@ def test_floor_leaves_a_margin_for_both_the_server_and_the_backup(free, own, flo
 @pytest.mark.spec("O666")
 def test_backup_leaves_the_reserve_only_on_the_volume_of_a_running_server(data, tmp_path, monkeypatch):
     set_free(monkeypatch, 42)
-    make_backup(data, tmp_path / "new", wait_s=0)
+    backups.back_up(data, tmp_path / "new")
     monkeypatch.setattr(output, "is_in_use", lambda _: True)
     with io.FileIO(tmp_path / "redirected", "w") as redirected:
         for target in (tmp_path / "new", redirected):
             with pytest.raises(NoRoomError, match=r"the backup needs [34] MiB and must leave 40 MiB"):
                 check_backup_room(find_data_paths(data), target)
             with pytest.raises(NoRoomError):
-                make_backup(data, target, wait_s=0)
+                backups.back_up(data, target)
         assert not redirected.tell()
     monkeypatch.setattr(output, "_is_on_volume_of", lambda *_: False)
     set_free(monkeypatch, 4)
-    make_backup(data, tmp_path / "new", wait_s=0)
+    backups.back_up(data, tmp_path / "new")
 
 
 @pytest.mark.spec("O666")
@@ -216,8 +216,8 @@ def test_only_a_backup_to_a_file_starts_again_after_a_takeover(data, tmp_path):
 
     takeovers = [1, 2]
     with pytest.raises(UnprotectedReadError):
-        make_backup(data, Pipe(), wait_s=0, begin=begin)
-    assert make_backup(data, tmp_path / "new", wait_s=0, begin=begin) == verify(tmp_path / "new")
+        backups.back_up(data, Pipe(), begin=begin)
+    assert backups.back_up(data, tmp_path / "new", begin=begin) == verify(tmp_path / "new")
 
 
 def test_store_of_the_newer_engine_is_backed_up(data, monkeypatch):
@@ -227,8 +227,8 @@ def test_store_of_the_newer_engine_is_backed_up(data, monkeypatch):
     with lmdb.open(str(data / "store"), readonly=True) as handle:
         assert handle.lib_version()[0] == 1
     file, stream = data / "store" / "data.mdb", Pipe()
-    make_backup(data, stream, wait_s=0)
+    backups.back_up(data, stream)
     assert verify(Pipe(stream.getvalue())).messages == 60
     file.write_bytes(file.read_bytes().replace(bytes([60]) * 400, bytes(400), 1))
     with pytest.raises(CorruptionError, match=str(file)):
-        make_backup(data, Pipe(), wait_s=0)
+        backups.back_up(data, Pipe())

@@ -452,6 +452,16 @@ def test_outdated_copy_is_refused_after_a_kill_wherever_its_source_has_moved(cra
 
 
 @pytest.mark.slow
+@pytest.mark.spec("O1224")
+def test_backup_refuses_the_outdated_copy_that_a_start_refuses(crashed):
+    for options in ("", "--dry-run"):
+        done = admin(f"backup --dir copy copy.backup {options}")
+        assert (done.status, "last ran with another journal" in done.err) == (1, True)
+    assert not Path("copy.backup").exists()
+    assert admin("backup --dir data data.backup").status == 0
+
+
+@pytest.mark.slow
 @pytest.mark.spec("O1081")
 def test_operator_confirms_once_that_the_newer_journal_is_gone(crashed):
     shutil.rmtree("data")

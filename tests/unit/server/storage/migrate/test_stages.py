@@ -9,7 +9,6 @@ import pytest
 
 from server.config.model import Options
 from server.errors import DataError
-from server.storage.backup.create import make_backup
 from server.storage.backup.restore import restore
 from server.storage.migrate import separation
 from server.storage.migrate.exporting import ExportOptions, export_data
@@ -25,6 +24,7 @@ from store.files.volume import Volume
 from tests.support.effort import sized
 from tests.support.original.store import VERSION, OriginalStore
 from tests.support.stores.imported_data import QUIET, imported
+from tests.unit.server.storage.backup import backups
 
 
 class Messages(NamedTuple):
@@ -152,7 +152,7 @@ def backup(tmp_path_factory):
     home = tmp_path_factory.mktemp("backup")
     start_original(home / "data")
     serve(home / "data")
-    make_backup(home / "data", home / "file", wait_s=10)
+    backups.back_up(home / "data", home / "file", wait_s=10)
     BACKUP[:] = [home / "file"]
 
 
